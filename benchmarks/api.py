@@ -34,7 +34,7 @@ from typing import Final
 from benchmarks.told import about
 from dray.addresses import HostPort, parse_host_port
 from dray.client import Client
-from dray.daemon.log import LogLevel, configure
+from dray.daemon.log import LogLevel, configure_logging
 from tests.builders import a_node, a_service, a_slot, a_task
 from tests.contract.client.rig import Cluster, cluster, project_of, running
 
@@ -65,7 +65,7 @@ async def fill(made: Cluster, tasks: int) -> None:
 
 def serve(tasks: int, pipe: Connection) -> None:
     """Serve a full cluster until the other end of the pipe closes."""
-    configure(level=LogLevel.ERROR)
+    configure_logging(level=LogLevel.ERROR)
 
     async def run() -> None:
         async with cluster(2) as made:

@@ -37,7 +37,7 @@ import docker.errors as docker_errors
 import psutil
 
 from benchmarks.told import about
-from dray.node.runtime.docker.core.answers import unix_ns_from_text
+from dray.node.runtime.docker.core.answers import parse_rfc3339_ns
 from tests.e2e.cluster import Cluster, cluster_on
 from tests.lab import BUSYBOX, Host, Lab
 from tests.lab.etcd import EtcdCluster
@@ -104,7 +104,7 @@ def latest_start_s(containers: Sequence[tuple[Host, str]]) -> float:
 
 def started_ns(inspected: Mapping[str, Any]) -> int:
     """Return a container's `StartedAt`."""
-    at_ns = unix_ns_from_text(inspected["State"]["StartedAt"])
+    at_ns = parse_rfc3339_ns(inspected["State"]["StartedAt"])
     assert at_ns is not None, inspected["State"]
     return at_ns
 

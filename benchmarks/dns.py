@@ -45,10 +45,10 @@ from dray.model import FactView, ServiceFacts, ServiceKey, ServiceRevision
 from dray.node.dns.core.config import ServerConfig
 from dray.node.dns.core.zone import ZoneConfig
 from dray.node.dns.nameserver import DnsServer
-from dray.node.dns.priority import COOLDOWN_S
+from dray.node.dns.priority import REALTIME_COOLDOWN_S
 from dray.node.dns.service import NodeDns
-from dray.node.dns.sockets import udp_sockets
-from dray.node.gossip.core.facts.packing import pack_service
+from dray.node.dns.sockets import bind_udp_sockets
+from dray.node.gossip.core.facts.packing import encode_service_facts
 from tests.dns_world import HOME, RANGES, World, an_asker, an_endpoint, node_id, query_bytes
 from tests.lab import BUSYBOX, Lab
 
@@ -64,7 +64,7 @@ NETWORK: Final = "shared"
 CLIENTS: Final = 8
 OUTSTANDING: Final = 64
 LATENCY_QUERIES_PER_S: Final = 1_000
-REST_S: Final = COOLDOWN_S + 2.0  # after a flood; the same for all
+REST_S: Final = REALTIME_COOLDOWN_S + 2.0  # after a flood; the same for all
 URGENT: Final = ("chrt", "--rr", "1")
 START_S: Final = 30.0
 BATCHES: Final = (1, 8, 64)
@@ -111,7 +111,7 @@ class Source:
                 an_endpoint(slot, address(service, slot), service=key, networks=(NETWORK,))
                 for slot in range(1, count + 1)
             )
-            packed = pack_service(ServiceFacts(ServiceRevision(1), endpoints=endpoints))
+            packed = encode_service_facts(ServiceFacts(ServiceRevision(1), endpoints=endpoints))
             assert isinstance(packed, bytes)
             value = self._packed[service, count] = packed
         self.world.merge(self.nodes[service % NODES], key, value)
@@ -421,7 +421,7 @@ def measure(seconds: int, repeats: int, *, is_with_docker: bool) -> dict[str, ob
 
 def batches() -> dict[str, dict[int, float]]:
     """Return the server's part of a query, in µs of processor time, by how many wait at a time."""
-    bound = udp_sockets(HostPort("127.0.0.1", 0), 1)[0]
+    bound = bind_udp_sockets(HostPort("127.0.0.1", 0), 1)[0]
     at = HostPort(*bound.getsockname())
     config = ServerConfig(ZoneConfig(node_id(HOME), RANGES), (at,))
     server = DnsServer(config, clock=SystemClock(), rng=random.Random(1), id_rng=random.Random(2))
@@ -430,8 +430,8 @@ def batches() -> dict[str, dict[int, float]]:
     server.update(world.view())
     query = query_bytes("web.shop.dray.internal")
     ways: dict[str, Callable[[socket.socket], object]] = {
-        "batches": server._drain,
-        "one by one": server._drain_singly,
+        "batches": server._drain_udp_batched,
+        "one by one": server._drain_udp_unbatched,
     }
     found: dict[str, dict[int, float]] = {name: {} for name in ways}
     with bound, socket.socket(type=socket.SOCK_DGRAM) as client:

@@ -36,7 +36,7 @@ from benchmarks.rolling import counted
 from benchmarks.told import about
 from dray.cluster.node_messages import IngressConfig, IngressTarget
 from dray.model import IngressRoute, ServiceKey
-from dray.node.ingress.core.caddy import caddy_config
+from dray.node.ingress.core.caddy import build_caddy_config
 from tests.e2e.cluster import Cluster, cluster_on
 from tests.lab import WEB, Host, Lab
 from tests.lab.acme import AcmeServer, acme_server
@@ -323,7 +323,9 @@ def change_ms(host: Host, folder: Path) -> float:
         targets = tuple(
             IngressTarget(service, "10.224.0.1", IngressRoute(name, 80)) for name in names
         )
-        config = caddy_config(IngressConfig(targets, is_served=True), str(folder), "10.0.0.1:53")
+        config = build_caddy_config(
+            IngressConfig(targets, is_served=True), str(folder), "10.0.0.1:53"
+        )
         files.append(folder / f"many{number}.json")
         files[-1].write_text(json.dumps(config))
     process = host.popen(["caddy", "run", "--config", str(files[0])], stderr=-3)

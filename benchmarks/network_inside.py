@@ -38,16 +38,16 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import NodeId, TaskId, id_text
-from dray.node.gossip.core.facts.packing import pack_service, service_fact_name
+from dray.node.gossip.core.facts.packing import encode_service_facts, service_fact_name
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.interfaces import NetworkConfig, NetworkPeer
-from dray.node.network.balancer import Balancer
-from dray.node.network.core.table.ruleset import TABLE, TUNNEL
-from dray.node.network.core.table.state import TableState
-from dray.node.network.docker_network import EngineNetworks
+from dray.node.network.balancer import LoadBalancerTable
+from dray.node.network.core.table.ruleset import NFT_TABLE_NAME, TUNNEL_NAME
+from dray.node.network.core.table.state import NftTableState
+from dray.node.network.docker_network import DockerNetworkClient
 from dray.node.network.linux.firewall import Firewall
-from dray.node.network.linux.nft import Nft
-from dray.node.network.linux.port_claims import Claims
+from dray.node.network.linux.nft import NftClient
+from dray.node.network.linux.port_claims import PortClaims
 from dray.node.network.network import OverlayNetwork
 
 SERVICES: Final = 1_000
@@ -103,7 +103,7 @@ def facts_of(service: int, version: int, first_node: int = 0) -> Iterable[Fact]:
             (PublishedPort(80, 20_000 + service),) if service % 10 == 0 else (),
             endpoints=(endpoint,),
         )
-        value = pack_service(facts)
+        value = encode_service_facts(facts)
         assert isinstance(value, bytes)
         fact_key = FactKey(node_id(node), service_fact_name(key))
         yield Fact(fact_key, FactVersion(1, version), value)
@@ -125,7 +125,7 @@ def shown(took_ms: Sequence[float], used_ms: float | None = None) -> dict[str, f
     return figures
 
 
-class TimedNft(Nft):
+class TimedNft(NftClient):
     """Notes when the first transaction since `begin` was in force: the next ones can wait."""
 
     def __init__(self) -> None:
@@ -137,9 +137,9 @@ class TimedNft(Nft):
         """Measure from now to the end of the next transaction."""
         self._began_s = time.perf_counter()
 
-    def carry_out(self, text: str) -> None:
+    def run_transaction(self, text: str) -> None:
         """Carry out commands in one transaction."""
-        super().carry_out(text)
+        super().run_transaction(text)
         if self._began_s:
             self.took_ms.append((time.perf_counter() - self._began_s) * 1_000)
             self._began_s = 0.0
@@ -153,10 +153,10 @@ class TimedFirewall(Firewall):
         self.took_ms: list[float] = []
         self._nft = self.nft = TimedNft()
 
-    def update(self, tables: TableState) -> None:
+    def update_table(self, tables: NftTableState) -> None:
         """Write what changed."""
         begin_s = time.perf_counter()
-        super().update(tables)
+        super().update_table(tables)
         self.took_ms.append((time.perf_counter() - begin_s) * 1_000)
 
 
@@ -173,7 +173,7 @@ def measured(do: Callable[[], object], repeats: int = REPEATS) -> dict[str, floa
 
 def table(address: str) -> Figures:
     """1,000 services of 10 endpoints: the whole table, and one endpoint of it."""
-    store, claims = FactStore(), Claims()
+    store, claims = FactStore(), PortClaims()
     for number in range(NODES):
         name = f"n{number}"
         store.put_member(Member(node_id(number), name, "192.0.2.1", 1, 1, 0, MemberState.ALIVE))
@@ -181,17 +181,17 @@ def table(address: str) -> Figures:
         for fact in facts_of(service, 1):
             store.merge(fact, 0.0)
     firewall = TimedFirewall()
-    balancer = Balancer(config(address, NODES), firewall, claims)
+    balancer = LoadBalancerTable(config(address, NODES), firewall, claims)
 
     def begin() -> None:
         balancer.set_view(store.view())
-        balancer.write()
+        balancer.write_changes()
 
     figures = {"read all facts and write the table": measured(begin, 1)}
 
     def rebuild() -> None:
         firewall.nft.begin()
-        balancer.rebuild()
+        balancer.rebuild_table()
 
     figures["write the whole table"] = measured(rebuild)
     figures["write the whole table, until packets go by it"] = shown(firewall.nft.took_ms)
@@ -202,11 +202,11 @@ def table(address: str) -> Figures:
             if fact.key.node_id == node_id(501 % NODES):
                 store.merge(fact, 0.0)
         balancer.set_view(store.view())
-        balancer.write()
+        balancer.write_changes()
 
     figures["change one endpoint, connections ended"] = measured(change, CHANGES)
     figures["change one endpoint, until packets go there"] = shown(firewall.took_ms)
-    figures["look whether it is whole"] = measured(balancer.is_whole)
+    figures["look whether it is whole"] = measured(balancer.is_table_intact)
     claims.close()
     return figures
 
@@ -215,7 +215,7 @@ async def peers(address: str) -> Figures:
     """500 peers: everything from nothing, nothing to do, all lost, and one that has moved."""
     figures: Figures = {}
     with tempfile.TemporaryDirectory() as folder:
-        engine = EngineNetworks(Path("/run/docker.sock"))
+        engine = DockerNetworkClient(Path("/run/docker.sock"))
         network = OverlayNetwork(
             Path(folder), engine, clock=SystemClock(), log=get_logger("network")
         )
@@ -241,7 +241,10 @@ async def peers(address: str) -> Figures:
         await ensure(f"{PEERS} peers, nothing to do", *(all_peers,) * REPEATS)
         moved = tuple(config(address, PEERS, moved=number) for number in range(CHANGES))
         await ensure(f"{PEERS} peers, one moves", *moved)
-        lost = (("ip", "link", "delete", TUNNEL), ("nft", "delete", "table", "ip", TABLE))
+        lost = (
+            ("ip", "link", "delete", TUNNEL_NAME),
+            ("nft", "delete", "table", "ip", NFT_TABLE_NAME),
+        )
         await ensure(
             f"{PEERS} peers, tunnel, routes and table are lost",
             *(moved[-1],) * REPEATS,

@@ -33,8 +33,8 @@ from dray.model import (
 )
 from dray.names import RandomIds, RequestId
 from dray.scheduler.planning.jobs.schedule import Schedule
-from dray.scheduler.planning.reconcile import Observed, Scope, reconcile
-from dray.scheduler.planning.reconcile.actions import RunPut, VerdictPut
+from dray.scheduler.planning.reconcile import ObservedState, PlanScope, reconcile
+from dray.scheduler.planning.reconcile.actions import StoreJobRun, StoreVerdict
 from dray.scheduler.store.core.records import CronVerdict, RunVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
 from tests.builders import CLUSTER_ID, a_service
@@ -64,7 +64,7 @@ class World:
         """Begin at a time of its own."""
         self.rng = random.Random(seed)
         ((text, zone),) = self.rng.choices(tuple(SCHEDULES), tuple(SCHEDULES.values()))
-        self.schedule = Schedule.of(text, zone)
+        self.schedule = Schedule.parse(text, zone)
         mode = ServiceMode(ServiceModeKind.REPLICATED_JOB, 1)
         spec = a_service(
             JOB.service,
@@ -86,14 +86,14 @@ class World:
         now_unix_s, wrong_s = BEGIN_UNIX_S, 0.0
         self._plan(now_unix_s, may_lose=False)
         while self.outcome["ticks"] < ticks:
-            following = self.schedule.after(now_unix_s)
+            following = self.schedule.next_time_after(now_unix_s)
             assert following is not None
             if self.rng.random() < OUTAGES:
                 for _ in range(self.rng.randrange(1, 5)):
-                    following = self.schedule.after(following) or following
+                    following = self.schedule.next_time_after(following) or following
             if self.rng.random() < LEADER_CHANGES:
                 wrong_s = self.rng.uniform(-CLOCK_WRONG_S, CLOCK_WRONG_S)
-            later = self.schedule.after(following) or following
+            later = self.schedule.next_time_after(following) or following
             for step in range(STEPS):
                 now_unix_s = following + step * (later - following) / STEPS
                 self._end_runs(now_unix_s, now_unix_s + wrong_s)
@@ -116,15 +116,15 @@ class World:
 
     def _plan(self, leader_unix_s: float, *, may_lose: bool) -> bool:
         """Plan once, and store the changes up to one that is lost; return whether none was."""
-        scope = Scope({}, frozenset(self.snapshot.services))
-        plan = reconcile(self.snapshot, Observed(), leader_unix_s, self.ids, scope)
+        scope = PlanScope({}, frozenset(self.snapshot.services))
+        plan = reconcile(self.snapshot, ObservedState(), leader_unix_s, self.ids, scope)
         for change in plan.verdicts:
             if may_lose and self.rng.random() < CHANGES_LOST:
                 self.outcome["lost plans"] += 1
                 return False
-            if isinstance(change, RunPut):
+            if isinstance(change, StoreJobRun):
                 self._begin(change.record, leader_unix_s)
-            elif isinstance(change, VerdictPut) and isinstance(change.verdict, CronVerdict):
+            elif isinstance(change, StoreVerdict) and isinstance(change.verdict, CronVerdict):
                 self._decide(change.verdict)
         self.seen_unix_s = max(self.seen_unix_s, leader_unix_s)
         return True
@@ -136,7 +136,7 @@ class World:
         self.runs[run.due_unix_s] += 1
         self.outcome["run twice"] += self.runs[run.due_unix_s] > 1
         self.outcome["runs"] += 1
-        following = self.schedule.after(now_unix_s) or now_unix_s
+        following = self.schedule.next_time_after(now_unix_s) or now_unix_s
         self.ends_unix_s = now_unix_s + (following - now_unix_s) * self.rng.uniform(0.0, 1.1)
         services = {**self.snapshot.services, key: record}
         self.snapshot = replace(self.snapshot, services=services)
@@ -148,7 +148,9 @@ class World:
         if before is None:
             return
         tick = before.tick_unix_s
-        while (tick := self.schedule.after(tick) or verdict.tick_unix_s) <= verdict.tick_unix_s:
+        while (
+            tick := self.schedule.next_time_after(tick) or verdict.tick_unix_s
+        ) <= verdict.tick_unix_s:
             self.outcome["ticks"] += 1
             if self.runs[tick]:
                 continue

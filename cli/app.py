@@ -23,21 +23,21 @@ from typing import Any, Final, NoReturn
 from dray.cli.exit_status import ExitCode, UsageError, exit_code_of
 from dray.errors import DrayError
 
-__all__ = ["GROUPS", "VERBS", "actions_of", "help_of", "main"]
+__all__ = ["VERBS", "VERB_HELP_GROUPS", "action_help_by_name", "format_verb_help", "main"]
 
 # Allocations between garbage collections. Commands are short-lived, so collecting is wasted time.
 GC_THRESHOLD: Final = 100_000
 # Flags that `docker compose` accepts before its verb. Each takes a value.
-BEFORE_VERB: Final = frozenset(
+COMPOSE_FLAGS_BEFORE_VERB: Final = frozenset(
     {"-f", "--file", "-p", "--project-name", "--project-directory", "--profile", "--env-file"}
 )
 # dray's global flags, and whether each takes a value. They are not moved after the verb.
-GLOBAL_FLAGS: Final = {"--host": True, "--context": True, "--insecure": False}
+TAKES_VALUE_BY_GLOBAL_FLAG: Final = {"--host": True, "--context": True, "--insecure": False}
 HELP_COLUMNS_MIN: Final = 30
 HELP_COLUMNS_DEFAULT: Final = 80  # when the output is not a terminal
 HELP_COLUMNS_MAX: Final = 100  # longer lines are hard to read
 
-GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
+VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
     "Project": {
         "up": "deploy a project, or update it from its Compose file",
         "watch": "deploy a project, and update it when its files change",
@@ -116,7 +116,7 @@ GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
 """The sections of `dray --help`: verbs with their one-line summaries."""
 
 VERBS: Final[Mapping[str, str]] = {
-    verb: summary for verbs in GROUPS.values() for verb, summary in verbs.items()
+    verb: summary for verbs in VERB_HELP_GROUPS.values() for verb, summary in verbs.items()
 }
 """Every verb with its summary. The module of the same name in `dray.cli.commands` implements it."""
 
@@ -156,8 +156,8 @@ def main(
 
 def _parse_and_run(arguments: Sequence[str], environment: Mapping[str, str] | None) -> int:
     parser = _parser()
-    parser.words = _expand_aliases(arguments)
-    args, rest = parser.parse_known_args(parser.words)
+    parser.command_line = _expand_aliases(arguments)
+    args, rest = parser.parse_known_args(parser.command_line)
     verb: str | None = args.verb
     if rest:
         _raise_unknown_arguments(verb or "", rest)
@@ -200,11 +200,11 @@ def _move_flags_after_verb(arguments: list[str]) -> list[str]:
     moved: list[str] = []
     while index < len(arguments):
         name, equals, _ = arguments[index].partition("=")
-        if name not in BEFORE_VERB and name not in GLOBAL_FLAGS:
+        if name not in COMPOSE_FLAGS_BEFORE_VERB and name not in TAKES_VALUE_BY_GLOBAL_FLAG:
             break
-        count = 2 if GLOBAL_FLAGS.get(name, True) and not equals else 1
+        count = 2 if TAKES_VALUE_BY_GLOBAL_FLAG.get(name, True) and not equals else 1
         first, *value = arguments[index : index + count]
-        if name in GLOBAL_FLAGS:
+        if name in TAKES_VALUE_BY_GLOBAL_FLAG:
             global_flags += [first, *value]
         else:  # after some verbs, -f means --follow
             moved += [f"--file{first[2:]}" if name == "-f" else first, *value]
@@ -222,9 +222,11 @@ def _move_flags_after_verb(arguments: list[str]) -> list[str]:
 
 
 def _raise_unknown_arguments(verb: str, unknown: Sequence[str]) -> NoReturn:
-    from dray.cli.command_line.compose_flags import hint_for
+    from dray.cli.command_line.compose_flags import hint_for_unknown_flags
 
-    raise UsageError(f"unrecognized arguments: {' '.join(unknown)}", hint=hint_for(verb, unknown))
+    raise UsageError(
+        f"unrecognized arguments: {' '.join(unknown)}", hint=hint_for_unknown_flags(verb, unknown)
+    )
 
 
 def _report_error(text: str, status: ExitCode) -> ExitCode:
@@ -270,14 +272,14 @@ class _Parser(argparse.ArgumentParser):
     """A parser that raises `UsageError` and accepts no abbreviated flags.
 
     Attributes:
-        takes_rest: Whether all arguments are passed through as `settings`, for a daemon's own
-            parser.
+        passes_arguments_through: Whether all arguments are passed through as `settings`, for a
+            daemon's own parser.
         actions: Its subparsers; None if it has none.
-        words: The command line, for the hint about an unknown command.
+        command_line: The command line, for the hint about an unknown command.
     """
 
-    takes_rest = False
-    words: Sequence[str] = ()
+    passes_arguments_through = False
+    command_line: Sequence[str] = ()
     actions: Any = None
 
     def __init__(self, **options: Any) -> None:
@@ -290,7 +292,7 @@ class _Parser(argparse.ArgumentParser):
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
         """Parse the arguments, or pass them all through."""
-        if self.takes_rest:
+        if self.passes_arguments_through:
             return argparse.Namespace(settings=list(args)), []
         return super().parse_known_args(args, namespace)
 
@@ -298,18 +300,20 @@ class _Parser(argparse.ArgumentParser):
         """Raise a `UsageError` instead of exiting."""
         before, _, unknown_verb = message.partition("argument COMMAND: invalid choice: ")
         if unknown_verb and not before:
-            self._refuse_command(
+            self._raise_unknown_command(
                 re.split(r", maybe you meant | \(choose from ", unknown_verb)[0].strip("'")
             )
         raise UsageError(message, hint=f"see `{self.prog} --help`")
 
-    def _refuse_command(self, unknown_verb: str) -> NoReturn:
+    def _raise_unknown_command(self, unknown_verb: str) -> NoReturn:
         import difflib  # only here: it costs 5 ms
 
         from dray.cli.command_line.equivalents import suggest_equivalent
 
         following = (
-            self.words[self.words.index(unknown_verb) + 1 :] if unknown_verb in self.words else ()
+            self.command_line[self.command_line.index(unknown_verb) + 1 :]
+            if unknown_verb in self.command_line
+            else ()
         )
         named, hint = suggest_equivalent(unknown_verb, following)
         if hint:
@@ -338,10 +342,10 @@ class _VerbParser(_Parser):
 
     def format_help(self) -> str:
         """Return the help of a verb or of one of its actions, followed by its examples."""
-        from dray.cli.command_line.examples import HEADING, format_examples
+        from dray.cli.command_line.examples import EXAMPLES_HEADING, format_examples
 
         examples = format_examples(self.prog.removeprefix("dray "), indent="  ")
-        return f"{super().format_help()}\n{HEADING}\n{examples}"
+        return f"{super().format_help()}\n{EXAMPLES_HEADING}\n{examples}"
 
 
 class _TopLevelParser(_Parser):
@@ -362,7 +366,7 @@ class _TopLevelParser(_Parser):
             epilog="`dray COMMAND --help` shows a command's options and examples.",
         )
         _add_global_flags(parser)
-        for title, verbs in GROUPS.items():
+        for title, verbs in VERB_HELP_GROUPS.items():
             group = parser.add_argument_group(f"{title.lower()} commands")
             for verb, summary in verbs.items():
                 group.add_argument(verb, help=summary)
@@ -377,12 +381,12 @@ def _parser() -> _Parser:
     return parser
 
 
-def help_of(verb: str) -> str:
+def format_verb_help(verb: str) -> str:
     """Return the help of a verb."""
     return _build_full_parser(verb).format_help()
 
 
-def actions_of(verb: str) -> dict[str, str]:
+def action_help_by_name(verb: str) -> dict[str, str]:
     """Return the actions of a verb such as `node`, each with its help. Most verbs have none."""
     actions = _build_full_parser(verb).actions
     return (

@@ -25,18 +25,20 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import CopyOptions
 
-__all__ = ["TarStream", "copy_in", "copy_out", "unpack"]
+__all__ = ["TarStream", "copy_from_container", "copy_to_container", "unpack_archive"]
 
 CHUNK_BYTES: Final = 65_536
 QUEUED_CHUNKS_MAX: Final = 16  # packed ahead of the network
-HEADER_BYTES_MAX: Final = 1_048_576  # of one entry's headers, with long names and attributes
-LINKS_MAX: Final = 40  # symbolic links in a row, as Linux limits them
+TAR_HEADER_BYTES_MAX: Final = 1_048_576  # of one entry's headers, with long names and attributes
+SYMLINK_DEPTH_MAX: Final = 40  # symbolic links in a row, as Linux limits them
 _PERMISSION_BITS_MASK: Final = 0o777  # drops the setuid, setgid and sticky bits
 
 _ChunkQueue: TypeAlias = "Queue[bytes | BaseException | None]"
 
 
-async def copy_out(client: Client, options: CopyOptions, place: Path) -> tuple[int, Path]:
+async def copy_from_container(
+    client: Client, options: CopyOptions, place: Path
+) -> tuple[int, Path]:
     """Copy from a container or volume to a local path, by the rules of `docker cp`.
 
     Returns:
@@ -51,12 +53,12 @@ async def copy_out(client: Client, options: CopyOptions, place: Path) -> tuple[i
             # The link's name, not that of its target.
             name = posixpath.basename(options.path.rstrip("/"))
         copied = await asyncio.to_thread(
-            unpack, spool, place, keep_owner=options.keep_owner, name=name
+            unpack_archive, spool, place, keep_owner=options.keep_owner, name=name
         )
     return copied, place / name
 
 
-async def copy_in(client: Client, source: str, options: CopyOptions) -> int:
+async def copy_to_container(client: Client, source: str, options: CopyOptions) -> int:
     """Copy a local path into a container or volume, by the rules of `docker cp`.
 
     Args:
@@ -74,7 +76,7 @@ async def copy_in(client: Client, source: str, options: CopyOptions) -> int:
     directory, entry = await _resolve_destination(client, options, name, is_directory=is_directory)
     archive = TarStream(local_path, entry, follow_links=options.follow_links)
     destination = dataclasses.replace(options, path=directory, follow_links=False)
-    await client.copy_to_task(destination, archive.pieces())
+    await client.copy_to_task(destination, archive.iter_chunks())
     return archive.content_bytes
 
 
@@ -127,7 +129,7 @@ async def _resolve_remote_symlink(
         target: What the engine finds at the end of all links; None: nothing.
     """
     path = options.path
-    for _ in range(LINKS_MAX):
+    for _ in range(SYMLINK_DEPTH_MAX):
         entry = await _stat_remote_path(client, options, path, follow_links=False)
         if entry is not None and entry.issym():
             path = posixpath.normpath(posixpath.join(posixpath.dirname(path), entry.linkname))
@@ -160,7 +162,7 @@ async def _stat_remote_path(
                 ):
                     if (entry := archive.next()) is not None:
                         return entry
-                if len(head) > HEADER_BYTES_MAX:
+                if len(head) > TAR_HEADER_BYTES_MAX:
                     break
     except DrayError as error:
         if error.code is not ErrorCode.NOT_FOUND:
@@ -210,7 +212,7 @@ class TarStream:
         self._entry_name = entry
         self._follow_links = follow_links
 
-    async def pieces(self) -> AsyncIterator[bytes]:
+    async def iter_chunks(self) -> AsyncIterator[bytes]:
         """Yield the archive.
 
         Raises:
@@ -249,7 +251,7 @@ class TarStream:
         return member
 
 
-def unpack(file: IO[bytes], place: Path, *, keep_owner: bool, name: str = "") -> int:
+def unpack_archive(file: IO[bytes], place: Path, *, keep_owner: bool, name: str = "") -> int:
     """Unpack the archive of one path by the rules of `docker cp`; return the bytes written.
 
     Nothing outside of `place` is written: an archive from a container is not trusted.

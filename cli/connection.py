@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, TypeVar
 
 from dray.cli.access import renewal
-from dray.cli.access.contexts import Contexts, config_directory
+from dray.cli.access.contexts import ContextStore, config_directory
 from dray.client import Client
 from dray.clock import SystemClock
 from dray.errors import DrayError, FailedPrecondition, Unavailable
@@ -22,13 +22,13 @@ if TYPE_CHECKING:
     from dray.tls import Tls
     from dray.views import ResponseHeader
 
-__all__ = ["ask", "connected", "print_warnings", "refresh_context"]
+__all__ = ["call_cluster", "open_client", "print_warnings", "reload_context"]
 
 T = TypeVar("T")
 
 
 @contextlib.asynccontextmanager
-async def connected(context: Context, *, for_task: TaskId | None = None) -> AsyncIterator[Client]:
+async def open_client(context: Context, *, for_task: TaskId | None = None) -> AsyncIterator[Client]:
     """Yield a client of the configured cluster, and close it afterwards.
 
     Args:
@@ -39,10 +39,10 @@ async def connected(context: Context, *, for_task: TaskId | None = None) -> Asyn
     if settings.problem is not None:
         raise settings.problem
     saved, now_unix_s = settings.context, SystemClock().unix_s()
-    if saved is not None and renewal.is_misdated(saved, now_unix_s):
-        contexts = Contexts(config_directory(dict(settings.environment)))
-        saved = await asyncio.to_thread(contexts.fall_back, saved, now_unix_s)
-    if saved is not None and saved.ends_unix_s <= now_unix_s:
+    if saved is not None and renewal.is_outside_validity_period(saved, now_unix_s):
+        contexts = ContextStore(config_directory(dict(settings.environment)))
+        saved = await asyncio.to_thread(contexts.restore_previous_certificate, saved, now_unix_s)
+    if saved is not None and saved.cert_expires_unix_s <= now_unix_s:
         raise _expired_login_error(saved)
     files = settings.tls_files
     tls = None if files is None else await asyncio.to_thread(files.read)
@@ -60,15 +60,15 @@ async def connected(context: Context, *, for_task: TaskId | None = None) -> Asyn
             raise
     addresses = client.scheduler_addresses
     if saved is not None and set(addresses) - set(map(str, saved.hosts)):
-        contexts = Contexts(config_directory(dict(settings.environment)))
-        await asyncio.to_thread(contexts.add_hosts, saved.name, addresses)
-    if saved is not None and renewal.is_due(saved, now_unix_s):
+        contexts = ContextStore(config_directory(dict(settings.environment)))
+        await asyncio.to_thread(contexts.add_scheduler_addresses, saved.name, addresses)
+    if saved is not None and renewal.is_renewal_due(saved, now_unix_s):
         await asyncio.to_thread(
-            renewal.start_renewal, saved, dict(settings.environment), now_unix_s
+            renewal.start_background_renewal, saved, dict(settings.environment), now_unix_s
         )
 
 
-def refresh_context(context: Context, host: HostPort) -> Context:
+def reload_context(context: Context, host: HostPort) -> Context:
     """Return the context with which a long-running command reconnects.
 
     The saved context is read again: its certificate or CA may have expired and been renewed by
@@ -84,7 +84,7 @@ def refresh_context(context: Context, host: HostPort) -> Context:
     settings = context.settings
     saved, index = settings.context, settings.hosts.index(host)
     if saved is not None:
-        saved = Contexts(config_directory(dict(settings.environment))).read(saved.name)
+        saved = ContextStore(config_directory(dict(settings.environment))).read(saved.name)
     hosts = settings.hosts[index:] + settings.hosts[:index]
     return replace(context, settings=replace(settings, hosts=hosts, context=saved))
 
@@ -111,19 +111,19 @@ async def _diagnose_connection(saved: SavedContext, host: HostPort, tls: Tls) ->
     except Unavailable:
         return  # the original error already says so
     match result:
-        case ProbeResult.OTHERS:
+        case ProbeResult.OTHER_CLUSTER:
             raise FailedPrecondition(
                 f"{host} belongs to another cluster than the context {saved.name}", hint=hint
             )
-        case ProbeResult.REFUSES:
+        case ProbeResult.CERTIFICATE_REJECTED:
             raise FailedPrecondition(
                 f"{host} does not accept the certificate of the context {saved.name}", hint=hint
             )
-        case ProbeResult.OURS:
+        case ProbeResult.ACCEPTED:
             return
 
 
-def ask(context: Context, question: Callable[[Client], Awaitable[T]]) -> T:
+def call_cluster(context: Context, question: Callable[[Client], Awaitable[T]]) -> T:
     """Run one call with a new client and event loop, and print the response's warnings.
 
     Raises:
@@ -132,7 +132,7 @@ def ask(context: Context, question: Callable[[Client], Awaitable[T]]) -> T:
     responses: list[T] = []  # not the task's result: `asyncio.run` takes the `repr` of that
 
     async def run() -> None:
-        async with connected(context) as client:
+        async with open_client(context) as client:
             responses.append(await question(client))
 
     asyncio.run(run())

@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, replace
 
 from dray.addresses import HostPort
-from dray.cli.connection import connected, refresh_context
+from dray.cli.connection import open_client, reload_context
 from dray.cli.context import Context
 from dray.client import Client
 from dray.names import TaskId
@@ -22,13 +22,13 @@ class ContextConnector:
     Attributes:
         context: The connection settings.
         for_task: The local task on whose behalf it connects, with the node's certificate.
-        renewed: Returns the settings for reconnecting, from the previous ones and the scheduler to
-            try first; blocks.
+        context_reloader: Returns the settings for reconnecting, from the previous ones and the
+            scheduler to try first; blocks.
     """
 
     context: Context
     for_task: TaskId | None = None
-    renewed: Callable[[Context, HostPort], Context] = refresh_context
+    context_reloader: Callable[[Context, HostPort], Context] = reload_context
 
     @property
     def key(self) -> Hashable:
@@ -38,8 +38,8 @@ class ContextConnector:
 
     def connect(self) -> AbstractAsyncContextManager[Client]:
         """Return a context manager that opens a client and closes it."""
-        return connected(self.context, for_task=self.for_task)
+        return open_client(self.context, for_task=self.for_task)
 
     def refresh(self, host: HostPort) -> ContextConnector:
         """Return a connector whose settings were read again. Blocks."""
-        return replace(self, context=self.renewed(self.context, host))
+        return replace(self, context=self.context_reloader(self.context, host))

@@ -27,13 +27,13 @@ class Context:
     out: TextIO
     err: TextIO
 
-    def show(self, view: View) -> None:
+    def print_result(self, view: View) -> None:
         """Write a result in the format that was asked for, by default a table."""
-        from dray.cli.console.render import show
+        from dray.cli.console.render import write_view
 
         chosen = self.settings.output_format or OutputFormat.TABLE
         environment = dict(self.settings.environment)
-        show(view, chosen, self.out, is_color=self.settings.is_color, environment=environment)
+        write_view(view, chosen, self.out, is_color=self.settings.is_color, environment=environment)
 
     def warn(self, text: str) -> None:
         """Print a message to standard error."""

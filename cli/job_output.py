@@ -7,7 +7,7 @@ import contextlib
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.console.status_line import StatusLine
-from dray.cli.views.log_lines import LinePrinter
+from dray.cli.views.log_lines import LogLineFormatter
 from dray.errors import DrayError, FailedPrecondition
 from dray.views import LogLine, LogPositions, LogQuery, LogStream, SlotState, WatchKind
 
@@ -19,14 +19,16 @@ if TYPE_CHECKING:
     from dray.names import TaskId
     from dray.views import Run
 
-__all__ = ["FollowedRun"]
+__all__ = ["JobRunFollower"]
 
 RETRY_INTERVAL_S: Final = 1.0  # after the log stream broke
-STALL_TIMEOUT_S: Final = 5.0  # without a line, after which the stream is not waited for any more
+LOG_STALL_TIMEOUT_S: Final = (
+    5.0  # without a line, after which the stream is not waited for any more
+)
 _WAITING_STATES: Final = frozenset({SlotState.PENDING, SlotState.STARTING})
 
 
-class FollowedRun:
+class JobRunFollower:
     """A job run whose output is copied to this process's stdout and stderr."""
 
     def __init__(self, client: Client, context: Context, project: str, name: str) -> None:
@@ -37,14 +39,14 @@ class FollowedRun:
         self._run_name = name
         self._log_positions = LogPositions()
         self._formatters_by_stream = {
-            stream: LinePrinter(has_prefix=False, has_time=False, is_color=False)
+            stream: LogLineFormatter(has_prefix=False, has_time=False, is_color=False)
             for stream in LogStream
         }
         self._last_printed_ns_by_attempt: dict[
             tuple[TaskId, int], int
         ] = {}  # time of each attempt's last line
         self._line_printed = asyncio.Event()
-        self.is_silent = True
+        self.has_no_output = True
         """Whether it has written nothing yet."""
 
     async def stream_until_finished(self) -> None:
@@ -75,9 +77,9 @@ class FollowedRun:
         query = LogQuery(self._project, (self._run_name,), tail=1)
         with contextlib.suppress(DrayError, TimeoutError):  # the caller asks for the rest
             last = [line async for reply in self._client.stream_logs(query) for line in reply.lines]
-            while not self.is_silent and not all(map(self._has_printed, last)):
+            while not self.has_no_output and not all(map(self._has_printed, last)):
                 self._line_printed.clear()
-                async with asyncio.timeout(STALL_TIMEOUT_S):
+                async with asyncio.timeout(LOG_STALL_TIMEOUT_S):
                     await self._line_printed.wait()
 
     def _has_printed(self, line: LogLine) -> bool:
@@ -128,13 +130,15 @@ class FollowedRun:
             self._log_positions.note((line,))
             self._last_printed_ns_by_attempt[line.task_id, line.attempt] = line.unix_ns
             self._line_printed.set()
-            self.is_silent = False
+            self.has_no_output = False
             file = self._context.err if line.stream is LogStream.STDERR else self._context.out
-            file.write(self._formatters_by_stream[line.stream or LogStream.STDOUT].text(line))
+            file.write(
+                self._formatters_by_stream[line.stream or LogStream.STDOUT].format_line(line)
+            )
         self._context.out.flush()
         self._context.err.flush()
 
-    async def exit_code(self, service: str, number: int) -> int:
+    async def fetch_exit_code(self, service: str, number: int) -> int:
         """Return the run's exit code.
 
         Raises:

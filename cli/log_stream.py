@@ -8,12 +8,12 @@ from dray.clock import SystemClock
 from dray.errors import DrayError, Unavailable
 from dray.views import LogPositions, LogQuery, StreamLogsResponse
 
-__all__ = ["log_replies"]
+__all__ = ["stream_logs_with_resume"]
 
 RETRY_INTERVAL_S = 1.0  # after a scheduler was lost
 
 
-async def log_replies(
+async def stream_logs_with_resume(
     query: LogQuery, stream: Callable[[LogQuery], AsyncIterator[StreamLogsResponse]]
 ) -> AsyncIterator[StreamLogsResponse]:
     """Yield the responses to a query; when following, resume where the stream broke.

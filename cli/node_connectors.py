@@ -17,15 +17,15 @@ from dray.cli.connector import ContextConnector
 from dray.cli.context import Context
 from dray.cli.settings import DEFAULT_HOSTS, CliSettings
 from dray.names import TaskId
-from dray.node.agent.disk.data_directory import Disk
+from dray.node.agent.disk.data_directory import DataDirectory
 
 if TYPE_CHECKING:
     from dray.node.settings import NodeSettings
 
-__all__ = ["Machine"]
+__all__ = ["NodeConnectorFactory"]
 
 
-class Machine:
+class NodeConnectorFactory:
     """The local node's settings for connecting to its cluster."""
 
     def __init__(self, context: Context, found: NodeSettings) -> None:
@@ -35,7 +35,7 @@ class Machine:
             context: The command's context, which is root's.
             found: The daemon's settings.
         """
-        self._node_storage = Disk(found.data_dir)
+        self._node_storage = DataDirectory(found.data_dir)
         files = found.tls_files
         self._context = context
         self._node_settings = replace(
@@ -48,9 +48,9 @@ class Machine:
             context=None,
             problem=None,
         )
-        self.engine = Path(found.docker_host.removeprefix("unix://"))
+        self.engine_socket_path = Path(found.docker_host.removeprefix("unix://"))
 
-    def access(self, task: TaskId | None) -> Context:
+    def context_for_caller(self, task: TaskId | None) -> Context:
         """Return the connection settings for a task, or for root if `task` is None. Blocks.
 
         Raises:
@@ -71,6 +71,8 @@ class Machine:
         hosts = tuple(dict.fromkeys((*self._node_settings.hosts, *schedulers)))
         return replace(self._context, settings=replace(self._node_settings, hosts=hosts))
 
-    def connector(self, task: TaskId | None) -> ContextConnector:
-        """Return a connector that calls `access` again whenever it reconnects. Blocks."""
-        return ContextConnector(self.access(task), task, lambda *_: self.access(task))
+    def connector_for_caller(self, task: TaskId | None) -> ContextConnector:
+        """Return a connector that calls `context_for_caller` again whenever it reconnects. Blocks."""
+        return ContextConnector(
+            self.context_for_caller(task), task, lambda *_: self.context_for_caller(task)
+        )

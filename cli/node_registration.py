@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final, Protocol
 
 from dray.addresses import HostPort
-from dray.cli.connection import connected
+from dray.cli.connection import open_client
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
 from dray.cli.wait.drained import predict_drain_problems
@@ -20,14 +20,14 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.tls import TlsFiles
 
-__all__ = ["ClusterNode", "Node", "open_cluster_node"]
+__all__ = ["LocalNodeIdentity", "RegisteredNode", "open_registered_node"]
 
 _STATES_WITH_CONTAINER: Final = frozenset(
     {SlotState.STARTING, SlotState.RUNNING, SlotState.UNHEALTHY, SlotState.STOPPING}
 )
 
 
-class Node(Protocol):
+class LocalNodeIdentity(Protocol):
     """The node daemon's stored identity and connection settings; see `dray.node.cleanup.Former`."""
 
     @property
@@ -51,7 +51,7 @@ class Node(Protocol):
         """Whether the daemon connects without TLS."""
 
 
-class ClusterNode:
+class RegisteredNode:
     """A node of a cluster; a `Registry` of `dray.host.leaving`."""
 
     def __init__(self, client: Client, node_id: str) -> None:
@@ -59,10 +59,12 @@ class ClusterNode:
         self._client = client
         self._node_id = node_id
 
-    async def stays(self) -> str:
+    async def describe_unmovable_tasks(self) -> str:
         """Return which tasks could not move away, as a sentence; empty: all can."""
         with contextlib.suppress(NotFound):
-            return (await predict_drain_problems(self._client, self._node_id)).staying
+            return (
+                await predict_drain_problems(self._client, self._node_id)
+            ).unmovable_tasks_warning
         return ""
 
     async def drain(self) -> None:
@@ -70,7 +72,7 @@ class ClusterNode:
         with contextlib.suppress(NotFound):
             await self._client.update_node(self._node_id, availability=Availability.DRAIN)
 
-    async def services(self) -> Sequence[str]:
+    async def list_task_service_names(self) -> Sequence[str]:
         """Return the services that still have tasks here, one for each task."""
         with contextlib.suppress(NotFound):
             tasks = (await self._client.list_tasks(node=self._node_id)).tasks
@@ -88,7 +90,9 @@ class ClusterNode:
 
 
 @contextlib.asynccontextmanager
-async def open_cluster_node(context: Context, node: Node) -> AsyncIterator[ClusterNode | None]:
+async def open_registered_node(
+    context: Context, node: LocalNodeIdentity
+) -> AsyncIterator[RegisteredNode | None]:
     """Yield a handle for changing the node; None if the cluster is unreachable or refuses.
 
     The daemon's credentials are tried first, then the user's.
@@ -97,18 +101,20 @@ async def open_cluster_node(context: Context, node: Node) -> AsyncIterator[Clust
         async with contextlib.AsyncExitStack() as stack:
             try:
                 client = await stack.enter_async_context(
-                    connected(replace(context, settings=settings))
+                    open_client(replace(context, settings=settings))
                 )
                 is_ours = await _is_permitted_to_drain(client, node)
             except (DrayError, OSError):
                 continue
             if is_ours:
-                yield ClusterNode(client, node.node_id)
+                yield RegisteredNode(client, node.node_id)
                 return
     yield None
 
 
-def _connection_settings_to_try(user_settings: CliSettings, node: Node) -> Iterator[CliSettings]:
+def _connection_settings_to_try(
+    user_settings: CliSettings, node: LocalNodeIdentity
+) -> Iterator[CliSettings]:
     tls = node.tls
     yield replace(
         user_settings,
@@ -123,7 +129,7 @@ def _connection_settings_to_try(user_settings: CliSettings, node: Node) -> Itera
     yield user_settings
 
 
-async def _is_permitted_to_drain(client: Client, node: Node) -> bool:
+async def _is_permitted_to_drain(client: Client, node: LocalNodeIdentity) -> bool:
     """Return whether this is the node's cluster, and it would let us drain the node.
 
     Raises:

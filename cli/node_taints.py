@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from dray.cli.command_line.taints import edit_taints
-from dray.cli.connection import ask
-from dray.cli.console.confirm import is_confirmed
+from dray.cli.connection import call_cluster
+from dray.cli.console.confirm import ask_yes_no
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.cli.views.taints import TaintsView, describe_evictions, describe_update_risk, format_taint
 from dray.cli.views.text import pluralize
@@ -22,16 +22,16 @@ from dray.views import Node, RolloutState, SlotState, UpdateNodeResponse
 if TYPE_CHECKING:
     from dray.cli.context import Context
 
-__all__ = ["run_taint"]
+__all__ = ["run_taint_command"]
 
 
-def run_taint(args: argparse.Namespace, context: Context) -> ExitCode:
+def run_taint_command(args: argparse.Namespace, context: Context) -> ExitCode:
     """List the taints; or print what the edits do to running tasks, and apply them."""
-    node = ask(context, lambda client: client.get_node(args.node)).node
+    node = call_cluster(context, lambda client: client.get_node(args.node)).node
     assert node is not None
     name, current = node.record.name, node.record.taints
     if not args.taints:
-        context.show(TaintsView(current))
+        context.print_result(TaintsView(current))
         return ExitCode.CONVERGED
     wanted = edit_taints(current, args.taints)
     added = [taint for taint in wanted if taint not in current]
@@ -39,8 +39,12 @@ def run_taint(args: argparse.Namespace, context: Context) -> ExitCode:
     if not added and not removed:
         print(f"node {name}: no change", file=context.out)
         return ExitCode.CONVERGED
-    evictions = ask(context, lambda client: _predict_evictions(client, node, wanted, added))
-    intolerant = ask(context, lambda client: _list_slots_without_toleration(client, name, added))
+    evictions = call_cluster(
+        context, lambda client: _predict_evictions(client, node, wanted, added)
+    )
+    intolerant = call_cluster(
+        context, lambda client: _list_slots_without_toleration(client, name, added)
+    )
     if evictions:
         count = pluralize(len(evictions), "task")
         print(f"node {name} has {count} without a toleration:", file=context.out)
@@ -48,7 +52,7 @@ def run_taint(args: argparse.Namespace, context: Context) -> ExitCode:
         if not args.dry_run and not args.yes:
             _require_confirmation(context, f"Evict {count} from {name}?")
     if not args.dry_run:
-        ask(context, lambda client: _write_taints(client, node, wanted, is_dry_run=False))
+        call_cluster(context, lambda client: _write_taints(client, node, wanted, is_dry_run=False))
     for verb, taints in (("removed", removed), ("set", added)):
         for taint in taints:
             outcome = f"would be {verb}" if args.dry_run else verb
@@ -67,7 +71,7 @@ def _require_confirmation(context: Context, question: str) -> None:
             "nothing was changed: evicting tasks needs confirmation, and this is not a terminal",
             hint="add --yes, or use NoSchedule to keep running tasks",
         )
-    if not is_confirmed(context, question):
+    if not ask_yes_no(context, question):
         raise FailedPrecondition("nothing was changed")
 
 

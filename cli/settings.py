@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from dray.addresses import HostPort, parse_host_ports
-from dray.cli.access.contexts import Contexts, config_directory
+from dray.cli.access.contexts import ContextStore, config_directory
 from dray.cli.access.saved_context import SavedContext
 from dray.cli.exit_status import UsageError
 from dray.cluster.ports import API_PORT
@@ -36,7 +36,7 @@ _TRUE_WORDS: Final = frozenset({"1", "true", "yes", "on"})
 _FALSE_WORDS: Final = frozenset({"0", "false", "no", "off", ""})
 
 # Setting, and the variable that sets it.
-_VARIABLES: Final[Mapping[str, str]] = {
+_ENV_VARIABLE_BY_SETTING: Final[Mapping[str, str]] = {
     "context": "DRAY_CONTEXT",
     "host": "DRAY_HOST",
     "format": "DRAY_FORMAT",
@@ -46,7 +46,9 @@ _VARIABLES: Final[Mapping[str, str]] = {
     "tls_ca": "DRAY_TLS_CA",
 }
 _TLS_SETTING_NAMES: Final = ("tls_cert", "tls_key", "tls_ca")
-_IN_FILE: Final = _VARIABLES.keys() - {"context"}  # the current context is named in a separate file
+_CONFIG_FILE_KEYS: Final = _ENV_VARIABLE_BY_SETTING.keys() - {
+    "context"
+}  # the current context is named in a separate file
 
 
 class OutputFormat(enum.Enum):
@@ -117,13 +119,17 @@ class CliSettings:
         """
         environ = os.environ if environment is None else environment
         from_environment = {
-            name: (environ[key], key) for name, key in _VARIABLES.items() if environ.get(key)
+            name: (environ[key], key)
+            for name, key in _ENV_VARIABLE_BY_SETTING.items()
+            if environ.get(key)
         }
         from_flags = {
-            name: (flags[name], f"--{name}") for name in _VARIABLES if flags.get(name) is not None
+            name: (flags[name], f"--{name}")
+            for name in _ENV_VARIABLE_BY_SETTING
+            if flags.get(name) is not None
         }
         saved, problem = _select_saved_context(
-            from_flags, from_environment, Contexts(config_directory(environ))
+            from_flags, from_environment, ContextStore(config_directory(environ))
         )
         if saved is not None:
             from_context = _settings_from_context(saved)
@@ -141,7 +147,7 @@ class CliSettings:
 def _select_saved_context(
     from_flags: Mapping[str, tuple[Any, str]],
     from_environment: Mapping[str, tuple[Any, str]],
-    contexts: Contexts,
+    contexts: ContextStore,
 ) -> tuple[SavedContext | None, UsageError | None]:
     """Return the context that applies, or the error from reading it; neither if none applies.
 
@@ -154,7 +160,7 @@ def _select_saved_context(
     if name is None and any(name in from_environment for name in _TLS_SETTING_NAMES):
         return None, None
     host = None if name else from_flags.get("host") or from_environment.get("host")
-    chosen = str((name or from_environment.get("context") or (contexts.in_use(), ""))[0])
+    chosen = str((name or from_environment.get("context") or (contexts.current_name(), ""))[0])
     if not chosen:
         return None, None
     try:
@@ -167,12 +173,12 @@ def _select_saved_context(
 
 
 def _settings_from_context(saved: SavedContext) -> dict[str, tuple[Any, str]]:
-    source = str(saved.folder)
+    source = str(saved.directory)
     return {
         "host": ([str(host) for host in saved.hosts], source),
-        "tls_cert": (saved.cert, source),
-        "tls_key": (saved.key, source),
-        "tls_ca": (saved.ca, source),
+        "tls_cert": (saved.cert_path, source),
+        "tls_key": (saved.key_path, source),
+        "tls_ca": (saved.ca_path, source),
     }
 
 
@@ -251,9 +257,9 @@ def _read_config_file(environ: Mapping[str, str]) -> dict[str, tuple[Any, str]]:
     if len(content) > CONFIG_BYTES_MAX:
         raise UsageError(f"{path} is larger than {CONFIG_BYTES_MAX} bytes")
     values = _parse_config_file(path, content)
-    unknown = sorted(values.keys() - _IN_FILE)
+    unknown = sorted(values.keys() - _CONFIG_FILE_KEYS)
     if unknown:
-        known = ", ".join(name for name in _VARIABLES if name in _IN_FILE)
+        known = ", ".join(name for name in _ENV_VARIABLE_BY_SETTING if name in _CONFIG_FILE_KEYS)
         raise UsageError(f"{path}: {', '.join(unknown)}: no such setting", hint=f"one of {known}")
     return {name: (value, str(path)) for name, value in values.items()}
 

@@ -15,13 +15,13 @@ from dray.addresses import HostPort
 from dray.client import Client
 from dray.clock import Clock
 from dray.docker_api.core.answers.cluster_objects import StoredProject
-from dray.docker_api.core.names import ProjectNames
+from dray.docker_api.core.names import ProjectResources
 from dray.errors import NotFound, Unavailable
 from dray.model import AttemptReport, ClusterRecord, ProjectSpec, ServiceKey, ServiceRecord
 from dray.names import TaskId
 from dray.views import ResponseHeader, Task
 
-__all__ = ["Cluster", "Connector"]
+__all__ = ["CachedCluster", "Connector"]
 
 _CLIENT_LIFETIME_S: Final = 600.0  # then it is replaced, to pick up renewed certificates
 _LEADER_TIMEOUT_S: Final = 20.0  # an election takes 3 to 8 s
@@ -58,12 +58,12 @@ class _SharedClient:
     """A client, the time until which it takes new calls, and its number of calls in progress."""
 
     client: Client
-    stack: contextlib.AsyncExitStack
-    until_s: float
-    users: int = 0
+    exit_stack: contextlib.AsyncExitStack
+    expires_at_s: float
+    active_calls: int = 0
 
 
-class Cluster:
+class CachedCluster:
     """Cached access to the cluster, with the permissions of the connector's user."""
 
     def __init__(self, connector: Connector, clock: Clock) -> None:
@@ -83,21 +83,23 @@ class Cluster:
     async def client(self) -> AsyncGenerator[Client, None]:
         """Yield the shared client."""
         shared = await self._get_shared_client()
-        shared.users += 1
+        shared.active_calls += 1
         try:
             yield shared.client
         except Unavailable:
-            shared.until_s = self._clock.monotonic_s()  # the schedulers may be elsewhere by now
+            shared.expires_at_s = (
+                self._clock.monotonic_s()
+            )  # the schedulers may be elsewhere by now
             raise
         finally:
-            shared.users -= 1
-            if shared is not self._current_client and not shared.users:
-                await shared.stack.aclose()
+            shared.active_calls -= 1
+            if shared is not self._current_client and not shared.active_calls:
+                await shared.exit_stack.aclose()
 
     async def _get_shared_client(self) -> _SharedClient:
         async with self._connect_lock:
             old, now_s = self._current_client, self._clock.monotonic_s()
-            if old is not None and now_s < old.until_s:
+            if old is not None and now_s < old.expires_at_s:
                 return old
             if old is not None:
                 host = old.client.channels.host
@@ -105,19 +107,19 @@ class Cluster:
             stack = contextlib.AsyncExitStack()
             client = await stack.enter_async_context(self._connector.connect())
             self._current_client = _SharedClient(client, stack, now_s + _CLIENT_LIFETIME_S)
-            if old is not None and not old.users:
-                await old.stack.aclose()
+            if old is not None and not old.active_calls:
+                await old.exit_stack.aclose()
             return self._current_client
 
     async def close(self) -> None:
         """Close the client."""
         if self._current_client is not None:
-            await self._current_client.stack.aclose()
+            await self._current_client.exit_stack.aclose()
             self._current_client = None
 
     # --- reading ---
 
-    async def observed(self, call: Callable[[], Awaitable[_ResponseT]]) -> _ResponseT:
+    async def retry_until_observed(self, call: Callable[[], Awaitable[_ResponseT]]) -> _ResponseT:
         """Repeat a call until its response includes observed task state, which needs a leader.
 
         Raises:
@@ -133,14 +135,14 @@ class Cluster:
             await self._clock.sleep(_POLL_INTERVAL_S)
         return reply
 
-    async def record(self, client: Client) -> ClusterRecord:
+    async def get_cluster_record(self, client: Client) -> ClusterRecord:
         """Return the cluster's record, fetched once."""
         if self._cluster_record is None:
             self._cluster_record = (await client.get_cluster_info()).cluster
         assert self._cluster_record is not None
         return self._cluster_record
 
-    async def projects(self, client: Client) -> Sequence[StoredProject]:
+    async def fetch_projects(self, client: Client) -> Sequence[StoredProject]:
         """Return all projects; only those that have changed are fetched."""
         semaphore = asyncio.Semaphore(_CONCURRENT_FETCHES_MAX)
 
@@ -168,14 +170,17 @@ class Cluster:
         self._projects_by_name = projects
         return [projects[name] for name in sorted(projects)]
 
-    async def names(self, client: Client) -> Callable[[str], ProjectNames]:
+    async def fetch_project_names(self, client: Client) -> Callable[[str], ProjectResources]:
         """Return a function that gives the resource names of a project."""
         by_project = {
-            stored.spec.name: ProjectNames.of(stored.spec) for stored in await self.projects(client)
+            stored.spec.name: ProjectResources.from_spec(stored.spec)
+            for stored in await self.fetch_projects(client)
         }
-        return lambda name: by_project.get(name) or ProjectNames.of(ProjectSpec(name))
+        return lambda name: by_project.get(name) or ProjectResources.from_spec(ProjectSpec(name))
 
-    async def revision(self, client: Client, newest: ServiceRecord, number: int) -> ServiceRecord:
+    async def get_service_revision(
+        self, client: Client, newest: ServiceRecord, number: int
+    ) -> ServiceRecord:
         """Return a revision of a service; the newest if that one is not kept any more."""
         if number in (0, newest.revision):
             return newest
@@ -191,7 +196,7 @@ class Cluster:
             self._cached_revisions[key] = reply.service.record
         return self._cached_revisions[key]
 
-    def with_last_reports(self, tasks: Sequence[Task]) -> list[Task]:
+    def fill_in_last_reports(self, tasks: Sequence[Task]) -> list[Task]:
         """Return the tasks, filling in the last known report where the current one is missing.
 
         After an election the nodes need a moment to reconnect. A load balancer that uses this API

@@ -11,11 +11,11 @@ from typing import Any, Final
 
 import h11
 
-from dray.docker_api.incoming import CHUNK_BYTES, HEAD_BYTES_MAX, IncomingRequest
+from dray.docker_api.incoming import CHUNK_BYTES, HEADER_BYTES_MAX, IncomingRequest
 from dray.errors import InvalidRequest, PeerMisbehaved, Unavailable
 from dray.utils.http_client import HttpResponse, Transport, send_request
 
-__all__ = ["Engine", "EngineReply"]
+__all__ = ["EngineProxy", "EngineReply"]
 
 _REPLY_BYTES_MAX: Final = 67_108_864  # for our own requests: network lists, `/info`
 
@@ -44,10 +44,10 @@ class _ResponseTracker:
     """Parses a proxied response to find where it ends."""
 
     def __init__(self, request: IncomingRequest) -> None:
-        self.is_over = False
-        self.is_tunnel = asyncio.Event()  # raw bytes both ways until one side closes
+        self.is_complete = False
+        self.tunnel_started = asyncio.Event()  # raw bytes both ways until one side closes
         self._has_body = request.method != "HEAD"
-        self._parser = h11.Connection(h11.CLIENT, max_incomplete_event_size=HEAD_BYTES_MAX)
+        self._parser = h11.Connection(h11.CLIENT, max_incomplete_event_size=HEADER_BYTES_MAX)
         headers = [("host", "engine")]
         headers += [
             (name, value) for name, value in request.headers.items() if name in _UPGRADE_HEADERS
@@ -61,34 +61,34 @@ class _ResponseTracker:
     @property
     def can_keep_alive(self) -> bool:
         """Whether the connection can have another request."""
-        return self.is_over and self._parser.their_state is h11.DONE
+        return self.is_complete and self._parser.their_state is h11.DONE
 
-    def take(self, data: bytes) -> None:
+    def feed(self, data: bytes) -> None:
         """Parse the next bytes of the response."""
-        if self.is_tunnel.is_set():
+        if self.tunnel_started.is_set():
             return
         try:
             self._parser.receive_data(data)
-            while not self.is_over and self._handle_event(self._parser.next_event()):
+            while not self.is_complete and self._handle_event(self._parser.next_event()):
                 pass
         except h11.ProtocolError:  # tunnel it: the client may understand it
-            self.is_tunnel.set()
+            self.tunnel_started.set()
 
     def _handle_event(self, event: object) -> bool:
         """Handle one parser event; return whether to fetch another."""
         match event:
             case h11.InformationalResponse(status_code=101):
-                self.is_tunnel.set()
+                self.tunnel_started.set()
             case h11.Response() as response:
                 if self._has_body and _is_close_delimited(response):
-                    self.is_tunnel.set()
+                    self.tunnel_started.set()
             case h11.EndOfMessage():
-                self.is_over = True
+                self.is_complete = True
             case h11.Data() | h11.InformationalResponse():
                 pass
             case _:
                 return False
-        return not self.is_tunnel.is_set()
+        return not self.tunnel_started.is_set()
 
 
 _UPGRADE_HEADERS: Final = frozenset({"connection", "upgrade"})
@@ -101,7 +101,7 @@ def _is_close_delimited(response: h11.Response) -> bool:
     return not is_framed and response.status_code not in (204, 304)
 
 
-class Engine:
+class EngineProxy:
     """The Docker Engine behind a Unix socket."""
 
     def __init__(self, path: str) -> None:
@@ -134,24 +134,24 @@ class Engine:
         from_engine, to_engine = await self._connect()
         tracker = _ResponseTracker(request)
         sending = asyncio.create_task(
-            _forward_request(request, reader, to_engine, tracker.is_tunnel)
+            _forward_request(request, reader, to_engine, tracker.tunnel_started)
         )
         try:
-            while not tracker.is_over and (data := await from_engine.read(CHUNK_BYTES)):
+            while not tracker.is_complete and (data := await from_engine.read(CHUNK_BYTES)):
                 writer.write(data)
                 await writer.drain()
-                tracker.take(data)
+                tracker.feed(data)
         finally:
             sending.cancel()
             await asyncio.wait({sending})
             to_engine.close()
         with contextlib.suppress(asyncio.CancelledError, OSError):
             sending.result()
-        return tracker.can_keep_alive and request.is_whole
+        return tracker.can_keep_alive and request.is_complete
 
     # --- the server's own requests ---
 
-    async def ask(
+    async def request(
         self, method: str, uri: str, headers: Mapping[str, str] | None = None
     ) -> EngineReply:
         """Send a request without a body and return the engine's response.
@@ -166,7 +166,7 @@ class Engine:
             raise PeerMisbehaved(f"the Docker Engine's response to {uri} is too large")
         return EngineReply(response.status, response.headers, content)
 
-    async def lines(self, uri: str) -> AsyncGenerator[bytes, None]:
+    async def stream_lines(self, uri: str) -> AsyncGenerator[bytes, None]:
         """Yield the lines of a stream, each with its end.
 
         Raises:
@@ -184,7 +184,7 @@ class Engine:
                 *complete, rest = (rest + piece).split(b"\n")
                 for line in complete:
                     yield line + b"\n"
-                if len(rest) > HEAD_BYTES_MAX:
+                if len(rest) > HEADER_BYTES_MAX:
                     raise PeerMisbehaved("a line of the engine's events is too long")
 
     @contextlib.asynccontextmanager
@@ -224,11 +224,11 @@ async def _forward_request(
 
     A client's half-close is forwarded too, so that the engine cancels the operation.
     """
-    data = request.take()
+    data = request.take_unforwarded_bytes()
     while True:
         writer.write(data)
         await writer.drain()
-        if request.is_whole:
+        if request.is_complete:
             break
         if not (data := await reader.read(CHUNK_BYTES)):
             writer.write_eof()
@@ -238,16 +238,16 @@ async def _forward_request(
         except h11.RemoteProtocolError:
             writer.transport.abort()  # it would wait for the rest
             raise
-        data = request.take()
+        data = request.take_unforwarded_bytes()
     while not is_tunnel.is_set():
-        if request.behind:
+        if request.trailing_data:
             await is_tunnel.wait()  # until then it may be the next request
         elif data := await reader.read(CHUNK_BYTES):
-            request.behind = data
+            request.trailing_data = data
         else:
             writer.write_eof()
             return
-    data, request.behind = request.behind, b""
+    data, request.trailing_data = request.trailing_data, b""
     while True:
         writer.write(data)
         await writer.drain()

@@ -10,22 +10,22 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
 from dray.clock import Clock
-from dray.docker_api.cluster import Cluster
+from dray.docker_api.cluster import CachedCluster
 from dray.docker_api.core.answers.swarm_events import (
-    event_message,
+    event_to_json,
     matches_filters,
     wants_engine_events,
     wants_swarm_events,
 )
 from dray.docker_api.core.entries import Filters, parse_filters
 from dray.docker_api.core.routes import Route
-from dray.docker_api.engine import Engine
-from dray.docker_api.replies import HandlerResult, Stream
+from dray.docker_api.engine import EngineProxy
+from dray.docker_api.replies import HandlerResult, StreamReply
 from dray.errors import DrayError
 from dray.model import Event
 from dray.views import WatchKind
 
-__all__ = ["Events"]
+__all__ = ["EventsHandler"]
 
 _QUEUE_SIZE: Final = 100  # events that wait for a slow reader
 _RETRY_INTERVAL_S: Final = 10.0  # after the cluster's event stream fails
@@ -39,7 +39,7 @@ class _TimeRange:
     since_s: float | None
     until_s: float | None
 
-    def has(self, event: Event, *, is_new: bool) -> bool:
+    def includes(self, event: Event, *, is_new: bool) -> bool:
         """Return whether an event is wanted."""
         if self.until_s is not None and event.unix_s > self.until_s:
             return False
@@ -51,18 +51,18 @@ class _EventCursor:
     """The position in the cluster's event stream.
 
     Attributes:
-        is_new: The initial backlog has been read, so further events are new.
-        last: The highest sequence number seen.
+        is_backlog_read: The initial backlog has been read, so further events are new.
+        last_sequence: The highest sequence number seen.
     """
 
-    is_new: bool = False
-    last: int = 0
+    is_backlog_read: bool = False
+    last_sequence: int = 0
 
 
-class Events:
+class EventsHandler:
     """The handler of `/events`."""
 
-    def __init__(self, cluster: Cluster, engine: Engine, clock: Clock) -> None:
+    def __init__(self, cluster: CachedCluster, engine: EngineProxy, clock: Clock) -> None:
         """Use the cluster and the engine as event sources."""
         self._cluster = cluster
         self._engine = engine
@@ -70,12 +70,12 @@ class Events:
 
     async def stream(self, target: Route) -> HandlerResult:
         """Stream events; return None to let the engine serve a request for local events only."""
-        filters = parse_filters(target.value("filters"))
+        filters = parse_filters(target.get_query_value("filters"))
         if not wants_swarm_events(filters):
             return None
-        period = _TimeRange(target.unix_s("since"), target.unix_s("until"))
-        kind = "jsonl" if target.version >= (1, 52) else "json"
-        return Stream(self._merge_events(target.uri, filters, period), f"application/{kind}")
+        period = _TimeRange(target.get_query_unix_s("since"), target.get_query_unix_s("until"))
+        kind = "jsonl" if target.api_version >= (1, 52) else "json"
+        return StreamReply(self._merge_events(target.uri, filters, period), f"application/{kind}")
 
     async def _merge_events(
         self, uri: str, filters: Filters, period: _TimeRange
@@ -89,7 +89,7 @@ class Events:
         sources = []
         if wants_engine_events(filters):
             with contextlib.suppress(DrayError):  # without an engine the cluster's events go on
-                await self._engine.ask("GET", "/_ping")
+                await self._engine.request("GET", "/_ping")
                 sources.append(self._pump_engine_events(uri, queue))
         if sources and period.until_s is None:
             sources.append(self._pump_cluster_events_forever(filters, period, queue))
@@ -106,7 +106,7 @@ class Events:
             await asyncio.wait(running)
 
     async def _pump_engine_events(self, uri: str, queue: _EventQueue) -> None:
-        async with contextlib.aclosing(self._engine.lines(uri)) as lines:
+        async with contextlib.aclosing(self._engine.stream_lines(uri)) as lines:
             async for line in lines:
                 await queue.put(line)
 
@@ -135,16 +135,18 @@ class Events:
                     async for reply in client.watch([WatchKind.EVENT], is_patient=True):
                         for event in [change.event for change in reply.changes if change.event]:
                             is_duplicate = (
-                                event.sequence <= cursor.last
+                                event.sequence <= cursor.last_sequence
                             )  # after a break all come again
-                            cursor.last = max(cursor.last, event.sequence)
-                            if is_duplicate or not period.has(event, is_new=cursor.is_new):
+                            cursor.last_sequence = max(cursor.last_sequence, event.sequence)
+                            if is_duplicate or not period.includes(
+                                event, is_new=cursor.is_backlog_read
+                            ):
                                 continue
-                            message = event_message(event, ids)
+                            message = event_to_json(event, ids)
                             if message is not None and matches_filters(message, filters):
                                 await queue.put(json.dumps(message).encode() + b"\n")
-                        cursor.is_new |= reply.is_complete
-                        if cursor.is_new and remaining_s == 0:
+                        cursor.is_backlog_read |= reply.is_complete
+                        if cursor.is_backlog_read and remaining_s == 0:
                             return
 
 

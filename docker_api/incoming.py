@@ -9,10 +9,10 @@ import h11
 
 from dray.errors import InvalidRequest
 
-__all__ = ["CHUNK_BYTES", "HEAD_BYTES_MAX", "IncomingRequest"]
+__all__ = ["CHUNK_BYTES", "HEADER_BYTES_MAX", "IncomingRequest"]
 
 CHUNK_BYTES: Final = 65_536  # per read, so that a slow reader applies backpressure
-HEAD_BYTES_MAX: Final = 1_048_576  # as the engine's; `docker build` sends all credentials in it
+HEADER_BYTES_MAX: Final = 1_048_576  # as the engine's; `docker build` sends all credentials in it
 _BODY_BYTES_MAX: Final = 16_777_216  # of a request that the cluster serves
 
 
@@ -24,16 +24,16 @@ class IncomingRequest:
         method: "GET" …
         uri: The path and query as sent.
         headers: By lower-case name.
-        is_whole: Whether the request has been received completely.
-        behind: Bytes after its end: the next request, or data of a hijacked connection.
+        is_complete: Whether the request has been received completely.
+        trailing_data: Bytes after its end: the next request, or data of a hijacked connection.
     """
 
     def __init__(self) -> None:
-        self.parser = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
+        self.parser = h11.Connection(h11.SERVER, max_incomplete_event_size=HEADER_BYTES_MAX)
         self.method = self.uri = ""
         self.headers: dict[str, str] = {}
-        self.is_whole = False
-        self.behind = b""
+        self.is_complete = False
+        self.trailing_data = b""
         self._unforwarded_bytes = bytearray()
         self._body = bytearray()
 
@@ -75,28 +75,28 @@ class IncomingRequest:
                     if len(self._body) <= _BODY_BYTES_MAX:
                         self._body += piece.data
                 case h11.EndOfMessage():
-                    self.is_whole = True
-                    self.behind = self.parser.trailing_data[0]
+                    self.is_complete = True
+                    self.trailing_data = self.parser.trailing_data[0]
                     break
                 case _:  # more is needed
                     break
-        self._unforwarded_bytes += data[: len(data) - len(self.behind)]
+        self._unforwarded_bytes += data[: len(data) - len(self.trailing_data)]
 
     def change_uri(self, uri: str) -> None:
-        """Rewrite the path and query for proxying; call this before `take`."""
+        """Rewrite the path and query for proxying; call this before `take_unforwarded_bytes`."""
         self._unforwarded_bytes = self._unforwarded_bytes.replace(
             self.uri.encode(), uri.encode(), 1
         )
         self.uri = uri
 
-    def take(self) -> bytes:
+    def take_unforwarded_bytes(self) -> bytes:
         """Return the raw bytes that are not forwarded yet, and discard the buffered body."""
         data = bytes(self._unforwarded_bytes)
         self._unforwarded_bytes.clear()
         self._body.clear()
         return data
 
-    async def body(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bytes:
+    async def read_body(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bytes:
         """Read the request to its end, and return its body.
 
         Raises:
@@ -106,7 +106,7 @@ class IncomingRequest:
         if self.parser.they_are_waiting_for_100_continue:
             proceed = h11.InformationalResponse(status_code=100, headers=[])
             writer.write(self.parser.send(proceed) or b"")
-        while not self.is_whole:
+        while not self.is_complete:
             if len(self._body) > _BODY_BYTES_MAX:
                 raise InvalidRequest(f"the request body is larger than {_BODY_BYTES_MAX} bytes")
             data = await reader.read(CHUNK_BYTES)

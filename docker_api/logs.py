@@ -8,27 +8,32 @@ from typing import Final
 
 from dray.client import Client
 from dray.clock import Clock
-from dray.docker_api.cluster import Cluster
-from dray.docker_api.core.answers.log_frames import SYSTEM_ERROR, LogFormat, frame, log_line
-from dray.docker_api.core.names import service_id
+from dray.docker_api.cluster import CachedCluster
+from dray.docker_api.core.answers.log_frames import (
+    SYSTEM_ERROR_STREAM_TYPE,
+    LogFormat,
+    encode_frame,
+    encode_log_line,
+)
+from dray.docker_api.core.names import swarm_service_id
 from dray.docker_api.core.routes import Route
 from dray.docker_api.reads import ReadHandlers
-from dray.docker_api.replies import HandlerResult, Stream
+from dray.docker_api.replies import HandlerResult, StreamReply
 from dray.errors import DrayError, InvalidRequest, Unavailable
 from dray.model import TERMINAL_ATTEMPT_STATES
 from dray.names import TaskId
 from dray.views import LogLine, LogPositions, LogQuery, Service
 
-__all__ = ["Logs"]
+__all__ = ["LogHandlers"]
 
 _RETRY_INTERVAL_S: Final = 1.0  # after a scheduler was lost
 _TAIL_LINES_MAX: Final = 100_000
 
 
-class Logs:
+class LogHandlers:
     """The handlers of the log endpoints."""
 
-    def __init__(self, cluster: Cluster, reads: ReadHandlers, clock: Clock) -> None:
+    def __init__(self, cluster: CachedCluster, reads: ReadHandlers, clock: Clock) -> None:
         """Read from the cluster; `reads` finds what is named."""
         self._cluster = cluster
         self._read_handlers = reads
@@ -37,7 +42,7 @@ class Logs:
     async def service_logs(self, target: Route) -> HandlerResult:
         """Stream the lines of a service."""
         async with self._cluster.client() as client:
-            service = await self._read_handlers.find_service(client, target.name)
+            service = await self._read_handlers.find_service(client, target.object_name)
         return self._make_stream_response(
             target,
             _parse_log_query(target, service),
@@ -47,7 +52,7 @@ class Logs:
     async def task_logs(self, target: Route) -> HandlerResult:
         """Stream the lines of one task."""
         async with self._cluster.client() as client:
-            task, service = await self._read_handlers.find_task(client, target.name)
+            task, service = await self._read_handlers.find_task(client, target.object_name)
         report = task.observed
         has_ended = report is not None and report.state in TERMINAL_ATTEMPT_STATES
         query = _parse_log_query(target, service, (task.slot.slot,), has_ended=has_ended)
@@ -57,9 +62,15 @@ class Logs:
 
     def _make_stream_response(
         self, target: Route, query: LogQuery, encoder: _LineEncoder
-    ) -> Stream:
-        kind = "multiplexed" if target.version >= (1, 42) and not encoder.how.is_raw else "raw"
-        return Stream(self._stream_frames(query, encoder), f"application/vnd.docker.{kind}-stream")
+    ) -> StreamReply:
+        kind = (
+            "multiplexed"
+            if target.api_version >= (1, 42) and not encoder.log_format.is_raw
+            else "raw"
+        )
+        return StreamReply(
+            self._stream_frames(query, encoder), f"application/vnd.docker.{kind}-stream"
+        )
 
     async def _stream_frames(
         self, query: LogQuery, encoder: _LineEncoder
@@ -77,7 +88,7 @@ class Logs:
                     async for reply in replies:
                         positions.note(reply.lines)
                         has_begun |= bool(reply.lines)
-                        if data := await encoder.written(client, query, reply.lines):
+                        if data := await encoder.encode_lines(client, query, reply.lines):
                             yield data
                         if not query.follow:  # else they come later
                             missing += [
@@ -91,27 +102,29 @@ class Logs:
             if has_begun or query.tail == 0:  # else the last lines are still to come
                 rest = positions.rest_of(query, started_s)
             await self._clock.sleep(_RETRY_INTERVAL_S)
-        if missing and not encoder.how.is_raw:
-            yield frame(SYSTEM_ERROR, "\n".join(missing).encode())
+        if missing and not encoder.log_format.is_raw:
+            yield encode_frame(SYSTEM_ERROR_STREAM_TYPE, "\n".join(missing).encode())
 
 
 class _LineEncoder:
     """Encodes the log lines of one service.
 
     Attributes:
-        how: The request's format options.
+        log_format: The request's format options.
     """
 
     def __init__(self, how: LogFormat, only: TaskId | None = None) -> None:
-        """Encode lines in the format `how`; with `only`, just those of one task."""
-        self.how = how
+        """Encode lines in the format `log_format`; with `only`, just those of one task."""
+        self.log_format = how
         self._only_task_id = only
         self._node_ids_by_task: dict[TaskId, str] = {}
 
-    async def written(self, client: Client, query: LogQuery, lines: Iterable[LogLine]) -> bytes:
+    async def encode_lines(
+        self, client: Client, query: LogQuery, lines: Iterable[LogLine]
+    ) -> bytes:
         """Return lines of the query as bytes."""
         wanted = [line for line in lines if self._only_task_id in (None, line.task_id)]
-        if self.how.has_details and any(
+        if self.log_format.has_details and any(
             line.task_id not in self._node_ids_by_task for line in wanted
         ):
             listed = await client.list_tasks(query.project, query.services, with_ended=True)
@@ -119,9 +132,11 @@ class _LineEncoder:
             self._node_ids_by_task |= {
                 task.task_id: task.node_id or "" for task in listed.tasks if task.task_id
             }
-        service = service_id(query.project, query.services[0])
+        service = swarm_service_id(query.project, query.services[0])
         return b"".join(
-            log_line(line, self.how, self._node_ids_by_task.get(line.task_id, ""), service)
+            encode_log_line(
+                line, self.log_format, self._node_ids_by_task.get(line.task_id, ""), service
+            )
             for line in wanted
         )
 
@@ -133,10 +148,10 @@ def _parse_log_format(target: Route, service: Service) -> LogFormat:
         InvalidRequest: Neither stdout nor stderr is requested.
     """
     log_format = LogFormat(
-        target.is_set("stdout"),
-        target.is_set("stderr"),
-        target.is_set("timestamps"),
-        target.is_set("details"),
+        target.get_query_flag("stdout"),
+        target.get_query_flag("stderr"),
+        target.get_query_flag("timestamps"),
+        target.get_query_flag("details"),
         service.record.spec.task.container.tty,
     )
     if not (log_format.stdout or log_format.stderr):
@@ -148,13 +163,13 @@ def _parse_log_query(
     target: Route, service: Service, slots: tuple[int, ...] = (), *, has_ended: bool = False
 ) -> LogQuery:
     """Build the log query from the request's parameters."""
-    tail = target.value("tail")
+    tail = target.get_query_value("tail")
     is_number = tail.isdecimal() and len(tail) < 10  # all other words mean all, as for Docker
     return LogQuery(
         service.record.project,
         (service.record.spec.name,),
         slots,
         tail=min(int(tail), _TAIL_LINES_MAX) if is_number else None,
-        since_unix_s=target.unix_s("since"),
-        follow=target.is_set("follow") and not has_ended,
+        since_unix_s=target.get_query_unix_s("since"),
+        follow=target.get_query_flag("follow") and not has_ended,
     )

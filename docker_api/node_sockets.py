@@ -10,10 +10,10 @@ from functools import partial
 from typing import Any, Final
 
 from dray.clock import Clock
-from dray.docker_api.cluster import Cluster, Connector
-from dray.docker_api.engine import Engine
+from dray.docker_api.cluster import CachedCluster, Connector
+from dray.docker_api.engine import EngineProxy
 from dray.docker_api.peers import PeerResolver
-from dray.docker_api.serving import DockerApi, refuse
+from dray.docker_api.serving import DockerApi, reject_connection
 from dray.errors import DrayError
 from dray.names import TaskId
 
@@ -28,7 +28,7 @@ class NodeDockerApi:
     """The Docker API server on the sockets of one node."""
 
     def __init__(
-        self, access: Callable[[TaskId | None], Connector], engine: Engine, clock: Clock
+        self, access: Callable[[TaskId | None], Connector], engine: EngineProxy, clock: Clock
     ) -> None:
         """Create the server without starting it.
 
@@ -41,7 +41,7 @@ class NodeDockerApi:
         self._engine = engine
         self._clock = clock
         self._peer_resolver = PeerResolver(engine)
-        self._apis_by_caller: dict[object, tuple[Cluster, DockerApi]] = {}
+        self._apis_by_caller: dict[object, tuple[CachedCluster, DockerApi]] = {}
         self._connection_count = 0
         self._last_active_s = clock.monotonic_s()
 
@@ -66,7 +66,7 @@ class NodeDockerApi:
             for server in servers:
                 server.close()
             for cluster, api in self._apis_by_caller.values():
-                await api.end()
+                await api.close_connections()
                 await cluster.close()
 
     async def _serve_connection(
@@ -80,9 +80,9 @@ class NodeDockerApi:
                     writer.get_extra_info("socket"), is_read_only=is_read_only
                 )
             except DrayError as error:
-                await refuse(reader, writer, error)
+                await reject_connection(reader, writer, error)
                 return
-            await api.take(reader, writer)
+            await api.handle_connection(reader, writer)
         finally:
             self._connection_count -= 1
             self._last_active_s = self._clock.monotonic_s()
@@ -90,12 +90,12 @@ class NodeDockerApi:
     async def _get_api_for_peer(
         self, connection: socket.socket, *, is_read_only: bool
     ) -> DockerApi:
-        task = await self._peer_resolver.task_of(connection)
+        task = await self._peer_resolver.resolve_task(connection)
         connector = await asyncio.to_thread(self._get_connector, task)
         key = (task, is_read_only, connector.key)
         if key not in self._apis_by_caller:
             await self._evict_idle_apis()
-            cluster = Cluster(connector, self._clock)
+            cluster = CachedCluster(connector, self._clock)
             api = DockerApi(cluster, self._engine, self._clock, is_read_only=is_read_only)
             self._apis_by_caller[key] = cluster, api
         return self._apis_by_caller[key][1]

@@ -9,11 +9,11 @@ import struct
 from pathlib import Path
 from typing import Final
 
-from dray.docker_api.engine import Engine
+from dray.docker_api.engine import EngineProxy
 from dray.errors import DrayError, PermissionDenied
 from dray.names import TaskId, is_id
 
-__all__ = ["PeerResolver", "containers_in"]
+__all__ = ["PeerResolver", "parse_cgroup_container_ids"]
 
 _CONTAINER_ID: Final = re.compile(r"[0-9a-f]{64}")
 _TASK_LABEL: Final = "dray.task-id"
@@ -21,7 +21,7 @@ _UCRED: Final = struct.Struct("3i")  # Linux' `ucred`: process, user, group
 _CACHE_SIZE_MAX: Final = 1_000
 
 
-def containers_in(groups: str) -> list[str]:
+def parse_cgroup_container_ids(groups: str) -> list[str]:
     """Return the containers that a process is in, the innermost first.
 
     A container may run containers of its own.
@@ -39,12 +39,12 @@ class PeerResolver:
     id. Containers of another engine are unknown to this one.
     """
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: EngineProxy) -> None:
         """Use `engine` to look up the task of a container."""
         self._engine = engine
         self._task_by_container: dict[str, str] = {}
 
-    async def task_of(self, connection: socket.socket) -> TaskId | None:
+    async def resolve_task(self, connection: socket.socket) -> TaskId | None:
         """Return the task that opened a connection; None for any other process on the host.
 
         Raises:
@@ -57,7 +57,7 @@ class PeerResolver:
             groups = await asyncio.to_thread(Path(f"/proc/{process_id}/cgroup").read_text)
         except OSError as error:
             raise PermissionDenied("cannot identify the connecting process") from error
-        for container in containers_in(groups):
+        for container in parse_cgroup_container_ids(groups):
             if task := await self._get_container_task(container):
                 return TaskId(task)
         return None
@@ -65,7 +65,7 @@ class PeerResolver:
     async def _get_container_task(self, container: str) -> str:
         """Return the task of a container; empty: it has none, or is another engine's."""
         if container not in self._task_by_container:
-            reply = await self._engine.ask("GET", f"/containers/{container}/json")
+            reply = await self._engine.request("GET", f"/containers/{container}/json")
             labels = {} if reply.status >= 400 else reply.json()["Config"].get("Labels") or {}
             if reply.status >= 400 and reply.status != 404:
                 raise DrayError(f"the Docker Engine failed to inspect container {container}")

@@ -10,22 +10,22 @@ from typing import Any, Final
 
 from dray.client import Client
 from dray.clock import Clock
-from dray.cluster.revisions import revert_target
-from dray.docker_api.cluster import Cluster
+from dray.cluster.revisions import choose_rollback_revision
+from dray.docker_api.cluster import CachedCluster
 from dray.docker_api.core.answers import cluster_info, cluster_objects
-from dray.docker_api.core.answers.service_specs import service_spec
-from dray.docker_api.core.answers.services import services
+from dray.docker_api.core.answers.service_specs import service_spec_to_json
+from dray.docker_api.core.answers.services import build_service_entries
 from dray.docker_api.core.answers.tasks import (
-    TaskContext,
-    task_entry,
-    task_id,
+    TaskRevisionContext,
+    build_task_entry,
+    get_api_task_id,
     with_unreachable_fallback,
 )
-from dray.docker_api.core.entries import Entry, find, parse_filters, select
-from dray.docker_api.core.names import ProjectNames, service_id, service_name
+from dray.docker_api.core.entries import Entry, filter_entries, find_entry, parse_filters
+from dray.docker_api.core.names import ProjectResources, swarm_service_id, swarm_service_name
 from dray.docker_api.core.routes import Route
 from dray.docker_api.core.values import Json
-from dray.docker_api.engine import Engine
+from dray.docker_api.engine import EngineProxy
 from dray.docker_api.replies import HandlerResult, Reply, json_reply
 from dray.errors import DrayError, NotFound, PermissionDenied, Unavailable, Unimplemented
 from dray.model import ServiceKey
@@ -51,7 +51,7 @@ _FORWARDED_PING_HEADERS: Final = (
 class ReadHandlers:
     """The handlers of the read-only endpoints."""
 
-    def __init__(self, cluster: Cluster, engine: Engine, clock: Clock) -> None:
+    def __init__(self, cluster: CachedCluster, engine: EngineProxy, clock: Clock) -> None:
         """Serve from the cluster and the local engine."""
         self._cluster = cluster
         self._engine = engine
@@ -64,9 +64,9 @@ class ReadHandlers:
     async def ping(self, _: Route) -> HandlerResult:
         """Report the API version, and present this host as a Swarm manager."""
         try:
-            engine_headers = (await self._engine.ask("GET", "/_ping")).headers
+            engine_headers = (await self._engine.request("GET", "/_ping")).headers
         except Unavailable:
-            engine_headers = {"api-version": cluster_info.API_VERSION, "ostype": "linux"}
+            engine_headers = {"api-version": cluster_info.FALLBACK_API_VERSION, "ostype": "linux"}
         headers = {
             name: engine_headers[name] for name in _FORWARDED_PING_HEADERS if name in engine_headers
         }
@@ -76,7 +76,7 @@ class ReadHandlers:
     async def version(self, _: Route) -> HandlerResult:
         """Return the engine's versions, and dray's."""
         try:
-            version = (await self._engine.ask("GET", "/version")).json()
+            version = (await self._engine.request("GET", "/version")).json()
         except Unavailable:
             version = cluster_info.VERSION_WITHOUT_ENGINE
         return json_reply(cluster_info.add_dray_component(version))
@@ -84,7 +84,7 @@ class ReadHandlers:
     async def info(self, target: Route) -> HandlerResult:
         """Return the engine's `/info`, with the cluster in its `Swarm` section."""
         try:
-            reply = await self._engine.ask("GET", target.uri)
+            reply = await self._engine.request("GET", target.uri)
         except Unavailable as error:
             info: Any = {"Warnings": [error.message]}
         else:
@@ -96,39 +96,43 @@ class ReadHandlers:
             self._local_node_name = dns_label(info.get("Name", "").partition(".")[0])
             swarm = await self._fetch_swarm_info(self._local_node_name)
         except DrayError as error:
-            swarm = cluster_info.unreachable_info(str(error))
+            swarm = cluster_info.build_unreachable_swarm_info(str(error))
         return json_reply(info | {"Swarm": swarm})
 
     async def _fetch_swarm_info(self, local_node_name: str) -> Json:
         async with self._cluster.client() as client:
-            record = await self._cluster.record(client)
+            record = await self._cluster.get_cluster_record(client)
             status, listed = await asyncio.gather(client.get_status(), client.list_nodes())
-        managers = cluster_objects.manager_ids(status, listed.nodes)
-        return cluster_info.swarm_info(record, listed.nodes, managers, local_node_name)
+        managers = cluster_objects.get_leadership_by_manager(status, listed.nodes)
+        return cluster_info.build_swarm_info(record, listed.nodes, managers, local_node_name)
 
-    async def swarm(self, _: Route) -> HandlerResult:
+    async def inspect_swarm(self, _: Route) -> HandlerResult:
         """Return the cluster."""
         async with self._cluster.client() as client:
-            return json_reply(cluster_info.swarm_inspect(await self._cluster.record(client)))
+            return json_reply(
+                cluster_info.build_swarm_inspect_response(
+                    await self._cluster.get_cluster_record(client)
+                )
+            )
 
     # --- nodes ---
 
-    async def nodes(self, target: Route) -> HandlerResult:
+    async def list_nodes(self, target: Route) -> HandlerResult:
         """List nodes."""
         return _make_filtered_list_response("node", await self._fetch_node_entries(), target)
 
-    async def node(self, target: Route) -> HandlerResult:
+    async def inspect_node(self, target: Route) -> HandlerResult:
         """Return one node, from a cache that is at most `_NODE_CACHE_TTL_S` old."""
         read_s, entries = self._node_cache
         if self._clock.monotonic_s() - read_s >= _NODE_CACHE_TTL_S:
             entries = await self._fetch_node_entries()
-        entry = find("node", entries, target.name)
+        entry = find_entry("node", entries, target.object_name)
         # `/info` presents every node as a manager. Clients such as Portainer's agent then read the
         # node's `ManagerStatus`, and crash if it is missing.
         status: Json = {"ManagerStatus": {}} if entry.name == self._local_node_name else {}
         return json_reply(status | entry.json)
 
-    def invalidate_nodes(self) -> None:
+    def invalidate_node_cache(self) -> None:
         """Invalidate the node cache after a change."""
         self._node_cache = (-_NODE_CACHE_TTL_S, [])
 
@@ -138,8 +142,8 @@ class ReadHandlers:
 
     async def _fetch_nodes(self, client: Client) -> tuple[Sequence[Node], list[Entry]]:
         status, listed = await asyncio.gather(client.get_status(), client.list_nodes())
-        managers = cluster_objects.manager_ids(status, listed.nodes)
-        entries = cluster_objects.nodes(listed.nodes, managers)
+        managers = cluster_objects.get_leadership_by_manager(status, listed.nodes)
+        entries = cluster_objects.build_node_entries(listed.nodes, managers)
         self._node_cache = (self._clock.monotonic_s(), entries)
         return listed.nodes, entries
 
@@ -150,18 +154,18 @@ class ReadHandlers:
             NotFound: There is none.
         """
         nodes, entries = await self._fetch_nodes(client)
-        entry = find("node", entries, term)
+        entry = find_entry("node", entries, term)
         role = entry.json["Spec"]["Role"]
         return next(node for node in nodes if node.record.node_id == entry.id), role
 
     # --- services ---
 
-    async def services(self, target: Route) -> HandlerResult:
+    async def list_services(self, target: Route) -> HandlerResult:
         """List services."""
-        with_status = target.is_set("status")
+        with_status = target.get_query_flag("status")
         async with self._cluster.client() as client:
             if with_status:
-                listed = await self._cluster.observed(client.list_services)
+                listed = await self._cluster.retry_until_observed(client.list_services)
             else:
                 listed = await client.list_services()
             entries = await self._build_service_entries(
@@ -169,22 +173,22 @@ class ReadHandlers:
             )
         return _make_filtered_list_response("service", entries, target)
 
-    async def service(self, target: Route) -> HandlerResult:
+    async def inspect_service(self, target: Route) -> HandlerResult:
         """Return one service, with its previous spec."""
         async with self._cluster.client() as client:
-            service = await self.find_service(client, target.name)
+            service = await self.find_service(client, target.object_name)
             record = service.record
             (entry,) = await self._build_service_entries(client, [service])
             kept = (await client.list_revisions(record.project, record.spec.name)).revisions
-            names = (await self._cluster.names(client))(record.project)
+            names = (await self._cluster.fetch_project_names(client))(record.project)
         # The one that a rollback returns to.
-        before = revert_target(
+        before = choose_rollback_revision(
             [revision for revision in kept if revision.revision <= record.revision]
         )
         specs = {"Spec": record} | ({} if before is None else {"PreviousSpec": before})
-        with_defaults = target.is_set("insertDefaults")
+        with_defaults = target.get_query_flag("insertDefaults")
         api_specs = {
-            name: service_spec(revision.spec, names, with_defaults=with_defaults)
+            name: service_spec_to_json(revision.spec, names, with_defaults=with_defaults)
             for name, revision in specs.items()
         }
         return json_reply(entry.json | api_specs)
@@ -192,9 +196,9 @@ class ReadHandlers:
     async def _build_service_entries(
         self, client: Client, found: Sequence[Service], *, with_status: bool = False
     ) -> list[Entry]:
-        names = await self._cluster.names(client)
-        record = await self._cluster.record(client)
-        return services(found, names, record, with_status=with_status)
+        names = await self._cluster.fetch_project_names(client)
+        record = await self._cluster.get_cluster_record(client)
+        return build_service_entries(found, names, record, with_status=with_status)
 
     async def find_service(self, client: Client, term: str) -> Service:
         """Return the service of an id or name.
@@ -205,13 +209,13 @@ class ReadHandlers:
         by_id = {
             _get_service_id(service): service for service in (await client.list_services()).services
         }
-        return by_id[find("service", _build_lookup_entries(by_id), term).id]
+        return by_id[find_entry("service", _build_lookup_entries(by_id), term).id]
 
     # --- tasks ---
 
-    async def tasks(self, target: Route) -> HandlerResult:
+    async def list_tasks(self, target: Route) -> HandlerResult:
         """List tasks, and slots that wait for one."""
-        filters = dict(parse_filters(target.value("filters")))
+        filters = dict(parse_filters(target.get_query_value("filters")))
         async with self._cluster.client() as client:
             by_id = {
                 _get_service_id(service): service
@@ -219,18 +223,18 @@ class ReadHandlers:
             }
             if terms := filters.get("service"):
                 ids = frozenset(
-                    find("service", _build_lookup_entries(by_id), term).id for term in terms
+                    find_entry("service", _build_lookup_entries(by_id), term).id for term in terms
                 )
                 filters["service"] = ids
                 by_id = {api_id: by_id[api_id] for api_id in ids}
             if terms := filters.get("node"):
                 listed = (await client.list_nodes()).nodes
                 nodes = [Entry(node.record.node_id, node.record.name, {}) for node in listed]
-                filters["node"] = frozenset(find("node", nodes, term).id for term in terms)
+                filters["node"] = frozenset(find_entry("node", nodes, term).id for term in terms)
             is_all = "service" not in filters or len(by_id) > _PER_SERVICE_QUERIES_MAX
             tasks = await self._fetch_tasks(client, [] if is_all else list(by_id.values()))
             entries = await self._build_task_entries(client, by_id.values(), tasks)
-        return json_reply([entry.json for entry in select("task", entries, filters)])
+        return json_reply([entry.json for entry in filter_entries("task", entries, filters)])
 
     async def _fetch_tasks(self, client: Client, services: Sequence[Service]) -> list[Task]:
         """Return the tasks of the given services, or of all if none is given."""
@@ -239,19 +243,19 @@ class ReadHandlers:
             (service.record.project, [service.record.spec.name]) for service in services
         ]:
             listing = partial(client.list_tasks, project, names, with_ended=True)
-            tasks += (await self._cluster.observed(listing)).tasks
+            tasks += (await self._cluster.retry_until_observed(listing)).tasks
         if not services:
             listing = partial(client.list_tasks, with_ended=True)
-            tasks += (await self._cluster.observed(listing)).tasks
-        return self._cluster.with_last_reports(tasks)
+            tasks += (await self._cluster.retry_until_observed(listing)).tasks
+        return self._cluster.fill_in_last_reports(tasks)
 
     async def _build_task_entries(
         self, client: Client, found: Iterable[Service], tasks: Sequence[Task]
     ) -> list[Entry]:
-        names = await self._cluster.names(client)
-        cluster = await self._cluster.record(client)
+        names = await self._cluster.fetch_project_names(client)
+        cluster = await self._cluster.get_cluster_record(client)
         newest = {_get_service_key(candidate): candidate for candidate in found}
-        contexts: dict[tuple[ServiceKey, int], TaskContext] = {}
+        contexts: dict[tuple[ServiceKey, int], TaskRevisionContext] = {}
         entries = []
         for task in with_unreachable_fallback(tasks):
             service, number = newest.get(task.slot.service_key), task.service_revision
@@ -259,17 +263,17 @@ class ReadHandlers:
                 continue
             key = (task.slot.service_key, number)
             if key not in contexts:
-                revision = await self._cluster.revision(client, service.record, number)
-                contexts[key] = TaskContext.of(
+                revision = await self._cluster.get_service_revision(client, service.record, number)
+                contexts[key] = TaskRevisionContext.build(
                     service.record, revision, names(service.record.project), cluster
                 )
-            entries.append(task_entry(task, contexts[key]))
+            entries.append(build_task_entry(task, contexts[key]))
         return entries
 
-    async def task(self, target: Route) -> HandlerResult:
+    async def inspect_task(self, target: Route) -> HandlerResult:
         """Return one task."""
         async with self._cluster.client() as client:
-            task, service = await self.find_task(client, target.name)
+            task, service = await self.find_task(client, target.object_name)
             (entry,) = await self._build_task_entries(client, [service], [task])
         return json_reply(entry.json)
 
@@ -281,52 +285,52 @@ class ReadHandlers:
         """
         if is_id(term):
             get_task = partial(client.get_task, TaskId(term))
-            task = (await self._cluster.observed(get_task)).task
+            task = (await self._cluster.retry_until_observed(get_task)).task
             assert task is not None
             service = (await client.get_service(task.slot.project, task.slot.service)).service
             assert service is not None
-            return self._cluster.with_last_reports([task])[0], service
+            return self._cluster.fill_in_last_reports([task])[0], service
         services = (await client.list_services()).services
         tasks = await self._fetch_tasks(client, [])
         entries = await self._build_task_entries(client, services, tasks)
-        api_id = find("task", entries, term).id
-        task = next(task for task in tasks if task_id(task) == api_id)
+        api_id = find_entry("task", entries, term).id
+        task = next(task for task in tasks if get_api_task_id(task) == api_id)
         key = task.slot.service_key
         return task, next(service for service in services if _get_service_key(service) == key)
 
     # --- networks, secrets and configs ---
 
-    async def networks(self, target: Route) -> HandlerResult:
+    async def list_networks(self, target: Route) -> HandlerResult:
         """List the cluster's networks, then this host's own."""
-        filters = parse_filters(target.value("filters"))
+        filters = parse_filters(target.get_query_value("filters"))
         if "swarm" not in filters.get("scope", ("swarm",)):
             return None
-        entries = select("network", await self._fetch_network_entries(), filters)
+        entries = filter_entries("network", await self._fetch_network_entries(), filters)
         networks = [entry.json for entry in entries]
         try:
-            reply = await self._engine.ask("GET", target.uri)
+            reply = await self._engine.request("GET", target.uri)
         except Unavailable:
             return json_reply(networks)
         if reply.status >= 400:
             return Reply(reply.body, reply.status)
         return json_reply(networks + reply.json())
 
-    async def network(self, target: Route) -> HandlerResult:
+    async def inspect_network(self, target: Route) -> HandlerResult:
         """Return a network of the cluster; another one is the engine's."""
-        scope = target.value("scope")
-        if scope == "swarm" and target.name in cluster_objects.PREDEFINED_NETWORKS:
-            return json_reply(cluster_objects.PREDEFINED_NETWORKS[target.name])
-        entry = None if scope == "local" else await self.find_network(target.name)
+        scope = target.get_query_value("scope")
+        if scope == "swarm" and target.object_name in cluster_objects.PREDEFINED_NETWORKS:
+            return json_reply(cluster_objects.PREDEFINED_NETWORKS[target.object_name])
+        entry = None if scope == "local" else await self.find_network(target.object_name)
         if entry is not None:
             return json_reply(entry.json)
         return None if scope else await self._inspect_task_network(target)
 
     async def _inspect_task_network(self, target: Route) -> HandlerResult:
-        """Return the engine's task network with scope `swarm`; None for any other network.
+        """Return the engine's task network with scope `inspect_swarm`; None for any other network.
 
         Some programs take the address that they advertise to peers from a network of that scope.
         """
-        reply = await self._engine.ask("GET", target.uri)
+        reply = await self._engine.request("GET", target.uri)
         if reply.status >= 400 or (network := reply.json()).get("Name") != DOCKER_NETWORK:
             return None
         return json_reply(network | {"Scope": "swarm"})
@@ -334,7 +338,7 @@ class ReadHandlers:
     async def find_network(self, term: str) -> Entry | None:
         """Return a network of the cluster by its id or name; None: it has none."""
         try:
-            return find("network", await self._fetch_network_entries(), term)
+            return find_entry("network", await self._fetch_network_entries(), term)
         except NotFound:
             return None
 
@@ -342,43 +346,49 @@ class ReadHandlers:
         """Return the cluster's networks; none if it is unavailable, so local ones still work."""
         try:
             async with asyncio.timeout(_NETWORKS_TIMEOUT_S), self._cluster.client() as client:
-                record = await self._cluster.record(client)
-                projects = await self._cluster.projects(client)
+                record = await self._cluster.get_cluster_record(client)
+                projects = await self._cluster.fetch_projects(client)
                 all_services = (await client.list_services()).services
         except (DrayError, TimeoutError):  # unreachable, or the caller lacks permission
             return []
-        names = {stored.spec.name: ProjectNames.of(stored.spec) for stored in projects}
+        names = {stored.spec.name: ProjectResources.from_spec(stored.spec) for stored in projects}
         used = {
-            names[service.record.project].network(network.network)
+            names[service.record.project].get_network_name(network.network)
             for service in all_services
             if service.record.project in names
             for network in service.record.spec.task.networks
         }
-        return cluster_objects.networks(projects, record, used)
+        return cluster_objects.build_network_entries(projects, record, used)
 
-    async def secrets(self, target: Route) -> HandlerResult:
+    async def list_secrets(self, target: Route) -> HandlerResult:
         """List secrets."""
         return _make_filtered_list_response("secret", await self._fetch_secret_entries(), target)
 
-    async def secret(self, target: Route) -> HandlerResult:
+    async def inspect_secret(self, target: Route) -> HandlerResult:
         """Return one secret, without its content."""
-        return json_reply(find("secret", await self._fetch_secret_entries(), target.name).json)
+        return json_reply(
+            find_entry("secret", await self._fetch_secret_entries(), target.object_name).json
+        )
 
     async def _fetch_secret_entries(self) -> list[Entry]:
         async with self._cluster.client() as client:
-            return cluster_objects.secrets(await self._cluster.projects(client))
+            return cluster_objects.build_secret_entries(await self._cluster.fetch_projects(client))
 
-    async def configs(self, target: Route) -> HandlerResult:
+    async def list_configs(self, target: Route) -> HandlerResult:
         """List configs, without their data."""
         async with self._cluster.client() as client:
-            projects = await self._cluster.projects(client)
-        return _make_filtered_list_response("config", cluster_objects.configs(projects), target)
+            projects = await self._cluster.fetch_projects(client)
+        return _make_filtered_list_response(
+            "config", cluster_objects.build_config_entries(projects), target
+        )
 
-    async def config(self, target: Route) -> HandlerResult:
+    async def inspect_config(self, target: Route) -> HandlerResult:
         """Return one config, with its data for those who may read it."""
         async with self._cluster.client() as client:
-            projects = await self._cluster.projects(client)
-            entry = find("config", cluster_objects.configs(projects), target.name)
+            projects = await self._cluster.fetch_projects(client)
+            entry = find_entry(
+                "config", cluster_objects.build_config_entries(projects), target.object_name
+            )
             project, key = cluster_objects.locate_config(projects, entry.name)
             try:
                 content = (await client.get_config(project, key)).content
@@ -390,7 +400,7 @@ class ReadHandlers:
 
 def _make_filtered_list_response(kind: str, entries: Iterable[Entry], target: Route) -> Reply:
     """Return the entries that the query's filters let through."""
-    selected = select(kind, entries, parse_filters(target.value("filters")))
+    selected = filter_entries(kind, entries, parse_filters(target.get_query_value("filters")))
     return json_reply([entry.json for entry in selected])
 
 
@@ -399,12 +409,12 @@ def _get_service_key(service: Service) -> ServiceKey:
 
 
 def _get_service_id(service: Service) -> str:
-    return service_id(service.record.project, service.record.spec.name)
+    return swarm_service_id(service.record.project, service.record.spec.name)
 
 
 def _build_lookup_entries(services: Mapping[str, Service]) -> list[Entry]:
-    """Return entries with only id and name, for `find`."""
+    """Return entries with only id and name, for `find_entry`."""
     return [
-        Entry(api_id, service_name(service.record.project, service.record.spec.name), {})
+        Entry(api_id, swarm_service_name(service.record.project, service.record.spec.name), {})
         for api_id, service in services.items()
     ]

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
-__all__ = ["HandlerResult", "Reply", "Stream", "error_reply", "json_reply"]
+__all__ = ["HandlerResult", "Reply", "StreamReply", "error_reply", "json_reply"]
 
 _JSON_HEADERS = {"Content-Type": "application/json"}
 
@@ -22,14 +22,14 @@ class Reply:
 
 
 @dataclass(frozen=True, slots=True)
-class Stream:
+class StreamReply:
     """A streaming response: its chunks, each sent immediately, and its content type."""
 
-    pieces: AsyncGenerator[bytes, None]
+    chunks: AsyncGenerator[bytes, None]
     content_type: str
 
 
-HandlerResult: TypeAlias = Reply | Stream | None
+HandlerResult: TypeAlias = Reply | StreamReply | None
 """A handler's result; None means that the request is proxied to the engine."""
 
 

@@ -11,20 +11,20 @@ from typing import Final, TypeAlias
 import h11
 
 from dray.clock import Clock
-from dray.docker_api.cluster import Cluster
-from dray.docker_api.core.container_names import with_task_names
-from dray.docker_api.core.http_status import status_of
-from dray.docker_api.core.routes import Call, Route, route_request
-from dray.docker_api.engine import Engine
-from dray.docker_api.events import Events
+from dray.docker_api.cluster import CachedCluster
+from dray.docker_api.core.container_names import add_dray_name_filters
+from dray.docker_api.core.http_status import get_http_status
+from dray.docker_api.core.routes import ClusterEndpoint, Route, route_request
+from dray.docker_api.engine import EngineProxy
+from dray.docker_api.events import EventsHandler
 from dray.docker_api.incoming import CHUNK_BYTES, IncomingRequest
-from dray.docker_api.logs import Logs
+from dray.docker_api.logs import LogHandlers
 from dray.docker_api.reads import ReadHandlers
-from dray.docker_api.replies import HandlerResult, Reply, Stream, error_reply
+from dray.docker_api.replies import HandlerResult, Reply, StreamReply, error_reply
 from dray.docker_api.writes import WriteHandlers
 from dray.errors import DrayError, PermissionDenied
 
-__all__ = ["CONNECTIONS_MAX", "DockerApi", "refuse"]
+__all__ = ["CONNECTIONS_MAX", "DockerApi", "reject_connection"]
 
 CONNECTIONS_MAX: Final = 1_000
 _DRAIN_TIMEOUT_S: Final = 10.0  # for a client to notice an early response while it is still sending
@@ -36,75 +36,84 @@ class DockerApi:
     """The API of one cluster and one engine."""
 
     def __init__(
-        self, cluster: Cluster, engine: Engine, clock: Clock, *, is_read_only: bool = False
+        self,
+        cluster: CachedCluster,
+        engine: EngineProxy,
+        clock: Clock,
+        *,
+        is_read_only: bool = False,
     ) -> None:
         """Serve the cluster and the engine; with `is_read_only`, reject all writes."""
         reads = ReadHandlers(cluster, engine, clock)
-        logs = Logs(cluster, reads, clock)
+        logs = LogHandlers(cluster, reads, clock)
         self._engine = engine
         self._is_read_only = is_read_only
         writes = WriteHandlers(cluster, reads, clock)
-        self._write_handlers: Mapping[Call, _WriteHandler] = {
-            Call.NODE_UPDATE: writes.update_node,
-            Call.NODE_REMOVE: writes.remove_node,
-            Call.SERVICE_CREATE: writes.create_service,
-            Call.SERVICE_UPDATE: writes.update_service,
-            Call.SERVICE_REMOVE: writes.remove_service,
-            Call.NETWORK_CREATE: writes.create_network,
-            Call.NETWORK_REMOVE: writes.remove_network,
-            Call.NETWORK_CONNECT: writes.connect_network,
-            Call.SECRET_CREATE: writes.create_secret,
-            Call.SECRET_UPDATE: writes.update_secret,
-            Call.SECRET_REMOVE: writes.remove_secret,
-            Call.CONFIG_CREATE: writes.create_config,
-            Call.CONFIG_UPDATE: writes.update_config,
-            Call.CONFIG_REMOVE: writes.remove_config,
+        self._write_handlers: Mapping[ClusterEndpoint, _WriteHandler] = {
+            ClusterEndpoint.NODE_UPDATE: writes.update_node,
+            ClusterEndpoint.NODE_REMOVE: writes.remove_node,
+            ClusterEndpoint.SERVICE_CREATE: writes.create_service,
+            ClusterEndpoint.SERVICE_UPDATE: writes.update_service,
+            ClusterEndpoint.SERVICE_REMOVE: writes.remove_service,
+            ClusterEndpoint.NETWORK_CREATE: writes.create_network,
+            ClusterEndpoint.NETWORK_REMOVE: writes.remove_network,
+            ClusterEndpoint.NETWORK_CONNECT: writes.connect_network,
+            ClusterEndpoint.SECRET_CREATE: writes.create_secret,
+            ClusterEndpoint.SECRET_UPDATE: writes.update_secret,
+            ClusterEndpoint.SECRET_REMOVE: writes.remove_secret,
+            ClusterEndpoint.CONFIG_CREATE: writes.create_config,
+            ClusterEndpoint.CONFIG_UPDATE: writes.update_config,
+            ClusterEndpoint.CONFIG_REMOVE: writes.remove_config,
         }
-        self._read_handlers: Mapping[Call, _ReadHandler] = {
-            Call.PING: reads.ping,
-            Call.VERSION: reads.version,
-            Call.INFO: reads.info,
-            Call.EVENTS: Events(cluster, engine, clock).stream,
-            Call.SWARM: reads.swarm,
-            Call.NODES: reads.nodes,
-            Call.NODE: reads.node,
-            Call.SERVICES: reads.services,
-            Call.SERVICE: reads.service,
-            Call.SERVICE_LOGS: logs.service_logs,
-            Call.TASKS: reads.tasks,
-            Call.TASK: reads.task,
-            Call.TASK_LOGS: logs.task_logs,
-            Call.NETWORKS: reads.networks,
-            Call.NETWORK: reads.network,
-            Call.SECRETS: reads.secrets,
-            Call.SECRET: reads.secret,
-            Call.CONFIGS: reads.configs,
-            Call.CONFIG: reads.config,
+        self._read_handlers: Mapping[ClusterEndpoint, _ReadHandler] = {
+            ClusterEndpoint.PING: reads.ping,
+            ClusterEndpoint.VERSION: reads.version,
+            ClusterEndpoint.INFO: reads.info,
+            ClusterEndpoint.EVENTS: EventsHandler(cluster, engine, clock).stream,
+            ClusterEndpoint.SWARM: reads.inspect_swarm,
+            ClusterEndpoint.NODES: reads.list_nodes,
+            ClusterEndpoint.NODE: reads.inspect_node,
+            ClusterEndpoint.SERVICES: reads.list_services,
+            ClusterEndpoint.SERVICE: reads.inspect_service,
+            ClusterEndpoint.SERVICE_LOGS: logs.service_logs,
+            ClusterEndpoint.TASKS: reads.list_tasks,
+            ClusterEndpoint.TASK: reads.inspect_task,
+            ClusterEndpoint.TASK_LOGS: logs.task_logs,
+            ClusterEndpoint.NETWORKS: reads.list_networks,
+            ClusterEndpoint.NETWORK: reads.inspect_network,
+            ClusterEndpoint.SECRETS: reads.list_secrets,
+            ClusterEndpoint.SECRET: reads.inspect_secret,
+            ClusterEndpoint.CONFIGS: reads.list_configs,
+            ClusterEndpoint.CONFIG: reads.inspect_config,
         }
         self._connection_tasks: set[asyncio.Task[None]] = set()
 
     async def serve(self, listener: socket.socket) -> None:
         """Serve until cancelled; then all connections end."""
-        server = await asyncio.start_unix_server(self.take, sock=listener, limit=CHUNK_BYTES)
+        server = await asyncio.start_unix_server(
+            self.handle_connection, sock=listener, limit=CHUNK_BYTES
+        )
         try:
             await server.serve_forever()
         finally:
             server.close()
-            await self.end()
+            await self.close_connections()
 
     @property
     def is_idle(self) -> bool:
         """Whether no client is connected."""
         return not self._connection_tasks
 
-    async def end(self) -> None:
+    async def close_connections(self) -> None:
         """End all connections."""
         for task in self._connection_tasks:
             task.cancel()
         if self._connection_tasks:
             await asyncio.wait(self._connection_tasks)
 
-    async def take(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def handle_connection(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
         """Serve one connection."""
         task = asyncio.current_task()
         assert task is not None
@@ -134,10 +143,10 @@ class DockerApi:
             if request is None:
                 return
             if not await self._serve_request(request, reader, writer):
-                if not request.is_whole:
+                if not request.is_complete:
                     await _drain_client(reader, writer)
                 return
-            leftover = request.behind
+            leftover = request.trailing_data
 
     async def _serve_request(
         self, request: IncomingRequest, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
@@ -147,10 +156,10 @@ class DockerApi:
         try:
             if self._is_read_only and not _is_read_request(request):
                 raise PermissionDenied("this socket is read-only")
-            if target.call is None and not target.instead:
-                request.change_uri(with_task_names(request.uri))
+            if target.endpoint is None and not target.unsupported_hint:
+                request.change_uri(add_dray_name_filters(request.uri))
                 return await self._engine.proxy_request(request, reader, writer)
-            body = await request.body(reader, writer)
+            body = await request.read_body(reader, writer)
             response = await self._dispatch(
                 target, body, request.headers.get("x-registry-auth", "")
             )
@@ -161,14 +170,14 @@ class DockerApi:
         return await _send_response(response, request, reader, writer)
 
     async def _dispatch(self, target: Route, body: bytes, auth: str) -> HandlerResult:
-        if target.call is None:
-            return error_reply(501, f"not supported by dray: {target.instead}")
-        if target.call in self._read_handlers:
-            return await self._read_handlers[target.call](target)
-        return await self._write_handlers[target.call](target, body, auth)
+        if target.endpoint is None:
+            return error_reply(501, f"not supported by dray: {target.unsupported_hint}")
+        if target.endpoint in self._read_handlers:
+            return await self._read_handlers[target.endpoint](target)
+        return await self._write_handlers[target.endpoint](target, body, auth)
 
 
-async def refuse(
+async def reject_connection(
     reader: asyncio.StreamReader, writer: asyncio.StreamWriter, error: DrayError
 ) -> None:
     """Respond to a connection's first request with an error, and close it."""
@@ -176,7 +185,7 @@ async def refuse(
         with contextlib.suppress(OSError, h11.RemoteProtocolError):
             if request := await IncomingRequest.read(reader, b""):
                 await _send_response(_error_response(error), request, reader, writer)
-                if not request.is_whole:
+                if not request.is_complete:
                     await _drain_client(reader, writer)
     finally:
         writer.close()
@@ -196,7 +205,7 @@ async def _drain_client(reader: asyncio.StreamReader, writer: asyncio.StreamWrit
 
 
 def _error_response(error: DrayError) -> Reply:
-    return error_reply(status_of(error), str(error))
+    return error_reply(get_http_status(error), str(error))
 
 
 def _is_read_request(request: IncomingRequest) -> bool:
@@ -205,7 +214,7 @@ def _is_read_request(request: IncomingRequest) -> bool:
 
 
 async def _send_response(
-    response: Reply | Stream,
+    response: Reply | StreamReply,
     request: IncomingRequest,
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
@@ -216,7 +225,7 @@ async def _send_response(
         headers = [*response.headers.items(), ("Content-Length", str(len(response.body)))]
     else:
         headers = [("Content-Type", response.content_type)]
-    if not request.is_whole:
+    if not request.is_complete:
         headers.append(("Connection", "close"))
     status = response.status if isinstance(response, Reply) else 200
     writer.write(parser.send(h11.Response(status_code=status, headers=headers)) or b"")
@@ -224,10 +233,10 @@ async def _send_response(
         if request.method != "HEAD":
             writer.write(parser.send(h11.Data(data=response.body)) or b"")
     else:
-        await _send_stream(response.pieces, request, reader, writer)
+        await _send_stream(response.chunks, request, reader, writer)
     writer.write(parser.send(h11.EndOfMessage()) or b"")
     await writer.drain()
-    return request.is_whole and parser.our_state is h11.DONE
+    return request.is_complete and parser.our_state is h11.DONE
 
 
 async def _send_stream(
@@ -245,9 +254,9 @@ async def _send_stream(
                 await writer.drain()
 
     async def watch() -> None:
-        while not request.behind:
-            request.behind = await reader.read(CHUNK_BYTES)
-            if not request.behind:
+        while not request.trailing_data:
+            request.trailing_data = await reader.read(CHUNK_BYTES)
+            if not request.trailing_data:
                 raise ConnectionError("the client has disconnected")
 
     await writer.drain()

@@ -10,28 +10,32 @@ from typing import Final, TypeAlias
 
 from dray.client import Client, Write
 from dray.clock import Clock
-from dray.docker_api.cluster import Cluster
+from dray.docker_api.cluster import CachedCluster
 from dray.docker_api.core.answers.cluster_objects import StoredProject
 from dray.docker_api.core.changes import (
-    credentials,
-    node_change,
     parse_config,
     parse_network,
+    parse_node_update,
+    parse_project_key,
+    parse_registry_auth_header,
     parse_secret,
-    project_key_of,
 )
-from dray.docker_api.core.entries import Entry, find
+from dray.docker_api.core.entries import Entry, find_entry
 from dray.docker_api.core.names import (
-    NO_STACK,
-    ProjectNames,
-    known_names,
-    service_id,
-    service_name,
+    STANDALONE_SERVICES_PROJECT,
+    ProjectResources,
+    index_resource_names,
+    swarm_service_id,
+    swarm_service_name,
 )
 from dray.docker_api.core.requests import get_integer, get_object, get_string, parse_body
 from dray.docker_api.core.routes import Route
-from dray.docker_api.core.service_requests import ServiceRequest, apply_service_changes, new_service
-from dray.docker_api.core.values import object_id
+from dray.docker_api.core.service_requests import (
+    ServiceRequest,
+    apply_service_changes,
+    parse_service_request,
+)
+from dray.docker_api.core.values import derive_object_id
 from dray.docker_api.reads import ReadHandlers
 from dray.docker_api.replies import HandlerResult, Reply, json_reply
 from dray.errors import (
@@ -72,14 +76,14 @@ _SECTION_BY_SPEC_TYPE: Final = {
 class _ProjectResource:
     """A network, config or secret, and the project that defines it."""
 
-    entry: _ResourceSpec
-    stored: StoredProject
+    spec: _ResourceSpec
+    project: StoredProject
 
 
 class WriteHandlers:
     """The handlers of the endpoints that change state."""
 
-    def __init__(self, cluster: Cluster, reads: ReadHandlers, clock: Clock) -> None:
+    def __init__(self, cluster: CachedCluster, reads: ReadHandlers, clock: Clock) -> None:
         """Write to the cluster; `reads` finds what is named."""
         self._cluster = cluster
         self._read_handlers = reads
@@ -94,7 +98,7 @@ class WriteHandlers:
         """Create a service."""
         request = parse_body(body)
         request["Name"] = name = get_string(request, "Name") or f"service-{secrets.token_hex(4)}"
-        project_key = project_key_of(request)
+        project_key = parse_project_key(request)
         check_project_name(project_key.project)
         check_service_name(project_key.key)
         async with self._cluster.client() as client:
@@ -104,11 +108,11 @@ class WriteHandlers:
                     await client.get_service(project_key.project, project_key.key)
                     raise AlreadyExists(f"service {name} already exists")
                 names = _get_project_resources(stored, project_key.project)
-                wanted = new_service(
+                wanted = parse_service_request(
                     project_key.key, request, names, await self._fetch_resource_names(client)
                 )
                 if await self._try_apply_service(client, stored, wanted, auth):
-                    api_id = service_id(project_key.project, project_key.key)
+                    api_id = swarm_service_id(project_key.project, project_key.key)
                     return json_reply(
                         {"ID": api_id, "Warnings": _get_warnings_or_none(wanted)}, 201
                     )
@@ -119,14 +123,14 @@ class WriteHandlers:
         request = parse_body(body)
         async with self._cluster.client() as client:
             for _ in range(_CONFLICT_ATTEMPTS_MAX):
-                record = (await self._read_handlers.find_service(client, target.name)).record
+                record = (await self._read_handlers.find_service(client, target.object_name)).record
                 _check_object_version(target, record.revision)
                 project, service = record.project, record.spec.name
-                if target.value("rollback"):
+                if target.get_query_value("rollback"):
                     write = Write(if_revision=record.revision)
                     await client.revert_service(project, service, write=write)
                     return json_reply({"Warnings": None})
-                if get_string(request, "Name") not in ("", service_name(project, service)):
+                if get_string(request, "Name") not in ("", swarm_service_name(project, service)):
                     raise InvalidRequest("renaming services is not supported")
                 stored = await self._get_project_after_removal(client, project)
                 newest = (await client.get_service(project, service)).service
@@ -161,7 +165,7 @@ class WriteHandlers:
             await client.apply_project(
                 wanted.project,
                 Write(if_revision=stored.project.revision if stored else 0),
-                registry_credentials=credentials(auth, image),
+                registry_credentials=parse_registry_auth_header(auth, image),
                 force_replace=is_forced,
                 is_partial=True,
             )
@@ -172,9 +176,9 @@ class WriteHandlers:
     async def remove_service(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Remove a service; removing a stack's last one removes the stack, but not its data."""
         async with self._cluster.client() as client:
-            record = (await self._read_handlers.find_service(client, target.name)).record
+            record = (await self._read_handlers.find_service(client, target.object_name)).record
             siblings = (await client.list_services(record.project)).services
-            if record.project != NO_STACK and len(siblings) == 1:
+            if record.project != STANDALONE_SERVICES_PROJECT and len(siblings) == 1:
                 await self._remove_project(client, record.project)
             elif record.spec.dray.run is not None:  # a one-off run is removed when it stops
                 await client.stop_run(record.project, record.spec.name)
@@ -193,19 +197,19 @@ class WriteHandlers:
             return None
         project, network = parse_network(request)
         await self._create_resource(project, network)
-        return json_reply({"Id": object_id("network", network.name), "Warning": ""}, 201)
+        return json_reply({"Id": derive_object_id("network", network.name), "Warning": ""}, 201)
 
     async def remove_network(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Remove a network of the cluster; another one is the engine's."""
         is_ours = (
-            await self._read_handlers.find_network(target.name)
-            or target.name in self._removed_resource_ids
+            await self._read_handlers.find_network(target.object_name)
+            or target.object_name in self._removed_resource_ids
         )
-        return await self._remove_resource(target.name, NetworkSpec) if is_ours else None
+        return await self._remove_resource(target.object_name, NetworkSpec) if is_ours else None
 
     async def connect_network(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Refuse to attach a container of this host to a network of the cluster."""
-        if await self._read_handlers.find_network(target.name) is None:
+        if await self._read_handlers.find_network(target.object_name) is None:
             return None
         raise Unimplemented("only services can be attached to networks of the cluster")
 
@@ -213,7 +217,7 @@ class WriteHandlers:
         """Create a secret."""
         project, secret = parse_secret(parse_body(body))
         await self._create_resource(project, secret)
-        return json_reply({"ID": object_id("secret", secret.name)}, 201)
+        return json_reply({"ID": derive_object_id("secret", secret.name)}, 201)
 
     async def update_secret(self, target: Route, body: bytes, _: str) -> HandlerResult:
         """Change a secret; services that use it get the new one."""
@@ -221,13 +225,13 @@ class WriteHandlers:
 
     async def remove_secret(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Remove a secret."""
-        return await self._remove_resource(target.name, SecretSpec)
+        return await self._remove_resource(target.object_name, SecretSpec)
 
     async def create_config(self, target: Route, body: bytes, _: str) -> HandlerResult:
         """Create a config."""
         project, config = parse_config(parse_body(body))
         await self._create_resource(project, config)
-        return json_reply({"ID": object_id("config", config.name)}, 201)
+        return json_reply({"ID": derive_object_id("config", config.name)}, 201)
 
     async def update_config(self, target: Route, body: bytes, _: str) -> HandlerResult:
         """Change a config; services that use it get the new one."""
@@ -235,7 +239,7 @@ class WriteHandlers:
 
     async def remove_config(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Remove a config."""
-        return await self._remove_resource(target.name, ConfigSpec)
+        return await self._remove_resource(target.object_name, ConfigSpec)
 
     async def _create_resource(self, project: str, entry: _ResourceSpec) -> None:
         check_project_name(project)
@@ -250,17 +254,19 @@ class WriteHandlers:
         self, target: Route, entry: ConfigSpec | SecretSpec
     ) -> HandlerResult:
         async with self._cluster.client() as client:
-            resource = await self._find_resource(client, target.name, type(entry))
+            resource = await self._find_resource(client, target.object_name, type(entry))
             if resource is None:
-                raise NotFound(f"{_SECTION_BY_SPEC_TYPE[type(entry)][:-1]} {target.name} not found")
-            _check_object_version(target, resource.stored.project.revision)
+                raise NotFound(
+                    f"{_SECTION_BY_SPEC_TYPE[type(entry)][:-1]} {target.object_name} not found"
+                )
+            _check_object_version(target, resource.project.project.revision)
             if not entry.content:
                 raise Unimplemented(
                     "labels cannot be changed without the data", hint="send the data as well"
                 )
-            changed = replace(entry, key=resource.entry.key, name=resource.entry.name)
+            changed = replace(entry, key=resource.spec.key, name=resource.spec.name)
             await self._apply_partial(
-                client, _make_partial_project(resource.stored.spec.name, changed)
+                client, _make_partial_project(resource.project.spec.name, changed)
             )
         return Reply(b"")
 
@@ -272,8 +278,8 @@ class WriteHandlers:
                 if term in self._removed_resource_ids:
                     return Reply(b"", 204)
                 raise NotFound(f"{section[:-1]} {term} not found")
-            stored = resource.stored
-            project, path = stored.spec.name, f"{section}.{resource.entry.key}"
+            stored = resource.project
+            project, path = stored.spec.name, f"{section}.{resource.spec.key}"
             resources = (stored.spec.networks, stored.spec.configs, stored.spec.secrets)
             has_more = (
                 sum(map(len, resources)) > 1 or (await client.list_services(project)).services
@@ -292,9 +298,9 @@ class WriteHandlers:
         """Change a node's labels or availability."""
         request = parse_body(body)
         async with self._cluster.client() as client:
-            node, role = await self._read_handlers.find_node(client, target.name)
+            node, role = await self._read_handlers.find_node(client, target.object_name)
             _check_object_version(target, node.revision)
-            change = node_change(node.record, role, request)
+            change = parse_node_update(node.record, role, request)
             await client.update_node(
                 node.record.node_id,
                 Write(if_revision=node.revision),
@@ -302,20 +308,20 @@ class WriteHandlers:
                 labels_removed=change.labels_removed,
                 availability=change.availability,
             )
-        self._read_handlers.invalidate_nodes()
+        self._read_handlers.invalidate_node_cache()
         return Reply(b"")
 
     async def remove_node(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Remove a node for good."""
         async with self._cluster.client() as client:
-            node, role = await self._read_handlers.find_node(client, target.name)
+            node, role = await self._read_handlers.find_node(client, target.object_name)
             if role == "manager":
                 raise FailedPrecondition(
                     f"node {node.record.name} is a manager, and cannot be removed remotely",
                     hint="run `dray leave` there; `dray node rm` removes one that is lost",
                 )
-            await client.remove_node(node.record.node_id, force=target.is_set("force"))
-        self._read_handlers.invalidate_nodes()
+            await client.remove_node(node.record.node_id, force=target.get_query_flag("force"))
+        self._read_handlers.invalidate_node_cache()
         return Reply(b"")
 
     # --- projects ---
@@ -340,11 +346,13 @@ class WriteHandlers:
 
     async def _remove_project(self, client: Client, project: str) -> None:
         """Remove a stack, remembering its resources so that deleting them afterwards succeeds."""
-        for stored in await self._cluster.projects(client):
+        for stored in await self._cluster.fetch_projects(client):
             if stored.spec.name == project:
                 for section in _SECTION_BY_SPEC_TYPE.values():
                     for entry in getattr(stored.spec, section):
-                        self._removed_resource_ids[object_id(section[:-1], entry.name)] = None
+                        self._removed_resource_ids[derive_object_id(section[:-1], entry.name)] = (
+                            None
+                        )
         while len(self._removed_resource_ids) > _REMEMBERED_REMOVALS_MAX:
             del self._removed_resource_ids[next(iter(self._removed_resource_ids))]
         await client.remove_project(project)
@@ -358,7 +366,7 @@ class WriteHandlers:
         deadline_s = self._clock.monotonic_s() + _REMOVAL_TIMEOUT_S
         while True:
             projects = {
-                project.spec.name: project for project in await self._cluster.projects(client)
+                project.spec.name: project for project in await self._cluster.fetch_projects(client)
             }
             stored = projects.get(name)
             if stored is None or not stored.project.is_removing:
@@ -368,8 +376,10 @@ class WriteHandlers:
             await self._clock.sleep(_POLL_INTERVAL_S)
 
     async def _fetch_resource_names(self, client: Client) -> dict[str, dict[str, str]]:
-        projects = await self._cluster.projects(client)
-        return known_names(stored.spec for stored in projects if not stored.project.is_removing)
+        projects = await self._cluster.fetch_projects(client)
+        return index_resource_names(
+            stored.spec for stored in projects if not stored.project.is_removing
+        )
 
     async def _find_resource(
         self, client: Client, term: str, kind: type[_ResourceSpec]
@@ -377,14 +387,14 @@ class WriteHandlers:
         """Return a network, secret or config by its id or name; None: there is none."""
         section = _SECTION_BY_SPEC_TYPE[kind]
         by_id = {
-            object_id(section[:-1], entry.name): _ProjectResource(entry, stored)
-            for stored in await self._cluster.projects(client)
+            derive_object_id(section[:-1], entry.name): _ProjectResource(entry, stored)
+            for stored in await self._cluster.fetch_projects(client)
             for entry in getattr(stored.spec, section)
             if not entry.external
         }
-        entries = [Entry(api_id, resource.entry.name, {}) for api_id, resource in by_id.items()]
+        entries = [Entry(api_id, resource.spec.name, {}) for api_id, resource in by_id.items()]
         try:
-            return by_id[find(section[:-1], entries, term).id]
+            return by_id[find_entry(section[:-1], entries, term).id]
         except NotFound:
             return None
 
@@ -400,13 +410,13 @@ def _make_partial_project(name: str, entry: _ResourceSpec) -> ProjectSpec:
             return ProjectSpec(name, secrets=(entry,))
 
 
-def _get_project_resources(stored: StoredProject | None, project: str) -> ProjectNames:
-    return ProjectNames.of(stored.spec if stored else ProjectSpec(project))
+def _get_project_resources(stored: StoredProject | None, project: str) -> ProjectResources:
+    return ProjectResources.from_spec(stored.spec if stored else ProjectSpec(project))
 
 
 def _check_object_version(target: Route, revision: int) -> None:
     """Refuse a change of something that has changed since it was read."""
-    if target.value("version") != str(revision):
+    if target.get_query_value("version") != str(revision):
         raise RevisionConflict(_OUT_OF_SEQUENCE_MESSAGE)
 
 

@@ -14,7 +14,7 @@ from typing import Final, Protocol
 
 __all__ = ["Clock", "ManualClock", "SystemClock", "in_step_s", "sleep_in_step"]
 
-WAKEUP_GRID_S: Final = 0.25  # grid on which the wake-ups of polling loops are aligned
+WAKEUP_ALIGNMENT_S: Final = 0.25  # grid on which the wake-ups of polling loops are aligned
 _YIELDS_PER_WAKEUP: Final = 20  # turns of the event loop that woken tasks get before time moves on
 
 
@@ -45,10 +45,14 @@ def in_step_s(now_s: float, pause_s: float) -> float:
 
     Args:
         now_s: Monotonic time.
-        pause_s: The pause wanted; it changes by half of `WAKEUP_GRID_S` at most.
+        pause_s: The pause wanted; it changes by half of `WAKEUP_ALIGNMENT_S` at most.
     """
-    due_s = round((now_s + pause_s) / WAKEUP_GRID_S) * WAKEUP_GRID_S
-    return due_s - now_s if due_s - now_s > WAKEUP_GRID_S / 2 else due_s - now_s + WAKEUP_GRID_S
+    due_s = round((now_s + pause_s) / WAKEUP_ALIGNMENT_S) * WAKEUP_ALIGNMENT_S
+    return (
+        due_s - now_s
+        if due_s - now_s > WAKEUP_ALIGNMENT_S / 2
+        else due_s - now_s + WAKEUP_ALIGNMENT_S
+    )
 
 
 async def sleep_in_step(clock: Clock, pause_s: float) -> None:

@@ -7,22 +7,22 @@ from typing import Final
 
 __all__ = [
     "DOCKER_HUB",
-    "LOOKUPS_MAX",
-    "copy_reference",
+    "IMAGES_PER_QUERY_MAX",
+    "abbreviate_digests",
     "full_name",
     "is_digest",
     "is_meant",
     "is_reference",
     "is_sent",
     "names_registry",
+    "reference_for_copied_image",
     "registry_of",
     "repository_of",
     "sent_reference",
-    "short_digests",
 ]
 
 DOCKER_HUB: Final = "docker.io"  # the registry of references that name none
-LOOKUPS_MAX: Final = 100  # images in one `ImageQuery`
+IMAGES_PER_QUERY_MAX: Final = 100  # images in one `ImageQuery`
 _LEGACY_HUB_HOST: Final = "index.docker.io"
 _DIGEST_PATTERN: Final = re.compile(r"sha256:[0-9a-f]{64}")
 _DIGEST_ABBREVIATION_PATTERN: Final = re.compile(r"(sha256:[0-9a-f]{12})[0-9a-f]{52}")
@@ -110,12 +110,12 @@ def is_digest(text: str) -> bool:
     return _DIGEST_PATTERN.fullmatch(text) is not None
 
 
-def short_digests(text: str) -> str:
+def abbreviate_digests(text: str) -> str:
     """Return a string with its digests cut to 12 digits, as Docker shows ids."""
     return _DIGEST_ABBREVIATION_PATTERN.sub(r"\1", text)
 
 
-def copy_reference(reference: str) -> str:
+def reference_for_copied_image(reference: str) -> str:
     """Return the name that an image gets when it is copied from another node.
 
     Only a pull gives an image a digest, so a copy has its digest in a tag.

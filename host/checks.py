@@ -20,7 +20,7 @@ from typing import Final
 from dray.cluster.ports import API_PORT, GOSSIP_PORT, PEER_PORT, STORE_PORT, TUNNEL_PORT
 from dray.errors import DeadlineExceeded, DrayError, Unavailable
 from dray.host.core import proc
-from dray.host.core.findings import Finding, report
+from dray.host.core.findings import PreflightFinding, report
 from dray.host.core.host_facts import (
     EngineFacts,
     EngineState,
@@ -30,17 +30,17 @@ from dray.host.core.host_facts import (
     SetupPlan,
 )
 from dray.host.core.requirements import check_requirements
-from dray.host.layout import Layout
-from dray.host.live_restore import engine_info
-from dray.machine.admin_firewall import active_tools, read_open_ports
-from dray.machine.core.firewall_rules import closed_ports
-from dray.machine.core.packages import PACKAGES
+from dray.host.layout import HostLayout
+from dray.host.live_restore import fetch_docker_info
+from dray.machine.admin_firewall import list_active_firewalls, read_open_ports
+from dray.machine.core.firewall_rules import find_blocked_ports
+from dray.machine.core.packages import DEBIAN_PACKAGES_BY_PROGRAM
 from dray.machine.core.ranges import HostRoute
-from dray.machine.restart_settings import is_forwarding_persistent, restart_problems
-from dray.machine.tools import TOOL_PATH, run_tool
+from dray.machine.restart_settings import find_restart_risks, is_ip_forwarding_persistent
+from dray.machine.tools import TOOL_SEARCH_PATH, run_tool
 from dray.node.network.core.table import ruleset
 
-__all__ = ["Finding", "default_address", "report", "run_preflight_checks"]
+__all__ = ["PreflightFinding", "detect_advertise_address", "report", "run_preflight_checks"]
 
 ENGINE_TIMEOUT_S: Final = 5.0
 _NODE_PORTS: Final = (f"{GOSSIP_PORT}/tcp", f"{GOSSIP_PORT}/udp", f"{TUNNEL_PORT}/udp")
@@ -57,7 +57,7 @@ _SYNCED_CLOCK_ERROR_MAX_US: Final = 16_000_000  # the same threshold as systemd'
 
 
 async def run_preflight_checks(
-    layout: Layout,
+    layout: HostLayout,
     *,
     advertise: str,
     is_manager: bool,
@@ -65,12 +65,12 @@ async def run_preflight_checks(
     docker_host: str = "unix:///var/run/docker.sock",
     is_resumed: bool = False,
     is_new_cluster: bool = True,
-) -> tuple[Finding, ...]:
+) -> tuple[PreflightFinding, ...]:
     """Return all problems and warnings for this host.
 
     Args:
         layout: The host's paths.
-        advertise: The address at which other nodes reach it; see `default_address`.
+        advertise: The address at which other nodes reach it; see `detect_advertise_address`.
         is_manager: Whether it will run etcd and a scheduler.
         ranges: The cluster's container and service ranges; empty if not known yet.
         docker_host: The Docker Engine's socket.
@@ -79,13 +79,13 @@ async def run_preflight_checks(
     """
     plan = SetupPlan(
         advertise,
-        programs=(*PACKAGES, *(("etcd",) if is_manager else ())),
-        ports=(*(_MANAGER_PORTS if is_manager else ()), *_NODE_PORTS),
-        ranges=tuple(ranges),
+        required_programs=(*DEBIAN_PACKAGES_BY_PROGRAM, *(("etcd",) if is_manager else ())),
+        required_ports=(*(_MANAGER_PORTS if is_manager else ()), *_NODE_PORTS),
+        cluster_cidrs=tuple(ranges),
         is_new_cluster=is_new_cluster,
-        is_resumed=is_resumed,
-        own_interfaces=frozenset({ruleset.BRIDGE, ruleset.TUNNEL}),
-        data=str(layout.data),
+        is_resuming_setup=is_resumed,
+        dray_interface_names=frozenset({ruleset.BRIDGE_NAME, ruleset.TUNNEL_NAME}),
+        data_directory=str(layout.data_directory),
     )
     is_root = os.geteuid() == 0
     engine = await _inspect_engine(docker_host) if is_root else None
@@ -94,7 +94,7 @@ async def run_preflight_checks(
     )
 
 
-def default_address(root: Path = Path("/")) -> str:
+def detect_advertise_address(root: Path = Path("/")) -> str:
     """Return the IPv4 address of the host's outward interface; empty if that is ambiguous."""
     device = proc.default_interface(_read_routes(root))
     if device:
@@ -106,10 +106,10 @@ def default_address(root: Path = Path("/")) -> str:
 
 
 def _inspect_host(
-    layout: Layout, plan: SetupPlan, engine: EngineFacts | None, *, is_root: bool
+    layout: HostLayout, plan: SetupPlan, engine: EngineFacts | None, *, is_root: bool
 ) -> HostFacts:
     root = layout.root
-    programs = frozenset(_installed_programs((*plan.programs, "dockerd")))
+    programs = frozenset(_installed_programs((*plan.required_programs, "dockerd")))
     if not (root / "lib/modules").is_dir():
         programs |= {"modprobe"}  # this kernel has everything built in
     holders, own_ports = _find_port_owners(root, plan)
@@ -118,21 +118,23 @@ def _inspect_host(
         os_ids=_read_os_release_ids(root),
         services=_detect_init_system(root),
         programs=programs,
-        etcd_version=_etcd_version() if "etcd" in programs & {*plan.programs} else "",
-        missing_requirements=tuple(_missing_modules("etcd" in plan.programs)),
+        etcd_version=_etcd_version() if "etcd" in programs & {*plan.required_programs} else "",
+        missing_requirements=tuple(_find_missing_python_packages("etcd" in plan.required_programs)),
         python=sys.executable,
         engine=engine,
         kernel=_probe_kernel(root, programs) if is_root else KernelFacts(),
         holders=holders,
         own_ports=own_ports,
-        addresses=proc.local_addresses(_read_text_or_empty(root / "proc/net/fib_trie")),
+        addresses=proc.parse_local_addresses(_read_text_or_empty(root / "proc/net/fib_trie")),
         routes=_read_routes(root),
-        free_bytes=_free_bytes(layout.data),
-        is_clock_synchronized=_is_clock_right(),
+        free_bytes=_free_disk_bytes(layout.data_directory),
+        is_clock_synchronized=_is_clock_synchronized(),
         has_time_service=any((root / "usr/lib/systemd/ntp-units.d").glob("*.list")),
-        closed=_find_blocked_ports_by_firewall(plan.ports),
+        closed=_find_blocked_ports_by_firewall(plan.required_ports),
         cluster_files=tuple(
-            str(file) for file in (layout.node_settings, layout.scheduler_settings) if file.exists()
+            str(file)
+            for file in (layout.node_settings_file, layout.scheduler_settings_file)
+            if file.exists()
         ),
     )
 
@@ -146,7 +148,7 @@ def _read_text_or_empty(file: Path) -> str:
 
 
 def _read_routes(root: Path) -> tuple[HostRoute, ...]:
-    return proc.routes(_read_text_or_empty(root / "proc/net/route"))
+    return proc.parse_routes(_read_text_or_empty(root / "proc/net/route"))
 
 
 def _read_os_release_ids(root: Path) -> tuple[str, ...]:
@@ -165,7 +167,7 @@ def _detect_init_system(root: Path) -> InitSystem:
 
 def _installed_programs(programs: Iterable[str]) -> Iterator[str]:
     for program in programs:
-        path = shutil.which(program, path=TOOL_PATH)
+        path = shutil.which(program, path=TOOL_SEARCH_PATH)
         # BusyBox's `ip` prints no JSON, which the node reads.
         if path and (program == "modprobe" or Path(path).resolve().name != "busybox"):
             yield program
@@ -178,7 +180,7 @@ def _etcd_version() -> str:
     return ""
 
 
-def _missing_modules(is_manager: bool) -> Iterator[str]:
+def _find_missing_python_packages(is_manager: bool) -> Iterator[str]:
     """Yield the requirements of the daemons that this Python does not have."""
     extras = "node|scheduler" if is_manager else "node"
     try:
@@ -201,22 +203,22 @@ async def _inspect_engine(docker_host: str) -> EngineFacts:
     path = Path(docker_host.removeprefix("unix://"))
     try:
         async with asyncio.timeout(ENGINE_TIMEOUT_S):
-            info = await engine_info(docker_host, ENGINE_TIMEOUT_S)
+            info = await fetch_docker_info(docker_host, ENGINE_TIMEOUT_S)
     except (TimeoutError, DeadlineExceeded):
         problem = f"the Docker Engine did not respond within {ENGINE_TIMEOUT_S:g} s"
-        return EngineFacts(EngineState.SILENT, problem)
+        return EngineFacts(EngineState.TIMED_OUT, problem)
     except Unavailable as error:
-        return EngineFacts(EngineState.AWAY, error.message)
+        return EngineFacts(EngineState.UNREACHABLE, error.message)
     except DrayError as error:
-        return EngineFacts(EngineState.UNFIT, str(error))
+        return EngineFacts(EngineState.INCOMPATIBLE, str(error))
     except (LookupError, TypeError, ValueError):
-        return EngineFacts(EngineState.UNFIT, f"the server on {path} is not a Docker Engine")
-    keeps_forwarding = await asyncio.to_thread(is_forwarding_persistent)
+        return EngineFacts(EngineState.INCOMPATIBLE, f"the server on {path} is not a Docker Engine")
+    keeps_forwarding = await asyncio.to_thread(is_ip_forwarding_persistent)
     # `live_restore` switches that on, and says so if it cannot.
-    restart_risks = restart_problems(
+    restart_risks = find_restart_risks(
         {**info, "LiveRestoreEnabled": True}, keeps_forwarding=keeps_forwarding
     )
-    return EngineFacts(EngineState.ANSWERS, info=info, later=tuple(restart_risks))
+    return EngineFacts(EngineState.RESPONDING, docker_info=info, restart_risks=tuple(restart_risks))
 
 
 def _probe_kernel(root: Path, programs: frozenset[str]) -> KernelFacts:
@@ -225,7 +227,7 @@ def _probe_kernel(root: Path, programs: frozenset[str]) -> KernelFacts:
     modules = root / "lib/modules"
     is_replaced = modules.is_dir() and not (modules / release).exists()
     if refusal := _try_in_network_namespace("true"):
-        return KernelFacts(release, refusal=refusal)
+        return KernelFacts(release, probe_error=refusal)
     missing = []
     if "ip" in programs:
         for what, kind in _IP_LINK_ARGS_BY_FEATURE.items():
@@ -242,7 +244,7 @@ def _probe_kernel(root: Path, programs: frozenset[str]) -> KernelFacts:
             run_tool("modprobe", "-D", "br_netfilter")  # a dry run
         except DrayError:
             missing.append("the module br_netfilter")
-    return KernelFacts(release, tuple(missing), is_replaced=is_replaced)
+    return KernelFacts(release, tuple(missing), has_missing_module_directory=is_replaced)
 
 
 def _try_in_network_namespace(*argv: str, text: str = "") -> str:
@@ -258,7 +260,7 @@ def _try_in_network_namespace(*argv: str, text: str = "") -> str:
 def _build_probe_nft_rules() -> str:
     """Return nftables rules with every expression that the node uses."""
     lines = ruleset.base_table_commands(
-        ruleset.Layout("10.192.0.0/23", "10.192.0.0/11", "10.224.0.0/16")
+        ruleset.AddressLayout("10.192.0.0/23", "10.192.0.0/11", "10.224.0.0/16")
     )
     for position in range(2):
         lines += ruleset.backend_map_commands("vip", position)
@@ -273,12 +275,12 @@ def _find_port_owners(root: Path, plan: SetupPlan) -> tuple[dict[str, str], froz
         bound.inode: bound.port
         for protocol in ("tcp", "udp")
         for version in ("", "6")
-        for bound in proc.bound_ports(
+        for bound in proc.parse_bound_ports(
             _read_text_or_empty(root / f"proc/net/{protocol}{version}"), protocol
         )
-        if bound.port in plan.ports
+        if bound.port in plan.required_ports
     }
-    if any((root / "sys/class/net" / name).exists() for name in plan.own_interfaces):
+    if any((root / "sys/class/net" / name).exists() for name in plan.dray_interface_names):
         # The kernel owns the tunnel's port, and the node adopts an existing tunnel.
         ports_by_inode = {
             inode: port for inode, port in ports_by_inode.items() if port != f"{TUNNEL_PORT}/udp"
@@ -287,7 +289,7 @@ def _find_port_owners(root: Path, plan: SetupPlan) -> tuple[dict[str, str], froz
     if ports_by_inode:
         for process, inode in _find_socket_owners(root, ports_by_inode):
             argv = _read_text_or_empty(process / "cmdline").split("\0")[:-1]
-            name = proc.program_name(argv) or _read_text_or_empty(process / "comm").strip()
+            name = proc.process_display_name(argv) or _read_text_or_empty(process / "comm").strip()
             holders[ports_by_inode[inode]] = f"{name} (process {process.name})"
             if name.startswith("dray"):
                 own_ports.add(ports_by_inode[inode])
@@ -305,7 +307,7 @@ def _find_socket_owners(root: Path, inodes: Mapping[int, str]) -> Iterator[tuple
                         yield process, inode
 
 
-def _free_bytes(directory: Path) -> int | None:
+def _free_disk_bytes(directory: Path) -> int | None:
     """Return the free space on the file system that holds, or will hold, a directory."""
     for candidate in (directory, *directory.parents):
         with contextlib.suppress(OSError):
@@ -313,7 +315,7 @@ def _free_bytes(directory: Path) -> int | None:
     return None
 
 
-def _is_clock_right() -> bool | None:
+def _is_clock_synchronized() -> bool | None:
     """Return whether the kernel considers its clock synchronized; None if unknown."""
     state = (ctypes.c_long * _TIMEX_BUFFER_LONGS)()  # all zeros: read only
     try:
@@ -326,7 +328,7 @@ def _is_clock_right() -> bool | None:
 def _find_blocked_ports_by_firewall(ports: Sequence[str]) -> dict[str, tuple[str, ...]]:
     """Return, for each active firewall tool, the ports that it does not open."""
     closed = {}
-    for tool in active_tools():
+    for tool in list_active_firewalls():
         with contextlib.suppress(DrayError):
-            closed[tool] = closed_ports(ports, tool, read_open_ports(tool))
+            closed[tool] = find_blocked_ports(ports, tool, read_open_ports(tool))
     return closed

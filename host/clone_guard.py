@@ -9,19 +9,19 @@ from typing import TYPE_CHECKING
 
 from dray.addresses import HostPort
 from dray.errors import FailedPrecondition
-from dray.host.layout import Layout
-from dray.host.settings_files import unit_variables
+from dray.host.layout import HostLayout
+from dray.host.settings_files import read_environment_file
 from dray.node import clones
-from dray.node.agent.disk.data_directory import Disk
+from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.session import identity_check
 
 if TYPE_CHECKING:
-    from dray.node.cleanup import Former
+    from dray.node.cleanup import NodeInstallation
 
-__all__ = ["find_original", "refuse_if_clone", "take_over"]
+__all__ = ["adopt_node_identity", "find_original_node_address", "refuse_if_clone"]
 
 
-async def find_original(layout: Layout) -> str:
+async def find_original_node_address(layout: HostLayout) -> str:
     """Return the address of the node that this host was cloned from; empty if not a clone."""
     node, host = await asyncio.to_thread(_read_node_and_host_record, layout)
     if node is None or host is None:
@@ -29,19 +29,19 @@ async def find_original(layout: Layout) -> str:
     return host.original or await _ask_leader_for_original(node, ())
 
 
-async def refuse_if_clone(layout: Layout) -> None:
+async def refuse_if_clone(layout: HostLayout) -> None:
     """Refuse to continue if this host is a clone.
 
     Raises:
         FailedPrecondition: It is one.
     """
-    if original := await find_original(layout):
+    if original := await find_original_node_address(layout):
         node, _ = await asyncio.to_thread(_read_node_and_host_record, layout)
         assert node is not None
-        raise FailedPrecondition(clones.copy_problem(node.name, original), hint=clones.COPY_HINT)
+        raise FailedPrecondition(clones.describe_clone(node.name, original), hint=clones.CLONE_HINT)
 
 
-async def take_over(layout: Layout, managers: Sequence[HostPort]) -> None:
+async def adopt_node_identity(layout: HostLayout, managers: Sequence[HostPort]) -> None:
     """Let this host run as its node, even if it is a clone, unless the original still runs.
 
     Raises:
@@ -57,29 +57,31 @@ async def take_over(layout: Layout, managers: Sequence[HostPort]) -> None:
         )
     if host.original:  # without a boot id, the daemon checks again
         await asyncio.to_thread(
-            clones.write_host, node.data, replace(host, boot_id="", original="")
+            clones.write_host_record, node.data_dir, replace(host, boot_id="", original="")
         )
 
 
-def _read_node_and_host_record(layout: Layout) -> tuple[Former | None, clones.Host | None]:
+def _read_node_and_host_record(
+    layout: HostLayout,
+) -> tuple[NodeInstallation | None, clones.HostRecord | None]:
     """Return the node's files, and its host record unless the daemon has admitted this boot."""
-    variables = unit_variables(layout.settings / "node.env")
-    if not layout.node_settings.is_file() and "DRAY_NODE_SCHEDULER" not in variables:
+    variables = read_environment_file(layout.settings_directory / "node.env")
+    if not layout.node_settings_file.is_file() and "DRAY_NODE_SCHEDULER" not in variables:
         return None, None
     from dray.node import cleanup  # needs the `node` extra, which the preflight checks ask for
 
-    node = cleanup.find(variables, layout.node_settings)
-    host = clones.read_host(node.data) if node.node_id else None
+    node = cleanup.read_installation(variables, layout.node_settings_file)
+    host = clones.read_host_record(node.data_dir) if node.node_id else None
     is_admitted = host is not None and not host.original and host.boot_id == _current_boot_id(node)
     return node, None if is_admitted else host
 
 
-def _current_boot_id(node: Former) -> str:
-    return Disk(node.data).boot_id()
+def _current_boot_id(node: NodeInstallation) -> str:
+    return DataDirectory(node.data_dir).read_boot_id()
 
 
-async def _ask_leader_for_original(node: Former, managers: Sequence[HostPort]) -> str:
-    original = await identity_check.ask_for_original(
+async def _ask_leader_for_original(node: NodeInstallation, managers: Sequence[HostPort]) -> str:
+    original = await identity_check.query_original_host(
         tuple(dict.fromkeys((*managers, *node.schedulers))),
         None if node.tls is None else await asyncio.to_thread(node.tls.read),
         insecure=node.is_insecure,

@@ -7,11 +7,11 @@ from pathlib import Path
 
 from dray.tls import TlsFiles
 
-__all__ = ["Layout"]
+__all__ = ["HostLayout"]
 
 
 @dataclass(frozen=True, slots=True)
-class Layout:
+class HostLayout:
     """The paths of one host.
 
     Attributes:
@@ -21,74 +21,74 @@ class Layout:
     root: Path = Path("/")
 
     @property
-    def settings(self) -> Path:
+    def settings_directory(self) -> Path:
         """The directory of the daemons' settings files."""
         return self.root / "etc/dray"
 
     @property
-    def node_settings(self) -> Path:
+    def node_settings_file(self) -> Path:
         """Settings of the node daemon."""
-        return self.settings / "node.toml"
+        return self.settings_directory / "node.toml"
 
     @property
-    def scheduler_settings(self) -> Path:
+    def scheduler_settings_file(self) -> Path:
         """Settings of the scheduler; only managers have them."""
-        return self.settings / "scheduler.toml"
+        return self.settings_directory / "scheduler.toml"
 
     @property
-    def store_settings(self) -> Path:
+    def etcd_settings_file(self) -> Path:
         """Configuration of etcd; only managers have it."""
-        return self.settings / "etcd.yaml"
+        return self.settings_directory / "etcd.yaml"
 
     @property
-    def data(self) -> Path:
+    def data_directory(self) -> Path:
         """The directory of all persistent state."""
         return self.root / "var/lib/dray"
 
     @property
-    def logs(self) -> Path:
+    def log_directory(self) -> Path:
         """The log directory of `dray daemon`'s daemons; under systemd they log to the journal."""
-        return self.data / "log"
+        return self.data_directory / "log"
 
     @property
-    def node_data(self) -> Path:
+    def node_data_directory(self) -> Path:
         """The node daemon's data directory, which holds the node's id."""
-        return self.data / "node"
+        return self.data_directory / "node"
 
     @property
-    def identity(self) -> TlsFiles:
+    def node_tls_files(self) -> TlsFiles:
         """The node's certificate, key and CA files."""
-        directory = self.data / "identity"
+        directory = self.data_directory / "identity"
         return TlsFiles(directory / "cert.pem", directory / "key.pem", directory / "ca.pem")
 
     @property
-    def manager(self) -> Path:
+    def manager_directory(self) -> Path:
         """The directory of a manager's keys and etcd data; only root may read it."""
-        return self.data / "manager"
+        return self.data_directory / "manager"
 
     @property
-    def secrets_key(self) -> Path:
+    def secrets_key_file(self) -> Path:
         """The key that encrypts secrets and the cluster's CA in etcd."""
-        return self.manager / "secrets.key"
+        return self.manager_directory / "secrets.key"
 
     @property
-    def store_authority_key(self) -> Path:
+    def etcd_ca_key_file(self) -> Path:
         """The private key of etcd's CA."""
-        return self.manager / "store-ca.key"
+        return self.manager_directory / "store-ca.key"
 
     @property
-    def store_identity(self) -> TlsFiles:
+    def etcd_tls_files(self) -> TlsFiles:
         """The certificate of the local etcd, which the scheduler also uses as its etcd client."""
         names = ("store.pem", "store.key", "store-ca.pem")
-        cert, key, ca = (self.manager / name for name in names)
+        cert, key, ca = (self.manager_directory / name for name in names)
         return TlsFiles(cert, key, ca)
 
     @property
-    def store_data(self) -> Path:
+    def etcd_data_directory(self) -> Path:
         """Data of this host's etcd."""
-        return self.manager / "etcd"
+        return self.manager_directory / "etcd"
 
     @property
-    def backups(self) -> Path:
+    def backup_directory(self) -> Path:
         """The directory of the daily backups, unless the scheduler's settings name another."""
-        return self.manager / "backups"
+        return self.manager_directory / "backups"

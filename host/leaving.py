@@ -17,12 +17,12 @@ from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition
 
 __all__ = [
     "CleanupResult",
+    "EtcdMembership",
     "LeaveActions",
     "LeaveOptions",
     "NodeRegistration",
-    "StoreMembership",
-    "check",
-    "leave",
+    "check_can_leave",
+    "leave_cluster",
 ]
 
 POLL_INTERVAL_S: Final = 1.0
@@ -34,23 +34,23 @@ _FORCE_HINT: Final = "--force leaves anyway"
 class NodeRegistration(Protocol):
     """The operations on this host's node in the cluster's registry."""
 
-    async def stays(self) -> str:
+    async def describe_unmovable_tasks(self) -> str:
         """Describe the tasks that cannot be rescheduled; empty if all can."""
 
     async def drain(self) -> None:
         """Drain the node, so that its tasks are rescheduled."""
 
-    async def services(self) -> Sequence[str]:
+    async def list_task_service_names(self) -> Sequence[str]:
         """Return the services that still have tasks here, one for each task."""
 
     async def remove(self) -> None:
         """Remove the node from the cluster; it may be removed already."""
 
 
-class StoreMembership(Protocol):
+class EtcdMembership(Protocol):
     """This manager's membership in the cluster's etcd."""
 
-    async def obstacle(self) -> str:
+    async def describe_quorum_risk(self) -> str:
         """Return why the cluster would lose quorum without this member; empty if it would not."""
 
     async def leave(self) -> None:
@@ -61,11 +61,11 @@ class CleanupResult(Protocol):
     """The result of `dray.node.cleanup`."""
 
     @property
-    def containers(self) -> int:
+    def containers_removed(self) -> int:
         """How many containers were removed."""
 
     @property
-    def volumes(self) -> Sequence[str]:
+    def volumes_kept(self) -> Sequence[str]:
         """Names of the cluster's volumes that are still there."""
 
     @property
@@ -75,25 +75,25 @@ class CleanupResult(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class LeaveActions:
-    """The operations that `leave` performs on the host and its cluster.
+    """The operations that `leave_cluster` performs on the host and its cluster.
 
     Attributes:
-        registry: None if the cluster is unreachable or the host has no node.
-        store: None if the host runs no etcd member.
-        stop: Stops and disables a daemon, which may not exist.
-        clean_up: Removes containers and their network.
+        node_registration: None if the cluster is unreachable or the host has no node.
+        etcd_membership: None if the host runs no etcd member.
+        stop_daemon: Stops and disables a daemon, which may not exist.
+        remove_containers_and_network: Removes containers and their network.
         restore_engine_settings: Restores Docker's settings; returns why it could not, or "".
         remove_files: Removes settings, certificates and data; blocks.
-        say: Prints progress.
+        report_progress: Prints progress.
     """
 
-    registry: NodeRegistration | None
-    store: StoreMembership | None
-    stop: Callable[[str], Awaitable[None]]
-    clean_up: Callable[[], Awaitable[CleanupResult]]
+    node_registration: NodeRegistration | None
+    etcd_membership: EtcdMembership | None
+    stop_daemon: Callable[[str], Awaitable[None]]
+    remove_containers_and_network: Callable[[], Awaitable[CleanupResult]]
     restore_engine_settings: Callable[[], Awaitable[str]]
     remove_files: Callable[[], None]
-    say: Callable[[str], None]
+    report_progress: Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,21 +109,25 @@ class LeaveOptions:
     timeout_s: float = 300.0
 
 
-async def check(actions: LeaveActions) -> None:
+async def check_can_leave(actions: LeaveActions) -> None:
     """Check that the tasks and the cluster can do without this host.
 
     Raises:
         FailedPrecondition: They cannot.
         DrayError: The cluster does not respond any more.
     """
-    reason = "" if actions.store is None else await actions.store.obstacle()
-    if not reason and actions.registry is not None:
-        reason = await actions.registry.stays()
+    reason = (
+        ""
+        if actions.etcd_membership is None
+        else await actions.etcd_membership.describe_quorum_risk()
+    )
+    if not reason and actions.node_registration is not None:
+        reason = await actions.node_registration.describe_unmovable_tasks()
     if reason:
         raise FailedPrecondition(reason, hint=_FORCE_HINT)
 
 
-async def leave(actions: LeaveActions, options: LeaveOptions) -> CleanupResult:
+async def leave_cluster(actions: LeaveActions, options: LeaveOptions) -> CleanupResult:
     """Remove this host from its cluster, and return the result of the clean-up.
 
     Raises:
@@ -132,26 +136,30 @@ async def leave(actions: LeaveActions, options: LeaveOptions) -> CleanupResult:
         DrayError: A step failed; the command can be retried.
     """
     if not options.is_forced:
-        await check(actions)
-    if actions.registry is not None:
+        await check_can_leave(actions)
+    if actions.node_registration is not None:
         if not options.is_forced:
-            await actions.registry.drain()
-            await _wait_until_drained(actions.registry, options.timeout_s, actions.say)
-        await actions.registry.remove()
-    if actions.store is not None:
-        await _leave_etcd(actions.store, actions.say, is_forced=options.is_forced)
+            await actions.node_registration.drain()
+            await _wait_until_drained(
+                actions.node_registration, options.timeout_s, actions.report_progress
+            )
+        await actions.node_registration.remove()
+    if actions.etcd_membership is not None:
+        await _leave_etcd(
+            actions.etcd_membership, actions.report_progress, is_forced=options.is_forced
+        )
     for name in _DAEMON_STOP_ORDER:
-        await actions.stop(name)
-    actions.say("stopping containers, with their hooks and grace periods")
-    result = await actions.clean_up()
+        await actions.stop_daemon(name)
+    actions.report_progress("stopping containers, with their hooks and grace periods")
+    result = await actions.remove_containers_and_network()
     if reason := await actions.restore_engine_settings():
-        actions.say(reason)
+        actions.report_progress(reason)
     await asyncio.to_thread(actions.remove_files)
     return result
 
 
 async def _leave_etcd(
-    store: StoreMembership, report: Callable[[str], None], *, is_forced: bool
+    store: EtcdMembership, report: Callable[[str], None], *, is_forced: bool
 ) -> None:
     try:
         await store.leave()
@@ -172,7 +180,7 @@ async def _wait_until_drained(
     last_text = ""
     try:
         async with asyncio.timeout(timeout_s):
-            while services := await registry.services():
+            while services := await registry.list_task_service_names():
                 text = _describe_tasks(services)
                 if text != last_text:
                     report(f"waiting for {text} to move away")

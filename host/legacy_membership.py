@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 from dray.addresses import HostPort
 from dray.errors import FailedPrecondition
-from dray.host.layout import Layout
-from dray.host.settings_files import unit_variables
-from dray.node.agent.disk.data_directory import Disk
+from dray.host.layout import HostLayout
+from dray.host.settings_files import read_environment_file
+from dray.node.agent.disk.data_directory import DataDirectory
 
 if TYPE_CHECKING:
     from dray.scheduler.settings import SchedulerSettings
@@ -24,39 +24,39 @@ class LegacyNode:
 
     Attributes:
         name: The node's name.
-        address: Its advertise address.
+        advertise_address: Its advertise address.
         docker_host: Its Docker Engine's socket.
         schedulers: The schedulers that it knows.
-        data: The node's data directory.
+        data_directory: The node's data directory.
     """
 
     name: str
-    address: str
+    advertise_address: str
     docker_host: str
     schedulers: tuple[HostPort, ...]
-    data: Path
+    data_directory: Path
 
 
-def read_legacy_node(layout: Layout) -> LegacyNode | None:
+def read_legacy_node(layout: HostLayout) -> LegacyNode | None:
     """Return this host's node; None: it has none, or the cluster issued its certificate.
 
     Raises:
         DrayError: A setting is wrong, or a file cannot be read.
     """
-    variables = unit_variables(layout.settings / "node.env")
+    variables = read_environment_file(layout.settings_directory / "node.env")
     if not any(name.startswith("DRAY_NODE_SCHEDULER") for name in variables) and not (
-        layout.node_settings.is_file()
+        layout.node_settings_file.is_file()
     ):
         return None
     from dray.node.settings import NodeSettings
 
-    settings = NodeSettings.load([], variables, default_file=layout.node_settings)
+    settings = NodeSettings.load([], variables, default_file=layout.node_settings_file)
     files = settings.tls_files
-    unfinished = layout.settings / "unfinished"  # as `Steps.begin` writes it
+    unfinished = layout.settings_directory / "unfinished"  # as `Steps.begin` writes it
     is_interrupted = unfinished.is_file() and unfinished.read_text() == "dray secure\n"
-    if files is not None and files.cert == layout.identity.cert and not is_interrupted:
+    if files is not None and files.cert == layout.node_tls_files.cert and not is_interrupted:
         return None
-    disk = Disk(settings.data_dir)
+    disk = DataDirectory(settings.data_dir)
     config = disk.read_config()
     if config is None:  # it never joined anything
         return None
@@ -69,25 +69,25 @@ def read_legacy_node(layout: Layout) -> LegacyNode | None:
     )
 
 
-def read_legacy_scheduler(layout: Layout) -> SchedulerSettings:
+def read_legacy_scheduler(layout: HostLayout) -> SchedulerSettings:
     """Return the settings of this host's scheduler (`SchedulerSettings`).
 
     Raises:
         FailedPrecondition: It has none.
         DrayError: A setting is wrong.
     """
-    variables = unit_variables(layout.settings / "scheduler.env")
-    if not variables and not layout.scheduler_settings.is_file():
+    variables = read_environment_file(layout.settings_directory / "scheduler.env")
+    if not variables and not layout.scheduler_settings_file.is_file():
         raise FailedPrecondition(
             "there is no scheduler on this host", hint="run it on a host that has a scheduler"
         )
     from dray.scheduler.settings import SchedulerSettings
 
-    return SchedulerSettings.load([], variables, default_file=layout.scheduler_settings)
+    return SchedulerSettings.load([], variables, default_file=layout.scheduler_settings_file)
 
 
 def check_can_migrate(
-    legacy_node: LegacyNode, layout: Layout, host: HostPort | None = None
+    legacy_node: LegacyNode, layout: HostLayout, host: HostPort | None = None
 ) -> None:
     """Refuse a host whose node cannot migrate to the cluster with certificates.
 
@@ -109,8 +109,8 @@ def check_can_migrate(
                 "cluster first: dray leave"
             ),
         )
-    if legacy_node.data != layout.node_data:
+    if legacy_node.data_directory != layout.node_data_directory:
         raise FailedPrecondition(
-            f"the node's files are in {legacy_node.data}",
-            hint=f"stop it, move them to {layout.node_data}, and start it there first",
+            f"the node's files are in {legacy_node.data_directory}",
+            hint=f"stop it, move them to {layout.node_data_directory}, and start it there first",
         )

@@ -14,22 +14,24 @@ from typing import Any, Final
 
 from dray.errors import DrayError
 from dray.host.core.engine_settings import (
-    is_unedited_since,
-    live_restore_obstacle,
+    explain_live_restore_conflict,
+    has_only_live_restore_edit,
     with_live_restore,
 )
-from dray.host.layout import Layout
+from dray.host.layout import HostLayout
 from dray.node.runtime.docker.client import select_api_version
 
-__all__ = ["enable_live_restore", "engine_info", "undo_live_restore"]
+__all__ = ["enable_live_restore", "fetch_docker_info", "undo_live_restore"]
 
 ENGINE_PROCESS_NAME: Final = "dockerd"
 RESPONSE_TIMEOUT_S: Final = 10.0
 POLL_INTERVAL_S: Final = 0.1
-POLLS_MAX: Final = 100  # until the engine reports the new setting
+RELOAD_POLLS_MAX: Final = 100  # until the engine reports the new setting
 
 
-async def enable_live_restore(layout: Layout, docker_host: str = "unix:///run/docker.sock") -> str:
+async def enable_live_restore(
+    layout: HostLayout, docker_host: str = "unix:///run/docker.sock"
+) -> str:
     """Enable `live-restore`, unless the engine's settings disable it explicitly.
 
     Args:
@@ -42,28 +44,30 @@ async def enable_live_restore(layout: Layout, docker_host: str = "unix:///run/do
     Raises:
         DrayError: The engine does not respond.
     """
-    info = await engine_info(docker_host)
+    info = await fetch_docker_info(docker_host)
     if info.get("LiveRestoreEnabled"):
         return ""
     if _swarm_state(info) != "inactive":
         return "an engine in Swarm mode cannot have live-restore: `docker swarm leave`"
     file = await asyncio.to_thread(_daemon_json_path, layout)
     before = await asyncio.to_thread(_read_text_or_none, file)
-    if reason := live_restore_obstacle(before or ""):
+    if reason := explain_live_restore_conflict(before or ""):
         return f"{file} {reason}"
     wanted = with_live_restore(before or "")
     if wanted != before:
         await asyncio.to_thread(_back_up_daemon_json, layout, before)
         await asyncio.to_thread(_replace_file, file, wanted)
-    if await asyncio.to_thread(_reload, layout) and await _wait_for_live_restore_state(
-        docker_host, True
-    ):
+    if await asyncio.to_thread(
+        _reload_docker_daemon, layout
+    ) and await _wait_for_live_restore_state(docker_host, True):
         return ""
     await undo_live_restore(layout, docker_host)  # the engine might refuse to start with it
     return f"the Docker Engine has not applied live-restore from {file}"
 
 
-async def undo_live_restore(layout: Layout, docker_host: str = "unix:///run/docker.sock") -> str:
+async def undo_live_restore(
+    layout: HostLayout, docker_host: str = "unix:///run/docker.sock"
+) -> str:
     """Put the engine's settings back as they were before `enable_live_restore`.
 
     Args:
@@ -79,20 +83,20 @@ async def undo_live_restore(layout: Layout, docker_host: str = "unix:///run/dock
         return ""
     before: str | None = json.loads(backup)
     current = await asyncio.to_thread(_read_text_or_none, file)
-    is_ours = is_unedited_since(before or "", current or "")
+    is_ours = has_only_live_restore_edit(before or "", current or "")
     if is_ours:
         # Removing the key has no effect on a running engine, so set it to false first. Otherwise
         # the engine would refuse to join a swarm until its next start.
         await asyncio.to_thread(_replace_file, file, with_live_restore(before or "", is_on=False))
         with contextlib.suppress(DrayError):  # a stopped engine reads the file at startup
-            if await asyncio.to_thread(_reload, layout):
+            if await asyncio.to_thread(_reload_docker_daemon, layout):
                 await _wait_for_live_restore_state(docker_host, False)
         await asyncio.to_thread(_replace_file, file, before)
     await asyncio.to_thread(_daemon_json_backup_path(layout).unlink)
     return "" if is_ours else f"{file} has changed since, and is left as it is"
 
 
-async def engine_info(
+async def fetch_docker_info(
     docker_host: str, answer_timeout_s: float = RESPONSE_TIMEOUT_S
 ) -> Mapping[str, Any]:
     """Return the engine's `/info`.
@@ -115,14 +119,14 @@ def _swarm_state(info: Mapping[str, Any]) -> str:
 
 
 async def _wait_for_live_restore_state(docker_host: str, is_on: bool) -> bool:
-    for _ in range(POLLS_MAX):
-        if (await engine_info(docker_host)).get("LiveRestoreEnabled") is is_on:
+    for _ in range(RELOAD_POLLS_MAX):
+        if (await fetch_docker_info(docker_host)).get("LiveRestoreEnabled") is is_on:
             return True
         await asyncio.sleep(POLL_INTERVAL_S)
     return False
 
 
-def _reload(layout: Layout) -> bool:
+def _reload_docker_daemon(layout: HostLayout) -> bool:
     """Send SIGHUP to the engine to reload its settings; return whether it was found."""
     try:
         process_id = int((layout.root / "run/docker.pid").read_text())
@@ -134,16 +138,16 @@ def _reload(layout: Layout) -> bool:
     return True
 
 
-def _daemon_json_path(layout: Layout) -> Path:
+def _daemon_json_path(layout: HostLayout) -> Path:
     return (layout.root / "etc/docker/daemon.json").resolve()
 
 
-def _daemon_json_backup_path(layout: Layout) -> Path:
+def _daemon_json_backup_path(layout: HostLayout) -> Path:
     """Return where the engine's earlier settings are kept: a JSON text, or null for no file."""
-    return layout.data / "daemon.json.before"
+    return layout.data_directory / "daemon.json.before"
 
 
-def _back_up_daemon_json(layout: Layout, before: str | None) -> None:
+def _back_up_daemon_json(layout: HostLayout, before: str | None) -> None:
     record = _daemon_json_backup_path(layout)
     record.parent.mkdir(parents=True, exist_ok=True)
     record.write_text(json.dumps(before), "utf-8")

@@ -1,8 +1,8 @@
 """Implements the hooks that the OS packages run on upgrade and removal, beyond systemd calls.
 
 `python -m dray.cli.machine.packaged restart` after an upgrade, and `stop` before removal, make
-`dray daemon` restart or stop its daemons. `complete` adds what a node set up by an older release
-lacks, and is idempotent.
+`dray daemon` restart or stop its daemons. `start_missing_docker_api` adds what a node set up by an
+older release lacks, and is idempotent.
 """
 
 from __future__ import annotations
@@ -12,27 +12,27 @@ import sys
 from collections.abc import Sequence
 
 from dray.errors import DrayError
-from dray.host.layout import Layout
-from dray.host.supervision.daemons import daemons_of
-from dray.host.supervision.services import ForegroundServices, detect_services
+from dray.host.layout import HostLayout
+from dray.host.supervision.daemons import list_daemons
+from dray.host.supervision.services import ForegroundServiceManager, detect_service_manager
 
 __all__ = ["main"]
 
 
-async def control_daemons(verb: str, layout: Layout) -> None:
+async def restart_or_stop_daemons(verb: str, layout: HostLayout) -> None:
     """Restart or stop all daemons that the host has, except etcd."""
-    services = ForegroundServices(layout)
+    services = ForegroundServiceManager(layout)
     action = {"restart": services.restart, "stop": services.stop}[verb]
-    for daemon in daemons_of(layout):
-        if daemon.name != "etcd" and await asyncio.to_thread(daemon.settings.exists):
+    for daemon in list_daemons(layout):
+        if daemon.name != "etcd" and await asyncio.to_thread(daemon.settings_file.exists):
             await action(daemon.name)
 
 
-async def complete(layout: Layout) -> None:
+async def start_missing_docker_api(layout: HostLayout) -> None:
     """Start the Docker API service on a host that was set up without it."""
-    if await asyncio.to_thread(layout.node_settings.exists):
+    if await asyncio.to_thread(layout.node_settings_file.exists):
         try:
-            services = await asyncio.to_thread(detect_services, layout)
+            services = await asyncio.to_thread(detect_service_manager, layout)
             await services.start("docker-api")
         except DrayError as error:  # everything else is there
             print(f"dray: {error}", file=sys.stderr)
@@ -40,5 +40,9 @@ async def complete(layout: Layout) -> None:
 
 def main(arguments: Sequence[str]) -> None:
     """Run the action that the only argument names."""
-    (verb,), layout = arguments, Layout()
-    asyncio.run(complete(layout) if verb == "complete" else control_daemons(verb, layout))
+    (verb,), layout = arguments, HostLayout()
+    asyncio.run(
+        start_missing_docker_api(layout)
+        if verb == "complete"
+        else restart_or_stop_daemons(verb, layout)
+    )

@@ -15,14 +15,21 @@ from typing import BinaryIO, Final
 
 from dray.errors import FailedPrecondition
 
-__all__ = ["DRAY", "last_lines", "start_process", "stop_process", "take_lock", "trim_log"]
+__all__ = [
+    "DRAY",
+    "read_log_tail",
+    "rotate_oversized_log",
+    "start_process",
+    "stop_process",
+    "try_lock_file",
+]
 
 # -P: do not import a `dray` directory from the user's working directory.
 DRAY: Final = (sys.executable, "-P", "-m", "dray.cli")
 """The command that starts this same installation of `dray`."""
 
 LOG_BYTES_MAX: Final = 16 * 1024**2  # per log, and per rotated `.old` copy
-LOG_LINES_SHOWN: Final = 15
+LOG_TAIL_LINES: Final = 15
 LOG_TAIL_BYTES: Final = 16_384
 
 
@@ -70,7 +77,7 @@ async def stop_process(process: asyncio.subprocess.Process, timeout_s: float) ->
     return True
 
 
-def trim_log(path: Path) -> None:
+def rotate_oversized_log(path: Path) -> None:
     """Rotate an oversized log by copying and truncating it, which is safe while it is open."""
     if path.exists() and path.stat().st_size > LOG_BYTES_MAX:
         with contextlib.suppress(OSError):  # on a full disk, truncating matters even more
@@ -78,17 +85,17 @@ def trim_log(path: Path) -> None:
         os.truncate(path, 0)
 
 
-def last_lines(path: Path) -> list[str]:
+def read_log_tail(path: Path) -> list[str]:
     """Return the end of a log; nothing if there is none."""
     try:
         with path.open("rb") as log:
             log.seek(max(0, path.stat().st_size - LOG_TAIL_BYTES))
-            return log.read().decode(errors="replace").splitlines()[-LOG_LINES_SHOWN:]
+            return log.read().decode(errors="replace").splitlines()[-LOG_TAIL_LINES:]
     except FileNotFoundError:
         return []
 
 
-def take_lock(path: Path) -> int | None:
+def try_lock_file(path: Path) -> int | None:
     """Take an exclusive file lock and return its descriptor; None if it is already held.
 
     The lock lasts until the file is closed, or this process ends.
@@ -103,7 +110,7 @@ def take_lock(path: Path) -> int | None:
 
 
 def _open_log(path: Path) -> BinaryIO:
-    trim_log(path)
+    rotate_oversized_log(path)
     return open(path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600))
 
 

@@ -1,6 +1,6 @@
 """Changes this host's address in its cluster, or recovers quorum, without stopping containers.
 
-`Readdressing.run` implements `dray readdress`, and `recover_quorum` implements `dray
+`HostReaddresser.run` implements `dray readdress`, and `recover_quorum` implements `dray
 recover-quorum`. The node keeps its identity. Every step is idempotent, so the command can be
 retried after any failure.
 """
@@ -19,19 +19,19 @@ from dray.addresses import HostPort
 from dray.client import Client, ClientLimits
 from dray.cluster.ports import API_PORT
 from dray.errors import DrayError, FailedPrecondition
-from dray.host.clone_guard import take_over
-from dray.host.core.proc import local_addresses
-from dray.host.layout import Layout
-from dray.host.settings_files import unit_variables
+from dray.host.clone_guard import adopt_node_identity
+from dray.host.core.proc import parse_local_addresses
+from dray.host.layout import HostLayout
+from dray.host.settings_files import read_environment_file
 from dray.host.steps import HostOptions, SetupSteps
 from dray.host.store.address import readdress_etcd
-from dray.host.store.settings import read_member_identity
-from dray.host.supervision.services import Services
+from dray.host.store.settings import read_member_name_and_address
+from dray.host.supervision.services import ServiceManager
 from dray.model import NodeCondition
-from dray.node.agent.disk.data_directory import Disk
+from dray.node.agent.disk.data_directory import DataDirectory
 from dray.tls import Tls
 
-__all__ = ["ReaddressResult", "Readdressing"]
+__all__ = ["HostReaddresser", "ReaddressResult"]
 
 _CLIENT_TIMEOUTS: Final = ClientLimits(call_s=3.0, attempt_s=3.0, unreachable_s=3.0)
 
@@ -59,18 +59,18 @@ class _LocalNode:
 
     node_id: str
     cluster_id: str
-    place: HostOptions
+    host_options: HostOptions
     schedulers: tuple[HostPort, ...]
-    ranges: tuple[str, str]
+    cluster_cidrs: tuple[str, str]
 
 
-class Readdressing:
+class HostReaddresser:
     """Runs `dray readdress` and `dray recover-quorum` on one host."""
 
     def __init__(
         self,
-        layout: Layout,
-        services: Services,
+        layout: HostLayout,
+        services: ServiceManager,
         report: Callable[[str], None],
         confirm: Callable[[str], bool],
     ) -> None:
@@ -85,7 +85,7 @@ class Readdressing:
         self._layout = layout
         self._confirm_continue_alone = confirm
         self._steps = SetupSteps(layout, services, report)
-        self._steps.takes_over = True
+        self._steps.is_existing_member = True
 
     async def run(self, host: HostPort | None, address: str, *, is_alone: bool) -> ReaddressResult:
         """Switch to the new address, and wait until the node is ready there.
@@ -102,20 +102,24 @@ class Readdressing:
         """
         steps, layout = self._steps, self._layout
         local = await asyncio.to_thread(self._read_local_node, address)
-        address = await steps.address(local.place)
-        is_manager = await asyncio.to_thread(layout.store_settings.exists)
+        address = await steps.resolve_advertise_address(local.host_options)
+        is_manager = await asyncio.to_thread(layout.etcd_settings_file.exists)
         if is_alone and not is_manager:
             raise FailedPrecondition("this node is not a manager: omit --alone")
-        await steps.check(
-            local.place, address, is_manager=is_manager, ranges=local.ranges, is_new=False
+        await steps.check_preflight(
+            local.host_options,
+            address,
+            is_manager=is_manager,
+            ranges=local.cluster_cidrs,
+            is_new=False,
         )
-        tls = await asyncio.to_thread(layout.identity.read)
+        tls = await asyncio.to_thread(layout.node_tls_files.read)
         managers = await self._find_responding_managers(local, host, tls)
-        await take_over(layout, managers)
+        await adopt_node_identity(layout, managers)
         schedulers = (HostPort(address, API_PORT), *managers) if is_manager else managers
         scheduler_addresses = [str(scheduler) for scheduler in schedulers]
         if managers and not is_alone:  # first, or the node's tasks would be rescheduled
-            await steps.start_node("readdress", local.place, address, scheduler_addresses)
+            await steps.start_node("readdress", local.host_options, address, scheduler_addresses)
         if is_manager:
             hosts = [manager.host for manager in managers]
             await readdress_etcd(
@@ -127,7 +131,7 @@ class Readdressing:
                 f"no manager responds at its old address: {', '.join(map(str, local.schedulers))}",
                 hint="give the current address of one: dray readdress ADDRESS",
             )
-        await steps.start_node("readdress", local.place, address, scheduler_addresses)
+        await steps.start_node("readdress", local.host_options, address, scheduler_addresses)
 
         async def is_ready() -> bool:
             async with Client(schedulers, tls=tls, limits=_CLIENT_TIMEOUTS) as client:
@@ -137,8 +141,8 @@ class Readdressing:
                 return False
             return node.condition is NodeCondition.READY
 
-        await steps.until("node", is_ready)
-        return ReaddressResult(local.place.name, address, local.cluster_id, schedulers)
+        await steps.wait_for_daemon("node", is_ready)
+        return ReaddressResult(local.host_options.name, address, local.cluster_id, schedulers)
 
     async def recover_quorum(self) -> ReaddressResult:
         """Continue as the only manager, at the same address.
@@ -147,13 +151,13 @@ class Readdressing:
             FailedPrecondition: This host is no manager, or others still run.
             DrayError: A step failed; the command can be repeated.
         """
-        _, address = await asyncio.to_thread(read_member_identity, self._layout)
+        _, address = await asyncio.to_thread(read_member_name_and_address, self._layout)
         if not address:
             raise FailedPrecondition(
                 "this host is not a manager with a managed etcd",
                 hint="run it on a surviving manager; if there is none: `dray restore FILE`",
             )
-        if not await asyncio.to_thread(_is_here, address):
+        if not await asyncio.to_thread(_is_local_host, address):
             raise FailedPrecondition(
                 f"this manager no longer has its address {address}", hint="dray readdress --alone"
             )
@@ -162,20 +166,22 @@ class Readdressing:
     def _read_local_node(self, address: str) -> _LocalNode:
         """Read the local node's identity and settings."""
         layout = self._layout
-        if not layout.node_settings.is_file():
+        if not layout.node_settings_file.is_file():
             raise FailedPrecondition("this host is not in a cluster", hint="dray join")
         from dray.node.settings import NodeSettings
 
         settings = NodeSettings.load(
-            [], unit_variables(layout.settings / "node.env"), default_file=layout.node_settings
+            [],
+            read_environment_file(layout.settings_directory / "node.env"),
+            default_file=layout.node_settings_file,
         )
         files = settings.tls_files
-        if files is None or files.cert != layout.identity.cert:
+        if files is None or files.cert != layout.node_tls_files.cert:
             raise FailedPrecondition(
                 "this cluster was not created by `dray init`; its settings are managed by you",
-                hint=f"change the addresses in {layout.settings}, and restart the daemons",
+                hint=f"change the addresses in {layout.settings_directory}, and restart the daemons",
             )
-        config = Disk(settings.data_dir).read_config()
+        config = DataDirectory(settings.data_dir).read_config()
         if config is None:
             raise FailedPrecondition("this host has not joined its cluster yet", hint="dray join")
         cluster = config.cluster
@@ -192,41 +198,41 @@ class Readdressing:
     ) -> tuple[HostPort, ...]:
         """Return the other managers that respond."""
         if host is None:
-            others = [address for address in local.schedulers if not _is_here(address.host)]
+            others = [address for address in local.schedulers if not _is_local_host(address.host)]
             results = await asyncio.gather(
                 *(_is_cluster_scheduler(address, tls) for address in others)
             )
             return tuple(
                 address for address, is_ours in zip(others, results, strict=True) if is_ours
             )
-        if _is_here(host.host):
+        if _is_local_host(host.host):
             raise FailedPrecondition(
                 f"{host.host} is this host: give the address of another manager"
             )
         match await asyncio.to_thread(probe_scheduler, host, tls):
-            case ProbeResult.OTHERS:
+            case ProbeResult.OTHER_CLUSTER:
                 raise FailedPrecondition(f"{host} belongs to a different cluster than this node")
-            case ProbeResult.REFUSES:
+            case ProbeResult.CERTIFICATE_REJECTED:
                 raise FailedPrecondition(
                     f"{host} does not accept this node's certificate: it has expired, or the "
                     "node was removed",
                     hint=f"`dray join {host.host}`, with a token, gets a new one",
                 )
-            case ProbeResult.OURS:
+            case ProbeResult.ACCEPTED:
                 return (host,)
 
 
 async def _is_cluster_scheduler(address: HostPort, tls: Tls) -> bool:
     try:
-        return await asyncio.to_thread(probe_scheduler, address, tls) is ProbeResult.OURS
+        return await asyncio.to_thread(probe_scheduler, address, tls) is ProbeResult.ACCEPTED
     except DrayError:
         return False
 
 
-def _is_here(host: str) -> bool:
+def _is_local_host(host: str) -> bool:
     """Return whether an address is local. A test bind proves nothing with `ip_nonlocal_bind`."""
     try:
         address = socket.gethostbyname(host)
     except OSError:
         return False
-    return address in local_addresses(Path("/proc/net/fib_trie").read_text())
+    return address in parse_local_addresses(Path("/proc/net/fib_trie").read_text())

@@ -6,36 +6,40 @@ import errno
 from pathlib import Path
 from typing import Final
 
-from dray.host.layout import Layout
-from dray.host.supervision.services import has_custom_api_unit
+from dray.host.layout import HostLayout
+from dray.host.supervision.services import has_custom_docker_api_unit
 
-__all__ = ["existing_dray_paths", "remove_files", "unused_keep_directory"]
+__all__ = ["existing_dray_paths", "remove_dray_files", "unused_path_for_kept_data"]
 
 _DAEMON_NAMES: Final = ("node", "docker-api", "scheduler", "etcd")
 
 
-def existing_dray_paths(layout: Layout) -> list[Path]:
+def existing_dray_paths(layout: HostLayout) -> list[Path]:
     """Return the existing files and directories that belong to dray."""
     units = layout.root / "etc/systemd/system"
-    paths = [layout.data, layout.root / "var/lib/private/dray"]
+    paths = [layout.data_directory, layout.root / "var/lib/private/dray"]
     kinds = ("service", "service.d", "socket", "socket.d")
     names = [
-        name for name in _DAEMON_NAMES if name != "docker-api" or not has_custom_api_unit(units)
+        name
+        for name in _DAEMON_NAMES
+        if name != "docker-api" or not has_custom_docker_api_unit(units)
     ]
     paths += [units / f"dray-{name}.{kind}" for name in names for kind in kinds]
-    return [path for path in (*paths, layout.settings) if path.exists() or path.is_symlink()]
+    return [
+        path for path in (*paths, layout.settings_directory) if path.exists() or path.is_symlink()
+    ]
 
 
-def unused_keep_directory(layout: Layout) -> Path:
+def unused_path_for_kept_data(layout: HostLayout) -> Path:
     """Return an unused path for data that is kept, where no later cluster will find it."""
-    number, kept = 1, layout.data.with_name("dray.kept")
+    number, kept = 1, layout.data_directory.with_name("dray.kept")
     while kept.exists():
         number += 1
-        kept = layout.data.with_name(f"dray.kept-{number}")
+        kept = layout.data_directory.with_name(f"dray.kept-{number}")
     return kept
 
 
-def remove_files(layout: Layout, data: Path, kept: Path | None) -> None:
+def remove_dray_files(layout: HostLayout, data: Path, kept: Path | None) -> None:
     """Remove settings, certificates and data; settings last, since they say where the others are.
 
     Args:
@@ -46,8 +50,8 @@ def remove_files(layout: Layout, data: Path, kept: Path | None) -> None:
     Raises:
         OSError: Something cannot be removed.
     """
-    if kept is not None and layout.data.exists():
-        layout.data.rename(kept)
+    if kept is not None and layout.data_directory.exists():
+        layout.data_directory.rename(kept)
     if kept is None:
         _remove_tree(data)
     for path in existing_dray_paths(layout):

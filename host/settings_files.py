@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from dray.errors import FailedPrecondition
-from dray.host.layout import Layout
+from dray.host.layout import HostLayout
 from dray.utils.atomic_files import write_file
 from dray.utils.toml_text import decode_toml, parse_toml
 
-__all__ = ["drop_variables", "unit_variables", "write_settings"]
+__all__ = ["read_environment_file", "remove_overriding_env_vars", "write_daemon_settings"]
 
 _FILE_HEADER_TEMPLATE: Final = (
     "# Written by `dray {verb}`; `dray {program} run --help` explains the settings.\n"
@@ -26,8 +26,8 @@ _LEGACY_SETTINGS_BY_DAEMON: Final = {
 }
 
 
-def write_settings(
-    layout: Layout, program: str, command_name: str, settings: Mapping[str, Any]
+def write_daemon_settings(
+    layout: HostLayout, program: str, command_name: str, settings: Mapping[str, Any]
 ) -> bool:
     """Write a daemon's settings file; return whether a running daemon needs a restart.
 
@@ -41,7 +41,7 @@ def write_settings(
         FailedPrecondition: The file that is there is no TOML.
         DrayError: The disk is full or broken.
     """
-    file = layout.settings / f"{program}.toml"
+    file = layout.settings_directory / f"{program}.toml"
     old, values = _read_toml(file)
     kept = {
         name: _flatten_label_table(value)
@@ -55,7 +55,7 @@ def write_settings(
     return old not in ("", text)
 
 
-def drop_variables(layout: Layout, program: str, settings: Iterable[str]) -> bool:
+def remove_overriding_env_vars(layout: HostLayout, program: str, settings: Iterable[str]) -> bool:
     """Remove variables of a daemon's unit that would override settings; return whether any did.
 
     Args:
@@ -66,7 +66,7 @@ def drop_variables(layout: Layout, program: str, settings: Iterable[str]) -> boo
     Raises:
         DrayError: The disk is full or broken.
     """
-    file = layout.settings / f"{program}.env"
+    file = layout.settings_directory / f"{program}.env"
     names = {
         f"DRAY_{program}_{name}".upper()
         for name in {*settings, *_LEGACY_SETTINGS_BY_DAEMON[program]}
@@ -82,7 +82,7 @@ def drop_variables(layout: Layout, program: str, settings: Iterable[str]) -> boo
     return True
 
 
-def unit_variables(file: Path) -> dict[str, str]:
+def read_environment_file(file: Path) -> dict[str, str]:
     """Return the variables of a unit's `EnvironmentFile`; none without one."""
     pairs = (line.strip().partition("=") for line in _read_text_or_empty(file).splitlines())
     return {

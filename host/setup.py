@@ -1,8 +1,9 @@
 """Bootstraps a cluster on this host, joins one, or migrates one to cluster-issued certificates.
 
-`Setup.init`, `join` and `secure` implement `dray init`, `dray join` and `dray secure`. Nothing is
-changed until the preflight checks pass. Every step is idempotent, so after a failure the same
-command resumes. A marker file exists until the setup is complete.
+`HostSetup.init_cluster`, `join_cluster` and `migrate_to_managed_etcd` implement `dray init`, `dray
+join` and `dray secure`. Nothing is changed until the preflight checks pass. Every step is
+idempotent, so after a failure the same command resumes. A marker file exists until the setup is
+complete.
 """
 
 from __future__ import annotations
@@ -13,7 +14,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dray.access.authority import Authority, PublicKey, compressed_point, signer_id
+from dray.access.authority import (
+    CertificateAuthority,
+    PublicKey,
+    encode_compressed_public_key,
+    read_issuer_id,
+)
 from dray.access.ca_rotation import CaBundle
 from dray.access.identity import Identity, IdentityKind
 from dray.access.token import Token
@@ -22,20 +28,20 @@ from dray.client import Client
 from dray.client.joining import JoinResult, join_with_token
 from dray.cluster.ports import API_PORT
 from dray.errors import DeadlineExceeded, FailedPrecondition, InvalidRequest, Unavailable
-from dray.host.layout import Layout
+from dray.host.layout import HostLayout
 from dray.host.legacy_membership import LegacyNode, check_can_migrate, read_legacy_scheduler
-from dray.host.member import read_membership
+from dray.host.member import read_cluster_membership
 from dray.host.steps import HostOptions, SetupSteps
-from dray.host.store.certificate import issue_store_certificate, write_store_authority
+from dray.host.store.certificate import issue_etcd_certificate, write_etcd_ca
 from dray.host.store.members import (
+    add_etcd_learner,
     has_etcd_data,
-    is_member,
-    join_store,
+    is_etcd_member,
+    move_etcd_data_aside,
     promote_member,
-    set_etcd_data_aside,
 )
-from dray.host.store.settings import read_member_identity, store_settings
-from dray.host.supervision.services import Services
+from dray.host.store.settings import read_member_name_and_address, render_etcd_settings
+from dray.host.supervision.services import ServiceManager
 from dray.model import NodeCondition
 from dray.tls import Tls
 from dray.utils.atomic_files import write_file
@@ -44,10 +50,10 @@ from dray.views import ManagerKeys, TokenKind
 if TYPE_CHECKING:
     from dray.scheduler.bootstrap import BootstrappedCluster
 
-__all__ = ["ADMIN", "CreatedCluster", "HostOptions", "JoinedNode", "Setup"]
+__all__ = ["ADMIN_USER_NAME", "CreatedCluster", "HostOptions", "HostSetup", "JoinedNode"]
 
 REJOIN_TIMEOUT_S: Final = 180.0
-ADMIN: Final = "admin"  # the first user; `dray user` creates others
+ADMIN_USER_NAME: Final = "admin"  # the first user; `dray user` creates others
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,14 +63,14 @@ class CreatedCluster:
     Attributes:
         cluster_id: Its id.
         address: This host's advertise address.
-        admin: The first user's credentials.
-        authority: The public key of its CA.
+        admin_tls: The first user's credentials.
+        ca_public_key: The public key of its CA.
     """
 
     cluster_id: str
     address: str
-    admin: Tls
-    authority: PublicKey
+    admin_tls: Tls
+    ca_public_key: PublicKey
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,23 +80,25 @@ class JoinedNode:
     Attributes:
         name: The node's name.
         is_manager: It also runs a scheduler and etcd.
-        is_renewed: It was a member already, and only got a new certificate.
+        is_certificate_renewal: It was a member already, and only got a new certificate.
     """
 
     name: str
     is_manager: bool = False
-    is_renewed: bool = False
+    is_certificate_renewal: bool = False
 
 
-class Setup:
+class HostSetup:
     """Runs `dray init`, `dray join` and `dray secure` on one host."""
 
-    def __init__(self, layout: Layout, services: Services, report: Callable[[str], None]) -> None:
+    def __init__(
+        self, layout: HostLayout, services: ServiceManager, report: Callable[[str], None]
+    ) -> None:
         """Prepare without changing anything; `report` prints progress and warnings."""
         self._steps = SetupSteps(layout, services, report)
         self._layout = layout
 
-    async def init(
+    async def init_cluster(
         self, options: HostOptions, ranges: tuple[str | None, str | None, int | None]
     ) -> CreatedCluster:
         """Create a cluster with this host as its first manager.
@@ -108,24 +116,26 @@ class Setup:
 
         steps = self._steps
         cluster_ranges = init.ranges_with_defaults(*ranges)
-        address = await steps.address(options)
+        address = await steps.resolve_advertise_address(options)
         cidrs = (cluster_ranges.range_cidr, cluster_ranges.vip_range_cidr)
-        await steps.check(options, address, is_manager=True, ranges=cidrs)
-        await steps.begin("init", options)
-        store_authority = await asyncio.to_thread(steps.make_keys, address)
-        store = await steps.start_first_store(options, address)
+        await steps.check_preflight(options, address, is_manager=True, ranges=cidrs)
+        await steps.begin_setup("init", options)
+        store_authority = await asyncio.to_thread(steps.ensure_manager_keys, address)
+        store = await steps.start_first_etcd_member(options, address)
         bootstrapped = await bootstrap.bootstrap_cluster(
             store,
-            await asyncio.to_thread(self._layout.store_identity.read),
-            secrets_key=await asyncio.to_thread(self._layout.secrets_key.read_bytes),
+            await asyncio.to_thread(self._layout.etcd_tls_files.read),
+            secrets_key=await asyncio.to_thread(self._layout.secrets_key_file.read_bytes),
             store_authority=store_authority,
-            admin=ADMIN,
+            admin=ADMIN_USER_NAME,
             ranges=cluster_ranges,
             now_unix_s=steps.clock.unix_s(),
         )
-        return await self._start("init", options, address, bootstrapped)
+        return await self._start_first_manager("init", options, address, bootstrapped)
 
-    async def secure(self, former: LegacyNode, options: HostOptions) -> CreatedCluster:
+    async def migrate_to_managed_etcd(
+        self, former: LegacyNode, options: HostOptions
+    ) -> CreatedCluster:
         """Migrate an external-etcd cluster to managed etcd and mTLS, with this host as manager.
 
         Containers keep running. The other nodes rejoin.
@@ -141,43 +151,47 @@ class Setup:
         from dray.scheduler import etcd_migration as migration
 
         steps = self._steps
-        steps.takes_over = True
+        steps.is_existing_member = True
         check_can_migrate(former, self._layout)
         scheduler = await asyncio.to_thread(read_legacy_scheduler, self._layout)
-        address = await steps.address(options)
-        await steps.check(options, address, is_manager=True, ranges=())
-        await steps.begin("secure", options)
-        store_authority = await asyncio.to_thread(steps.make_keys, address)
-        store = await steps.start_first_store(options, address)
+        address = await steps.resolve_advertise_address(options)
+        await steps.check_preflight(options, address, is_manager=True, ranges=())
+        await steps.begin_setup("secure", options)
+        store_authority = await asyncio.to_thread(steps.ensure_manager_keys, address)
+        store = await steps.start_first_etcd_member(options, address)
         target = migration.MigrationTarget(
             store,
-            await asyncio.to_thread(self._layout.store_identity.read),
+            await asyncio.to_thread(self._layout.etcd_tls_files.read),
             HostPort(address, API_PORT),
-            await asyncio.to_thread(self._layout.secrets_key.read_bytes),
+            await asyncio.to_thread(self._layout.secrets_key_file.read_bytes),
             store_authority,
-            ADMIN,
+            ADMIN_USER_NAME,
         )
-        steps.say("schedulers stop for a moment; containers, restarts and DNS are not affected")
+        steps.report_progress(
+            "schedulers stop for a moment; containers, restarts and DNS are not affected"
+        )
         bootstrapped = await migration.migrate_cluster(scheduler, target)
-        return await self._start("secure", options, address, bootstrapped)
+        return await self._start_first_manager("secure", options, address, bootstrapped)
 
     async def wait_for_rejoined_nodes(self, cluster: CreatedCluster) -> tuple[str, ...]:
         """Wait until all nodes have rejoined; return the names of those missing at timeout."""
         clock = self._steps.clock
         started_s, ready_count = clock.monotonic_s(), 0
-        async with Client([HostPort(cluster.address, API_PORT)], tls=cluster.admin) as client:
+        async with Client([HostPort(cluster.address, API_PORT)], tls=cluster.admin_tls) as client:
             while True:
                 with contextlib.suppress(Unavailable, DeadlineExceeded):  # etcd is adding a member
                     nodes = (await client.list_nodes()).nodes
                     missing = [node for node in nodes if node.condition is not NodeCondition.READY]
                     if len(nodes) - len(missing) != ready_count:
                         ready_count = len(nodes) - len(missing)
-                        self._steps.say(f"{ready_count} of {len(nodes)} nodes have certificates")
+                        self._steps.report_progress(
+                            f"{ready_count} of {len(nodes)} nodes have certificates"
+                        )
                     if not missing or clock.monotonic_s() - started_s > REJOIN_TIMEOUT_S:
                         return tuple(sorted(node.record.name for node in missing))
                 await clock.sleep(1.0)
 
-    async def _start(
+    async def _start_first_manager(
         self,
         command_name: str,
         options: HostOptions,
@@ -185,29 +199,31 @@ class Setup:
         bootstrapped: BootstrappedCluster,
     ) -> CreatedCluster:
         """Start the scheduler and the node of a cluster's first manager."""
-        authority: Authority = bootstrapped.authority
-        admin = self._steps.issued(authority, Identity(IdentityKind.USER, ADMIN))
+        authority: CertificateAuthority = bootstrapped.authority
+        admin = self._steps.issue_certificate(
+            authority, Identity(IdentityKind.USER, ADMIN_USER_NAME)
+        )
         await self._steps.start_scheduler(command_name, address, admin)
         await self._steps.start_first_node(command_name, options, address, authority, admin)
-        await self._steps.end()
+        await self._steps.finish_setup()
         return CreatedCluster(
             bootstrapped.cluster.cluster_id, address, admin, authority.key.public_key()
         )
 
-    async def tokens(self, cluster: CreatedCluster) -> tuple[str, str]:
+    async def create_join_tokens(self, cluster: CreatedCluster) -> tuple[str, str]:
         """Create a worker token and a manager token, each valid for a day."""
         host = HostPort(cluster.address, API_PORT)
         tokens = []
-        async with Client([host], tls=cluster.admin) as client:
+        async with Client([host], tls=cluster.admin_tls) as client:
             for kind in (TokenKind.WORKER, TokenKind.MANAGER):
-                token = Token.new(cluster.authority)
+                token = Token.new(cluster.ca_public_key)
                 token_ca = token.derive_ca(self._steps.clock.unix_s())
                 await client.create_token(token_ca.pem, kind)
                 tokens.append(token.text)
         worker, manager = tokens
         return worker, manager
 
-    async def join(
+    async def join_cluster(
         self,
         host: HostPort,
         text: str,
@@ -236,21 +252,23 @@ class Setup:
         is_known = await asyncio.to_thread(self._is_in_cluster_of_token, token)
         own_cluster_id = ""
         if former is None and not is_known:  # the CA may have been rotated while it was off
-            own_cluster_id = (await asyncio.to_thread(read_membership, self._layout)).cluster_id
+            own_cluster_id = (
+                await asyncio.to_thread(read_cluster_membership, self._layout)
+            ).cluster_id
         is_in_cluster = is_known or bool(own_cluster_id)
-        has_scheduler = await asyncio.to_thread(self._layout.scheduler_settings.exists)
+        has_scheduler = await asyncio.to_thread(self._layout.scheduler_settings_file.exists)
         is_promoted = is_in_cluster and is_manager and not has_scheduler
         admitted, is_rejoining = None, False
         if is_in_cluster and not is_promoted:
             admitted = await self._redeem_token(host, text, options, own_cluster_id)
-            is_rejoining = is_manager and await self._is_forgotten(options, admitted)
+            is_rejoining = is_manager and await self._reset_etcd_if_not_member(options, admitted)
             if not is_rejoining:
-                await asyncio.to_thread(steps.write_identity, admitted.tls)
-                await steps.services.restart("node")
-                return JoinedNode(admitted.reply.name, is_renewed=True)
-        steps.takes_over = former is not None or is_promoted or is_rejoining
-        address = await steps.address(options)
-        await steps.check(options, address, is_manager=is_manager, ranges=())
+                await asyncio.to_thread(steps.write_node_certificate, admitted.tls)
+                await steps.service_manager.restart("node")
+                return JoinedNode(admitted.reply.name, is_certificate_renewal=True)
+        steps.is_existing_member = former is not None or is_promoted or is_rejoining
+        address = await steps.resolve_advertise_address(options)
+        await steps.check_preflight(options, address, is_manager=is_manager, ranges=())
         if admitted is None:  # a token may be good for one use
             admitted = await self._redeem_token(host, text, options, own_cluster_id)
         keys = admitted.reply.manager_keys
@@ -259,18 +277,20 @@ class Setup:
             cluster = (await client.get_cluster_info()).cluster
         assert cluster is not None, "a cluster without a record"
         ranges = (cluster.range_cidr, cluster.vip_range_cidr)
-        await steps.check(options, address, is_manager=is_manager, ranges=ranges, is_new=False)
-        await steps.begin("join", options)
+        await steps.check_preflight(
+            options, address, is_manager=is_manager, ranges=ranges, is_new=False
+        )
+        await steps.begin_setup("join", options)
         schedulers = (*admitted.reply.schedulers, str(host))
         if is_manager and keys is not None:
             await self._become_manager(options, address, keys, admitted)
             schedulers = (str(HostPort(address, API_PORT)), *schedulers)
         elif former is not None:
             await steps.remove_scheduler()
-        await asyncio.to_thread(steps.write_identity, admitted.tls)
+        await asyncio.to_thread(steps.write_node_certificate, admitted.tls)
         await steps.start_node("join", options, address, tuple(dict.fromkeys(schedulers)))
-        await steps.wait_joined()
-        await steps.end()
+        await steps.wait_until_joined()
+        await steps.finish_setup()
         return JoinedNode(admitted.reply.name, is_manager=is_manager)
 
     def _check_token_kind(self, *, has_keys: bool, is_manager: bool) -> None:
@@ -280,7 +300,7 @@ class Setup:
                 "this token is for workers", hint="`dray token --manager` creates one for managers"
             )
         if has_keys and not is_manager:
-            self._steps.say(
+            self._steps.report_progress(
                 "this host becomes a worker, although the token is for managers: add "
                 "--manager to make it one"
             )
@@ -289,7 +309,7 @@ class Setup:
         self, host: HostPort, token_text: str, options: HostOptions, cluster_id: str
     ) -> JoinResult:
         """Exchange the token for a certificate; `cluster_id` is the host's cluster, if any."""
-        node_id = await asyncio.to_thread(self._steps.node_id)
+        node_id = await asyncio.to_thread(self._steps.ensure_node_id)
         try:
             return await join_with_token(
                 host, token_text, node_id=node_id, node_name=options.name, cluster_id=cluster_id
@@ -304,7 +324,7 @@ class Setup:
                 "cluster, run `dray leave` first",
             ) from error
 
-    async def _is_forgotten(self, options: HostOptions, admitted: JoinResult) -> bool:
+    async def _reset_etcd_if_not_member(self, options: HostOptions, admitted: JoinResult) -> bool:
         """Set this manager's etcd data aside if it is no longer a member; return whether it was.
 
         That happens after another manager was restored from a backup, or when its CA has been
@@ -313,41 +333,41 @@ class Setup:
         keys = admitted.reply.manager_keys
         if keys is None:
             return False
-        address = await self._steps.address(options)
+        address = await self._steps.resolve_advertise_address(options)
         signer = await asyncio.to_thread(self._etcd_certificate_issuer_id)
         tls = await asyncio.to_thread(self._install_manager_keys, keys, address)
         urls = ",".join(keys.store_urls)
-        name, _ = await asyncio.to_thread(read_member_identity, self._layout)
-        if await asyncio.to_thread(is_member, urls, tls, name or options.name):
-            if signer not in ("", signer_id(tls.cert)):  # both still use the old CA
-                await self._steps.services.restart("etcd")
-                await self._steps.services.restart("scheduler")
+        name, _ = await asyncio.to_thread(read_member_name_and_address, self._layout)
+        if await asyncio.to_thread(is_etcd_member, urls, tls, name or options.name):
+            if signer not in ("", read_issuer_id(tls.cert)):  # both still use the old CA
+                await self._steps.service_manager.restart("etcd")
+                await self._steps.service_manager.restart("scheduler")
             return False
-        self._steps.say(
+        self._steps.report_progress(
             "etcd on this host is no longer a member of the cluster, and joins as a new one"
         )
-        await self._steps.services.stop("scheduler")
-        await self._steps.services.stop("etcd")
-        await asyncio.to_thread(set_etcd_data_aside, self._layout, "join")
+        await self._steps.service_manager.stop("scheduler")
+        await self._steps.service_manager.stop("etcd")
+        await asyncio.to_thread(move_etcd_data_aside, self._layout, "join")
         return True
 
     def _etcd_certificate_issuer_id(self) -> str:
         """Return the id of the CA that signed the local etcd's certificate; empty if none."""
         try:
-            return signer_id(self._layout.store_identity.cert.read_bytes())
+            return read_issuer_id(self._layout.etcd_tls_files.cert.read_bytes())
         except (OSError, InvalidRequest):
             return ""
 
     def _install_manager_keys(self, keys: ManagerKeys, address: str) -> Tls:
         """Write a manager's keys, and return its etcd client credentials."""
         layout = self._layout
-        layout.manager.mkdir(mode=0o700, parents=True, exist_ok=True)
-        write_file(layout.secrets_key, keys.secrets_key)
+        layout.manager_directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        write_file(layout.secrets_key_file, keys.secrets_key)
         ca_bundle = CaBundle.from_pem(keys.store_authority, keys.store_authority_key)
-        write_store_authority(layout, ca_bundle)
+        write_etcd_ca(layout, ca_bundle)
         now_unix_s = self._steps.clock.unix_s()
-        issue_store_certificate(layout, ca_bundle, address, now_unix_s, keys.store_endorsements)
-        return layout.store_identity.read()
+        issue_etcd_certificate(layout, ca_bundle, address, now_unix_s, keys.store_endorsements)
+        return layout.etcd_tls_files.read()
 
     async def _become_manager(
         self, options: HostOptions, address: str, keys: ManagerKeys, admitted: JoinResult
@@ -358,10 +378,12 @@ class Setup:
             tls = self._install_manager_keys(keys, address)
             urls = ",".join(keys.store_urls)
             has_data = has_etcd_data(self._layout)
-            return join_store(urls, tls, options.name, address, has_data=has_data), tls
+            return add_etcd_learner(urls, tls, options.name, address, has_data=has_data), tls
 
         members, tls = await asyncio.to_thread(prepare)
-        await self._steps.start_store(store_settings(self._layout, options.name, address, members))
+        await self._steps.start_etcd(
+            render_etcd_settings(self._layout, options.name, address, members)
+        )
         urls = ",".join(keys.store_urls)
         await asyncio.to_thread(promote_member, urls, tls, address)
         await self._steps.start_scheduler("join", address, admitted.tls)
@@ -370,15 +392,18 @@ class Setup:
         """Return whether this host belongs to the cluster of a token already."""
         from cryptography import x509
 
-        files = self._layout.identity
-        if self._steps.unfinished.exists() or not self._layout.node_settings.exists():
+        files = self._layout.node_tls_files
+        if (
+            self._steps.in_progress_marker_file.exists()
+            or not self._layout.node_settings_file.exists()
+        ):
             return False
         try:
             trusted_cas = x509.load_pem_x509_certificates(files.ca.read_bytes())
         except (OSError, ValueError):
             return False
-        token_ca_key = compressed_point(token.authority)
+        token_ca_key = encode_compressed_public_key(token.ca_public_key)
         return any(
-            compressed_point(certificate.public_key()) == token_ca_key  # type: ignore[arg-type]
+            encode_compressed_public_key(certificate.public_key()) == token_ca_key  # type: ignore[arg-type]
             for certificate in trusted_cas
         )

@@ -12,10 +12,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from dray.access.authority import Authority, certificate_request, key_pem, new_key
+from dray.access.authority import (
+    CertificateAuthority,
+    create_csr,
+    generate_private_key,
+    private_key_to_pem,
+)
 from dray.access.ca_rotation import CaBundle
 from dray.access.files import write_certificate
-from dray.access.identity import SERVER_NAME, Identity, IdentityKind
+from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
 from dray.access.token import Token
 from dray.addresses import HostPort
 from dray.client import Client, ClientLimits
@@ -23,18 +28,18 @@ from dray.client.joining import join_with_token
 from dray.clock import SystemClock
 from dray.cluster.ports import API_PORT, STORE_PORT
 from dray.errors import DrayError, FailedPrecondition
-from dray.host.checks import default_address, report, run_preflight_checks
-from dray.host.layout import Layout
+from dray.host.checks import detect_advertise_address, report, run_preflight_checks
+from dray.host.layout import HostLayout
 from dray.host.live_restore import enable_live_restore
-from dray.host.settings_files import drop_variables, write_settings
+from dray.host.settings_files import remove_overriding_env_vars, write_daemon_settings
 from dray.host.store.certificate import (
-    issue_store_certificate,
-    read_store_authority,
-    write_store_authority,
+    issue_etcd_certificate,
+    read_etcd_ca,
+    write_etcd_ca,
 )
 from dray.host.store.members import has_etcd_data
-from dray.host.store.settings import store_settings
-from dray.host.supervision.services import ForegroundServices, Services
+from dray.host.store.settings import render_etcd_settings
+from dray.host.supervision.services import ForegroundServiceManager, ServiceManager
 from dray.model import NodeCondition
 from dray.node.agent.disk.data_directory import load_or_create_node_id
 from dray.tls import Tls
@@ -43,7 +48,7 @@ from dray.views import TokenKind
 
 __all__ = ["HostOptions", "SetupSteps"]
 
-KEY_BYTES: Final = 32
+SECRETS_KEY_BYTES: Final = 32
 POLL_INTERVAL_S: Final = 0.2
 DAEMON_DOWN_TIMEOUT_S: Final = 15.0  # a daemon that is down for so long will not come up by itself
 READY_TIMEOUT_S: Final = 300.0  # generous, for slow disks and emulated CPUs
@@ -68,24 +73,28 @@ class HostOptions:
 class SetupSteps:
     """The setup steps for one host."""
 
-    def __init__(self, layout: Layout, services: Services, report: Callable[[str], None]) -> None:
+    def __init__(
+        self, layout: HostLayout, services: ServiceManager, report: Callable[[str], None]
+    ) -> None:
         """Prepare without changing anything; `report` prints progress and warnings."""
         self.layout = layout
-        self.services = services
-        self.say = report
+        self.service_manager = services
+        self.report_progress = report
         self.clock = SystemClock()
-        self.takes_over = False
+        self.is_existing_member = False
         """Whether the host is in the cluster already, and its daemons run."""
 
     # --- before anything is changed ---
 
-    async def address(self, options: HostOptions) -> str:
+    async def resolve_advertise_address(self, options: HostOptions) -> str:
         """Return this host's advertise address.
 
         Raises:
             FailedPrecondition: None was given, and it cannot be determined.
         """
-        address = options.address or await asyncio.to_thread(default_address, self.layout.root)
+        address = options.address or await asyncio.to_thread(
+            detect_advertise_address, self.layout.root
+        )
         if not address:
             raise FailedPrecondition(
                 "this host has several addresses, and it is unclear which one other nodes reach",
@@ -93,7 +102,7 @@ class SetupSteps:
             )
         return address
 
-    async def check(
+    async def check_preflight(
         self,
         options: HostOptions,
         address: str,
@@ -120,15 +129,18 @@ class SetupSteps:
             is_manager=is_manager,
             ranges=ranges,
             docker_host=options.docker_host,
-            is_resumed=self.takes_over or await asyncio.to_thread(self._has_partial_setup),
+            is_resumed=self.is_existing_member or await asyncio.to_thread(self._has_partial_setup),
             is_new_cluster=is_new,
         )
         if any(finding.is_fatal for finding in problems):
             raise FailedPrecondition(report(problems))
         if problems and is_new:
-            self.say(report(problems))
-        services = self.services
-        if isinstance(services, ForegroundServices) and not await services.is_supervisor_running():
+            self.report_progress(report(problems))
+        services = self.service_manager
+        if (
+            isinstance(services, ForegroundServiceManager)
+            and not await services.is_supervisor_running()
+        ):
             raise FailedPrecondition(
                 "there is no systemd here to run the daemons",
                 hint=(
@@ -140,75 +152,77 @@ class SetupSteps:
     def _has_partial_setup(self) -> bool:
         """Return whether an earlier attempt or `dray restore` has run, so etcd may be running."""
         layout = self.layout
-        is_member = layout.node_settings.exists() or layout.scheduler_settings.exists()
-        return self.unfinished.exists() or (has_etcd_data(layout) and not is_member)
+        is_member = layout.node_settings_file.exists() or layout.scheduler_settings_file.exists()
+        return self.in_progress_marker_file.exists() or (has_etcd_data(layout) and not is_member)
 
     # --- steps ---
 
     @property
-    def unfinished(self) -> Path:
+    def in_progress_marker_file(self) -> Path:
         """The marker file that exists while a setup is in progress."""
-        return self.layout.settings / "unfinished"
+        return self.layout.settings_directory / "unfinished"
 
-    async def begin(self, command_name: str, options: HostOptions) -> None:
+    async def begin_setup(self, command_name: str, options: HostOptions) -> None:
         """Write the marker file, and enable Docker's `live-restore`."""
 
         def begin() -> None:
-            for directory in (self.layout.settings, self.layout.data):
+            for directory in (self.layout.settings_directory, self.layout.data_directory):
                 directory.mkdir(parents=True, exist_ok=True)
-            write_file(self.unfinished, f"dray {command_name}\n".encode())
+            write_file(self.in_progress_marker_file, f"dray {command_name}\n".encode())
 
         await asyncio.to_thread(begin)
         if reason := await enable_live_restore(self.layout, options.docker_host):
-            self.say(f"warning: containers will stop when the Docker Engine restarts: {reason}")
+            self.report_progress(
+                f"warning: containers will stop when the Docker Engine restarts: {reason}"
+            )
 
-    async def end(self) -> None:
+    async def finish_setup(self) -> None:
         """Remove the marker file."""
-        await asyncio.to_thread(self.unfinished.unlink, missing_ok=True)
+        await asyncio.to_thread(self.in_progress_marker_file.unlink, missing_ok=True)
 
-    def make_keys(self, address: str) -> Authority:
+    def ensure_manager_keys(self, address: str) -> CertificateAuthority:
         """Create the first manager's keys and etcd CA, or reuse those of an earlier attempt."""
         layout, now_unix_s = self.layout, self.clock.unix_s()
-        layout.manager.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if not layout.secrets_key.exists():
-            write_file(layout.secrets_key, secrets.token_bytes(KEY_BYTES))
-        if not layout.store_authority_key.exists():
-            write_store_authority(layout, CaBundle(Authority.new(now_unix_s)))
-        ca_bundle = read_store_authority(layout)
-        issue_store_certificate(layout, ca_bundle, address, now_unix_s)
-        return ca_bundle.authority
+        layout.manager_directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if not layout.secrets_key_file.exists():
+            write_file(layout.secrets_key_file, secrets.token_bytes(SECRETS_KEY_BYTES))
+        if not layout.etcd_ca_key_file.exists():
+            write_etcd_ca(layout, CaBundle(CertificateAuthority.new(now_unix_s)))
+        ca_bundle = read_etcd_ca(layout)
+        issue_etcd_certificate(layout, ca_bundle, address, now_unix_s)
+        return ca_bundle.signing_ca
 
-    async def start_first_store(self, options: HostOptions, address: str) -> HostPort:
+    async def start_first_etcd_member(self, options: HostOptions, address: str) -> HostPort:
         """Start a cluster's first etcd member, wait until it listens, and return its address."""
-        await self.start_store(store_settings(self.layout, options.name, address))
+        await self.start_etcd(render_etcd_settings(self.layout, options.name, address))
         store = HostPort(address, STORE_PORT)
-        await self.until("etcd", lambda: _accepts_connections(store))
+        await self.wait_for_daemon("etcd", lambda: _accepts_connections(store))
         return store
 
-    async def start_store(self, settings: str) -> None:
+    async def start_etcd(self, settings: str) -> None:
         """Write etcd's settings and start it; restart it if the settings changed."""
-        file = self.layout.store_settings
+        file = self.layout.etcd_settings_file
 
         def write() -> bool:
             has_changed = file.exists() and file.read_text() != settings
             write_file(file, settings.encode(), 0o644)
             return has_changed
 
-        await self._start("etcd", write)
+        await self._configure_and_start_daemon("etcd", write)
 
     async def start_scheduler(self, command_name: str, address: str, tls: Tls) -> None:
         """Start the scheduler, and wait until it responds to a client with these credentials."""
         layout = self.layout
-        store = layout.store_identity
+        store = layout.etcd_tls_files
         settings = {
             "etcd": [f"https://{HostPort(address, STORE_PORT)}"],
             "etcd_ca": str(store.ca),
             "etcd_cert": str(store.cert),
             "etcd_key": str(store.key),
-            "secrets_key": str(layout.secrets_key),
+            "secrets_key": str(layout.secrets_key_file),
             "listen": f"0.0.0.0:{API_PORT}",
             "advertise": str(HostPort(address, API_PORT)),
-            "data_dir": str(layout.data / "scheduler"),
+            "data_dir": str(layout.data_directory / "scheduler"),
         }
         await self._start_dray_daemon("scheduler", command_name, settings)
 
@@ -218,15 +232,15 @@ class SetupSteps:
                 await client.get_cluster_info()
             return True
 
-        await self.until("scheduler", is_responding)
+        await self.wait_for_daemon("scheduler", is_responding)
 
     async def remove_scheduler(self) -> None:
         """Stop and remove the scheduler of a host that continues as a worker."""
-        await self.services.stop("scheduler")
+        await self.service_manager.stop("scheduler")
 
         def remove() -> None:
-            self.layout.scheduler_settings.unlink(missing_ok=True)
-            (self.layout.settings / "scheduler.env").unlink(missing_ok=True)
+            self.layout.scheduler_settings_file.unlink(missing_ok=True)
+            (self.layout.settings_directory / "scheduler.env").unlink(missing_ok=True)
 
         await asyncio.to_thread(remove)
 
@@ -235,14 +249,16 @@ class SetupSteps:
         command_name: str,
         options: HostOptions,
         address: str,
-        authority: Authority,
+        authority: CertificateAuthority,
         admin: Tls,
     ) -> None:
         """Start the node of a cluster's first manager, and wait until it is ready."""
-        node_id = await asyncio.to_thread(self.node_id)
+        node_id = await asyncio.to_thread(self.ensure_node_id)
         host = HostPort(address, API_PORT)
-        node_tls = await self.first_identity(host, options.name, node_id, authority, admin)
-        await asyncio.to_thread(self.write_identity, node_tls)
+        node_tls = await self.issue_first_node_certificate(
+            host, options.name, node_id, authority, admin
+        )
+        await asyncio.to_thread(self.write_node_certificate, node_tls)
         await self.start_node(command_name, options, address, [str(host)])
 
         async def is_ready() -> bool:
@@ -251,10 +267,10 @@ class SetupSteps:
             matching = (node for node in nodes if node.record.node_id == node_id)
             return any(node.condition is NodeCondition.READY for node in matching)
 
-        await self.until("node", is_ready)
+        await self.wait_for_daemon("node", is_ready)
 
-    async def first_identity(
-        self, host: HostPort, name: str, node_id: str, authority: Authority, admin: Tls
+    async def issue_first_node_certificate(
+        self, host: HostPort, name: str, node_id: str, authority: CertificateAuthority, admin: Tls
     ) -> Tls:
         """Return a certificate for the node of a cluster's first manager.
 
@@ -268,7 +284,7 @@ class SetupSteps:
         async with Client([host], tls=admin, limits=_CLIENT_TIMEOUTS) as client:
             node_ids = {node.record.node_id for node in (await client.list_nodes()).nodes}
             if not node_ids or node_id in node_ids:
-                return self.issued(authority, Identity(IdentityKind.NODE, node_id))
+                return self.issue_certificate(authority, Identity(IdentityKind.NODE, node_id))
             token = Token.new(authority.key.public_key())
             token_ca = token.derive_ca(self.clock.unix_s())
             await client.create_token(token_ca.pem, TokenKind.WORKER, uses_max=1)
@@ -279,7 +295,7 @@ class SetupSteps:
     ) -> None:
         """Start the node, with the certificate that this host has."""
         layout = self.layout
-        identity = layout.identity
+        identity = layout.node_tls_files
         settings = {
             "scheduler": list(schedulers),
             "name": options.name,
@@ -288,40 +304,42 @@ class SetupSteps:
             "tls_key": str(identity.key),
             "tls_ca": str(identity.ca),
             "docker_host": options.docker_host,
-            "data_dir": str(layout.node_data),
+            "data_dir": str(layout.node_data_directory),
         }
         try:
-            await self.services.start("docker-api")  # before containers mount its socket
+            await self.service_manager.start("docker-api")  # before containers mount its socket
             is_served = True
         except FailedPrecondition as error:  # they get the engine's own socket
-            self.say(f"warning: {error}")
+            self.report_progress(f"warning: {error}")
             is_served = False
         if await self._start_dray_daemon("node", command_name, settings) and is_served:
-            await self.services.restart("docker-api")  # it has read the same settings
+            await self.service_manager.restart("docker-api")  # it has read the same settings
 
-    async def wait_joined(self) -> None:
+    async def wait_until_joined(self) -> None:
         """Wait until the leader has admitted the node."""
-        config = self.layout.node_data / "config.json"
-        await self.until("node", lambda: asyncio.to_thread(config.exists))
+        config = self.layout.node_data_directory / "config.json"
+        await self.wait_for_daemon("node", lambda: asyncio.to_thread(config.exists))
 
     async def _start_dray_daemon(
         self, name: str, command_name: str, settings: Mapping[str, Any]
     ) -> bool:
         def write() -> bool:
-            has_changed = write_settings(self.layout, name, command_name, settings)
+            has_changed = write_daemon_settings(self.layout, name, command_name, settings)
             # Variables would win over the file.
-            return (self.takes_over and drop_variables(self.layout, name, settings)) or has_changed
+            return (
+                self.is_existing_member and remove_overriding_env_vars(self.layout, name, settings)
+            ) or has_changed
 
-        return await self._start(name, write)
+        return await self._configure_and_start_daemon(name, write)
 
-    async def _start(self, name: str, write: Callable[[], bool]) -> bool:
+    async def _configure_and_start_daemon(self, name: str, write: Callable[[], bool]) -> bool:
         """Write a daemon's settings, start it, and restart it if they changed; return if they did.
 
         A marker file covers the time from the write to the restart. Without it, the retry of an
         interrupted command would find the new settings and leave the daemon running with the old
         ones.
         """
-        outdated = self.layout.settings / f"{name}.outdated"
+        outdated = self.layout.settings_directory / f"{name}.outdated"
 
         def change() -> bool:
             was_interrupted = outdated.exists()
@@ -330,13 +348,13 @@ class SetupSteps:
             return write() or was_interrupted
 
         has_changed = await asyncio.to_thread(change)
-        await self.services.start(name)
+        await self.service_manager.start(name)
         if has_changed:
-            await self.services.restart(name)
+            await self.service_manager.restart(name)
         await asyncio.to_thread(outdated.unlink, missing_ok=True)
         return has_changed
 
-    async def until(
+    async def wait_for_daemon(
         self, name: str, is_done: Callable[[], Awaitable[bool]], *, report_ready: bool = True
     ) -> None:
         """Poll `is_done` for a daemon, and then print that it is ready if `report_ready` is set.
@@ -351,12 +369,12 @@ class SetupSteps:
             try:
                 if await is_done():
                     if report_ready:
-                        self.say(f"{name:<10} ready")
+                        self.report_progress(f"{name:<10} ready")
                     return
             except DrayError as error:
                 reason = error.message
             now_s = self.clock.monotonic_s()
-            failure = await self.services.failure(name)
+            failure = await self.service_manager.describe_failure(name)
             down_since_s = (down_since_s or now_s) if failure else None
             if down_since_s is not None and now_s - down_since_s > DAEMON_DOWN_TIMEOUT_S:
                 raise FailedPrecondition(f"{name} is not running; its last output:\n{failure}")
@@ -370,20 +388,20 @@ class SetupSteps:
 
     # --- certificates ---
 
-    def node_id(self) -> str:
+    def ensure_node_id(self) -> str:
         """Return this host's permanent node id, creating it on first use."""
-        return load_or_create_node_id(self.layout.node_data, self.clock.unix_s())
+        return load_or_create_node_id(self.layout.node_data_directory, self.clock.unix_s())
 
-    def issued(self, authority: Authority, identity: Identity) -> Tls:
+    def issue_certificate(self, authority: CertificateAuthority, identity: Identity) -> Tls:
         """Issue a certificate from the CA, with a new key."""
-        key = new_key()
+        key = generate_private_key()
         now_unix_s = self.clock.unix_s()
-        certificate = authority.sign(certificate_request(key), identity, now_unix_s)
-        return Tls(certificate, key_pem(key), authority.pem, SERVER_NAME)
+        certificate = authority.sign_csr(create_csr(key), identity, now_unix_s)
+        return Tls(certificate, private_key_to_pem(key), authority.pem, SCHEDULER_TLS_SERVER_NAME)
 
-    def write_identity(self, tls: Tls) -> None:
+    def write_node_certificate(self, tls: Tls) -> None:
         """Give this host's node a certificate."""
-        files = self.layout.identity
+        files = self.layout.node_tls_files
         files.cert.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_certificate(files, tls)
 

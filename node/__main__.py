@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from dray.daemon.heaps import limit_heaps, trim_heaps
-from dray.daemon.log import configure, get_logger
+from dray.daemon.log import configure_logging, get_logger
 from dray.daemon.tasks import run_until_signal
 from dray.errors import InvalidRequest
 from dray.node.settings import NodeSettings
@@ -20,7 +20,7 @@ __all__ = ["main"]
 
 # Placeholders for required settings that the doctor does not use; a shell lacks the unit's
 # variables.
-DOCTOR_PLACEHOLDERS: Final = (
+DOCTOR_PLACEHOLDER_FLAGS: Final = (
     "--scheduler=127.0.0.1:7400",
     "--name=unused",
     "--advertise=127.0.0.1",
@@ -43,7 +43,7 @@ def main(action: str, arguments: Sequence[str]) -> int:
     settings = NodeSettings.load(arguments)
     from dray.node.server import Server  # the short commands do without it
 
-    configure(level=settings.log_level, log_format=settings.log_format)
+    configure_logging(level=settings.log_level, log_format=settings.log_format)
     limit_heaps()
     trim_heaps()
     asyncio.run(_serve(Server(settings, log=get_logger("node"))))
@@ -57,7 +57,7 @@ def _run_config_or_doctor(action: str, arguments: Sequence[str]) -> int:
     except InvalidRequest:
         if action != "doctor":
             raise
-        settings = NodeSettings.load([*DOCTOR_PLACEHOLDERS, *arguments])
+        settings = NodeSettings.load([*DOCTOR_PLACEHOLDER_FLAGS, *arguments])
     if action == "config":
         for setting in settings.describe():
             print(f"{setting.name} = {setting.value}  # {setting.source}")

@@ -22,21 +22,27 @@ from dray.names import ClusterId
 from dray.node.agent.core.container_request import make_placeholder_attempt
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.disk.atomic_files import lock_directory
-from dray.node.agent.disk.data_directory import Disk
+from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.shutdown import stop_without_agent
 from dray.node.core.volumes import LABEL_VOLUME_CLUSTER
-from dray.node.dns.handover import kill_predecessor
-from dray.node.network.docker_network import EngineNetworks
+from dray.node.dns.handover import kill_previous_server
+from dray.node.network.docker_network import DockerNetworkClient
 from dray.node.network.linux import removal
 from dray.node.runtime.docker.adapter import DockerRuntime
 from dray.node.runtime.interface import Runtime
 from dray.node.settings import NodeSettings
 from dray.tls import TlsFiles
 
-__all__ = ["Former", "Remains", "clean_up", "end_containers", "find"]
+__all__ = [
+    "CleanupResult",
+    "NodeInstallation",
+    "clean_up",
+    "read_installation",
+    "stop_and_remove_containers",
+]
 
 # Placeholders for required settings, in case the settings were already removed.
-UNNAMED: Final = {
+PLACEHOLDER_SETTINGS: Final = {
     "DRAY_NODE_SCHEDULER": "127.0.0.1:7400",
     "DRAY_NODE_NAME": "unnamed",
     "DRAY_NODE_ADVERTISE": "127.0.0.1",
@@ -44,7 +50,7 @@ UNNAMED: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Former:
+class NodeInstallation:
     """This host's cluster membership, as recorded in the daemon's files.
 
     Attributes:
@@ -54,9 +60,9 @@ class Former:
         schedulers: Of the cluster.
         tls: How the daemon authenticates to them; None: it has no certificate.
         is_insecure: Whether the daemon talks to them without TLS.
-        data: The daemon's data directory.
-        run: Its run directory, on tmpfs.
-        engine: Socket of the Docker Engine.
+        data_dir: The daemon's data directory.
+        run_dir: Its run directory, on tmpfs.
+        engine_socket: Socket of the Docker Engine.
     """
 
     node_id: str
@@ -65,27 +71,27 @@ class Former:
     schedulers: tuple[HostPort, ...]
     tls: TlsFiles | None
     is_insecure: bool
-    data: Path
-    run: Path
-    engine: Path
+    data_dir: Path
+    run_dir: Path
+    engine_socket: Path
 
 
 @dataclass(frozen=True, slots=True)
-class Remains:
+class CleanupResult:
     """The result of a clean-up.
 
     Attributes:
-        containers: How many were removed.
-        volumes: Names of the cluster's volumes that are still there.
+        containers_removed: How many were removed.
+        volumes_kept: Names of the cluster's volumes that are still there.
         volumes_removed: How many are not.
     """
 
-    containers: int = 0
-    volumes: tuple[str, ...] = ()
+    containers_removed: int = 0
+    volumes_kept: tuple[str, ...] = ()
     volumes_removed: int = 0
 
 
-def find(variables: Mapping[str, str], file: Path) -> Former:
+def read_installation(variables: Mapping[str, str], file: Path) -> NodeInstallation:
     """Read the daemon's settings and files; blocks.
 
     Args:
@@ -96,9 +102,11 @@ def find(variables: Mapping[str, str], file: Path) -> Former:
         DrayError: A setting is wrong, or a file cannot be read.
     """
     has_settings = bool(variables) or file.is_file()
-    settings = NodeSettings.load([], variables if has_settings else UNNAMED, default_file=file)
-    config = Disk(settings.data_dir).read_config()
-    return Former(
+    settings = NodeSettings.load(
+        [], variables if has_settings else PLACEHOLDER_SETTINGS, default_file=file
+    )
+    config = DataDirectory(settings.data_dir).read_config()
+    return NodeInstallation(
         node_id="" if config is None else config.record.node_id,
         name=settings.name if config is None else config.record.name,
         cluster_id="" if config is None else config.record.cluster_id,
@@ -107,13 +115,15 @@ def find(variables: Mapping[str, str], file: Path) -> Former:
         ),
         tls=settings.tls_files,
         is_insecure=settings.insecure,
-        data=settings.data_dir,
-        run=settings.run_dir,
-        engine=Path(settings.docker_host.removeprefix("unix://")),
+        data_dir=settings.data_dir,
+        run_dir=settings.run_dir,
+        engine_socket=Path(settings.docker_host.removeprefix("unix://")),
     )
 
 
-async def clean_up(installation: Former, *, remove_volumes: bool = False) -> Remains:
+async def clean_up(
+    installation: NodeInstallation, *, remove_volumes: bool = False
+) -> CleanupResult:
     """Stop and remove the cluster's containers, then the network, then the run directory.
 
     Images stay, and volumes unless they are to go. It may be repeated.
@@ -122,19 +132,21 @@ async def clean_up(installation: Former, *, remove_volumes: bool = False) -> Rem
         FailedPrecondition: A daemon runs, or a container that is not the cluster's is in the way.
         DrayError: Docker or a tool on the host failed.
     """
-    lock = await asyncio.to_thread(_lock_data_directory, installation.data)
-    runtime = DockerRuntime(installation.engine)
-    networks = EngineNetworks(installation.engine)
+    lock = await asyncio.to_thread(_lock_data_directory, installation.data_dir)
+    runtime = DockerRuntime(installation.engine_socket)
+    networks = DockerNetworkClient(installation.engine_socket)
     try:
-        remains = Remains()
+        remains = CleanupResult()
         if installation.cluster_id:
             cluster_id = ClusterId(installation.cluster_id)
-            count = await end_containers(runtime, cluster_id, Disk(installation.data))
+            count = await stop_and_remove_containers(
+                runtime, cluster_id, DataDirectory(installation.data_dir)
+            )
             remains = await _clean_up_volumes(runtime, cluster_id, count, remove=remove_volumes)
         await networks.remove()
-        await asyncio.to_thread(kill_predecessor, installation.run / "names")
-        await asyncio.to_thread(removal.remove_all)
-        await asyncio.to_thread(shutil.rmtree, installation.run, ignore_errors=True)
+        await asyncio.to_thread(kill_previous_server, installation.run_dir / "names")
+        await asyncio.to_thread(removal.remove_host_network_config)
+        await asyncio.to_thread(shutil.rmtree, installation.run_dir, ignore_errors=True)
     finally:
         await networks.close()
         await runtime.close()
@@ -156,7 +168,9 @@ def _lock_data_directory(directory: Path) -> int:
         ) from error
 
 
-async def end_containers(runtime: Runtime, cluster_id: ClusterId, disk: Disk) -> int:
+async def stop_and_remove_containers(
+    runtime: Runtime, cluster_id: ClusterId, disk: DataDirectory
+) -> int:
     """Stop all containers of a cluster as its daemon would, remove them, and return the number.
 
     Raises:
@@ -167,10 +181,10 @@ async def end_containers(runtime: Runtime, cluster_id: ClusterId, disk: Disk) ->
     def entry_of(state: TaskState) -> TaskSpecEntry:
         task = None if assigned is None else assigned.tasks.get(state.task_id)
         if assigned is None or task is None:
-            return make_placeholder_attempt(cluster_id, "", state.task_id, state.slot, 1).entry
-        return assigned.entry(task)
+            return make_placeholder_attempt(cluster_id, "", state.task_id, state.slot, 1).spec_entry
+        return assigned.get_spec_entry(task)
 
-    containers = await runtime.containers(cluster_id)
+    containers = await runtime.list_containers(cluster_id)
     try:
         await stop_without_agent(runtime, SystemClock(), containers, entry_of)
     except* DrayError as group:
@@ -182,17 +196,19 @@ async def end_containers(runtime: Runtime, cluster_id: ClusterId, disk: Disk) ->
 
 async def _clean_up_volumes(
     runtime: Runtime, cluster_id: ClusterId, containers: int, *, remove: bool
-) -> Remains:
+) -> CleanupResult:
     """Count the cluster's volumes, or remove them.
 
     Raises:
         FailedPrecondition: One is in use.
     """
-    names = [volume.name for volume in await runtime.volumes((LABEL_VOLUME_CLUSTER, cluster_id))]
+    names = [
+        volume.name for volume in await runtime.list_volumes((LABEL_VOLUME_CLUSTER, cluster_id))
+    ]
     if not remove:
-        return Remains(containers, tuple(names))
+        return CleanupResult(containers, tuple(names))
     for name in names:
         refused = await runtime.remove_volume(name)
         if refused is not None:
             raise FailedPrecondition(f"volume {name} was not removed: {refused.message}")
-    return Remains(containers, (), len(names))
+    return CleanupResult(containers, (), len(names))

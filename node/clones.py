@@ -22,13 +22,22 @@ from dray.errors import DrayError
 from dray.machine.local_addresses import is_local_address
 from dray.utils.atomic_files import write_file
 
-__all__ = ["COPY_HINT", "CloneCheck", "Host", "copy_problem", "read_host", "write_host"]
+__all__ = [
+    "CLONE_HINT",
+    "CloneDetector",
+    "HostRecord",
+    "describe_clone",
+    "read_host_record",
+    "write_host_record",
+]
 
 RETRY_INTERVAL_S: Final = 1.0
-IDLE_INTERVAL_S: Final = 10.0  # an idle copy keeps asking, so that the cluster keeps reporting it
-RECONNECT_S: Final = 20.0  # an original that runs has reached a new leader by then
+CLONE_POLL_INTERVAL_S: Final = (
+    10.0  # an idle copy keeps asking, so that the cluster keeps reporting it
+)
+ORIGINAL_RECONNECT_WAIT_S: Final = 20.0  # an original that runs has reached a new leader by then
 CONNECT_TIMEOUT_S: Final = 1.0
-COPY_HINT: Final = (
+CLONE_HINT: Final = (
     "to make it a node of its own: `dray leave`, then `dray join`; to replace an original that is "
     "gone for good: `dray readdress`"
 )
@@ -36,7 +45,7 @@ _HOST_FILE_NAME: Final = "host.json"
 
 
 @dataclass(frozen=True, slots=True)
-class Host:
+class HostRecord:
     """The host on which a node's data directory was last in use.
 
     Attributes:
@@ -50,16 +59,16 @@ class Host:
     original: str = ""
 
 
-def read_host(directory: Path) -> Host | None:
+def read_host_record(directory: Path) -> HostRecord | None:
     """Return the record in a data directory; None: there is no readable one. Blocks."""
     try:
         fields = json.loads((directory / _HOST_FILE_NAME).read_bytes())
-        return Host(str(fields["boot_id"]), str(fields["address"]), str(fields["original"]))
+        return HostRecord(str(fields["boot_id"]), str(fields["address"]), str(fields["original"]))
     except (OSError, ValueError, KeyError, TypeError):
         return None
 
 
-def write_host(directory: Path, host: Host) -> None:
+def write_host_record(directory: Path, host: HostRecord) -> None:
     """Store the record. Blocks.
 
     Raises:
@@ -68,62 +77,62 @@ def write_host(directory: Path, host: Host) -> None:
     write_file(directory / _HOST_FILE_NAME, json.dumps(asdict(host)).encode())
 
 
-def copy_problem(name: str, original: str) -> str:
-    """Return the message for a copy of the node `name`, which runs at the address `original`."""
+def describe_clone(name: str, original: str) -> str:
+    """Return the message for a copy of the node `node_name`, which runs at the address `original`."""
     return f"this host is a copy of node {name}, which runs at {original}; the copy runs no tasks"
 
 
 @dataclass(frozen=True, slots=True)
-class CloneCheck:
+class CloneDetector:
     """Finds out whether this host is a copy.
 
     Attributes:
         directory: The node's data directory.
-        name: The node's name.
-        here: This host.
+        node_name: The node's name.
+        this_host: This host.
         gossip_port: The node's gossip port.
-        ask_leader: Returns the address of another host that runs as this node; empty: there is
-            none; None: no leader responds.
+        query_original_address: Returns the address of another host that runs as this node; empty:
+            there is none; None: no leader responds.
         clock: The clocks.
         log: The log.
     """
 
     directory: Path
-    name: str
-    here: Host
+    node_name: str
+    this_host: HostRecord
     gossip_port: int
-    ask_leader: Callable[[], Awaitable[str | None]]
+    query_original_address: Callable[[], Awaitable[str | None]]
     clock: Clock
     log: Logger
 
     async def wait_until_admitted(self) -> None:
         """Return once this host may run as the node; a copy waits until its mark is removed."""
         reported = ""
-        while (last := await asyncio.to_thread(read_host, self.directory)) is not None:
+        while (last := await asyncio.to_thread(read_host_record, self.directory)) is not None:
             if last.original:
                 original = last.original
-                await self.ask_leader()
-            elif last.boot_id != self.here.boot_id and (
+                await self.query_original_address()
+            elif last.boot_id != self.this_host.boot_id and (
                 original := await self._find_original_address(last)
             ):
                 await self._save_host_record(replace(last, original=original))
             else:
                 break
             if original != reported:
-                self.log.error(copy_problem(self.name, original), hint=COPY_HINT)
+                self.log.error(describe_clone(self.node_name, original), hint=CLONE_HINT)
                 reported = original
-            await self.clock.sleep(IDLE_INTERVAL_S)
-        if last != self.here:
-            await self._save_host_record(self.here)
+            await self.clock.sleep(CLONE_POLL_INTERVAL_S)
+        if last != self.this_host:
+            await self._save_host_record(self.this_host)
 
-    async def confirm(self) -> str:
+    async def confirm_clone(self) -> str:
         """Mark a running node as a copy if the leader says so; return the original's address."""
-        original = await self.ask_leader()
+        original = await self.query_original_address()
         if original:
-            await self._save_host_record(replace(self.here, original=original))
+            await self._save_host_record(replace(self.this_host, original=original))
         return original or ""
 
-    async def _find_original_address(self, last: Host) -> str:
+    async def _find_original_address(self, last: HostRecord) -> str:
         """Return the address of the original; empty: this host is no copy.
 
         A daemon at the previous address may be the original without a stream to the leader, or
@@ -131,12 +140,12 @@ class CloneCheck:
         """
         free_since_s, is_logged = None, False
         while True:
-            original = await self.ask_leader()
+            original = await self.query_original_address()
             if original or not await self._is_previous_address_in_use(last.address):
                 return original or ""
             now_s = self.clock.monotonic_s()
             free_since_s = None if original is None else free_since_s or now_s
-            if free_since_s is not None and now_s - free_since_s >= RECONNECT_S:
+            if free_since_s is not None and now_s - free_since_s >= ORIGINAL_RECONNECT_WAIT_S:
                 return ""
             if not is_logged:
                 is_logged = True
@@ -150,16 +159,16 @@ class CloneCheck:
     async def _is_previous_address_in_use(self, address: str) -> bool:
         if await asyncio.to_thread(is_local_address, address):
             return False
-        return await _accepts(HostPort(address, self.gossip_port))
+        return await _accepts_tcp_connection(HostPort(address, self.gossip_port))
 
-    async def _save_host_record(self, host: Host) -> None:
+    async def _save_host_record(self, host: HostRecord) -> None:
         try:
-            await asyncio.to_thread(write_host, self.directory, host)
+            await asyncio.to_thread(write_host_record, self.directory, host)
         except DrayError as error:  # the next start asks again
             self.log.warning("host record not saved", error=str(error))
 
 
-async def _accepts(address: HostPort) -> bool:
+async def _accepts_tcp_connection(address: HostPort) -> bool:
     with contextlib.suppress(OSError):  # includes the timeout
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
             _, writer = await asyncio.open_connection(address.host, address.port)

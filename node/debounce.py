@@ -10,17 +10,19 @@ from __future__ import annotations
 from typing import Final
 
 from dray.clock import Clock
-from dray.daemon.tasks import first_of
+from dray.daemon.tasks import wait_for_first
 from dray.model import FactView
 from dray.node.interfaces import ViewSource
 
-__all__ = ["DebouncedViews"]
+__all__ = ["DebouncedViewSource"]
 
-ADDITIONS_EVERY_S: Final = 1.0
-POLL_S: Final = 0.05  # least time between two checks whether a delayed change has become urgent
+ADDITIONS_DEBOUNCE_S: Final = 1.0
+POLL_INTERVAL_S: Final = (
+    0.05  # least time between two checks whether a delayed change has become urgent
+)
 
 
-class DebouncedViews:
+class DebouncedViewSource:
     """A `ViewSource` for one reader that delays changes which only add endpoints."""
 
     def __init__(self, source: ViewSource, clock: Clock) -> None:
@@ -50,17 +52,19 @@ class DebouncedViews:
             if self._are_additions_due():
                 self._additions_delivered_at_s = self._clock.monotonic_s()
                 break
-            await self._clock.sleep(POLL_S)
+            await self._clock.sleep(POLL_INTERVAL_S)
             newer = await self._wait_newer_or_due(newer.sequence)
         return newer
 
     async def _wait_newer_or_due(self, after_sequence: int) -> FactView:
         """Return the newest view once there is another one, or once additions are due."""
-        remaining_s = self._additions_delivered_at_s + ADDITIONS_EVERY_S - self._clock.monotonic_s()
-        results = await first_of(
+        remaining_s = (
+            self._additions_delivered_at_s + ADDITIONS_DEBOUNCE_S - self._clock.monotonic_s()
+        )
+        results = await wait_for_first(
             self._source.wait_view(after_sequence), self._clock.sleep(remaining_s)
         )
         return results[0] if 0 in results else self._source.view()
 
     def _are_additions_due(self) -> bool:
-        return self._clock.monotonic_s() >= self._additions_delivered_at_s + ADDITIONS_EVERY_S
+        return self._clock.monotonic_s() >= self._additions_delivered_at_s + ADDITIONS_DEBOUNCE_S

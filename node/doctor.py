@@ -13,59 +13,65 @@ from dray.clock import SystemClock
 from dray.cluster.etcd_directories import OWN_FOLDER
 from dray.errors import DrayError, FailedPrecondition
 from dray.machine.restart_settings import (
-    has_engine_settings,
-    is_forwarding_persistent,
-    restart_problems,
+    find_restart_risks,
+    has_daemon_json,
+    is_ip_forwarding_persistent,
 )
-from dray.machine.superseded import read_superseded
-from dray.node.agent.disk.data_directory import Disk
-from dray.node.certificate.doctor import certificate_problems
-from dray.node.clones import COPY_HINT, copy_problem, read_host
+from dray.machine.superseded import read_stale_etcd_marker
+from dray.node.agent.disk.data_directory import DataDirectory
+from dray.node.certificate.doctor import find_certificate_problems
+from dray.node.clones import CLONE_HINT, describe_clone, read_host_record
 from dray.node.interfaces import NetworkConfig, NetworkPeer
-from dray.node.network.core.observed import ObservedNetwork, unattached_interfaces
-from dray.node.network.core.plan import Plan, Step, StepKind, docker_network, plan
-from dray.node.network.core.table.ruleset import BASE_CHAINS, TUNNEL
-from dray.node.network.docker_network import OPEN_OPTION, EngineNetworks
+from dray.node.network.core.observed import ObservedNetwork, find_detached_container_veths
+from dray.node.network.core.plan import (
+    RepairPlan,
+    RepairStep,
+    RepairStepKind,
+    desired_docker_network,
+    plan_network_repairs,
+)
+from dray.node.network.core.table.ruleset import BASE_CHAINS, TUNNEL_NAME
+from dray.node.network.docker_network import NAT_UNPROTECTED_OPTION, DockerNetworkClient
 from dray.node.network.doctor.connectivity import (
-    Connectivity,
+    ConnectivityReport,
     connectivity_problems,
     probe_connectivity,
 )
 from dray.node.network.linux import kernel
 from dray.node.network.linux.firewall import Firewall
-from dray.node.network.peer_paths import reduced_mtus
+from dray.node.network.peer_paths import read_route_mtus
 from dray.node.settings import NodeSettings
 
-__all__ = ["Examination", "check_host", "diagnose", "report", "shell_command"]
+__all__ = ["HostDiagnosis", "check_host", "diagnose", "format_repair_command", "print_problems"]
 
 
 @dataclass(frozen=True, slots=True)
-class Examination:
+class HostDiagnosis:
     """The findings about a host's network and certificate.
 
     Attributes:
         config: The desired network configuration.
         observed: The observed network state.
-        found: The plan that would repair it.
-        chains: Chains of dray's nftables table.
-        guarded: Nodes whose packets the table admits to the tunnel.
-        silent: Peers that do not respond through the tunnel, if only that was tested.
+        repair_plan: The plan that would repair it.
+        nftables_chains: Chains of dray's nftables table.
+        admitted_tunnel_peers: Nodes whose packets the table admits to the tunnel.
+        unresponsive_peers: Peers that do not respond through the tunnel, if only that was tested.
         engine_problem: Why the Docker Engine could not be queried; empty if it responded.
-        trials: Connectivity test results; the tests run only if nothing else is wrong.
-        later: Problems that a restart or reboot would cause, with their fixes.
-        access: Problems that keep the node from reaching the schedulers, with their fixes.
+        connectivity: Connectivity test results; the tests run only if nothing else is wrong.
+        restart_problems: Problems that a restart or reboot would cause, with their fixes.
+        access_problems: Problems that keep the node from reaching the schedulers, with their fixes.
     """
 
     config: NetworkConfig
     observed: ObservedNetwork
-    found: Plan
-    chains: frozenset[str] = frozenset()
-    guarded: frozenset[str] = frozenset()
-    silent: tuple[NetworkPeer, ...] = ()
+    repair_plan: RepairPlan
+    nftables_chains: frozenset[str] = frozenset()
+    admitted_tunnel_peers: frozenset[str] = frozenset()
+    unresponsive_peers: tuple[NetworkPeer, ...] = ()
     engine_problem: str = ""
-    trials: Connectivity | None = None
-    later: tuple[tuple[str, str], ...] = ()
-    access: tuple[tuple[str, str], ...] = ()
+    connectivity: ConnectivityReport | None = None
+    restart_problems: tuple[tuple[str, str], ...] = ()
+    access_problems: tuple[tuple[str, str], ...] = ()
 
 
 async def diagnose(settings: NodeSettings, out: TextIO) -> int:
@@ -75,9 +81,9 @@ async def diagnose(settings: NodeSettings, out: TextIO) -> int:
         FailedPrecondition: The node has no network yet.
         DrayError: The host cannot be inspected.
     """
-    config = await asyncio.to_thread(Disk(settings.data_dir).read_network)
+    config = await asyncio.to_thread(DataDirectory(settings.data_dir).read_network)
     access = await asyncio.to_thread(
-        certificate_problems, settings.tls_files, settings.scheduler, SystemClock().unix_s()
+        find_certificate_problems, settings.tls_files, settings.scheduler, SystemClock().unix_s()
     )
     access = (*await asyncio.to_thread(_membership_problems, settings), *access)
     if config is None:
@@ -87,9 +93,11 @@ async def diagnose(settings: NodeSettings, out: TextIO) -> int:
             f"the node in {settings.data_dir} has no network yet",
             hint="name its data directory with --data, or run `dray node run` first",
         )
-    engine = EngineNetworks(Path(settings.docker_host.removeprefix("unix://")))
+    engine = DockerNetworkClient(Path(settings.docker_host.removeprefix("unix://")))
     try:
-        return report(replace(await check_host(config, engine), access=access), out)
+        return print_problems(
+            replace(await check_host(config, engine), access_problems=access), out
+        )
     finally:
         await engine.close()
 
@@ -97,14 +105,14 @@ async def diagnose(settings: NodeSettings, out: TextIO) -> int:
 def _membership_problems(settings: NodeSettings) -> list[tuple[str, str]]:
     """Return (problem, fix) if this host is a clone or a superseded manager. Blocks."""
     results = []
-    if (host := read_host(settings.data_dir)) is not None and host.original:
-        results.append((copy_problem(settings.name, host.original), COPY_HINT))
-    if (marker := read_superseded(Path(OWN_FOLDER))) is not None:
-        results.append((marker.problem, marker.hint))
+    if (host := read_host_record(settings.data_dir)) is not None and host.original:
+        results.append((describe_clone(settings.name, host.original), CLONE_HINT))
+    if (marker := read_stale_etcd_marker(Path(OWN_FOLDER))) is not None:
+        results.append((marker.error_message, marker.hint))
     return results
 
 
-async def check_host(config: NetworkConfig, engine: EngineNetworks) -> Examination:
+async def check_host(config: NetworkConfig, engine: DockerNetworkClient) -> HostDiagnosis:
     """Examine the host without changing anything.
 
     Raises:
@@ -112,50 +120,52 @@ async def check_host(config: NetworkConfig, engine: EngineNetworks) -> Examinati
     """
     firewall = Firewall()
     chains = await asyncio.to_thread(firewall.chain_names)
-    observed = replace(await asyncio.to_thread(kernel.observe), is_table_whole=bool(chains))
+    observed = replace(
+        await asyncio.to_thread(kernel.read_network_state), is_nft_table_intact=bool(chains)
+    )
     problem = ""
     try:
-        network = await engine.find()
+        network = await engine.inspect_network()
         veth_indexes = await engine.list_veth_indexes() if network is not None else ()
-        unattached = unattached_interfaces(observed.links, veth_indexes)
-        opens = await engine.opens_networks()
-        docker_chains = await asyncio.to_thread(kernel.docker_chains) if opens else {}
+        unattached = find_detached_container_veths(observed.links, veth_indexes)
+        opens = await engine.supports_nat_unprotected()
+        docker_chains = await asyncio.to_thread(kernel.read_docker_nft_chains) if opens else {}
         observed = replace(
             observed,
             docker_network=network,
-            strays=unattached,
-            opens_networks=opens,
+            detached_veths=unattached,
+            supports_nat_unprotected=opens,
             docker_chains=docker_chains,
         )
     except DrayError as error:
-        observed, problem = replace(observed, is_engine_there=False), str(error)
-    diagnosis = Examination(
+        observed, problem = replace(observed, is_engine_reachable=False), str(error)
+    diagnosis = HostDiagnosis(
         config,
         observed,
-        plan(config, observed, reduced_mtus(observed)),
+        plan_network_repairs(config, observed, read_route_mtus(observed)),
         chains,
         await asyncio.to_thread(firewall.list_tunnel_peers),
         engine_problem=problem,
     )
-    if any(problems(diagnosis)):
+    if any(list_problems(diagnosis)):
         return diagnosis
-    known = await asyncio.to_thread(firewall.known_containers)
-    later = restart_problems(
-        await engine.info(),
-        keeps_forwarding=await asyncio.to_thread(is_forwarding_persistent),
-        has_settings=await asyncio.to_thread(has_engine_settings),
+    known = await asyncio.to_thread(firewall.list_known_container_ips)
+    later = find_restart_risks(
+        await engine.get_engine_info(),
+        keeps_forwarding=await asyncio.to_thread(is_ip_forwarding_persistent),
+        has_settings=await asyncio.to_thread(has_daemon_json),
     )
     return replace(
         diagnosis,
-        trials=await probe_connectivity(config, observed.links[TUNNEL].mtu, known),
-        later=tuple(later),
+        connectivity=await probe_connectivity(config, observed.links[TUNNEL_NAME].mtu, known),
+        restart_problems=tuple(later),
     )
 
 
-def report(diagnosis: Examination, out: TextIO) -> int:
+def print_problems(diagnosis: HostDiagnosis, out: TextIO) -> int:
     """Print an examination's problems, each with its repair; return 1 if there are any."""
     count = 0
-    for problem, repair in problems(diagnosis):
+    for problem, repair in list_problems(diagnosis):
         count += 1
         print(f"problem  {problem}", file=out)
         if repair:
@@ -164,39 +174,45 @@ def report(diagnosis: Examination, out: TextIO) -> int:
         print("no problems found", file=out)
         return 0
     print(f"{count} problem{'s' if count > 1 else ''}", file=out)
-    if diagnosis.found.steps:
+    if diagnosis.repair_plan.steps:
         print("a running daemon (`dray node run`) runs these commands by itself", file=out)
     return 1
 
 
-def problems(diagnosis: Examination) -> Iterator[tuple[str, str]]:
+def list_problems(diagnosis: HostDiagnosis) -> Iterator[tuple[str, str]]:
     """Yield each problem with its repair; an empty repair: the problem's text says what to do."""
-    yield from diagnosis.access
+    yield from diagnosis.access_problems
     if diagnosis.engine_problem:
         yield diagnosis.engine_problem, "start the Docker Engine: systemctl start docker"
-    for text in (*diagnosis.found.blocked, *diagnosis.found.waiting):
+    for text in (
+        *diagnosis.repair_plan.blocking_problems,
+        *diagnosis.repair_plan.transient_problems,
+    ):
         yield text, ""
-    for step in diagnosis.found.steps:
-        yield step.problem, shell_command(step, diagnosis.config, diagnosis.observed)
-    if diagnosis.observed.is_table_whole:
+    for step in diagnosis.repair_plan.steps:
+        yield step.problem, format_repair_command(step, diagnosis.config, diagnosis.observed)
+    if diagnosis.observed.is_nft_table_intact:
         yield from _table_problems(diagnosis)
-    connectivity = diagnosis.trials or Connectivity()
-    connectivity = replace(connectivity, unreachable=(*diagnosis.silent, *connectivity.unreachable))
+    connectivity = diagnosis.connectivity or ConnectivityReport()
+    connectivity = replace(
+        connectivity,
+        unreachable_peers=(*diagnosis.unresponsive_peers, *connectivity.unreachable_peers),
+    )
     yield from connectivity_problems(diagnosis.config, connectivity)
-    yield from diagnosis.later
+    yield from diagnosis.restart_problems
 
 
-def _table_problems(diagnosis: Examination) -> Iterator[tuple[str, str]]:
+def _table_problems(diagnosis: HostDiagnosis) -> Iterator[tuple[str, str]]:
     remedy = "restart the daemon, which writes the table again: systemctl restart dray-node"
-    missing = BASE_CHAINS - diagnosis.chains
+    missing = BASE_CHAINS - diagnosis.nftables_chains
     if missing:
         yield f"the nftables table dray lacks its chains {_join_sorted(missing)}", remedy
     peers = {
         peer.address for peer in diagnosis.config.peers if peer.node_id != diagnosis.config.node_id
     }
-    if unknown_peers := diagnosis.guarded - peers:
+    if unknown_peers := diagnosis.admitted_tunnel_peers - peers:
         yield f"{_join_sorted(unknown_peers)} may send into the tunnel, but is not a node", remedy
-    if blocked_peers := peers - diagnosis.guarded:
+    if blocked_peers := peers - diagnosis.admitted_tunnel_peers:
         yield f"packets from {_join_sorted(blocked_peers)} are not accepted from the tunnel", remedy
 
 
@@ -204,28 +220,30 @@ def _join_sorted(names: Iterable[str]) -> str:
     return ", ".join(sorted(names))
 
 
-def shell_command(step: Step, config: NetworkConfig, observed: ObservedNetwork) -> str:
+def format_repair_command(
+    step: RepairStep, config: NetworkConfig, observed: ObservedNetwork
+) -> str:
     """Return the shell command that executes a step."""
-    if step.kind is StepKind.DOCKER_NETWORK:
-        wanted = docker_network(config, int(step.command))
+    if step.kind is RepairStepKind.CREATE_DOCKER_NETWORK:
+        wanted = desired_docker_network(config, int(step.command))
         return (
             f"docker network create --subnet {wanted.subnet} --gateway {wanted.gateway} "
             f"-o com.docker.network.bridge.name={wanted.bridge} "
             "-o com.docker.network.bridge.enable_ip_masquerade=false "
             f"-o com.docker.network.driver.mtu={wanted.mtu} "
-            + (f"-o {OPEN_OPTION} " if observed.opens_networks else "")
+            + (f"-o {NAT_UNPROTECTED_OPTION} " if observed.supports_nat_unprotected else "")
             + "dray"
         )
-    is_nft = step.kind is StepKind.DOCKER_RULE  # contains quotes
+    is_nft = step.kind is RepairStepKind.DOCKER_NFT_RULE  # contains quotes
     prefix = {
-        StepKind.MODULE: "modprobe ",
-        StepKind.REMOVE_DOCKER_NETWORK: "docker network rm ",
-        StepKind.IP: "ip ",
-        StepKind.BRIDGE: "bridge ",
-        StepKind.SYSCTL: "sysctl -w ",
-        StepKind.FORWARD_RULE: f"iptables -I {observed.forward_chain} ",
-        StepKind.ACCEPT_RULE: "iptables ",
-        StepKind.DOCKER_RULE: "nft ",
-        StepKind.TABLE: "restart the daemon, which writes the table: systemctl restart dray-node",
+        RepairStepKind.LOAD_KERNEL_MODULE: "modprobe ",
+        RepairStepKind.REMOVE_DOCKER_NETWORK: "docker network rm ",
+        RepairStepKind.IP_COMMAND: "ip ",
+        RepairStepKind.BRIDGE_COMMAND: "bridge ",
+        RepairStepKind.SYSCTL: "sysctl -w ",
+        RepairStepKind.FORWARD_RULE: f"iptables -I {observed.forward_chain} ",
+        RepairStepKind.ACCEPT_RULE: "iptables ",
+        RepairStepKind.DOCKER_NFT_RULE: "nft ",
+        RepairStepKind.REBUILD_NFT_TABLE: "restart the daemon, which writes the table: systemctl restart dray-node",
     }[step.kind]
     return f"{prefix}{shlex.quote(step.command) if is_nft else step.command}"

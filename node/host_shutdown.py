@@ -10,14 +10,14 @@ import socket
 from collections.abc import AsyncIterator
 from typing import Final
 
-__all__ = ["HostShutdown", "detect_host_shutdown", "extend_stop_timeout", "parse_shutdown_job"]
+__all__ = ["HostShutdownKind", "detect_host_shutdown", "extend_stop_timeout", "parse_shutdown_job"]
 
 SYSTEMCTL_TIMEOUT_S: Final = 10.0
-EXTEND_EVERY_S: Final = 10.0
-EXTENSION_S: Final = 60.0  # from each request; then systemd kills the service
+EXTEND_INTERVAL_S: Final = 10.0
+STOP_TIMEOUT_EXTENSION_S: Final = 60.0  # from each request; then systemd kills the service
 
 
-class HostShutdown(enum.Enum):
+class HostShutdownKind(enum.Enum):
     """The kind of host shutdown."""
 
     RESTART = 1
@@ -25,15 +25,15 @@ class HostShutdown(enum.Enum):
 
 
 _SHUTDOWN_KIND_BY_TARGET: Final = {
-    "reboot.target": HostShutdown.RESTART,
-    "kexec.target": HostShutdown.RESTART,
-    "soft-reboot.target": HostShutdown.RESTART,
-    "poweroff.target": HostShutdown.OFF,
-    "halt.target": HostShutdown.OFF,
+    "reboot.target": HostShutdownKind.RESTART,
+    "kexec.target": HostShutdownKind.RESTART,
+    "soft-reboot.target": HostShutdownKind.RESTART,
+    "poweroff.target": HostShutdownKind.OFF,
+    "halt.target": HostShutdownKind.OFF,
 }
 
 
-async def detect_host_shutdown() -> HostShutdown | None:
+async def detect_host_shutdown() -> HostShutdownKind | None:
     """Return the kind of host shutdown; None if there is none or systemd does not respond."""
     try:
         process = await asyncio.create_subprocess_exec(
@@ -54,7 +54,7 @@ async def detect_host_shutdown() -> HostShutdown | None:
     return parse_shutdown_job(jobs.decode(errors="replace"))
 
 
-def parse_shutdown_job(jobs: str) -> HostShutdown | None:
+def parse_shutdown_job(jobs: str) -> HostShutdownKind | None:
     """Find a shutdown in systemd's list of jobs, with lines such as `12 reboot.target start …`."""
     for line in jobs.splitlines():
         match line.split():
@@ -86,5 +86,7 @@ async def _extend_timeout_periodically(address: str) -> None:
         notify.setblocking(False)
         while True:
             with contextlib.suppress(OSError):
-                notify.sendto(f"EXTEND_TIMEOUT_USEC={EXTENSION_S * 1e6:.0f}".encode(), address)
-            await asyncio.sleep(EXTEND_EVERY_S)
+                notify.sendto(
+                    f"EXTEND_TIMEOUT_USEC={STOP_TIMEOUT_EXTENSION_S * 1e6:.0f}".encode(), address
+                )
+            await asyncio.sleep(EXTEND_INTERVAL_S)

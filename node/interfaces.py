@@ -3,7 +3,7 @@
 The container runtime's interface is `node/runtime/interface.py`.
 
 Expected refusals are returned (`AttachRefused`). A broken environment (no kernel module, no
-permission) raises a `DrayError`, or is a fault in `problems` if the part repairs itself later.
+permission) raises a `DrayError`, or is a fault in `list_faults` if the part repairs itself later.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ from dray.node.runtime.interface import ContainerNetwork
 
 __all__ = [
     "AttachRefused",
-    "Attached",
     "Discovery",
     "NetworkConfig",
     "NetworkPeer",
     "NodeNetwork",
+    "TaskNetworkAttachment",
     "ViewSource",
 ]
 
@@ -85,8 +85,8 @@ class NetworkConfig:
 
 
 @dataclass(frozen=True, slots=True)
-class Attached:
-    """How a task's container is attached; its addresses are allocated until `release`.
+class TaskNetworkAttachment:
+    """How a task's container is attached; its addresses are allocated until `release_addresses`.
 
     Attributes:
         network: For the runtime.
@@ -130,7 +130,7 @@ class NodeNetwork(Protocol):
         template: TaskTemplate,
         parts: ProjectParts,
         ports: tuple[PublishedPort, ...] = (),
-    ) -> Attached | AttachRefused:
+    ) -> TaskNetworkAttachment | AttachRefused:
         """Allocate addresses for a task and return how its container is attached.
 
         A task that is attached already gets the same addresses.
@@ -143,15 +143,15 @@ class NodeNetwork(Protocol):
         """
         ...
 
-    async def adopt(self, task_id: TaskId, address: str, address6: str) -> None:
+    async def adopt_addresses(self, task_id: TaskId, address: str, address6: str) -> None:
         """Mark the addresses of a running container as allocated, after a start of the daemon."""
         ...
 
-    async def release(self, task_id: TaskId) -> None:
+    async def release_addresses(self, task_id: TaskId) -> None:
         """Release a task's addresses after its container is gone; no error if it has none."""
         ...
 
-    async def connections(self, pid: int) -> int:
+    async def count_connections(self, pid: int) -> int:
         """Return the number of open TCP connections to a container of this node.
 
         Args:
@@ -173,7 +173,7 @@ class NodeNetwork(Protocol):
         """
         ...
 
-    async def watch(self, watched: Mapping[str, bool]) -> None:
+    async def watch_addresses(self, watched: Mapping[str, bool]) -> None:
         """Watch for connections to containers of this node, for scale to zero.
 
         Args:
@@ -185,7 +185,7 @@ class NodeNetwork(Protocol):
         """
         ...
 
-    async def arrivals(self) -> frozenset[str]:
+    async def pop_contacted_addresses(self) -> frozenset[str]:
         """Return the watched addresses that received a connection since the last call.
 
         Raises:
@@ -193,7 +193,7 @@ class NodeNetwork(Protocol):
         """
         ...
 
-    def problems(self) -> tuple[Fault, ...]:
+    def list_faults(self) -> tuple[Fault, ...]:
         """Return the current faults of the node's network."""
         ...
 
@@ -217,7 +217,7 @@ class Discovery(ViewSource, Protocol):
         """Publish this node's endpoints of a service; None: it has no task of it any more."""
         ...
 
-    def publish(self, name: str, value: bytes | None) -> None:
+    def publish_fact(self, name: str, value: bytes | None) -> None:
         """Publish another fact of this node; None withdraws it."""
         ...
 
@@ -237,7 +237,7 @@ class Discovery(ViewSource, Protocol):
         """Join gossip through these members; repeated until one responds."""
         ...
 
-    def remove(self, node_ids: Iterable[NodeId]) -> None:
+    def remove_nodes(self, node_ids: Iterable[NodeId]) -> None:
         """Forget nodes that an operator removed for good."""
         ...
 
@@ -245,6 +245,6 @@ class Discovery(ViewSource, Protocol):
         """Tell the peers that this node leaves, and stop."""
         ...
 
-    async def withdrawn(self, service: ServiceKey) -> None:
+    async def wait_until_propagated(self, service: ServiceKey) -> None:
         """Wait until the published state of a service has spread to all nodes, for at most 1 s."""
         ...

@@ -59,7 +59,7 @@ class NodeMetrics(Collector):
         self._is_connected = is_connected
         self._get_loop_statuses = loops
         self._get_gossip_counters = counted
-        self._members = members
+        self._get_member_counts = members
         self._get_gossip_lag_s = lateness_s
         self._get_dns_counts = names
         self._get_request_counts = requests
@@ -82,9 +82,9 @@ class NodeMetrics(Collector):
             "dray_node_loop_restarts", "Restarts of a daemon loop after a failure.", labels=["loop"]
         )
         for loop in self._get_loop_statuses():
-            restarts.add_metric([loop.name], float(loop.restarts))
+            restarts.add_metric([loop.name], float(loop.restart_count))
         yield restarts
-        yield from self._gossip()
+        yield from self._gossip_metrics()
         dns_queries = CounterMetricFamily(
             "dray_node_dns",
             "DNS server counters since its process started.",
@@ -95,7 +95,7 @@ class NodeMetrics(Collector):
         yield dns_queries
         yield from _ingress_metrics(self._get_request_counts())
 
-    def _gossip(self) -> Iterator[Metric]:
+    def _gossip_metrics(self) -> Iterator[Metric]:
         counted = CounterMetricFamily(
             "dray_node_gossip",
             "Gossip counters: probes, suspicions, refutations, false alarms …",
@@ -107,7 +107,7 @@ class NodeMetrics(Collector):
         members = GaugeMetricFamily(
             "dray_node_gossip_members", "Members by state.", labels=["state"]
         )
-        counts = self._members()
+        counts = self._get_member_counts()
         for state in MemberState:
             members.add_metric([state.name.lower()], float(counts.get(state, 0)))
         yield members

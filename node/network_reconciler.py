@@ -8,7 +8,7 @@ from typing import Final
 
 from dray.clock import Clock
 from dray.daemon.log import Logger
-from dray.daemon.tasks import first_of
+from dray.daemon.tasks import wait_for_first
 from dray.errors import DrayError
 from dray.model import FactView
 from dray.node.interfaces import NetworkConfig, ViewSource
@@ -17,7 +17,7 @@ __all__ = ["NetworkReconciler"]
 
 # Each pass visits all members, and every endpoint change in the cluster creates a new view. A new
 # peer's first container takes longer than this to start.
-PASS_INTERVAL_S: Final = 0.2
+RECONCILE_INTERVAL_MIN_S: Final = 0.2
 RETRY_INTERVAL_S: Final = 2.0
 
 
@@ -61,5 +61,5 @@ class NetworkReconciler:
                     await self._clock.sleep(RETRY_INTERVAL_S)
                     continue
                 applied = desired
-            await self._clock.sleep(PASS_INTERVAL_S)
-            await first_of(source.wait_view(view.sequence), self._is_reconfigured.wait())
+            await self._clock.sleep(RECONCILE_INTERVAL_MIN_S)
+            await wait_for_first(source.wait_view(view.sequence), self._is_reconfigured.wait())

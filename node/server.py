@@ -24,7 +24,7 @@ from dray.cluster.etcd_directories import OWN_FOLDER
 from dray.cluster.ports import PEER_PORT, STORE_PORT
 from dray.daemon.log import Logger
 from dray.daemon.metrics_server import MetricsServer
-from dray.daemon.tasks import STOP_GRACE_S, Supervisor, first_of
+from dray.daemon.tasks import SHUTDOWN_GRACE_PERIOD_S, LoopSupervisor, wait_for_first
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import (
     ContentRef,
@@ -36,51 +36,56 @@ from dray.model import (
     TaskTemplate,
 )
 from dray.names import RandomIds, TaskId
-from dray.node.agent.agent import ADOPTION_WAIT_S, Agent, AgentParts, AgentSettings
+from dray.node.agent.agent import ADOPTION_WAIT_S, Agent, AgentDependencies, AgentSettings
 from dray.node.agent.core.assignment import AssignedTasks
-from dray.node.agent.core.peers import SUBNET_FACT, has_other_members, network_config, subnet_fact
-from dray.node.agent.core.publication import list_dns_clients
+from dray.node.agent.core.peers import (
+    SUBNET_FACT_NAME,
+    build_network_config,
+    encode_subnet_fact,
+    has_other_members,
+)
+from dray.node.agent.core.published_endpoints import list_dns_clients
 from dray.node.agent.core.task import TaskState
-from dray.node.agent.disk.data_directory import Disk
+from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.disk.disk_format import Identity, NodeConfig
-from dray.node.agent.faults import Faults
-from dray.node.agent.session.identity_check import ask_for_original
+from dray.node.agent.faults import FaultRegistry
+from dray.node.agent.null_adapters import NullDiscovery, SingleDockerNetwork
+from dray.node.agent.session.identity_check import query_original_host
 from dray.node.agent.session.image_copy import stream_peer_image
-from dray.node.agent.session.relays import RelayParts, Relays
-from dray.node.agent.session.reports import Reports
-from dray.node.agent.session.stream import Session, SessionParts, SessionSettings
-from dray.node.agent.standalone import NoDiscovery, PlainNetwork
-from dray.node.agent.tasks.contents import Content, ContentFiles, ContentSource
+from dray.node.agent.session.relays import RelayDependencies, RelayServer
+from dray.node.agent.session.reports import StatusReporter
+from dray.node.agent.session.stream import Session, SessionDependencies, SessionSettings
+from dray.node.agent.tasks.contents import Content, ContentFileStore, ContentSource
 from dray.node.agent.tasks.docker_sockets import DockerSockets
-from dray.node.agent.tasks.images import PeerImage
-from dray.node.certificate.files import Certificate
-from dray.node.certificate.renewal import Renewal
+from dray.node.agent.tasks.images import PeerImageFetcher
+from dray.node.certificate.files import CertificateStore
+from dray.node.certificate.renewal import CertificateRenewer
 from dray.node.certificate.scheduler_client import SchedulerCertificateClient
-from dray.node.clones import COPY_HINT, CloneCheck, Host, copy_problem
-from dray.node.debounce import DebouncedViews
+from dray.node.clones import CLONE_HINT, CloneDetector, HostRecord, describe_clone
+from dray.node.debounce import DebouncedViewSource
 from dray.node.dns.core.config import ServerConfig
-from dray.node.dns.core.resolv_conf import DNS_PORT, container_resolv_conf
+from dray.node.dns.core.resolv_conf import DNS_PORT, render_container_resolv_conf
 from dray.node.dns.core.zone import ZoneConfig
-from dray.node.dns.service import NodeDns, Staying
-from dray.node.gossip.core.config import Identity as GossipIdentity
-from dray.node.gossip.core.interface import Address
+from dray.node.dns.service import HandoverPaths, NodeDns
+from dray.node.gossip.core.config import NodeIdentity as GossipIdentity
+from dray.node.gossip.core.interface import GossipAddress
 from dray.node.gossip.io.service import GossipConfig, GossipService
 from dray.node.guard import Guard
-from dray.node.host_shutdown import HostShutdown, detect_host_shutdown, extend_stop_timeout
-from dray.node.ingress.proxy import Proxy
-from dray.node.ingress.requests import ProxyRequests
+from dray.node.host_shutdown import HostShutdownKind, detect_host_shutdown, extend_stop_timeout
+from dray.node.ingress.proxy import ProxyConfigurator
+from dray.node.ingress.requests import AccessLogTailer
 from dray.node.interfaces import Discovery, NetworkConfig, NodeNetwork
-from dray.node.network.core.ipam import gateway
-from dray.node.network.core.table.ruleset import BRIDGE
-from dray.node.network.docker_network import EngineNetworks
+from dray.node.network.core.ipam import gateway_address_of
+from dray.node.network.core.table.ruleset import BRIDGE_NAME
+from dray.node.network.docker_network import DockerNetworkClient
 from dray.node.network.network import OverlayNetwork
 from dray.node.network_reconciler import NetworkReconciler
-from dray.node.rejoining import rejoin
+from dray.node.rejoin import rejoin
 from dray.node.resources.engine_changes import report_engine_changes
 from dray.node.resources.gpus import NvidiaGpus
 from dray.node.resources.monitor import HostMonitor
 from dray.node.runtime.docker.adapter import DockerRuntime
-from dray.node.runtime.docker.logins import read_own_login
+from dray.node.runtime.docker.logins import read_node_login
 from dray.node.runtime.interface import Runtime
 from dray.node.settings import NodeSettings
 
@@ -89,24 +94,24 @@ if TYPE_CHECKING:  # its package would stay in the daemon's memory
 
 __all__ = ["Server"]
 
-BRIDGE_PORTS = Path("/sys/class/net", BRIDGE, "brif")  # has an entry for each container
-FAULTS_EVERY_S = 1.0
+BRIDGE_PORTS_PATH = Path("/sys/class/net", BRIDGE_NAME, "brif")  # has an entry for each container
+FAULT_POLL_INTERVAL_S = 1.0
 ETCD_PORTS = (2379, 2380, STORE_PORT, PEER_PORT)  # etcd's defaults and managed etcd's
 STORED_PEERS_TTL_S = 60.0  # how long stored peers count after a start, and until gossip knows any
-CLIENTS_DEBOUNCE_S = 0.01
+DNS_CLIENTS_DEBOUNCE_S = 0.01
 
 
 @dataclass(frozen=True, slots=True)
 class _BaseComponents:
     """The parts that exist before the node has joined a cluster."""
 
-    disk: Disk
+    disk: DataDirectory
     runtime: Runtime
-    faults: Faults
+    faults: FaultRegistry
     clock: Clock
     rng: random.Random
     log: Logger
-    session: SessionSettings
+    session_settings: SessionSettings
 
 
 class Server:
@@ -120,9 +125,9 @@ class Server:
 
     def stop_grace_s(self) -> float:
         """Return how long a clean stop may take: without a limit while containers are stopped."""
-        if self._node is not None and self._node.is_ending_containers:
+        if self._node is not None and self._node.is_stopping_containers:
             return math.inf
-        return STOP_GRACE_S + self._settings.drain_on_stop_s
+        return SHUTDOWN_GRACE_PERIOD_S + self._settings.drain_on_stop_s
 
     async def run(self) -> None:
         """Run until cancelled; containers keep running, unless the host shuts down.
@@ -132,17 +137,19 @@ class Server:
         """
         settings = self._settings
         clock = SystemClock()
-        disk = Disk(settings.data_dir)
+        disk = DataDirectory(settings.data_dir)
         ids = RandomIds(secrets.randbits)
         identity = await asyncio.to_thread(disk.open, ids.new, clock.unix_s())
         files = settings.tls_files
-        certificate = await asyncio.to_thread(Certificate, files) if files is not None else None
+        certificate = (
+            await asyncio.to_thread(CertificateStore, files) if files is not None else None
+        )
         socket_path = Path(settings.docker_host.removeprefix("unix://"))
-        runtime = DockerRuntime(socket_path, own_login=read_own_login)
+        runtime = DockerRuntime(socket_path, own_login=read_node_login)
         base = _BaseComponents(
             disk,
             runtime,
-            Faults(clock, self._log),
+            FaultRegistry(clock, self._log),
             clock,
             random.Random(secrets.randbits(64)),
             self._log,
@@ -168,16 +175,16 @@ class Server:
         monitor = _make_host_monitor(self._settings, base, dict, dict)
         await monitor.refresh_engine_info()
         await monitor.scan_gpus_quickly()
-        await monitor.measure()
-        discovery = NoDiscovery()
+        await monitor.measure_host()
+        discovery = NullDiscovery()
         agent = _make_agent(
-            self._settings, base, identity, PlainNetwork(), discovery, _NullContentSource()
+            self._settings, base, identity, SingleDockerNetwork(), discovery, _NullContentSource()
         )
-        parts = SessionParts(
+        parts = SessionDependencies(
             base.disk,
             agent,
             discovery,
-            Reports(agent, discovery, base.runtime, monitor, base.faults, base.clock),
+            StatusReporter(agent, discovery, base.runtime, monitor, base.faults, base.clock),
             base.faults,
             base.clock,
             base.rng,
@@ -188,31 +195,31 @@ class Server:
             _ignore_message,
             lambda message: None,
         )
-        session = Session(base.session, parts, identity, None)
-        await session.join()
+        session = Session(base.session_settings, parts, identity, None)
+        await session.join_cluster()
         assert session.config is not None
         return session.identity, session.config
 
 
 async def _make_clone_detector(
     settings: NodeSettings, base: _BaseComponents, config: NodeConfig
-) -> CloneCheck:
+) -> CloneDetector:
     """Return the check of whether this host is a copy of another one."""
-    boot_id = await asyncio.to_thread(base.disk.boot_id)
-    certificate, record = base.session.certificate, config.record
+    boot_id = await asyncio.to_thread(base.disk.read_boot_id)
+    certificate, record = base.session_settings.certificate, config.record
 
     async def ask_leader() -> str | None:
-        return await ask_for_original(
+        return await query_original_host(
             tuple(dict.fromkeys((*settings.scheduler, *config.schedulers))),
-            None if certificate is None else await certificate.current(),
+            None if certificate is None else await certificate.read_async(),
             insecure=settings.insecure,
             cluster_id=record.cluster_id,
             node_id=record.node_id,
             boot_id=boot_id,
         )
 
-    this_host = Host(boot_id, settings.advertise)
-    return CloneCheck(
+    this_host = HostRecord(boot_id, settings.advertise)
+    return CloneDetector(
         settings.data_dir,
         record.name,
         this_host,
@@ -247,14 +254,14 @@ class _Node:
         self._identity = identity
         self._config = config
         self._network_reconciler = NetworkReconciler(base.clock, base.log)
-        self.is_ending_containers = False
+        self.is_stopping_containers = False
         self._gossip = GossipService(
             GossipConfig(
                 GossipIdentity(
                     identity.cluster_id,
                     identity.node_id,
                     config.record.name,
-                    Address(settings.advertise, settings.gossip_port),
+                    GossipAddress(settings.advertise, settings.gossip_port),
                     identity.life,
                 ),
                 addresses_path=settings.data_dir / "peers.json",
@@ -266,7 +273,7 @@ class _Node:
         socket = Path(settings.docker_host.removeprefix("unix://"))
         self._network = OverlayNetwork(
             settings.data_dir / "network",
-            EngineNetworks(socket),
+            DockerNetworkClient(socket),
             clock=base.clock,
             log=base.log,
             resolv_conf=_build_resolv_conf,
@@ -286,11 +293,11 @@ class _Node:
             settings, base, lambda: self._agent.container_ids, lambda: self._agent.tasks.states
         )
         self._proxy = self._make_proxy()
-        self._proxy_requests = ProxyRequests(settings.run_dir, self._gossip.view, base.clock)
+        self._proxy_requests = AccessLogTailer(settings.run_dir, self._gossip.view, base.clock)
         self._relays = self._make_relays()
         self._session = self._make_session()
         self._certificate_renewer = self._make_renewal()
-        self._supervisor = Supervisor(clock=base.clock, rng=base.rng, log=base.log)
+        self._supervisor = LoopSupervisor(clock=base.clock, rng=base.rng, log=base.log)
         self._metrics = MetricsServer(self._make_metrics, settings.metrics_listen)
 
     def _make_dns(self) -> NodeDns:
@@ -304,38 +311,40 @@ class _Node:
                 (_dns_address(config.record.subnet),),
                 (config.record.subnet,),
             ),
-            DebouncedViews(self._gossip, base.clock),
+            DebouncedViewSource(self._gossip, base.clock),
             clock=base.clock,
             log=base.log,
-            staying=Staying(self._settings.run_dir / "names", BRIDGE_PORTS),
+            staying=HandoverPaths(self._settings.run_dir / "names", BRIDGE_PORTS_PATH),
         )
 
-    def _make_relays(self) -> Relays:
+    def _make_relays(self) -> RelayServer:
         base = self._base
-        parts = RelayParts(
+        parts = RelayDependencies(
             self._agent,
             base.runtime,
             self._gossip,
             self._dns,
-            self._host_monitor.recent,
+            self._host_monitor.usage_recorder,
             self._identity,
             base.clock,
             base.log,
         )
-        return Relays(parts, base.session.certificate, insecure=self._settings.insecure)
+        return RelayServer(
+            parts, base.session_settings.certificate, insecure=self._settings.insecure
+        )
 
     def _make_session(self) -> Session:
         base = self._base
-        reports = Reports(
+        reports = StatusReporter(
             self._agent,
             self._gossip,
             base.runtime,
             self._host_monitor,
             base.faults,
             base.clock,
-            self._proxy_requests.entries,
+            self._proxy_requests.route_counts,
         )
-        parts = SessionParts(
+        parts = SessionDependencies(
             base.disk,
             self._agent,
             self._gossip,
@@ -348,27 +357,29 @@ class _Node:
             self._on_config,
             self._relays.open,
             partial(rejoin, run_dir=self._settings.run_dir, log=base.log),
-            self._proxy.take,
+            self._proxy.set_config,
         )
-        return Session(base.session, parts, self._identity, self._config)
+        return Session(base.session_settings, parts, self._identity, self._config)
 
-    def _make_proxy(self) -> Proxy:
+    def _make_proxy(self) -> ProxyConfigurator:
         def resolver() -> str:
             return str(_dns_address(self._config.record.subnet))
 
         directories, base = (self._settings.run_dir, self._settings.data_dir), self._base
-        return Proxy(*directories, resolver, base.clock, base.log)
+        return ProxyConfigurator(*directories, resolver, base.clock, base.log)
 
-    def _make_renewal(self) -> Renewal | None:
+    def _make_renewal(self) -> CertificateRenewer | None:
         base = self._base
-        certificate = base.session.certificate
+        certificate = base.session_settings.certificate
         if certificate is None:
             return None
-        return Renewal(
+        return CertificateRenewer(
             certificate,
-            SchedulerCertificateClient(certificate.files, self._session.addresses, base.rng),
+            SchedulerCertificateClient(
+                certificate.files, self._session.list_scheduler_addresses, base.rng
+            ),
             is_connected=lambda: self._session.connection is not None,
-            authorities=lambda: self._session.authorities,
+            authorities=lambda: self._session.trusted_ca_ids,
             reconnect=self._session.reconnect,
             faults=base.faults,
             clock=base.clock,
@@ -381,7 +392,7 @@ class _Node:
 
         return NodeMetrics(
             states=lambda: tuple(self._agent.tasks.states.values()),
-            faults=self._base.faults.all,
+            faults=self._base.faults.list_faults,
             usage=self._host_monitor.node_usage,
             is_connected=lambda: self._session.connection is not None,
             loops=lambda: self._supervisor.statuses(),
@@ -389,7 +400,7 @@ class _Node:
             members=self._gossip.states,
             lateness_s=self._gossip.lateness_s,
             names=self._dns.counts,
-            requests=self._proxy_requests.entries,
+            requests=self._proxy_requests.route_counts,
         )
 
     async def fetch(self, project: str, ref: ContentRef) -> Content:
@@ -397,7 +408,7 @@ class _Node:
         return await self._session.fetch(project, ref)
 
     def _stream_peer_image(self, task_id: TaskId) -> AsyncGenerator[bytes, None]:
-        certificate = self._base.session.certificate
+        certificate = self._base.session_settings.certificate
         return stream_peer_image(
             self._session, certificate, task_id, insecure=self._settings.insecure
         )
@@ -406,12 +417,12 @@ class _Node:
 
     async def run(self) -> None:
         """Run all loops until cancelled."""
-        await self._agent.load()
-        self._agent.join(self._config.record.cluster_id)
+        await self._agent.load_stored_state()
+        self._agent.set_cluster_id(self._config.record.cluster_id)
         await self._host_monitor.refresh_engine_info()
         await self._host_monitor.scan_gpus_quickly()
-        await self._host_monitor.measure()
-        self._apply(self._config)
+        await self._host_monitor.measure_host()
+        self._apply_config(self._config)
         await asyncio.to_thread(self._metrics.start)
         add = self._supervisor.add
         add("gossip", self._run_gossip)
@@ -436,7 +447,7 @@ class _Node:
             await asyncio.wait({running})
             running.result()
         except asyncio.CancelledError:
-            await self._drain()
+            await self._drain_tasks()
             if (stop := await detect_host_shutdown()) is not None:
                 await self._stop_containers(stop)
             raise
@@ -450,8 +461,8 @@ class _Node:
 
     async def _run_gossip(self) -> None:
         """Start gossip once endpoints are published: a new boot number voids the old ones."""
-        await first_of(
-            self._agent.has_published.wait(), self._base.clock.sleep(ADOPTION_WAIT_S + 1)
+        await wait_for_first(
+            self._agent.endpoints_published.wait(), self._base.clock.sleep(ADOPTION_WAIT_S + 1)
         )
         await self._gossip.run()
 
@@ -463,50 +474,52 @@ class _Node:
         """
         base, original = self._base, ""
         while not original:
-            await sleep_in_step(base.clock, FAULTS_EVERY_S)
-            if self._session.is_id_taken:
+            await sleep_in_step(base.clock, FAULT_POLL_INTERVAL_S)
+            if self._session.is_node_id_in_use:
                 original = await (
                     await _make_clone_detector(self._settings, base, self._config)
-                ).confirm()
-        await self._session.end_all()
+                ).confirm_clone()
+        await self._session.stop_all_tasks()
         tasks = self._agent.tasks
-        while not all(state.is_ended for state in tasks.states.values()):
-            await tasks.changed.wait(tasks.changed.number)
-        raise FailedPrecondition(copy_problem(self._config.record.name, original), hint=COPY_HINT)
+        while not all(state.has_attempt_ended for state in tasks.states.values()):
+            await tasks.changed.wait(tasks.changed.version)
+        raise FailedPrecondition(
+            describe_clone(self._config.record.name, original), hint=CLONE_HINT
+        )
 
-    async def _drain(self) -> None:
+    async def _drain_tasks(self) -> None:
         """Let tasks move to other nodes, if configured; all loops still run."""
         drain_s = self._settings.drain_on_stop_s
         if drain_s > 0:
             self._base.log.info("waiting for tasks to move away", duration_ms=drain_s * 1000)
-            await self._session.leave(drain_s)
+            await self._session.drain_and_leave(drain_s)
             await self._gossip.leave()
 
-    async def _stop_containers(self, stop: HostShutdown) -> None:
+    async def _stop_containers(self, stop: HostShutdownKind) -> None:
         """Stop all containers gracefully; they start again after the host boots."""
         self._base.log.info("the host is shutting down: stopping its containers", reason=stop.name)
-        self.is_ending_containers = True
+        self.is_stopping_containers = True
         try:
             async with extend_stop_timeout():
-                await self._agent.end_all()
+                await self._agent.stop_all_containers()
         except DrayError as error:
             self._base.log.warning("not all containers were stopped", error=str(error))
-        if stop is HostShutdown.RESTART:
+        if stop is HostShutdownKind.RESTART:
             await self._session.announce_reboot()
 
     async def _on_config(self, config: NodeConfig) -> None:
         """Apply a new configuration from the leader."""
-        self._apply(config)
+        self._apply_config(config)
 
-    def _apply(self, config: NodeConfig) -> None:
+    def _apply_config(self, config: NodeConfig) -> None:
         self._config = config
         if config.keyring:
             self._gossip.set_keyring(config.keyring)
-        self._gossip.publish(SUBNET_FACT, subnet_fact(config.record))
+        self._gossip.publish_fact(SUBNET_FACT_NAME, encode_subnet_fact(config.record))
         if config.gossip_seeds:
             self._gossip.join(config.gossip_seeds)
         if config.removed_nodes:
-            self._gossip.remove(config.removed_nodes)
+            self._gossip.remove_nodes(config.removed_nodes)
         self._network_reconciler.mark_reconfigured()
 
     async def _reconcile_network(self) -> None:
@@ -521,7 +534,7 @@ class _Node:
             nonlocal before
             if before and clock.monotonic_s() > kept_until_s and has_other_members(view):
                 before = ()  # gossip knows all members by now
-            return network_config(self._config, address, view, before, closed_ports=closed)
+            return build_network_config(self._config, address, view, before, closed_ports=closed)
 
         async def ensure(wanted: NetworkConfig) -> None:
             await asyncio.to_thread(disk.write_network, wanted)
@@ -537,17 +550,19 @@ class _Node:
             number = await self._agent.tasks.changed.wait(number)
             assigned, states = self._agent.assigned, self._agent.tasks.states
             addresses = {
-                state.task_id: state.address for state in states.values() if not state.is_ended
+                state.task_id: state.address
+                for state in states.values()
+                if not state.has_attempt_ended
             }
             if assigned is not None and (assigned is not sent[0] or addresses != sent[1]):
                 self._dns.set_clients(list_dns_clients(assigned, states.values()))
                 sent = (assigned, addresses)
-            await self._base.clock.sleep(CLIENTS_DEBOUNCE_S)
+            await self._base.clock.sleep(DNS_CLIENTS_DEBOUNCE_S)
 
     async def _report_engine_changes(self) -> None:
         """Report changes of the Docker Engine to the leader."""
         await report_engine_changes(
-            lambda: self._host_monitor.engine, self._session.reconnect, self._base.clock
+            lambda: self._host_monitor.engine_info, self._session.reconnect, self._base.clock
         )
 
     async def _collect_faults(self) -> None:
@@ -555,13 +570,17 @@ class _Node:
         faults = self._base.faults
         while True:
             gossip = {kind: text for kind, text in self._gossip.faults() if kind in FaultKind}
-            faults.tell("gossip", gossip)
-            faults.replace_faults("network", self._network.problems())
+            faults.set_fault_messages("gossip", gossip)
+            faults.replace_faults("network", self._network.list_faults())
             faults.replace_faults("dns", self._dns.problems())
             clock = self._base.clock
-            skew_message = self._session.clock_check.fault(clock.monotonic_s(), clock.unix_s())
-            faults.tell("clock", {FaultKind.CLOCK_OFF: skew_message} if skew_message else {})
-            await sleep_in_step(clock, FAULTS_EVERY_S)
+            skew_message = self._session.clock_skew.describe_skew(
+                clock.monotonic_s(), clock.unix_s()
+            )
+            faults.set_fault_messages(
+                "clock", {FaultKind.CLOCK_OFF: skew_message} if skew_message else {}
+            )
+            await sleep_in_step(clock, FAULT_POLL_INTERVAL_S)
 
 
 def _make_agent(
@@ -571,16 +590,16 @@ def _make_agent(
     network: NodeNetwork,
     discovery: Discovery,
     source: ContentSource,
-    peer: PeerImage | None = None,
+    peer: PeerImageFetcher | None = None,
     dns: NodeDns | None = None,
 ) -> Agent:
-    contents = ContentFiles(
+    contents = ContentFileStore(
         source,
         settings.data_dir,
         settings.run_dir / identity.node_id,
     )
     engine = Path(settings.docker_host.removeprefix("unix://"))
-    parts = AgentParts(
+    parts = AgentDependencies(
         base.disk,
         base.runtime,
         network,
@@ -589,8 +608,8 @@ def _make_agent(
         base.clock,
         base.log,
         docker_sockets=DockerSockets(engine, settings.run_dir),
-        guard=Guard(settings.run_dir / "singletons"),
-        peer_image=peer,
+        singleton_guard=Guard(settings.run_dir / "singletons"),
+        fetch_peer_image=peer,
         wait_for_dns=None if dns is None else dns.wait_for_handover,
     )
     return Agent(
@@ -630,7 +649,7 @@ def _list_blocked_ports(settings: NodeSettings) -> tuple[int, ...]:
 def _make_node_info(
     settings: NodeSettings, identity: Identity, life: int, monitor: HostMonitor
 ) -> NodeInfo:
-    engine = monitor.engine
+    engine = monitor.engine_info
     platform = Platform(engine.os, engine.architecture) if engine is not None else Platform()
     return NodeInfo(
         identity.node_id,
@@ -650,12 +669,12 @@ def _make_node_info(
 
 def _dns_address(subnet: str) -> HostPort:
     """Return the name server's address for containers: the node's own on its bridge."""
-    return HostPort(gateway(subnet), DNS_PORT)
+    return HostPort(gateway_address_of(subnet), DNS_PORT)
 
 
 def _build_resolv_conf(task: TaskAssignment, template: TaskTemplate, server: str) -> str:
     container = template.container
-    return container_resolv_conf(
+    return render_container_resolv_conf(
         (server,),
         task.slot.project,
         dns=container.dns,

@@ -17,10 +17,10 @@ from dray.daemon.settings import (
     DaemonSettings,
     DurationS,
     FilePath,
-    Flag,
+    FlagOptions,
     Labels,
     SizeBytes,
-    relation_error,
+    conflicting_settings_error,
 )
 from dray.errors import InvalidRequest
 from dray.names import check_label
@@ -47,11 +47,11 @@ class NodeSettings(DaemonSettings):
     name: Annotated[str, AfterValidator(_validate_node_name)] = Field(
         description="Name of this node, a DNS label, unique in the cluster."
     )
-    advertise: Annotated[Address, Flag(metavar="ADDR")] = Field(
+    advertise: Annotated[Address, FlagOptions(metavar="ADDR")] = Field(
         description="IP address at which other nodes reach this one, for gossip and containers. "
         "Danger: with an address behind NAT, the other nodes consider this one down."
     )
-    data_dir: Annotated[FilePath, Flag("--data", "DIR")] = Field(
+    data_dir: Annotated[FilePath, FlagOptions("--data", "DIR")] = Field(
         Path("/var/lib/dray/node"),
         description="Directory for persistent state: identity, assignment, gossip key. "
         "If it is lost, this host becomes a new node.",
@@ -120,7 +120,11 @@ class NodeSettings(DaemonSettings):
     @model_validator(mode="after")
     def _check_relations(self) -> Self:
         if not is_ip(self.advertise):
-            raise relation_error(("advertise",), f"{self.advertise!r} is not an IP address")
+            raise conflicting_settings_error(
+                ("advertise",), f"{self.advertise!r} is not an IP address"
+            )
         if ipaddress.ip_address(self.advertise).is_unspecified:
-            raise relation_error(("advertise",), f"other nodes cannot connect to {self.advertise}")
+            raise conflicting_settings_error(
+                ("advertise",), f"other nodes cannot connect to {self.advertise}"
+            )
         return self

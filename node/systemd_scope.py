@@ -9,11 +9,11 @@ from typing import Final
 
 __all__ = ["wrap_in_systemd_scope"]
 
-CGROUPS: Final = Path("/proc/self/cgroup")  # "0::/system.slice/dray-node.service"
+OWN_CGROUP_FILE: Final = Path("/proc/self/cgroup")  # "0::/system.slice/dray-node.service"
 
 
 def wrap_in_systemd_scope(
-    command: tuple[str, ...], name: str, description: str, cgroups: Path = CGROUPS
+    command: tuple[str, ...], name: str, description: str, cgroups: Path = OWN_CGROUP_FILE
 ) -> tuple[str, ...]:
     """Return a command that runs `command` outside this process's systemd service.
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from dray.clock import SystemClock
 from dray.daemon.heaps import limit_heaps, trim_heaps
-from dray.daemon.log import configure, get_logger
+from dray.daemon.log import configure_logging, get_logger
 from dray.daemon.tasks import run_until_signal
 from dray.scheduler.gc_tuning import tune_gc
 from dray.scheduler.settings import SchedulerSettings
@@ -39,7 +39,7 @@ def main(action: str, arguments: Sequence[str]) -> int:
         return 0
     from dray.scheduler.server import Server  # not needed for `config`
 
-    configure(level=settings.log_level, log_format=settings.log_format)
+    configure_logging(level=settings.log_level, log_format=settings.log_format)
     limit_heaps()
     trim_heaps()
     sys.setswitchinterval(THREAD_SWITCH_INTERVAL_S)

@@ -9,16 +9,22 @@ from __future__ import annotations
 import secrets
 from dataclasses import dataclass
 
-from dray.access.authority import Authority
+from dray.access.authority import CertificateAuthority
 from dray.addresses import HostPort
 from dray.errors import AlreadyExists, AmbiguousWrite, FailedPrecondition
 from dray.model import ClusterRecord, StoreRevision
 from dray.names import RandomIds
 from dray.scheduler.access.certificates import decrypt_ca, encrypt_ca
 from dray.scheduler.api.core.sealing import Sealer
-from dray.scheduler.init import Ranges, new_cluster
+from dray.scheduler.init import IpRanges, build_cluster_records
 from dray.scheduler.store.core.codec import decode_as, encode
-from dray.scheduler.store.core.keys import AUTHORITY, CLUSTER, KEYRING, token_key, user_key
+from dray.scheduler.store.core.keys import (
+    CA_KEY,
+    CLUSTER_KEY,
+    GOSSIP_KEYRING_KEY,
+    token_key,
+    user_key,
+)
 from dray.scheduler.store.core.records import AuthorityRecord, KeyringRecord, TokenRecord
 from dray.scheduler.store.etcd import EtcdStore
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Put, Store, Txn
@@ -40,7 +46,7 @@ class BootstrappedCluster:
     """A cluster, and the CA that signs its certificates."""
 
     cluster: ClusterRecord
-    authority: Authority
+    authority: CertificateAuthority
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,16 +57,16 @@ class BootstrapRecords:
         cluster: The cluster record.
         keyring: The gossip keys.
         authority: The CA for nodes and users.
-        store_authority: The CA for etcd members.
-        admin: Name of the first user.
+        etcd_ca: The CA for etcd members.
+        admin_name: Name of the first user.
         tokens: Initial join tokens.
     """
 
     cluster: ClusterRecord
     keyring: KeyringRecord
-    authority: Authority
-    store_authority: Authority
-    admin: str
+    authority: CertificateAuthority
+    etcd_ca: CertificateAuthority
+    admin_name: str
     tokens: tuple[TokenRecord, ...] = ()
 
 
@@ -69,9 +75,9 @@ async def bootstrap_cluster(
     tls: Tls,
     *,
     secrets_key: bytes,
-    store_authority: Authority,
+    store_authority: CertificateAuthority,
     admin: str,
-    ranges: Ranges,
+    ranges: IpRanges,
     now_unix_s: float,
 ) -> BootstrappedCluster:
     """Bootstrap a cluster in the etcd at an address, or return the existing one.
@@ -101,17 +107,19 @@ async def bootstrap_cluster(
 async def bootstrap_in_store(
     store: Store,
     sealer: Sealer,
-    store_authority: Authority,
+    store_authority: CertificateAuthority,
     admin: str,
-    ranges: Ranges,
+    ranges: IpRanges,
     now_unix_s: float,
 ) -> BootstrappedCluster:
     """Bootstrap a cluster in an open store; see `bootstrap_cluster`."""
     ids = RandomIds(secrets.randbits)
-    cluster, keyring = new_cluster(
+    cluster, keyring = build_cluster_records(
         ranges, ids=ids, random_bytes=secrets.token_bytes, now_unix_s=now_unix_s
     )
-    records = BootstrapRecords(cluster, keyring, Authority.new(now_unix_s), store_authority, admin)
+    records = BootstrapRecords(
+        cluster, keyring, CertificateAuthority.new(now_unix_s), store_authority, admin
+    )
     return await write_bootstrap_records(store, sealer, records, now_unix_s)
 
 
@@ -124,19 +132,19 @@ async def write_bootstrap_records(
         AlreadyExists: The existing cluster has no CA.
         DrayError: The store failed.
     """
-    signing = (beginning.authority, beginning.store_authority)
+    signing = (beginning.authority, beginning.etcd_ca)
     cluster_key, store_key = (encrypt_ca(ca, sealer, now_unix_s) for ca in signing)
     user = User(
-        beginning.admin,
+        beginning.admin_name,
         Role.ADMIN,
         created_unix_s=now_unix_s,
         valid_from_unix_s=now_unix_s,
         certified_unix_s=now_unix_s,
     )
     values = {
-        CLUSTER: encode(beginning.cluster),
-        KEYRING: encode(beginning.keyring),
-        AUTHORITY: encode(AuthorityRecord((cluster_key,), (store_key,))),
+        CLUSTER_KEY: encode(beginning.cluster),
+        GOSSIP_KEYRING_KEY: encode(beginning.keyring),
+        CA_KEY: encode(AuthorityRecord((cluster_key,), (store_key,))),
         user_key(user.name): encode(user),
         **{token_key(entry.token.token_id): encode(entry) for entry in beginning.tokens},
     }
@@ -160,10 +168,10 @@ async def read_bootstrapped_cluster(store: Store, sealer: Sealer) -> Bootstrappe
         AlreadyExists: The cluster has no CA.
         DrayError: The store failed.
     """
-    cluster = (await store.get(CLUSTER)).item
+    cluster = (await store.get(CLUSTER_KEY)).item
     if cluster is None:
         raise FailedPrecondition("the cluster was not written", hint="run it again")
-    authority = (await store.get(AUTHORITY)).item
+    authority = (await store.get(CA_KEY)).item
     if authority is None:
         raise AlreadyExists("this etcd already holds a cluster, and it has no CA")
     record = decode_as(authority, AuthorityRecord)

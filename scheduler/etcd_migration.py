@@ -16,8 +16,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from dray.access.authority import Authority
-from dray.access.token import Token, token_id_of
+from dray.access.authority import CertificateAuthority
+from dray.access.token import Token, compute_token_id
 from dray.addresses import HostPort
 from dray.clock import Clock, SystemClock
 from dray.errors import DrayError, FailedPrecondition
@@ -32,13 +32,13 @@ from dray.scheduler.bootstrap import (
 from dray.scheduler.settings import SchedulerSettings
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import (
-    CLUSTER,
-    KEYRING,
-    LEADER,
-    MOVED,
-    MOVING,
-    ROOT,
-    Kind,
+    CLUSTER_KEY,
+    GOSSIP_KEYRING_KEY,
+    KEY_ROOT,
+    LEADER_KEY,
+    MIGRATED_MARKER_KEY,
+    MIGRATION_TARGET_KEY,
+    KeyKind,
     parse_key,
     prefix_of,
 )
@@ -52,7 +52,7 @@ from dray.scheduler.store.core.records import (
     StagedWrite,
     TokenRecord,
 )
-from dray.scheduler.store.etcd import EtcdStore, Login
+from dray.scheduler.store.etcd import EtcdCredentials, EtcdStore
 from dray.scheduler.store.interface import (
     TXN_BYTES_MAX,
     TXN_KEYS_MAX,
@@ -70,30 +70,30 @@ from dray.tls import Tls, TlsFiles, read_authority
 from dray.views import JoinToken, TokenKind
 
 __all__ = [
+    "MigrationStores",
     "MigrationTarget",
-    "Stores",
-    "close",
-    "copy",
+    "close_old_store",
+    "copy_records",
     "migrate_between_stores",
     "migrate_cluster",
-    "reopen",
+    "reopen_old_store",
 ]
 
-TOKEN_TTL_S: Final = 3_600.0  # long enough for a node that is rebooting
+REJOIN_TOKEN_TTL_S: Final = 3_600.0  # long enough for a node that is rebooting
 ANNOUNCE_TIMEOUT_S: Final = 60.0  # after an interrupted attempt, schedulers must start first
 SCHEDULER_EXIT_TIMEOUT_S: Final = 30.0  # long enough for a killed scheduler's lease to expire
-POLL_INTERVAL_S: Final = 0.1
+STORE_POLL_INTERVAL_S: Final = 0.1
 _WRITE_OVERHEAD_BYTES: Final = 1_024  # of a write beside its value
 # These records belong to running schedulers or to the replaced secrets keys, or are recreated.
 _SKIPPED_KINDS: Final = frozenset(
     {
-        Kind.CLUSTER,
-        Kind.KEYRING,
-        Kind.LEADER,
-        Kind.SCHEDULER,
-        Kind.REQUEST,
-        Kind.SEALING,
-        Kind.MOVING,
+        KeyKind.CLUSTER,
+        KeyKind.KEYRING,
+        KeyKind.LEADER,
+        KeyKind.SCHEDULER,
+        KeyKind.REQUEST,
+        KeyKind.SEALING_KEYS,
+        KeyKind.MIGRATION_TARGET,
     }
 )
 
@@ -103,20 +103,20 @@ class MigrationTarget:
     """The destination of a migration.
 
     Attributes:
-        store: Address of the new etcd.
+        etcd_address: Address of the new etcd.
         tls: Client TLS configuration for it.
-        scheduler: Address of the new scheduler.
+        scheduler_address: Address of the new scheduler.
         secrets_key: Encrypts secrets and the private keys of the CAs.
-        store_authority: The CA for the new etcd's members.
-        admin: Name of the first user.
+        etcd_ca: The CA for the new etcd's members.
+        admin_name: Name of the first user.
     """
 
-    store: HostPort
+    etcd_address: HostPort
     tls: Tls
-    scheduler: HostPort
+    scheduler_address: HostPort
     secrets_key: bytes
-    store_authority: Authority
-    admin: str
+    etcd_ca: CertificateAuthority
+    admin_name: str
 
 
 async def migrate_cluster(
@@ -130,16 +130,18 @@ async def migrate_cluster(
     """
     sealer = Sealer(target.secrets_key, secrets.token_bytes)
     clock = SystemClock()
-    new = EtcdStore([target.store], target.tls)
+    new = EtcdStore([target.etcd_address], target.tls)
     try:
-        if (await new.get(CLUSTER)).item is not None:
+        if (await new.get(CLUSTER_KEY)).item is not None:
             return await read_bootstrapped_cluster(new, sealer)
         old_sealer = NO_SEALER
         if settings.secrets_key is not None:  # read early: a systemd credential goes with its unit
             old_sealer = Sealer(await asyncio.to_thread(read_keys, settings.secrets_key))
         old = _open_old_store(settings)
         try:
-            return await migrate_between_stores(Stores(old, old_sealer, new, sealer), target, clock)
+            return await migrate_between_stores(
+                MigrationStores(old, old_sealer, new, sealer), target, clock
+            )
         finally:
             await old.close()
     finally:
@@ -153,23 +155,23 @@ def _open_old_store(settings: SchedulerSettings) -> EtcdStore:
         if settings.etcd_cert is not None and settings.etcd_key is not None:
             tls = TlsFiles(settings.etcd_cert, settings.etcd_key, settings.etcd_ca).read()
     password = settings.etcd_password.get_secret_value()
-    login = Login(settings.etcd_user, password) if settings.etcd_user else None
+    login = EtcdCredentials(settings.etcd_user, password) if settings.etcd_user else None
     addresses = [url.address for url in settings.etcd]
     return EtcdStore(addresses, tls, insecure=settings.insecure, login=login)
 
 
 @dataclass(frozen=True, slots=True)
-class Stores:
+class MigrationStores:
     """The old and new stores, with the keys that decrypt and encrypt their secrets."""
 
     old: Store
-    opener: Sealer
+    old_sealer: Sealer
     new: Store
-    sealer: Sealer
+    new_sealer: Sealer
 
 
 async def migrate_between_stores(
-    stores: Stores, target: MigrationTarget, clock: Clock
+    stores: MigrationStores, target: MigrationTarget, clock: Clock
 ) -> BootstrappedCluster:
     """Migrate a cluster between two stores, replacing the contents of the new one.
 
@@ -177,23 +179,23 @@ async def migrate_between_stores(
         DrayError: The cluster continues in the old store, unless the message says otherwise.
     """
     now_unix_s = clock.unix_s()
-    authority = Authority.new(now_unix_s)
+    authority = CertificateAuthority.new(now_unix_s)
     worker, manager = (Token.new(authority.key.public_key()) for _ in range(2))
-    await reopen(stores.old)  # undo an interrupted attempt
+    await reopen_old_store(stores.old)  # undo an interrupted attempt
     await _announce_to_nodes(
-        stores.old, MoveRecord(str(target.scheduler), worker.text, manager.text), clock
+        stores.old, MoveRecord(str(target.scheduler_address), worker.text, manager.text), clock
     )
     try:
-        await close(stores.old, clock)
-        cluster, keyring = await copy(stores)
+        await close_old_store(stores.old, clock)
+        cluster, keyring = await copy_records(stores)
         tokens = (
-            _token_record(worker, TokenKind.WORKER, target.admin, now_unix_s),
-            _token_record(manager, TokenKind.MANAGER, target.admin, now_unix_s),
+            _token_record(worker, TokenKind.WORKER, target.admin_name, now_unix_s),
+            _token_record(manager, TokenKind.MANAGER, target.admin_name, now_unix_s),
         )
         records = BootstrapRecords(
-            cluster, keyring, authority, target.store_authority, target.admin, tokens
+            cluster, keyring, authority, target.etcd_ca, target.admin_name, tokens
         )
-        return await write_bootstrap_records(stores.new, stores.sealer, records, now_unix_s)
+        return await write_bootstrap_records(stores.new, stores.new_sealer, records, now_unix_s)
     except BaseException:
         await asyncio.shield(_roll_back(stores))
         raise
@@ -202,10 +204,10 @@ async def migrate_between_stores(
 def _token_record(token: Token, kind: TokenKind, admin: str, now_unix_s: float) -> TokenRecord:
     token_ca = token.derive_ca(now_unix_s)
     join_token = JoinToken(
-        token_id_of(token_ca.key.public_key()),
+        compute_token_id(token_ca.key.public_key()),
         kind,
         created_unix_s=now_unix_s,
-        expires_unix_s=now_unix_s + TOKEN_TTL_S,
+        expires_unix_s=now_unix_s + REJOIN_TOKEN_TTL_S,
         created_by=admin,
     )
     return TokenRecord(join_token, token_ca.pem)
@@ -217,23 +219,23 @@ async def _announce_to_nodes(store: Store, record: MoveRecord, clock: Clock) -> 
     Raises:
         FailedPrecondition: No leader does. Nothing has changed.
     """
-    await store.commit(Txn((), (Put(MOVING, encode(record)),)))
+    await store.commit(Txn((), (Put(MIGRATION_TARGET_KEY, encode(record)),)))
     started_s = clock.monotonic_s()
-    while (await store.get(MOVING)).item is not None:
+    while (await store.get(MIGRATION_TARGET_KEY)).item is not None:
         if clock.monotonic_s() - started_s > ANNOUNCE_TIMEOUT_S:
-            await store.commit(Txn((), (Delete(MOVING),)))
+            await store.commit(Txn((), (Delete(MIGRATION_TARGET_KEY),)))
             raise FailedPrecondition(
                 "the nodes cannot be notified: no scheduler leads, or it is an older release",
                 hint="upgrade dray on all nodes, and see `dray status`",
             )
-        await clock.sleep(POLL_INTERVAL_S)
+        await clock.sleep(STORE_POLL_INTERVAL_S)
 
 
-async def _roll_back(stores: Stores) -> None:
+async def _roll_back(stores: MigrationStores) -> None:
     """Make the old store the cluster's only store again."""
     try:
-        await stores.new.commit(Txn((), (Delete(CLUSTER),)))
-        await reopen(stores.old)
+        await stores.new.commit(Txn((), (Delete(CLUSTER_KEY),)))
+        await reopen_old_store(stores.old)
     except DrayError as error:
         raise FailedPrecondition(
             f"the cluster is in neither etcd now, and no scheduler runs: {error.message}",
@@ -241,32 +243,32 @@ async def _roll_back(stores: Stores) -> None:
         ) from error
 
 
-async def close(store: Store, clock: Clock) -> None:
+async def close_old_store(store: Store, clock: Clock) -> None:
     """Remove the cluster record, and wait until all schedulers have exited.
 
     Raises:
         FailedPrecondition: There is no cluster, or a scheduler goes on: then the record is back.
         DrayError: Those of the store.
     """
-    item = (await store.get(CLUSTER)).item
+    item = (await store.get(CLUSTER_KEY)).item
     if item is None:
-        if (await store.get(MOVED)).item is None:
+        if (await store.get(MIGRATED_MARKER_KEY)).item is None:
             raise FailedPrecondition("there is no cluster in the scheduler's etcd")
         return  # closed by an earlier attempt
-    compare = Compare(CLUSTER, CompareField.MOD_REVISION, item.mod_revision)
-    writes = (Put(MOVED, item.value), Delete(CLUSTER), Delete(LEADER))
+    compare = Compare(CLUSTER_KEY, CompareField.MOD_REVISION, item.mod_revision)
+    writes = (Put(MIGRATED_MARKER_KEY, item.value), Delete(CLUSTER_KEY), Delete(LEADER_KEY))
     outcome = await store.commit(Txn((compare,), writes))
     if not isinstance(outcome, Committed):
         raise FailedPrecondition("the cluster was changed at the same time", hint="run it again")
     started_s = clock.monotonic_s()
     while running := await _running_schedulers(store, outcome.revision):
         if clock.monotonic_s() - started_s > SCHEDULER_EXIT_TIMEOUT_S:
-            await reopen(store)
+            await reopen_old_store(store)
             raise FailedPrecondition(
                 f"the scheduler at {running[0]} does not stop: it is an older release",
                 hint="upgrade dray on all nodes first",
             )
-        await clock.sleep(POLL_INTERVAL_S)
+        await clock.sleep(STORE_POLL_INTERVAL_S)
 
 
 async def _running_schedulers(store: Store, closed: StoreRevision) -> list[str]:
@@ -274,7 +276,7 @@ async def _running_schedulers(store: Store, closed: StoreRevision) -> list[str]:
 
     Those that were started again since then have read nothing, and so write nothing.
     """
-    listing = await store.list(prefix_of(Kind.SCHEDULER))
+    listing = await store.list(prefix_of(KeyKind.SCHEDULER))
     return [
         decode_as(item, SchedulerRecord).address
         for item in listing.items
@@ -282,19 +284,21 @@ async def _running_schedulers(store: Store, closed: StoreRevision) -> list[str]:
     ]
 
 
-async def reopen(store: Store) -> None:
-    """Restore the cluster record if `close` removed it, so that schedulers can start again.
+async def reopen_old_store(store: Store) -> None:
+    """Restore the cluster record if `close_old_store` removed it, so that schedulers can start again.
 
     Raises:
         DrayError: Those of the store.
     """
-    item = (await store.get(MOVED)).item
+    item = (await store.get(MIGRATED_MARKER_KEY)).item
     if item is not None:
-        absent = Compare(CLUSTER, CompareField.CREATE_REVISION, StoreRevision(0))
-        await store.commit(Txn((absent,), (Put(CLUSTER, item.value), Delete(MOVED))))
+        absent = Compare(CLUSTER_KEY, CompareField.CREATE_REVISION, StoreRevision(0))
+        await store.commit(
+            Txn((absent,), (Put(CLUSTER_KEY, item.value), Delete(MIGRATED_MARKER_KEY)))
+        )
 
 
-async def copy(stores: Stores) -> tuple[ClusterRecord, KeyringRecord]:
+async def copy_records(stores: MigrationStores) -> tuple[ClusterRecord, KeyringRecord]:
     """Copy everything except the cluster record and the keyring; return those two.
 
     The cluster's generation is raised, since the new store counts revisions anew: nodes follow its
@@ -305,21 +309,21 @@ async def copy(stores: Stores) -> tuple[ClusterRecord, KeyringRecord]:
         DrayError: Those of both stores.
     """
     old, new = stores.old, stores.new
-    leftovers = (await new.list(ROOT)).items  # of an earlier attempt
+    leftovers = (await new.list(KEY_ROOT)).items  # of an earlier attempt
     await _commit_in_batches(new, (Delete(item.key) for item in leftovers))
-    listing = await old.list(ROOT)
+    listing = await old.list(KEY_ROOT)
     items = {item.key: item for item in listing.items}
-    if MOVED not in items or KEYRING not in items:
+    if MIGRATED_MARKER_KEY not in items or GOSSIP_KEYRING_KEY not in items:
         raise FailedPrecondition("there is no cluster in the scheduler's etcd")
-    cluster = decode_as(items[MOVED], ClusterRecord)
-    keyring = decode_as(items[KEYRING], KeyringRecord)
+    cluster = decode_as(items[MIGRATED_MARKER_KEY], ClusterRecord)
+    keyring = decode_as(items[GOSSIP_KEYRING_KEY], KeyringRecord)
     generation = cluster.generation + 1
     await _commit_in_batches(
         new,
         (
             Put(item.key, _convert_value(item, stores, generation))
             for item in listing.items
-            if item.key != MOVED and not _is_skipped(item.key)
+            if item.key != MIGRATED_MARKER_KEY and not _is_skipped(item.key)
         ),
     )
     return dataclasses.replace(cluster, generation=generation), keyring
@@ -330,7 +334,7 @@ def _is_skipped(key: str) -> bool:
     return parsed is not None and parsed.kind in _SKIPPED_KINDS
 
 
-def _convert_value(item: Item, stores: Stores, generation: int) -> bytes:
+def _convert_value(item: Item, stores: MigrationStores, generation: int) -> bytes:
     """Convert a value for the new store; an unreadable value is copied unchanged.
 
     Secrets are re-encrypted. Assignments get the new generation, because revisions restart in the
@@ -339,16 +343,16 @@ def _convert_value(item: Item, stores: Stores, generation: int) -> bytes:
     parsed = parse_key(item.key)
     kind = None if parsed is None else parsed.kind
     try:
-        if kind is Kind.CONTENT:
-            content = stores.opener.open(decode_as(item, ContentRecord))
-            return encode(stores.sealer.seal(content))
-        if kind is Kind.INGRESS_KEY:
-            key = stores.opener.open_key(decode_as(item, IngressKey))
-            return encode(stores.sealer.seal_key(key))
-        if kind is Kind.ASSIGNMENT:
+        if kind is KeyKind.CONTENT:
+            content = stores.old_sealer.unseal(decode_as(item, ContentRecord))
+            return encode(stores.new_sealer.seal(content))
+        if kind is KeyKind.INGRESS_KEY:
+            key = stores.old_sealer.unseal_ingress_key(decode_as(item, IngressKey))
+            return encode(stores.new_sealer.seal_ingress_key(key))
+        if kind is KeyKind.ASSIGNMENT:
             assignment = decode_as(item, Assignment)
             return encode(dataclasses.replace(assignment, epoch=Epoch(generation, 0)))
-        if kind is Kind.STAGED:
+        if kind is KeyKind.STAGED_CHANGE:
             writes = tuple(
                 _convert_staged_write(write, item, stores, generation)
                 for write in decode_as(item, StagedRecord).writes
@@ -360,7 +364,7 @@ def _convert_value(item: Item, stores: Stores, generation: int) -> bytes:
 
 
 def _convert_staged_write(
-    write: StagedWrite, item: Item, stores: Stores, generation: int
+    write: StagedWrite, item: Item, stores: MigrationStores, generation: int
 ) -> StagedWrite:
     if write.value is None:
         return write

@@ -31,26 +31,26 @@ class MetricsCollector(Collector):
         for name, metric in self._metrics.families.items():
             full = f"dray_scheduler_{name}"
             if isinstance(metric, DurationHistogram):
-                yield self._durations(full, metric)
+                yield self._export_histogram(full, metric)
             else:
-                yield self._numbers(full, metric)
+                yield self._export_scalar(full, metric)
 
-    def _numbers(self, name: str, metric: ScalarMetric) -> Metric:
+    def _export_scalar(self, name: str, metric: ScalarMetric) -> Metric:
         values = metric.values.copy()
         if metric.is_counter:
-            counter = CounterMetricFamily(name, metric.text, labels=metric.names)
+            counter = CounterMetricFamily(name, metric.help_text, labels=metric.label_names)
             for labels, value in values.items():
                 counter.add_metric(labels, value, created=self._created_unix_s)
             return counter
-        gauge = GaugeMetricFamily(name, metric.text, labels=metric.names)
+        gauge = GaugeMetricFamily(name, metric.help_text, labels=metric.label_names)
         for labels, value in values.items():
             gauge.add_metric(labels, value)
         return gauge
 
-    def _durations(self, name: str, metric: DurationHistogram) -> Metric:
-        totals = itertools.accumulate(metric.counts.copy())
+    def _export_histogram(self, name: str, metric: DurationHistogram) -> Metric:
+        totals = itertools.accumulate(metric.bucket_counts.copy())
         bounds = (*map(str, BUCKET_BOUNDS_S), "+Inf")
-        histogram = HistogramMetricFamily(name, metric.text)
+        histogram = HistogramMetricFamily(name, metric.help_text)
         buckets = [(bound, float(total)) for bound, total in zip(bounds, totals, strict=True)]
         histogram.add_metric([], buckets, metric.sum_s)
         histogram.add_sample(f"{name}_created", {}, self._created_unix_s)

@@ -1,8 +1,9 @@
 """Creates a cluster (`dray init`), and raises its generation after a restore from a backup.
 
-`new_cluster` builds the cluster record and validates the IP ranges; `check_single_etcd_cluster`
-rejects servers that are not one etcd cluster; `make_cluster` writes the record if the store has
-none; `raise_generation` runs after a restore. `dray init` calls `run_init`.
+`build_cluster_records` builds the cluster record and validates the IP ranges;
+`check_single_etcd_cluster` rejects servers that are not one etcd cluster; `store_new_cluster`
+writes the record if the store has none; `increment_generation` runs after a restore. `dray init`
+calls `run_init`.
 """
 
 from __future__ import annotations
@@ -39,26 +40,26 @@ from dray.model import (
 )
 from dray.names import ClusterId, IdFactory, RandomIds
 from dray.scheduler.store.core.codec import DamagedValue, decode_as, encode
-from dray.scheduler.store.core.keys import CLUSTER, KEYRING, Kind, prefix_of
+from dray.scheduler.store.core.keys import CLUSTER_KEY, GOSSIP_KEYRING_KEY, KeyKind, prefix_of
 from dray.scheduler.store.core.records import KeyringRecord
-from dray.scheduler.store.etcd import EtcdStore, Login
+from dray.scheduler.store.etcd import EtcdCredentials, EtcdStore
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Item, Put, Store, Txn
 from dray.scheduler.store.mirror import NO_CLUSTER_HINT
 from dray.tls import Tls, TlsFiles, read_authority
 
 __all__ = [
-    "Ranges",
+    "IpRanges",
+    "build_cluster_records",
     "check_single_etcd_cluster",
-    "make_cluster",
-    "new_cluster",
-    "raise_generation",
+    "increment_generation",
     "ranges_with_defaults",
     "run_init",
+    "store_new_cluster",
 ]
 
 GOSSIP_KEY_BYTES: Final = 32  # AES-256-GCM
 NODE_PREFIX_LENGTHS: Final = range(20, 28)  # a /27 has 28 addresses for tasks, a /20 has 4,092
-NODES_MIN: Final = 2  # a range for one node is a mistake: no second one could join
+NODES_PER_RANGE_MIN: Final = 2  # a range for one node is a mistake: no second one could join
 _RESTORED_REASON: Final = "the cluster was restored from a backup that was made while it ran"
 VIP_PREFIX_LENGTH_MAX: Final = 24  # 254 services
 _DEFAULT_CLUSTER: Final = ClusterRecord(ClusterId(""))
@@ -67,7 +68,7 @@ _PROBE_TTL_S: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
-class Ranges:
+class IpRanges:
     """The addresses of the cluster, which nothing else in the network may use.
 
     Attributes:
@@ -83,17 +84,17 @@ class Ranges:
 
 def ranges_with_defaults(
     range_cidr: str | None, vip_range_cidr: str | None, node_prefix_length: int | None
-) -> Ranges:
+) -> IpRanges:
     """Return the ranges that were asked for; None: the default."""
-    return Ranges(
+    return IpRanges(
         range_cidr or _DEFAULT_CLUSTER.range_cidr,
         vip_range_cidr or _DEFAULT_CLUSTER.vip_range_cidr,
         node_prefix_length or _DEFAULT_CLUSTER.node_prefix_length,
     )
 
 
-def new_cluster(
-    ranges: Ranges, *, ids: IdFactory, random_bytes: Callable[[int], bytes], now_unix_s: float
+def build_cluster_records(
+    ranges: IpRanges, *, ids: IdFactory, random_bytes: Callable[[int], bytes], now_unix_s: float
 ) -> tuple[ClusterRecord, KeyringRecord]:
     """Return a new cluster and its first gossip key.
 
@@ -114,9 +115,9 @@ def new_cluster(
     if bits not in NODE_PREFIX_LENGTHS:
         first, last = NODE_PREFIX_LENGTHS[0], NODE_PREFIX_LENGTHS[-1]
         problems.append(f"a node's subnet can be a /{first} to /{last}, not a /{bits}")
-    elif containers is not None and 2 ** (bits - containers.prefixlen) < NODES_MIN:
+    elif containers is not None and 2 ** (bits - containers.prefixlen) < NODES_PER_RANGE_MIN:
         problems.append(
-            f"the range {containers} is too small for {NODES_MIN} nodes with a /{bits} each; "
+            f"the range {containers} is too small for {NODES_PER_RANGE_MIN} nodes with a /{bits} each; "
             f"use a /{bits - 1}, or a /{bits - 8} to allow for growth"
         )
     if services is not None and services.prefixlen > VIP_PREFIX_LENGTH_MAX:
@@ -173,7 +174,7 @@ async def check_single_etcd_cluster(store: Store, servers: Mapping[str, Store]) 
         )
 
 
-async def make_cluster(store: Store, cluster: ClusterRecord, keyring: KeyringRecord) -> None:
+async def store_new_cluster(store: Store, cluster: ClusterRecord, keyring: KeyringRecord) -> None:
     """Write the cluster, if the store holds none.
 
     Repeating the same call is harmless.
@@ -184,16 +185,16 @@ async def make_cluster(store: Store, cluster: ClusterRecord, keyring: KeyringRec
     txn = Txn(
         tuple(
             Compare(key, CompareField.CREATE_REVISION, StoreRevision(0))
-            for key in (CLUSTER, KEYRING)
+            for key in (CLUSTER_KEY, GOSSIP_KEYRING_KEY)
         ),
-        (Put(CLUSTER, encode(cluster)), Put(KEYRING, encode(keyring))),
+        (Put(CLUSTER_KEY, encode(cluster)), Put(GOSSIP_KEYRING_KEY, encode(keyring))),
     )
     try:
         if isinstance(await store.commit(txn), Committed):
             return
     except AmbiguousWrite:
         pass  # the store is read below
-    item = (await store.get(CLUSTER)).item
+    item = (await store.get(CLUSTER_KEY)).item
     stored = None if item is None else decode_as(item, ClusterRecord)
     if stored is None:
         raise FailedPrecondition("the cluster was not written", hint="run it again")
@@ -204,7 +205,7 @@ async def make_cluster(store: Store, cluster: ClusterRecord, keyring: KeyringRec
         )
 
 
-async def raise_generation(store: Store, above: int = 0) -> ClusterRecord:
+async def increment_generation(store: Store, above: int = 0) -> ClusterRecord:
     """Raise the cluster's generation after its store was restored from a backup; return its record.
 
     Every epoch from now on is above every one before the restore. So nodes, which have seen later
@@ -225,8 +226,8 @@ async def raise_generation(store: Store, above: int = 0) -> ClusterRecord:
     runs = await _stop_job_runs(store)
     await _rewrite_assignment_epochs(store, raised.generation, runs)
     txn = Txn(
-        (Compare(CLUSTER, CompareField.MOD_REVISION, item.mod_revision),),
-        (Put(CLUSTER, encode(raised)),),
+        (Compare(CLUSTER_KEY, CompareField.MOD_REVISION, item.mod_revision),),
+        (Put(CLUSTER_KEY, encode(raised)),),
     )
     if not isinstance(await store.commit(txn), Committed):
         raise RevisionConflict("the cluster was changed at the same time", hint="run it again")
@@ -239,7 +240,7 @@ async def _stop_job_runs(store: Store) -> set[ServiceKey]:
     Most finished long ago, and a job must run only once per scheduled time.
     """
     runs = set()
-    for item in (await store.list(prefix_of(Kind.SERVICE))).items:
+    for item in (await store.list(prefix_of(KeyKind.SERVICE))).items:
         with contextlib.suppress(DamagedValue):
             record = decode_as(item, ServiceRecord)
             if record.spec.dray.run is None:
@@ -261,7 +262,7 @@ async def _rewrite_assignment_epochs(
 
     Tasks of the services in `without` are removed. Any that still run are left to finish.
     """
-    for item in (await store.list(prefix_of(Kind.ASSIGNMENT))).items:
+    for item in (await store.list(prefix_of(KeyKind.ASSIGNMENT))).items:
         with contextlib.suppress(DamagedValue):  # the leader reports it
             assignment = decode_as(item, Assignment)
             tasks = tuple(task for task in assignment.tasks if task.slot.service_key not in without)
@@ -270,7 +271,7 @@ async def _rewrite_assignment_epochs(
 
 
 async def _read_cluster_item(store: Store) -> Item:
-    item = (await store.get(CLUSTER)).item
+    item = (await store.get(CLUSTER_KEY)).item
     if item is None:
         raise FailedPrecondition("there is no cluster in this etcd", hint=NO_CLUSTER_HINT)
     return item
@@ -310,17 +311,17 @@ def run_init(
         files: Certificate, private key and CA for etcd: none, only the CA, or all.
         login: etcd user and password; empty: none.
         insecure: Allow unencrypted connections to etcd on other hosts.
-        ranges: Values for the fields of `Ranges`, in its order; None: the default.
+        ranges: Values for the fields of `IpRanges`, in its order; None: the default.
         is_restored: etcd was restored from a backup.
-        above: As for `raise_generation`.
+        above: As for `increment_generation`.
 
     Raises:
         InvalidRequest: The URLs, files or ranges are invalid. Nothing was sent.
-        DrayError: From `make_cluster`, `raise_generation` or the store.
+        DrayError: From `store_new_cluster`, `increment_generation` or the store.
     """
     addresses = parse_service_urls(urls)
     tls = _read_tls_files(files, is_tls=addresses[0].is_tls)
-    cluster, keyring = new_cluster(
+    cluster, keyring = build_cluster_records(
         ranges_with_defaults(*ranges),
         ids=RandomIds(secrets.randbits),
         random_bytes=secrets.token_bytes,
@@ -328,7 +329,7 @@ def run_init(
     )
 
     def reach(*servers: HostPort) -> EtcdStore:
-        user = Login(*login) if login[0] else None
+        user = EtcdCredentials(*login) if login[0] else None
         return EtcdStore(list(servers), tls, insecure=insecure, login=user)
 
     async def act() -> ClusterRecord:
@@ -338,8 +339,8 @@ def run_init(
             if len(servers) > 1:
                 await check_single_etcd_cluster(store, servers)
             if is_restored:
-                return await raise_generation(store, above)
-            await make_cluster(store, cluster, keyring)
+                return await increment_generation(store, above)
+            await store_new_cluster(store, cluster, keyring)
             return cluster
         finally:
             for client in (store, *servers.values()):

@@ -25,14 +25,14 @@ class ScalarMetric:
     """A counter or a gauge.
 
     Attributes:
-        text: The help text.
-        names: The label names.
+        help_text: The help text.
+        label_names: The label names.
         is_counter: Whether it only grows.
         values: By label values. Another thread copies it.
     """
 
-    text: str
-    names: Labels = ()
+    help_text: str
+    label_names: Labels = ()
     is_counter: bool = False
     values: dict[Labels, float] = field(default_factory=dict)
 
@@ -50,18 +50,18 @@ class DurationHistogram:
     """A histogram of durations.
 
     Attributes:
-        text: The help text.
-        counts: One count per bucket of `BUCKET_BOUNDS_S`, and one above the last bound.
+        help_text: The help text.
+        bucket_counts: One count per bucket of `BUCKET_BOUNDS_S`, and one above the last bound.
         sum_s: The sum of all durations.
     """
 
-    text: str
-    counts: list[int] = field(default_factory=lambda: [0] * (len(BUCKET_BOUNDS_S) + 1))
+    help_text: str
+    bucket_counts: list[int] = field(default_factory=lambda: [0] * (len(BUCKET_BOUNDS_S) + 1))
     sum_s: float = 0.0
 
     def observe(self, duration_s: float) -> None:
         """Record one duration."""
-        self.counts[bisect_left(BUCKET_BOUNDS_S, duration_s)] += 1
+        self.bucket_counts[bisect_left(BUCKET_BOUNDS_S, duration_s)] += 1
         self.sum_s += duration_s
 
 
@@ -95,7 +95,7 @@ class Metrics:
             "Replicas of services that are scaled automatically: as decided, and the bounds",
             ("project", "service", "number"),
         )
-        self._load = ScalarMetric(
+        self._autoscaling_load = ScalarMetric(
             "Load of each replica, relative to its target of automatic scaling; 1 is on target",
             ("project", "service", "target"),
         )
@@ -116,7 +116,7 @@ class Metrics:
             "store_healthy": self._store_healthy,
             "nodes": self._nodes_by_condition,
             "scaled_replicas": self._autoscaled_replicas,
-            "scaling_load": self._load,
+            "scaling_load": self._autoscaling_load,
         }
 
     def set_leading(self, is_leading: bool) -> None:
@@ -167,7 +167,7 @@ class Metrics:
                     load[*service, recommendation.target] = (
                         recommendation.measured / recommendation.goal
                     )
-        self._autoscaled_replicas.values, self._load.values = scaled, load
+        self._autoscaled_replicas.values, self._autoscaling_load.values = scaled, load
 
     def observe_nodes(self, counts: dict[NodeCondition, int]) -> None:
         """Note how many nodes are in each condition."""

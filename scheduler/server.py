@@ -24,42 +24,42 @@ from dray.clock import Clock, SystemClock, sleep_in_step
 from dray.daemon.heaps import trim_heaps
 from dray.daemon.log import Logger
 from dray.daemon.metrics_server import MetricsServer
-from dray.daemon.tasks import Supervisor
+from dray.daemon.tasks import LoopSupervisor
 from dray.errors import DrayError, NotFound
 from dray.machine.etcd_disk import full_etcd_disk
 from dray.model import ClusterRecord, ContentRef, ServiceKey
 from dray.names import RandomIds
 from dray.scheduler.absent_managers import (
-    TIMEOUT_S,
-    AbsentManagers,
-    ManagerParts,
-    wait_for_address,
+    COMPARE_TIMEOUT_S,
+    GenerationCheckDependencies,
+    GenerationChecker,
+    wait_for_local_address,
     wait_while_superseded,
 )
-from dray.scheduler.access.callers import Callers
-from dray.scheduler.access.certificates import Certificates
+from dray.scheduler.access.callers import Authenticator
+from dray.scheduler.access.certificates import CertificateIssuer
 from dray.scheduler.access.etcd_certificates import EtcdCertificateSync, stop_etcd
-from dray.scheduler.access.secrets_keys import SecretsKeys
+from dray.scheduler.access.secrets_keys import SecretsKeySync
 from dray.scheduler.api.context import ApiEnvironment
 from dray.scheduler.api.core.sealing import NO_SEALER, Sealer, read_keys
 from dray.scheduler.api.managers import ManagerService, compare_generations
 from dray.scheduler.api.service import SERVICE_NAME, ClusterService
 from dray.scheduler.backups.daily import BackupConfig, DailyBackups
 from dray.scheduler.gc_tuning import unfreeze_all
-from dray.scheduler.ingress.certificates import Certificates as IngressCertificates
+from dray.scheduler.ingress.certificates import CertificateIssuer as IngressCertificates
 from dray.scheduler.ingress.certificates import IssuerDependencies
 from dray.scheduler.ingress.config_push import proxy_nodes, push_proxy_configs
 from dray.scheduler.ingress.dns_records import DnsRecords
-from dray.scheduler.leader.cleanup import clean_up
-from dray.scheduler.leader.compaction import compact_store
+from dray.scheduler.leader.cleanup import run_cleanup_loop
+from dray.scheduler.leader.compaction import run_compaction_loop
 from dray.scheduler.leader.election.driver import Candidate, Election, LeaderTerm
 from dray.scheduler.leader.election.lease_keeper import LeaseKeeper
 from dray.scheduler.leader.election.prober import watch_leader
 from dray.scheduler.leader.election.state_file import StateFile
-from dray.scheduler.leader.election.witnesses import LeaderWitnesses
+from dray.scheduler.leader.election.witnesses import LeaderHostFailureDetector
 from dray.scheduler.leader.leadership import SchedulerLeadership
 from dray.scheduler.leader.on_scale_hook import OnScaleHook
-from dray.scheduler.leader.rebalancing import Rebalancing
+from dray.scheduler.leader.rebalancing import RebalancingLoop
 from dray.scheduler.leader.reencryption import reencrypt_secrets
 from dray.scheduler.leader.round import SchedulingLoop
 from dray.scheduler.leader.scaling import ScalingLoop
@@ -70,17 +70,17 @@ from dray.scheduler.planning.placement.columns import arrays
 from dray.scheduler.planning.reconcile import TaskIndex
 from dray.scheduler.settings import SchedulerSettings
 from dray.scheduler.store.core.codec import decode_as
-from dray.scheduler.store.core.keys import AUTHORITY, content_key
+from dray.scheduler.store.core.keys import CA_KEY, content_key
 from dray.scheduler.store.core.records import AuthorityRecord, ContentRecord
-from dray.scheduler.store.etcd import EtcdStore, EtcdTimeouts, Login
+from dray.scheduler.store.etcd import EtcdCredentials, EtcdStore, EtcdTimeouts
 from dray.scheduler.store.etcd.member_sync import (
     are_all_members_healthy,
-    current_status,
-    follow_members,
+    fetch_current_members_status,
+    sync_member_addresses,
 )
-from dray.scheduler.store.etcd.members import EtcdMembers
+from dray.scheduler.store.etcd.members import EtcdMembershipClient
 from dray.scheduler.store.interface import Store
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 from dray.tls import (
     Tls,
     TlsFiles,
@@ -113,13 +113,13 @@ class _Components:
     """The parts that live as long as the scheduler."""
 
     store: EtcdStore
-    mirror: Mirror
+    mirror: StoreCache
     election: Election
     leadership: SchedulerLeadership
     nodes: NodeService
     executor: ThreadPoolExecutor
     sealer: Sealer
-    secrets_keys: SecretsKeys | None
+    secrets_keys: SecretsKeySync | None
 
 
 class Server:
@@ -136,7 +136,7 @@ class Server:
         self._started_unix_s = self._clock.unix_s()
         self._etcd_clients: weakref.WeakSet[EtcdStore] = weakref.WeakSet()
         self._etcd_tls: Tls | None = None  # the current client certificate for etcd
-        self._generation_checker: AbsentManagers | None = None  # only with a managed etcd
+        self._generation_checker: GenerationChecker | None = None  # only with a managed etcd
 
     async def run(self) -> None:
         """Serve, campaign and lead until cancelled.
@@ -155,11 +155,11 @@ class Server:
         state_file = await asyncio.to_thread(StateFile.open, settings.data_dir, self._ids)
         async with contextlib.AsyncExitStack() as stack:
             stack.callback(state_file.close)
-            parts = await stack.enter_async_context(self._parts(state_file))
+            parts = await stack.enter_async_context(self._open_components(state_file))
             certificates = await self._load_certificates(parts, state_file) if tls is None else None
-            if files is not None and certificates is not None and certificates.has_store:
+            if files is not None and certificates is not None and certificates.has_managed_etcd:
                 if is_ip(settings.advertise.host):
-                    await wait_for_address(settings.advertise.host, self._clock, self._log)
+                    await wait_for_local_address(settings.advertise.host, self._clock, self._log)
                 self._generation_checker = self._new_generation_checker(parts, files, certificates)
             await stack.enter_async_context(self._serve_grpc(parts, state_file, tls, certificates))
             metrics = MetricsServer(self._new_metrics_collector, settings.metrics_listen)
@@ -191,10 +191,10 @@ class Server:
         """Switch all etcd clients to new certificates."""
         self._etcd_tls = tls
         for store in tuple(self._etcd_clients):
-            await store.show(tls)
+            await store.set_tls(tls)
 
     @contextlib.asynccontextmanager
-    async def _parts(self, state_file: StateFile) -> AsyncIterator[_Components]:
+    async def _open_components(self, state_file: StateFile) -> AsyncIterator[_Components]:
         """Make the parts that live as long as the scheduler."""
         sealer = await _read_sealer(self._settings.secrets_key)
         ttl_s = math.ceil(self._settings.lease_ttl_s)
@@ -215,7 +215,7 @@ class Server:
             log=self._log,
         )
         executor = ThreadPoolExecutor(1, thread_name_prefix="plan")
-        mirror = Mirror(store, clock=self._clock, rng=self._rng, log=self._log)
+        mirror = StoreCache(store, clock=self._clock, rng=self._rng, log=self._log)
         candidate = Candidate(state_file.scheduler_id, self._settings.advertise, __version__)
         election = Election(
             candidate,
@@ -235,18 +235,20 @@ class Server:
             wait_revision=mirror.wait_revision,
             leadership=leadership,
             read_content=_content_reader(store, sealer),
-            note_leader=LeaderWitnesses(election, mirror, self._clock).note,
+            note_leader=LeaderHostFailureDetector(
+                election, mirror, self._clock
+            ).record_probe_result,
             random_bits=secrets.randbits,
             clock=self._clock,
             log=self._log,
         )
         secrets_keys = (
-            SecretsKeys(sealer, path, state_file.scheduler_id, store, self._log)
+            SecretsKeySync(sealer, path, state_file.scheduler_id, store, self._log)
             if (path := self._settings.secrets_key) is not None
             else None
         )
         try:
-            async with keeper.running():
+            async with keeper.run_in_thread():
                 yield _Components(
                     store, mirror, election, leadership, nodes, executor, sealer, secrets_keys
                 )
@@ -257,7 +259,7 @@ class Server:
 
     async def _load_certificates(
         self, parts: _Components, state_file: StateFile
-    ) -> Certificates | None:
+    ) -> CertificateIssuer | None:
         """Return the certificate issuer; None if the cluster has no CA.
 
         A scheduler that listens beyond loopback without TLS files or `insecure` needs the issuer,
@@ -270,9 +272,11 @@ class Server:
             return None
         while True:
             try:
-                item = (await parts.store.get(AUTHORITY)).item
+                item = (await parts.store.get(CA_KEY)).item
                 if parts.secrets_keys is not None:
-                    await parts.secrets_keys.learn()  # a newer key may have encrypted the CA
+                    await (
+                        parts.secrets_keys.load_from_store()
+                    )  # a newer key may have encrypted the CA
                 break
             except DrayError as error:
                 if not error.retryable:
@@ -282,7 +286,7 @@ class Server:
         if item is None:
             return None
         record = decode_as(item, AuthorityRecord)
-        return Certificates(
+        return CertificateIssuer(
             state_file.scheduler_id,
             parts.sealer,
             self._clock.unix_s,
@@ -291,21 +295,21 @@ class Server:
         )
 
     def _new_generation_checker(
-        self, parts: _Components, files: TlsFiles, certificates: Certificates
-    ) -> AbsentManagers:
+        self, parts: _Components, files: TlsFiles, certificates: CertificateIssuer
+    ) -> GenerationChecker:
         """Build the check that stops this manager if the cluster was recovered without it."""
         address = self._settings.advertise
 
         async def compare(peer: HostPort, cluster: ClusterRecord) -> int | None:
-            tls = certificates.calling()
-            return await compare_generations(peer, tls, cluster, address, TIMEOUT_S)
+            tls = certificates.client_tls()
+            return await compare_generations(peer, tls, cluster, address, COMPARE_TIMEOUT_S)
 
         async def member_hosts() -> set[str]:
             members = await parts.store.members()
             return {parse_service_url(url).address.host for m in members for url in m.peer_urls}
 
-        return AbsentManagers(
-            ManagerParts(
+        return GenerationChecker(
+            GenerationCheckDependencies(
                 address,
                 self._settings.data_dir / "managers.json",
                 _etcd_data_dir(files),
@@ -322,7 +326,7 @@ class Server:
     async def _campaign(self, parts: _Components) -> None:
         """Take part in elections, once it is known that no other manager has superseded this."""
         if self._generation_checker is not None:
-            await self._generation_checker.has_compared.wait()
+            await self._generation_checker.first_check_done.wait()
         await parts.election.run(lambda term: self._run_leader_term(parts, term))
 
     def _new_store_client(self, limits: EtcdTimeouts | None) -> EtcdStore:
@@ -336,7 +340,7 @@ class Server:
             rng=self._rng,
             limits=limits,
             log=self._log,
-            login=Login(user, password) if (user := self._settings.etcd_user) else None,
+            login=EtcdCredentials(user, password) if (user := self._settings.etcd_user) else None,
         )
         self._etcd_clients.add(store)
         return store
@@ -347,19 +351,21 @@ class Server:
         parts: _Components,
         state_file: StateFile,
         tls: Tls | None,
-        certificates: Certificates | None,
+        certificates: CertificateIssuer | None,
     ) -> AsyncIterator[None]:
         """Serve the API to users and nodes until the block exits."""
         settings = self._settings
-        server_tls = tls if certificates is None else certificates.serving
+        server_tls = tls if certificates is None else certificates.server_tls
         bound = server(settings.listen, server_tls, insecure=settings.insecure)
-        callers = Callers(lambda: parts.mirror.snapshot, has_authority=certificates is not None)
+        callers = Authenticator(
+            lambda: parts.mirror.snapshot, has_authority=certificates is not None
+        )
 
         def channel_to(address: HostPort) -> grpc.aio.Channel:
-            client_tls = tls if certificates is None else certificates.calling()
+            client_tls = tls if certificates is None else certificates.client_tls()
             return client_channel(address, client_tls, insecure=settings.insecure)
 
-        has_store = certificates is not None and certificates.has_store
+        has_store = certificates is not None and certificates.has_managed_etcd
         runs_store = has_store and self._etcd_tls_files is not None
         environment = ApiEnvironment(
             state_file.scheduler_id,
@@ -381,7 +387,9 @@ class Server:
             await asyncio.to_thread(_is_directory_writable, settings.secrets_key),
             self._remove_etcd_member if runs_store else None,
             lambda: b"" if self._etcd_tls is None else self._etcd_tls.cert,
-            (lambda: current_status(parts.store, settings.etcd[0].address)) if runs_store else None,
+            (lambda: fetch_current_members_status(parts.store, settings.etcd[0].address))
+            if runs_store
+            else None,
         )
         api = ClusterService(environment, channel_to)
         api.add_to(bound.server)
@@ -390,7 +398,7 @@ class Server:
             ManagerService(
                 callers,
                 lambda: parts.mirror.snapshot.cluster,
-                self._generation_checker.note_generation,
+                self._generation_checker.handle_peer_generation,
             ).add_to(bound.server)
         add_health_and_reflection(bound, (SERVICE_NAME, NODE_SERVICE_NAME))
         await bound.server.start()
@@ -403,7 +411,7 @@ class Server:
     async def _remove_etcd_member(self, name: str) -> None:
         """Remove a node's etcd member, if it has one, unless that is the last member."""
         known = {address: None for store in self._etcd_clients for address in store.addresses}
-        members = EtcdMembers(tuple(known), self._etcd_tls)
+        members = EtcdMembershipClient(tuple(known), self._etcd_tls)
         try:
             if len(await members.list()) > 1:
                 await members.remove(name)
@@ -416,9 +424,9 @@ class Server:
         return MetricsCollector(self._metrics, self._started_unix_s)
 
     async def _run_background_loops(
-        self, parts: _Components, state_file: StateFile, certificates: Certificates | None
+        self, parts: _Components, state_file: StateFile, certificates: CertificateIssuer | None
     ) -> None:
-        supervisor = Supervisor(clock=self._clock, rng=self._rng, log=self._log)
+        supervisor = LoopSupervisor(clock=self._clock, rng=self._rng, log=self._log)
         supervisor.add("mirror", parts.mirror.run)
         supervisor.add("election", lambda: self._campaign(parts))
         if self._generation_checker is not None:
@@ -426,7 +434,10 @@ class Server:
         supervisor.add(
             "leader watch",
             lambda: watch_leader(
-                parts.mirror, state_file.scheduler_id, parts.election.prove_death, self._clock
+                parts.mirror,
+                state_file.scheduler_id,
+                parts.election.report_leader_dead,
+                self._clock,
             ),
         )
         supervisor.add("news", lambda: self._refresh_status(parts))
@@ -436,11 +447,11 @@ class Server:
         if certificates is not None:
             supervisor.add("certificates", lambda: certificates.run(parts.mirror, self._clock))
         files = self._etcd_tls_files
-        if files is not None and certificates is not None and certificates.has_store:
+        if files is not None and certificates is not None and certificates.has_managed_etcd:
             first = self._settings.etcd[0].address
             supervisor.add(
                 "store members",
-                lambda: follow_members(
+                lambda: sync_member_addresses(
                     first, lambda: self._etcd_tls, lambda: self._etcd_clients, self._clock
                 ),
             )
@@ -474,24 +485,24 @@ class Server:
 
     async def _run_leader_term(self, parts: _Components, term: LeaderTerm) -> None:
         """Run the leader's loops until the term ends."""
-        streams = parts.nodes.begin(term.epoch)
-        parts.leadership.begin(streams)
+        streams = parts.nodes.begin_term(term.epoch)
+        parts.leadership.begin_term(streams)
         self._metrics.set_leading(True)
 
         current: SchedulingLoop | None = None
 
         def on_news(status: RoundStatus | None) -> None:
             if current is None:
-                parts.leadership.refresh(status)
+                parts.leadership.publish_state(status)
             else:
-                parts.leadership.refresh(
+                parts.leadership.publish_state(
                     status,
-                    current.pending,
-                    current.notes,
-                    current.planned,
-                    current.problems,
+                    current.pending_reasons,
+                    current.notes_by_subject,
+                    current.planned_revision,
+                    current.planning_problems,
                     current.tasks,
-                    replaced=current.replaced.by_service,
+                    replaced=current.replaced_tasks.by_service,
                 )
 
         def rounds() -> SchedulingLoop:
@@ -512,10 +523,10 @@ class Server:
             )
             return current
 
-        supervisor = Supervisor(clock=self._clock, rng=self._rng, log=self._log)
+        supervisor = LoopSupervisor(clock=self._clock, rng=self._rng, log=self._log)
         supervisor.add("nodes", lambda: parts.nodes.run(streams))
         supervisor.add("rounds", lambda: rounds().run())
-        supervisor.add("grants", lambda: streams.granting.run(parts.store, term.fence))
+        supervisor.add("grants", lambda: streams.lease_granter.run(parts.store, term.fence))
         supervisor.add("scaling", lambda: self._new_scaling_loop(parts, term).run())
         self._add_rebalancing(supervisor, parts, term)
         self._add_ingress(supervisor, parts, term, streams)
@@ -526,17 +537,17 @@ class Server:
         finally:
             await asyncio.wait({loading})
             self._metrics.set_leading(False)
-            parts.leadership.end()
-            parts.nodes.end()
+            parts.leadership.end_term()
+            parts.nodes.end_term()
             unfreeze_all()
 
     def _add_store_maintenance(
-        self, supervisor: Supervisor, parts: _Components, term: LeaderTerm
+        self, supervisor: LoopSupervisor, parts: _Components, term: LeaderTerm
     ) -> None:
         """Add the leader's store maintenance: compaction, clean-up and re-encryption."""
         supervisor.add(
             "compaction",
-            lambda: compact_store(
+            lambda: run_compaction_loop(
                 parts.store,
                 parts.mirror,
                 metrics=self._metrics,
@@ -546,7 +557,7 @@ class Server:
         )
         supervisor.add(
             "clean-up",
-            lambda: clean_up(parts.store, parts.mirror, clock=self._clock, log=self._log),
+            lambda: run_cleanup_loop(parts.store, parts.mirror, clock=self._clock, log=self._log),
         )
         supervisor.add(
             "resealing",
@@ -556,14 +567,14 @@ class Server:
         )
 
     def _add_rebalancing(
-        self, supervisor: Supervisor, parts: _Components, term: LeaderTerm
+        self, supervisor: LoopSupervisor, parts: _Components, term: LeaderTerm
     ) -> None:
         """Add the rebalancing loop and the `on_scale` cluster autoscaling hook."""
-        rebalancing = Rebalancing(
+        rebalancing = RebalancingLoop(
             term.fence,
             store=parts.store,
             mirror=parts.mirror,
-            memory=parts.leadership.memory,
+            memory=parts.leadership.leader_state,
             ids=self._ids,
             rules=self._settings.placement_rules,
             clock=self._clock,
@@ -577,7 +588,7 @@ class Server:
             term.fence,
             store=parts.store,
             mirror=parts.mirror,
-            memory=parts.leadership.memory,
+            memory=parts.leadership.leader_state,
             clock=self._clock,
             log=self._log,
         )
@@ -587,14 +598,14 @@ class Server:
         """Build the service autoscaling loop for a leader term."""
 
         def on_news(found: Mapping[ServiceKey, ServiceScaling]) -> None:
-            parts.leadership.note_scaling(found)
+            parts.leadership.publish_scaling_state(found)
             self._metrics.observe_scaling(found)
 
         return ScalingLoop(
             term,
             store=parts.store,
             mirror=parts.mirror,
-            memory=parts.leadership.memory,
+            memory=parts.leadership.leader_state,
             relays=parts.nodes.relays,
             prometheus_hosts=self._settings.prometheus_hosts.split(),
             on_news=on_news,
@@ -603,16 +614,18 @@ class Server:
         )
 
     def _add_ingress(
-        self, supervisor: Supervisor, parts: _Components, term: LeaderTerm, streams: NodeStreams
+        self, supervisor: LoopSupervisor, parts: _Components, term: LeaderTerm, streams: NodeStreams
     ) -> None:
         """Add the leader's ingress loops: certificates and proxy configuration."""
 
         def tasks() -> TaskIndex | None:
-            memory = parts.leadership.memory()
+            memory = parts.leadership.leader_state()
             return None if memory is None else memory.tasks
 
         def proxies() -> tuple[str, ...]:
-            infos = (streams.observations.info(node_id) for node_id in sorted(proxy_nodes(tasks())))
+            infos = (
+                streams.observations.node_info(node_id) for node_id in sorted(proxy_nodes(tasks()))
+            )
             return tuple(info.advertise_address for info in infos if info is not None)
 
         dependencies = IssuerDependencies(
@@ -637,15 +650,15 @@ class Server:
     async def _refresh_status(self, parts: _Components) -> None:
         """Refresh the API's view of nodes, and the metrics, until cancelled."""
         while True:
-            parts.leadership.refresh()
-            self._metrics.observe_nodes(parts.leadership.conditions())
+            parts.leadership.publish_state()
+            self._metrics.observe_nodes(parts.leadership.count_nodes_by_condition())
             self._metrics.set_revision(parts.mirror.revision)
             await sleep_in_step(self._clock, STATUS_REFRESH_INTERVAL_S)
 
 
 def _import_numpy() -> None:
     """Import numpy ahead of the first plan; followers never need it."""
-    arrays.load()
+    arrays.preload_numpy()
     trim_heaps()
 
 
@@ -674,7 +687,7 @@ def _content_reader(
         item = (await store.get(content_key(project, ref.kind, ref.key, ref.digest))).item
         if item is None:
             raise NotFound(f"the content of {ref.key} in {project} is no longer kept")
-        return sealer.open(decode_as(item, ContentRecord))
+        return sealer.unseal(decode_as(item, ContentRecord))
 
     return read
 

@@ -15,13 +15,13 @@ from dray.daemon.settings import (
     DaemonSettings,
     DurationS,
     FilePath,
-    Flag,
+    FlagOptions,
     Labels,
-    Urls,
-    relation_error,
+    ServiceUrls,
+    conflicting_settings_error,
 )
 from dray.errors import InvalidRequest
-from dray.scheduler.planning.node_classes import node_classes
+from dray.scheduler.planning.node_classes import parse_node_classes
 from dray.scheduler.planning.placement import PlacementRules
 
 __all__ = ["SchedulerSettings"]
@@ -32,7 +32,7 @@ class SchedulerSettings(DaemonSettings):
 
     program: ClassVar[str] = "scheduler"
 
-    etcd: Urls = Field(
+    etcd: ServiceUrls = Field(
         description="Client URLs of etcd, all members of one cluster. If only one of three is "
         "named, dray stops when that one does."
     )
@@ -44,7 +44,7 @@ class SchedulerSettings(DaemonSettings):
         description="Address at which nodes, users and other schedulers reach this one. Danger: if "
         "the others cannot reach it, they cannot reach the leader."
     )
-    data_dir: Annotated[FilePath, Flag("--data", "DIR")] = Field(
+    data_dir: Annotated[FilePath, FlagOptions("--data", "DIR")] = Field(
         Path("/var/lib/dray/scheduler"),
         description="Directory for what must survive a restart: this scheduler's id and the "
         "highest epoch that it has seen.",
@@ -109,13 +109,15 @@ class SchedulerSettings(DaemonSettings):
         "projects and nodes: restrict access to the port if it is not on loopback.",
     )
 
-    node_classes: Annotated[Labels, Flag("--node-class", "NAME=RULES", is_repeated=True)] = Field(
-        (),
-        description="How much of the nodes with the label class=NAME to use, the same for all "
-        'schedulers: "cpu:200% memory:120% reserve_cpus:0.5 reserve_memory:1g". cpu '
-        "and memory are the share to give out after the reserve, 100% to 1000%. "
-        "Danger: overcommitted resources can run out; with memory, the kernel then "
-        "kills containers.",
+    node_classes: Annotated[Labels, FlagOptions("--node-class", "NAME=RULES", is_repeated=True)] = (
+        Field(
+            (),
+            description="How much of the nodes with the label class=NAME to use, the same for all "
+            'schedulers: "cpu:200% memory:120% reserve_cpus:0.5 reserve_memory:1g". cpu '
+            "and memory are the share to give out after the reserve, 100% to 1000%. "
+            "Danger: overcommitted resources can run out; with memory, the kernel then "
+            "kills containers.",
+        )
     )
     preempt_across_projects: bool = Field(
         False,
@@ -156,24 +158,32 @@ class SchedulerSettings(DaemonSettings):
             try:
                 shlex.split(getattr(self, name))
             except ValueError as error:
-                raise relation_error((name,), f"{name}: {error}") from error
+                raise conflicting_settings_error((name,), f"{name}: {error}") from error
         try:
-            node_classes(self.node_classes)
+            parse_node_classes(self.node_classes)
         except InvalidRequest as error:
-            raise relation_error(("node_classes",), str(error)) from error
+            raise conflicting_settings_error(("node_classes",), str(error)) from error
         if self.advertise.port == 0:
-            raise relation_error(("advertise",), "advertise needs the port that others connect to")
+            raise conflicting_settings_error(
+                ("advertise",), "advertise needs the port that others connect to"
+            )
         if self.advertise.host in ("0.0.0.0", "::"):  # noqa: S104  (refused, not bound)
-            raise relation_error(("advertise",), f"nobody can connect to {self.advertise}")
+            raise conflicting_settings_error(
+                ("advertise",), f"nobody can connect to {self.advertise}"
+            )
         etcd_fields = ("etcd_cert", "etcd_key")
         if bool(self.etcd_cert) != bool(self.etcd_key):
-            raise relation_error(etcd_fields, "etcd_cert and etcd_key go together")
+            raise conflicting_settings_error(etcd_fields, "etcd_cert and etcd_key go together")
         if self.etcd_cert and not self.etcd_ca:
-            raise relation_error((*etcd_fields, "etcd_ca"), "etcd with TLS needs its CA, etcd_ca")
+            raise conflicting_settings_error(
+                (*etcd_fields, "etcd_ca"), "etcd with TLS needs its CA, etcd_ca"
+            )
         if bool(self.etcd_ca) != self.etcd[0].is_tls:
-            raise relation_error(("etcd", "etcd_ca"), "https URLs and etcd_ca go together")
+            raise conflicting_settings_error(
+                ("etcd", "etcd_ca"), "https URLs and etcd_ca go together"
+            )
         if bool(self.etcd_user) != bool(self.etcd_password.get_secret_value()):
-            raise relation_error(
+            raise conflicting_settings_error(
                 ("etcd_user", "etcd_password"), "etcd_user and etcd_password go together"
             )
         return self
@@ -182,6 +192,6 @@ class SchedulerSettings(DaemonSettings):
     def placement_rules(self) -> PlacementRules:
         """The rules for placement that these settings make."""
         return PlacementRules(
-            classes=node_classes(self.node_classes),
+            classes=parse_node_classes(self.node_classes),
             preempts_across_projects=self.preempt_across_projects,
         )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from dray.compose.project import Projected, to_project
+from dray.compose.project import ConversionResult, to_project
 from dray.compose.project.reader import Path
 from dray.compose.types import Position
 from dray.model import ServiceSpec
@@ -29,7 +29,7 @@ class View:
     contents: Mapping[Path, bytes] = field(default_factory=_AnyContent)
     environments: Mapping[str, Mapping[str, str | None]] = field(default_factory=dict)
 
-    def where(self, path: Path) -> Position | None:
+    def position_of(self, path: Path) -> Position | None:
         """Return no position: nothing comes from a file."""
         return None
 
@@ -46,7 +46,7 @@ def project_of(
     allow_ignored: bool = False,
     contents: Mapping[Path, bytes] | None = None,
     environments: Mapping[str, Mapping[str, str | None]] | None = None,
-) -> Projected:
+) -> ConversionResult:
     """Convert a canonical project."""
     view = View(
         config,
@@ -59,6 +59,6 @@ def project_of(
 def service_of(service: Mapping[str, object], **top: object) -> ServiceSpec:
     """Return the spec of one service, which must be taken whole."""
     result = project_of(a_config(service, **top))
-    found = [*result.problems, *result.faults, *result.refusals]
+    found = [*result.load_errors, *result.deploy_errors, *result.unsupported_keys]
     assert not found, [str(each) for each in found]
     return result.project.services[0]

@@ -25,11 +25,11 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId, id_text
 from dray.node.dns.core.names import Labels
-from dray.node.dns.core.resolver import Answer, resolve
+from dray.node.dns.core.resolver import EncodedResponse, resolve
 from dray.node.dns.core.wire import TCP_BYTES_MAX, Query, parse_query
 from dray.node.dns.core.zone import HOST_CLIENT, DnsClient, Zone, ZoneConfig
-from dray.node.gossip.core.facts.packing import pack_service, service_fact_name
-from dray.node.gossip.core.facts.store import FactStore, View
+from dray.node.gossip.core.facts.packing import encode_service_facts, service_fact_name
+from dray.node.gossip.core.facts.store import FactStore, FactStoreView
 
 __all__ = [
     "HOME",
@@ -105,7 +105,7 @@ class World:
 
     def publish(self, node: str, service: ServiceKey, *endpoints: Endpoint, vip: str = "") -> None:
         """Let a node publish a service anew."""
-        value = pack_service(ServiceFacts(ServiceRevision(1), vip, endpoints=endpoints))
+        value = encode_service_facts(ServiceFacts(ServiceRevision(1), vip, endpoints=endpoints))
         assert isinstance(value, bytes), value
         self.merge(node, service, value)
 
@@ -118,7 +118,7 @@ class World:
         found = (an_endpoint(slot, f"10.192.0.{slot}") for slot in slots)
         self.publish(node, WEB, *found, vip=vip)
 
-    def view(self) -> View:
+    def view(self) -> FactStoreView:
         """Return the view of now."""
         return self.store.view()
 
@@ -136,13 +136,13 @@ class World:
         query = parse_query(query_bytes(name, rtype, payload=payload))
         assert isinstance(query, Query)
         answer = resolve(query, self.zone, asker, random.Random(1), size_bytes_max)
-        assert isinstance(answer, Answer), f"{name} is not the zone's"
+        assert isinstance(answer, EncodedResponse), f"{name} is not the zone's"
         return dns.message.from_wire(answer.variants[0])
 
     def addresses(self, name: str, asker: DnsClient = HOST_CLIENT, rtype: str = "A") -> list[str]:
         """Return the addresses at a name, sorted; none for a name that is not the zone's."""
         self.zone.update(self.view())
-        if not self.zone.find(labels_of(name), asker).is_ours:
+        if not self.zone.look_up(labels_of(name), asker).is_authoritative:
             return []
         return sorted(texts(self.ask(name, rtype, asker)))
 

@@ -30,12 +30,12 @@ from dray.model import (
     TaskTemplate,
 )
 from dray.names import ClusterId, NodeId, TaskId, id_text
-from dray.node.agent.agent import Agent, AgentParts, AgentSettings
+from dray.node.agent.agent import Agent, AgentDependencies, AgentSettings
 from dray.node.agent.core.assignment import RejectedAssignment
-from dray.node.agent.disk.data_directory import Disk
-from dray.node.agent.singletons import NoGuard, SingletonGuard
-from dray.node.agent.standalone import NoDiscovery, PlainNetwork
-from dray.node.agent.tasks.contents import Content, ContentFiles
+from dray.node.agent.disk.data_directory import DataDirectory
+from dray.node.agent.null_adapters import NullDiscovery, SingleDockerNetwork
+from dray.node.agent.singletons import NullGuard, SingletonGuard
+from dray.node.agent.tasks.contents import Content, ContentFileStore
 from dray.node.runtime.interface import Runtime
 
 CLUSTER = ClusterId(id_text(b"c" * 16))
@@ -110,27 +110,27 @@ class Rig:
         self.wait_s = WAIT_S
         self.emulated: frozenset[str] | None = frozenset()
         self.revision = 0
-        self.discovery = NoDiscovery()
-        self.guard: SingletonGuard = NoGuard()
+        self.discovery = NullDiscovery()
+        self.guard: SingletonGuard = NullGuard()
         self.agent: Agent
         self.running: asyncio.Task[None]
 
     async def wait_for_dns(self) -> None:
         """Return at once, unless a test replaces it."""
 
-    def disk(self) -> Disk:
+    def disk(self) -> DataDirectory:
         """Return the disk of a new daemon."""
-        return Disk(self.folder)
+        return DataDirectory(self.folder)
 
     def _agent(self, runtime: Runtime) -> Agent:
         disk = self.disk()
-        contents = ContentFiles(self.leader, self.folder, self.folder / "run")
+        contents = ContentFileStore(self.leader, self.folder, self.folder / "run")
         log = get_logger("agent")
-        parts = AgentParts(
-            *(disk, runtime, PlainNetwork(self.network), self.discovery, contents),
+        parts = AgentDependencies(
+            *(disk, runtime, SingleDockerNetwork(self.network), self.discovery, contents),
             *(SystemClock(), log),
-            emulated=lambda: self.emulated,
-            guard=self.guard,
+            read_emulated_architectures=lambda: self.emulated,
+            singleton_guard=self.guard,
             wait_for_dns=self.wait_for_dns,
         )
         settings = AgentSettings(NODE, "n1", "127.0.0.1", self.restart_wait_s)
@@ -146,9 +146,9 @@ class Rig:
         """Run a daemon's agent; its end is a kill: containers and files stay as they are."""
         runtime = self.connect()
         self.agent = self._agent(runtime)
-        await self.agent.load()
+        await self.agent.load_stored_state()
         if self.agent.cluster_id is None:
-            self.agent.join(CLUSTER)
+            self.agent.set_cluster_id(CLUSTER)
         running = self.running = asyncio.create_task(self.agent.run())
         try:
             yield self.agent
@@ -169,7 +169,7 @@ class Rig:
         self.revision += 1
         specs = entries or (an_entry(),)
         assignment = Assignment(CLUSTER, NODE, epoch, StoreRevision(self.revision), tasks, specs)
-        return await self.agent.take(assignment, [parts or ProjectParts("shop")])
+        return await self.agent.apply_assignment(assignment, [parts or ProjectParts("shop")])
 
     def report(self, number: int = 1) -> AttemptReport | None:
         """Return what the leader would be told of a task."""
@@ -180,9 +180,9 @@ class Rig:
         try:
             async with asyncio.timeout(self.wait_s):
                 while not holds():
-                    number = self.agent.tasks.persisted.number
+                    number = self.agent.tasks.reports_changed.version
                     if not holds():
-                        await self.agent.tasks.persisted.wait(number)
+                        await self.agent.tasks.reports_changed.wait(number)
         except TimeoutError:
             raise AssertionError(f"{what}: {dict(self.agent.tasks.states)}") from None
 
@@ -215,7 +215,7 @@ class Rig:
         wanted, key = [task_id(number) for number in numbers], ServiceKey("shop", service)
         async with asyncio.timeout(self.wait_s):
             while True:
-                number = self.discovery.changed.number
+                number = self.discovery.changed.version
                 facts = self.discovery.services.get(key)
                 if facts and [each.task_id for each in facts.endpoints] == wanted:
                     return

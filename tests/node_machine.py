@@ -34,7 +34,7 @@ class Machine(Rig):
         """Look at what must hold at every moment."""
         if self.running.done():
             self.running.result()
-        orphans = self.agent.tasks.orphans
+        orphans = self.agent.tasks.orphan_ids
         assert not orphans, f"there are containers without a task: {orphans}"
         running: set[TaskId] = set()
         made: set[tuple[TaskId, int]] = set()
@@ -95,7 +95,7 @@ async def settle(machine: Machine) -> None:
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(20):
             while not machine.is_settled():
-                number = machine.agent.tasks.changed.number
+                number = machine.agent.tasks.changed.version
                 if not machine.is_settled():
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(0.05):

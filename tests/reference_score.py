@@ -6,28 +6,30 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dray.scheduler.planning.placement.score import (
-    Columns,
-    Demand,
+    ScoringColumns,
+    TaskDemand,
     TaskMix,
     capacity_value,
-    devices_after,
-    scoring_amounts,
-    steps_lost,
+    free_amounts_for_scoring,
+    gpu_free_after_placement,
+    quantize_value_loss,
 )
 
 __all__ = ["score_rows", "value_rows"]
 
 
-def value_rows(columns: Columns, rows: NDArray[np.intp], mix: TaskMix) -> NDArray[np.float64]:
+def value_rows(
+    columns: ScoringColumns, rows: NDArray[np.intp], mix: TaskMix
+) -> NDArray[np.float64]:
     """Return the value of the free amounts of these rows for the mix: float64[len(rows)]."""
-    room = scoring_amounts(columns.free[rows])
+    room = free_amounts_for_scoring(columns.free[rows])
     return capacity_value(room, columns.gpu_free[rows], columns.gpu_model[rows], mix)
 
 
 def score_rows(
-    columns: Columns,
+    columns: ScoringColumns,
     rows: NDArray[np.intp],
-    demand: Demand,
+    demand: TaskDemand,
     mix: TaskMix,
     values: NDArray[np.float64] | None = None,
 ) -> NDArray[np.int64]:
@@ -44,7 +46,7 @@ def score_rows(
     """
     devices = columns.gpu_free[rows]
     if demand.gpu_count:
-        devices = devices_after(devices, demand.gpu_count, demand.gpu_millis)
-    left = scoring_amounts(columns.free[rows] - demand.amounts)
+        devices = gpu_free_after_placement(devices, demand.gpu_count, demand.gpu_millis)
+    left = free_amounts_for_scoring(columns.free[rows] - demand.amounts)
     before = value_rows(columns, rows, mix) if values is None else values
-    return steps_lost(before, capacity_value(left, devices, columns.gpu_model[rows], mix))
+    return quantize_value_loss(before, capacity_value(left, devices, columns.gpu_model[rows], mix))

@@ -18,19 +18,19 @@ import time
 from dray.addresses import parse_host_port
 from dray.model import FactKey, GossipKey
 from dray.names import ClusterId, NodeId, id_text
-from dray.node.gossip.core.config import Identity, Parameters
+from dray.node.gossip.core.config import NodeIdentity, SwimParameters
 from dray.node.gossip.core.interface import (
-    Address,
     Effect,
-    Join,
+    GossipAddress,
+    JoinCluster,
     MemberChanged,
     PublishFact,
     ViewChanged,
 )
 from dray.node.gossip.core.swim import SwimCore
-from dray.node.gossip.core.wire.sealing import Sealer
+from dray.node.gossip.core.wire.encryption import GossipCipher
 from dray.node.gossip.io import sockets
-from dray.node.gossip.io.driver import Driver
+from dray.node.gossip.io.driver import GossipIoDriver
 
 CLUSTER = ClusterId(id_text(bytes(range(16))))
 KEY = GossipKey(1, bytes(range(32)), primary=True)
@@ -46,13 +46,13 @@ def say(event: str, member: str) -> None:
 class Agent:
     """One daemon."""
 
-    def __init__(self, name: str, address: Address, seeds: tuple[Address, ...]) -> None:
+    def __init__(self, name: str, address: GossipAddress, seeds: tuple[GossipAddress, ...]) -> None:
         node_id = NodeId(id_text(hashlib.sha256(name.encode()).digest()[:16]))
-        identity = Identity(CLUSTER, node_id, name, address, int(time.time()))
-        self.core = SwimCore(identity, Parameters(), random.Random(f"{name}/{time.time_ns()}"))
-        bound = sockets.bind(address, is_sealed=True)
-        self.driver = Driver(self.core, bound, self.tell, Sealer(CLUSTER, [KEY]))
-        self.driver.handle(Join(seeds))
+        identity = NodeIdentity(CLUSTER, node_id, name, address, int(time.time()))
+        self.core = SwimCore(identity, SwimParameters(), random.Random(f"{name}/{time.time_ns()}"))
+        bound = sockets.bind_udp(address, is_sealed=True)
+        self.driver = GossipIoDriver(self.core, bound, self.tell, GossipCipher(CLUSTER, [KEY]))
+        self.driver.handle(JoinCluster(seeds))
 
     def tell(self, effect: Effect) -> None:
         """Print what became of a member or fact."""
@@ -75,7 +75,7 @@ class Agent:
             self.driver.handle(PublishFact(FACT, line.encode()))
 
 
-async def run(name: str, address: Address, seeds: tuple[Address, ...]) -> None:
+async def run(name: str, address: GossipAddress, seeds: tuple[GossipAddress, ...]) -> None:
     """Run a daemon until it is killed."""
     agent = Agent(name, address, seeds)
     asyncio.get_running_loop().add_reader(sys.stdin, agent.on_input)
@@ -91,8 +91,8 @@ def main() -> None:
     parser.add_argument("--join", action="append", default=[])
     arguments = parser.parse_args()
     bind, *seeds = (parse_host_port(text) for text in (arguments.bind, *arguments.join))
-    sockets.raise_priority(is_alone=False)  # as the daemon's gossip thread
-    places = [Address(one.host, one.port) for one in (bind, *seeds)]
+    sockets.raise_thread_priority(is_alone=False)  # as the daemon's gossip thread
+    places = [GossipAddress(one.host, one.port) for one in (bind, *seeds)]
     asyncio.run(run(arguments.name, places[0], tuple(places[1:])))
 
 

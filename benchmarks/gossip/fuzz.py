@@ -17,20 +17,20 @@ from typing import Final
 
 from dray.model import GossipKey, MemberState
 from dray.names import ClusterId, id_text
-from dray.node.gossip.core.config import Identity, Parameters
+from dray.node.gossip.core.config import NodeIdentity, SwimParameters
 from dray.node.gossip.core.interface import (
     DATAGRAM_BYTES_MAX,
     STREAM_MESSAGE_BYTES_MAX,
-    Address,
-    AnswerStream,
     DatagramReceived,
     Effect,
+    GossipAddress,
     OpenStream,
     SendDatagram,
+    SendStreamResponse,
     StreamReceived,
 )
 from dray.node.gossip.core.swim import SwimCore
-from dray.node.gossip.core.wire.sealing import SALT_BYTES, Decrypted, Sealer
+from dray.node.gossip.core.wire.encryption import SALT_BYTES, DecryptedMessage, GossipCipher
 from tests.simulation.gossip.cluster import CLUSTER_ID, PORT, GossipCluster, node_id_of
 from tests.simulation.gossip.test_seeds import publication
 from tests.simulation.gossip.world import LinkQuality
@@ -40,7 +40,7 @@ __all__ = ["ALLOCATED_MAX_BYTES", "fuzz"]
 KEY: Final = GossipKey(1, bytes(range(32)), primary=True)
 OTHER_KEY: Final = GossipKey(1, bytes(32), primary=True)
 OTHER_CLUSTER: Final = ClusterId(id_text(bytes(15) + b"\x01"))
-SOURCE: Final = Address("127.0.0.9", PORT)
+SOURCE: Final = GossipAddress("127.0.0.9", PORT)
 NOISE_BYTES_MAX: Final = 65_507  # the largest payload of UDP
 # A message of a stream has at most 1 MiB; decoding it may cost several times that for a moment.
 ALLOCATED_MAX_BYTES: Final = 32 * 2**20
@@ -53,9 +53,9 @@ class _Inputs:
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
         self._plain = _traffic()
-        self._good = Sealer(CLUSTER_ID, [KEY])
-        self._wrong = Sealer(CLUSTER_ID, [OTHER_KEY])
-        self._foreign = Sealer(OTHER_CLUSTER, [KEY])
+        self._good = GossipCipher(CLUSTER_ID, [KEY])
+        self._wrong = GossipCipher(CLUSTER_ID, [OTHER_KEY])
+        self._foreign = GossipCipher(OTHER_CLUSTER, [KEY])
         self._sent = [self._seal(self._good, plain) for plain in self._plain]
         self._kinds: dict[str, Callable[[], bytes]] = {
             "random": self._random,
@@ -77,8 +77,8 @@ class _Inputs:
         kind = self._rng.choice(list(self._kinds))
         return kind, self._kinds[kind](), self._rng.random() < 0.3
 
-    def _seal(self, sealer: Sealer, plain: bytes) -> bytes:
-        return sealer.seal(plain, self._rng.randbytes(SALT_BYTES))
+    def _seal(self, sealer: GossipCipher, plain: bytes) -> bytes:
+        return sealer.encrypt(plain, self._rng.randbytes(SALT_BYTES))
 
     def _fresh(self) -> bytes:
         return self._seal(self._good, self._rng.choice(self._plain))
@@ -133,7 +133,7 @@ def _traffic() -> list[bytes]:
         effect.data
         for effects in cluster.effects
         for effect in effects
-        if isinstance(effect, OpenStream | AnswerStream)
+        if isinstance(effect, OpenStream | SendStreamResponse)
     ]
     return sorted({*cluster.world.recorded, *streams})
 
@@ -144,11 +144,11 @@ def fuzz(count: int, seed: int = 1) -> dict[str, object]:
     An exception that escapes from the core, or a limit that does not hold, ends the run.
     """
     rng = random.Random(seed)
-    inputs, receiver = _Inputs(rng), Sealer(CLUSTER_ID, [KEY])
+    inputs, receiver = _Inputs(rng), GossipCipher(CLUSTER_ID, [KEY])
     for sealed in inputs.seen():
-        receiver.open(sealed)
-    identity = Identity(CLUSTER_ID, node_id_of("x"), "x", Address("127.0.0.8", PORT), 5)
-    core = SwimCore(identity, Parameters(), rng)
+        receiver.decrypt(sealed)
+    identity = NodeIdentity(CLUSTER_ID, node_id_of("x"), "x", GossipAddress("127.0.0.8", PORT), 5)
+    core = SwimCore(identity, SwimParameters(), rng)
     core.start(0.0)
     opened, given = Counter[str](), Counter[str]()
     peak_bytes, now_s, begin_s = 0, 1.0, time.process_time()
@@ -159,11 +159,13 @@ def fuzz(count: int, seed: int = 1) -> dict[str, object]:
             now_s += rng.random() * 0.01
             before, _ = tracemalloc.get_traced_memory()
             tracemalloc.reset_peak()
-            found = receiver.open(sealed)
+            found = receiver.decrypt(sealed)
             given[kind] += 1
-            if isinstance(found, Decrypted):
+            if isinstance(found, DecryptedMessage):
                 opened[kind] += 1
-                _check(core.handle(_event(found.plain, number, is_stream=is_stream), now_s), core)
+                _check(
+                    core.handle(_event(found.plaintext, number, is_stream=is_stream), now_s), core
+                )
             _, peak = tracemalloc.get_traced_memory()
             peak_bytes = max(peak_bytes, peak - before)
     finally:
@@ -177,7 +179,7 @@ def fuzz(count: int, seed: int = 1) -> dict[str, object]:
         "inputs": dict(sorted(given.items())),
         "opened": dict(opened),
         "allocated_kib_max": round(peak_bytes / 1_024),
-        "junk": core.counted()["junk"],
+        "junk": core.counter_values()["junk"],
         "cpu_seconds": round(time.process_time() - begin_s, 1),
     }
 
@@ -193,7 +195,7 @@ def _check(effects: list[Effect], core: SwimCore) -> None:
     for effect in effects:
         if isinstance(effect, SendDatagram):
             assert len(effect.data) <= DATAGRAM_BYTES_MAX
-        elif isinstance(effect, AnswerStream):
+        elif isinstance(effect, SendStreamResponse):
             assert len(effect.data) <= STREAM_MESSAGE_BYTES_MAX
-    for part, (size, size_max) in core.sizes().items():
+    for part, (size, size_max) in core.state_sizes_and_limits().items():
         assert size <= size_max, f"{size} {part}, {size_max} are the most"

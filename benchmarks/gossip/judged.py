@@ -21,11 +21,11 @@ from dray.scheduler.nodes.core.observations import Observations
 from dray.scheduler.nodes.core.sessions import (
     TICK_INTERVAL_S,
     ConditionsChanged,
-    Opened,
-    Received,
+    MessageReceived,
     SendMessage,
     Sessions,
-    Ticked,
+    StreamOpened,
+    TimerTicked,
 )
 from tests.builders import CLUSTER_ID, a_node, an_id, an_info
 from tests.simulation.gossip.cluster import GossipCluster, node_id_of
@@ -61,7 +61,7 @@ class _Leader:
             member = cluster.view(name).member(self._ids[name])
             assert member is not None, name
             info = replace(an_info(stream, life=member.life), node_id=self._ids[name])
-            self.sessions.handle(Opened(stream, Hello(info), welcome, None), now_s)
+            self.sessions.handle(StreamOpened(stream, Hello(info), welcome, None), now_s)
 
     def _way_s(self) -> float:
         """Return how long something is under way."""
@@ -87,10 +87,12 @@ class _Leader:
         while self._under_way and self._under_way[0][0] <= now_s:
             _, _, name, message = heapq.heappop(self._under_way)
             if name in living:
-                self.sessions.handle(Received(self._streams[name], message, now_s), now_s)
+                self.sessions.handle(MessageReceived(self._streams[name], message, now_s), now_s)
         down: set[NodeId] = set()
         names = {stream: name for name, stream in self._streams.items()}
-        for effect in self.sessions.handle(Ticked(frozenset(self._ids.values()), now_s), now_s):
+        for effect in self.sessions.handle(
+            TimerTicked(frozenset(self._ids.values()), now_s), now_s
+        ):
             match effect:
                 case SendMessage(stream, Ping(sequence)):
                     self._send(names[stream], Pong(sequence), self._way_s() + self._way_s())

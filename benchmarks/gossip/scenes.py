@@ -61,7 +61,7 @@ def _until(cluster: GossipCluster, condition: Callable[[], bool]) -> float | Non
 
 
 def _deaths(cluster: GossipCluster) -> int:
-    return sum(cluster.core(name).counted()["deaths"] for name in cluster.running())
+    return sum(cluster.core(name).counter_values()["deaths"] for name in cluster.running())
 
 
 def _gone(cluster: GossipCluster, victims: list[str], *, is_power: bool) -> float | None:

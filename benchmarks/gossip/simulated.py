@@ -28,7 +28,7 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import TaskId, id_text
-from dray.node.gossip.core.facts.packing import pack_service, service_fact_name
+from dray.node.gossip.core.facts.packing import encode_service_facts, service_fact_name
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.gossip.core.interface import PublishFact
 from dray.node.gossip.core.swim import SwimCore
@@ -97,7 +97,9 @@ def _publication(node: int, service: int, version: int) -> PublishFact:
         )
         for slot in range(ENDPOINTS_PER_SERVICE)
     )
-    value = pack_service(ServiceFacts(ServiceRevision(1), "10.224.0.1", endpoints=endpoints))
+    value = encode_service_facts(
+        ServiceFacts(ServiceRevision(1), "10.224.0.1", endpoints=endpoints)
+    )
     assert isinstance(value, bytes)
     return PublishFact(service_fact_name(key), value)
 
@@ -145,7 +147,7 @@ def _join(cluster: GossipCluster, nodes: int) -> dict[str, object]:
     return {
         "whole_after_s": round(world.now_s - begin_s, 1),
         "cpu_seconds_of_all": round(time.process_time() - cpu_s, 1),
-        "chunks": cluster.core("late").counted()["pulls"],
+        "chunks": cluster.core("late").counter_values()["pulls"],
     }
 
 

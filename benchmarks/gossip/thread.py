@@ -22,8 +22,8 @@ import structlog
 from dray.addresses import HostPort
 from dray.daemon.log import get_logger
 from dray.names import ClusterId, NodeId, id_text
-from dray.node.gossip.core.config import Identity
-from dray.node.gossip.core.interface import Address
+from dray.node.gossip.core.config import NodeIdentity
+from dray.node.gossip.core.interface import GossipAddress
 from dray.node.gossip.io.service import GossipConfig, GossipService
 from tests.lab.ports import free_port
 
@@ -44,8 +44,8 @@ threading.Event().wait()
 def _service(name: str) -> tuple[GossipService, int]:
     port = free_port()
     node_id = NodeId(id_text(hashlib.sha256(name.encode()).digest()[:16]))
-    address = Address("127.0.0.1", port)
-    identity = Identity(ClusterId(id_text(bytes(16))), node_id, name, address, 1)
+    address = GossipAddress("127.0.0.1", port)
+    identity = NodeIdentity(ClusterId(id_text(bytes(16))), node_id, name, address, 1)
     config = GossipConfig(identity)
     return GossipService(config, rng=random.Random(name), log=get_logger("gossip")), port
 
@@ -87,7 +87,7 @@ async def _beside(count: int, *, is_here: bool) -> dict[str, object]:
     before = a.counted()
     with _burning(count, is_here=is_here):
         await asyncio.sleep(RUN_S)
-    late_ms = sorted(1_000.0 * late_s for late_s in a.latenesses_s()[-round(RUN_S) :])
+    late_ms = sorted(1_000.0 * late_s for late_s in a.loop_lag_samples_s()[-round(RUN_S) :])
     counted = a.counted()
     for run in runs:
         run.cancel()

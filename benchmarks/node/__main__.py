@@ -19,7 +19,7 @@ from typing import Any
 
 from benchmarks.node import daemon, start
 from benchmarks.told import about
-from dray.daemon.log import LogLevel, configure
+from dray.daemon.log import LogLevel, configure_logging
 
 
 def main() -> int:
@@ -30,7 +30,7 @@ def main() -> int:
     parser.add_argument("--daemon", type=int, nargs="*", default=[20, 500], metavar="CONTAINERS")
     parser.add_argument("--idle-s", type=float, default=30.0)
     arguments = parser.parse_args()
-    configure(level=LogLevel.ERROR)
+    configure_logging(level=LogLevel.ERROR)
     result: dict[str, Any] = about("node")
     if arguments.containers:
         result["start"] = start.measure(arguments.containers, arguments.repeats)

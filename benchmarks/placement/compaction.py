@@ -29,7 +29,7 @@ from dray.scheduler.planning.placement import (
     PlacementNode,
     RunningTasks,
     TaskGroup,
-    cluster_view,
+    build_cluster_view,
     place,
     plan_moves,
 )
@@ -67,7 +67,9 @@ def half_empty(seed: int, nodes: int, stay: float) -> ClusterView:
             ),
         )
         groups.append(TaskGroup(ServiceKey("shop", name), spec, (SlotKey("shop", name, 1),), 1))
-    placed = {each.slot.service: each.node_id for each in place(cluster_view(fleet), groups).placed}
+    placed = {
+        each.slot.service: each.node_id for each in place(build_cluster_view(fleet), groups).placed
+    }
     rng = np.random.default_rng(seed)
     running: dict[NodeId, list[RunningTasks]] = {}
     for group in groups:
@@ -75,8 +77,8 @@ def half_empty(seed: int, nodes: int, stay: float) -> ClusterView:
         if where is not None and rng.random() < stay:
             share = RunningTasks(group.service, 1, group.spec.task.reservations, group.spec)
             running.setdefault(where, []).append(share)
-    return cluster_view(
-        [replace(node, running=tuple(running.get(node.node_id, ()))) for node in fleet]
+    return build_cluster_view(
+        [replace(node, running_tasks=tuple(running.get(node.node_id, ()))) for node in fleet]
     )
 
 
@@ -91,13 +93,13 @@ def bound_freed(view: ClusterView, budget_moves: int) -> int:
         math.ceil(int(total) / int(size))
         for total, size in zip(used, view.capacity[0, :2], strict=True)
     )
-    tasks = sorted(sum(share.count for share in node.running) for node in view.nodes)
+    tasks = sorted(sum(share.count for share in node.running_tasks) for node in view.nodes)
     moves = np.cumsum([count for count in tasks if count])
     return min(_used_nodes(view) - needed, int((moves <= budget_moves).sum()))
 
 
 def _used_nodes(view: ClusterView) -> int:
-    return sum(bool(node.running) for node in view.nodes)
+    return sum(bool(node.running_tasks) for node in view.nodes)
 
 
 def exact_freed(view: ClusterView, budget_moves: int) -> tuple[int, bool]:
@@ -141,9 +143,9 @@ def _kinds(view: ClusterView) -> tuple[list[tuple[int, int]], NDArray[np.int64]]
     """Return the kinds of tasks, and how many of each are on each used node."""
     counts: list[Counter[tuple[int, int]]] = []
     for node in view.nodes:
-        if node.running:
+        if node.running_tasks:
             counts.append(Counter())
-            for share in node.running:
+            for share in node.running_tasks:
                 kind = (share.reservations.cpu_millis, share.reservations.memory_bytes)
                 counts[-1][kind] += share.count
     kinds = sorted({kind for each in counts for kind in each})
@@ -166,11 +168,11 @@ def measure_compaction(seeds: int = 3) -> dict[str, dict[str, Figures]]:
 
 def _one(seed: int, nodes: int, stay: float, part: float, is_small: bool) -> Figures:
     view = half_empty(seed, nodes, stay)
-    budget = int(part * view.tasks)
+    budget = int(part * view.task_count)
     start_s = time.perf_counter()
     plan = plan_moves(view, budget)
     figures = {
-        "freed": float(len(plan.emptied)),
+        "freed": float(len(plan.emptied_nodes)),
         "moves": float(len(plan.moves)),
         "bound": float(bound_freed(view, budget)),
         "seconds": time.perf_counter() - start_s,

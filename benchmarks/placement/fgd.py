@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 
 from benchmarks.placement.simulate import Simulation
 from benchmarks.placement.workload import WHOLE, Workload
-from dray.scheduler.planning.placement.score import Demand, device_for
+from dray.scheduler.planning.placement.score import TaskDemand, choose_gpus
 
 __all__ = ["FgdPolicy"]
 
@@ -60,7 +60,9 @@ class FgdPolicy:
         kind = self.kinds[number]
         if kind.gpu_count == 0 or kind.gpu_millis >= WHOLE:
             amounts = np.array(kind.amounts, dtype=np.int64)
-            return device_for(sim.gpu_free[row], Demand(amounts, kind.gpu_count, kind.gpu_millis))
+            return choose_gpus(
+                sim.gpu_free[row], TaskDemand(amounts, kind.gpu_count, kind.gpu_millis)
+            )
         _, versions, device = self._cached(sim, number)
         if versions[row] != sim.version[row]:
             self._refresh(sim, number, np.array([row], dtype=np.intp))

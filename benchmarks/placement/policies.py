@@ -20,11 +20,11 @@ from benchmarks.placement.fgd import FgdPolicy
 from benchmarks.placement.simulate import Policy, Simulation
 from benchmarks.placement.workload import Kind, Workload
 from dray.scheduler.planning.placement.score import (
-    Columns,
-    Demand,
+    ScoringColumns,
+    TaskDemand,
     TaskMix,
-    device_for,
-    make_mix,
+    build_task_mix,
+    choose_gpus,
 )
 from tests.reference_score import score_rows
 
@@ -154,7 +154,7 @@ class _Placing:
     def __init__(self, workload: Workload) -> None:
         self.kinds = workload.kinds
         self.demands = [
-            Demand(
+            TaskDemand(
                 np.array(kind.amounts, dtype=np.int64),
                 kind.gpu_count,
                 kind.gpu_millis,
@@ -168,7 +168,7 @@ class _Placing:
 
     def devices(self, sim: Simulation, number: int, row: int) -> NDArray[np.intp]:
         """Return the devices that the task gets."""
-        return device_for(sim.gpu_free[row], self.demands[number])
+        return choose_gpus(sim.gpu_free[row], self.demands[number])
 
 
 @dataclass(frozen=True, slots=True)
@@ -244,7 +244,7 @@ class OurPolicy(_Placing):
         self._arrived += 1
         if self._arrived >= self._renew_at:
             seen = [number for number, count in enumerate(self._counts) if count]
-            self._mix = make_mix(
+            self._mix = build_task_mix(
                 _columns(sim),
                 [self.demands[number] for number in seen],
                 [self._counts[number] for number in seen],
@@ -268,8 +268,8 @@ class OurPolicy(_Placing):
         return int(rows[cached.scores[rows].argmin()])
 
 
-def _columns(sim: Simulation) -> Columns:
-    return Columns(sim.capacity, sim.free, sim.gpu_free, sim.model)
+def _columns(sim: Simulation) -> ScoringColumns:
+    return ScoringColumns(sim.capacity, sim.free, sim.gpu_free, sim.model)
 
 
 def _log2(n_nodes: int) -> int:

@@ -1,8 +1,8 @@
 """Plays a trace through the engine in the rounds of a leader, to compare it with the simulation.
 
-The same trace goes through `place` and `update_view`: every round places so many tasks, each a
-service of its own, by the mix of what runs and of what it has to place, and the next round sees
-them run.
+The same trace goes through `place` and `update_cluster_view`: every round places so many tasks,
+each a service of its own, by the mix of what runs and of what it has to place, and the next round
+sees them run.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from dray.scheduler.planning.placement import (
     PlacementNode,
     RunningTasks,
     TaskGroup,
-    cluster_view,
+    build_cluster_view,
     place,
-    update_view,
+    update_cluster_view,
 )
 
 __all__ = ["measure_rounds"]
@@ -57,7 +57,7 @@ def _placed(
 ) -> dict[str, float]:
     nodes = {node.node_id: node for node in _nodes(fleet, models)}
     specs = {kind: _spec(kind, models) for kind in tasks}
-    view = cluster_view(list(nodes.values()))
+    view = build_cluster_view(list(nodes.values()))
     kinds: list[Kind] = []
     for start in range(0, len(tasks), size):
         groups = [
@@ -77,9 +77,9 @@ def _placed(
             )
             node = nodes[placed.node_id]
             nodes[placed.node_id] = changed[placed.node_id] = replace(
-                node, running=(*node.running, share)
+                node, running_tasks=(*node.running_tasks, share)
             )
-        view = update_view(view, changed.values())
+        view = update_cluster_view(view, changed.values())
     demand, taken = _sums(tasks), _sums(kinds)
     names = ("pods", "cpu", "memory", "gpu")
     return {name: round(100 * taken[name] / demand[name], 2) for name in names}

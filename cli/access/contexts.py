@@ -22,7 +22,7 @@ from dray.cli.exit_status import UsageError
 from dray.errors import DrayError, FailedPrecondition
 from dray.utils.atomic_files import write_file
 
-__all__ = ["Contexts", "check_name", "config_directory"]
+__all__ = ["ContextStore", "config_directory", "validate_context_name"]
 
 _FILE_BYTES_MAX: Final = 65_536
 _CONTEXT_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9:][A-Za-z0-9._:@-]{0,127}", re.ASCII)
@@ -36,7 +36,7 @@ def config_directory(environment: Mapping[str, str]) -> Path:
     return Path(home) / "dray"
 
 
-class Contexts:
+class ContextStore:
     """The contexts that one user has saved on this host."""
 
     def __init__(self, directory: Path) -> None:
@@ -45,7 +45,7 @@ class Contexts:
         self._current_file = directory / "context"
         self._contexts_directory = directory / "contexts"
 
-    def in_use(self) -> str:
+    def current_name(self) -> str:
         """Return the name of the context in use; empty: none is."""
         try:
             with self._current_file.open("rb") as file:
@@ -53,7 +53,7 @@ class Contexts:
         except OSError:
             return ""
 
-    def names(self) -> list[str]:
+    def list_names(self) -> list[str]:
         """Return the names of all contexts."""
         try:
             entries = os.listdir(self._contexts_directory)
@@ -104,7 +104,7 @@ class Contexts:
         Raises:
             UsageError: Its name cannot be one.
         """
-        check_name(saved.name)
+        validate_context_name(saved.name)
         import shutil
         import tempfile
 
@@ -124,16 +124,18 @@ class Contexts:
             shutil.rmtree(Path(staging, "old"), ignore_errors=True)
         return self.read(saved.name)
 
-    def renewed(self, saved: SavedContext, *, certificate: bytes, authorities: bytes) -> None:
+    def save_renewed_certificate(
+        self, saved: SavedContext, *, certificate: bytes, authorities: bytes
+    ) -> None:
         """Write a new certificate for the same key, so that any mix of old and new files works."""
         with contextlib.suppress(OSError):  # a lost certificate needs no backup
-            if (old := saved.cert.read_bytes()) != certificate:
-                write_file(saved.folder / _PREVIOUS_CERT_FILE, old)
-        write_file(saved.ca, authorities)
-        write_file(saved.cert, certificate)
-        write_file(saved.folder / _CONTEXT_FILE, _serialize_context(saved))
+            if (old := saved.cert_path.read_bytes()) != certificate:
+                write_file(saved.directory / _PREVIOUS_CERT_FILE, old)
+        write_file(saved.ca_path, authorities)
+        write_file(saved.cert_path, certificate)
+        write_file(saved.directory / _CONTEXT_FILE, _serialize_context(saved))
 
-    def add_hosts(self, name: str, addresses: Sequence[str]) -> None:
+    def add_scheduler_addresses(self, name: str, addresses: Sequence[str]) -> None:
         """Add running schedulers to a context, so that it works when its first one is lost.
 
         Those that it has stay while there is space: they may only be restarting. Errors are
@@ -147,27 +149,31 @@ class Contexts:
             hosts = tuple(dict.fromkeys((saved.hosts[0], *running, *saved.hosts)))[:ADDRESSES_MAX]
             if set(hosts) != set(saved.hosts):
                 write_file(
-                    saved.folder / _CONTEXT_FILE, _serialize_context(replace(saved, hosts=hosts))
+                    saved.directory / _CONTEXT_FILE, _serialize_context(replace(saved, hosts=hosts))
                 )
 
-    def fall_back(self, saved: SavedContext, now_unix_s: float) -> SavedContext:
+    def restore_previous_certificate(self, saved: SavedContext, now_unix_s: float) -> SavedContext:
         """Swap in the previous certificate if only that one is valid now; return the context."""
         from dataclasses import replace
 
-        from dray.access.certificate_info import should_use_previous, valid_until_unix_s
+        from dray.access.certificate_info import should_use_previous_certificate, valid_until_unix_s
 
         with contextlib.suppress(OSError, DrayError):  # the connection reports what is wrong
             previous, authorities = (
-                (saved.folder / _PREVIOUS_CERT_FILE).read_bytes(),
-                saved.ca.read_bytes(),
+                (saved.directory / _PREVIOUS_CERT_FILE).read_bytes(),
+                saved.ca_path.read_bytes(),
             )
-            if should_use_previous(previous, saved.cert.read_bytes(), authorities, now_unix_s):
-                restored = replace(saved, ends_unix_s=valid_until_unix_s(previous))
-                self.renewed(restored, certificate=previous, authorities=authorities)
+            if should_use_previous_certificate(
+                previous, saved.cert_path.read_bytes(), authorities, now_unix_s
+            ):
+                restored = replace(saved, cert_expires_unix_s=valid_until_unix_s(previous))
+                self.save_renewed_certificate(
+                    restored, certificate=previous, authorities=authorities
+                )
                 return restored
         return saved
 
-    def use(self, name: str) -> None:
+    def set_current(self, name: str) -> None:
         """Make a context the default for commands that name no cluster."""
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_file(self._current_file, f"{name}\n".encode())
@@ -178,16 +184,16 @@ class Contexts:
         Raises:
             UsageError: There is none.
         """
-        if name not in self.names():
+        if name not in self.list_names():
             self.read(name)  # raises the error
         import shutil
 
-        if self.in_use() == name:
+        if self.current_name() == name:
             self._current_file.unlink()
         shutil.rmtree(self._contexts_directory / name)
 
 
-def check_name(name: str) -> None:
+def validate_context_name(name: str) -> None:
     """Validate a context name.
 
     Raises:
@@ -228,7 +234,7 @@ def _serialize_context(saved: SavedContext) -> bytes:
     import datetime
     import json
 
-    expiry = datetime.datetime.fromtimestamp(saved.ends_unix_s, datetime.UTC)
+    expiry = datetime.datetime.fromtimestamp(saved.cert_expires_unix_s, datetime.UTC)
     values = {
         "host": [str(host) for host in saved.hosts],
         "cluster": saved.cluster_id,

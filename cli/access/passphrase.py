@@ -9,12 +9,12 @@ from typing import Final
 
 from dray.cli.exit_status import UsageError
 
-__all__ = ["add_passphrase", "passphrase"]
+__all__ = ["add_passphrase_flag", "read_passphrase"]
 
-BYTES_MAX: Final = 4_096
+PASSPHRASE_BYTES_MAX: Final = 4_096
 
 
-def add_passphrase(parser: argparse._ActionsContainer) -> None:
+def add_passphrase_flag(parser: argparse._ActionsContainer) -> None:
     """Add `--passphrase-file` to a parser or an argument group."""
     parser.add_argument(
         "--passphrase-file",
@@ -23,7 +23,7 @@ def add_passphrase(parser: argparse._ActionsContainer) -> None:
     )
 
 
-def passphrase(path: str | None, *, is_new: bool) -> str:
+def read_passphrase(path: str | None, *, is_new: bool) -> str:
     """Return the first line of a file, or prompt for the passphrase.
 
     Args:
@@ -36,7 +36,7 @@ def passphrase(path: str | None, *, is_new: bool) -> str:
     if path is not None:
         try:
             with Path(path).open("rb") as file:
-                return file.readline(BYTES_MAX).decode().rstrip("\r\n")
+                return file.readline(PASSPHRASE_BYTES_MAX).decode().rstrip("\r\n")
         except (OSError, UnicodeDecodeError) as error:
             raise UsageError(f"--passphrase-file: cannot read {path}: {error}") from error
     if not sys.stdin.isatty():

@@ -15,39 +15,48 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from dray.addresses import ADDRESSES_MAX
-from dray.cli.access.contexts import Contexts
+from dray.cli.access.contexts import ContextStore
 from dray.cli.access.saved_context import SavedContext
 
 if TYPE_CHECKING:
     from dray.client import Client
 
-__all__ = ["is_due", "is_misdated", "renew", "start_renewal"]
+__all__ = [
+    "is_outside_validity_period",
+    "is_renewal_due",
+    "renew_context_certificate",
+    "start_background_renewal",
+]
 
 # Certificates last 90 days. Renewing daily distributes a rotated CA to every user.
 RENEW_BEFORE_EXPIRY_S: Final = 89 * 86_400.0
 _VALIDITY_MAX_S: Final = 91 * 86_400.0  # certificates are backdated by one day
 RETRY_INTERVAL_S: Final = 3_600.0  # after any attempt; shorter when expiry is near
-RETRY_FRACTION: Final = 0.1  # of the remaining validity
+RETRY_FRACTION_OF_VALIDITY: Final = 0.1  # of the remaining validity
 _LAST_ATTEMPT_FILE: Final = "renewing"  # its mtime is the time of the last attempt
 
 
-def is_due(saved: SavedContext, now_unix_s: float) -> bool:
+def is_renewal_due(saved: SavedContext, now_unix_s: float) -> bool:
     """Return whether a context should be renewed."""
-    return saved.ends_unix_s - now_unix_s <= RENEW_BEFORE_EXPIRY_S
+    return saved.cert_expires_unix_s - now_unix_s <= RENEW_BEFORE_EXPIRY_S
 
 
-def is_misdated(saved: SavedContext, now_unix_s: float) -> bool:
+def is_outside_validity_period(saved: SavedContext, now_unix_s: float) -> bool:
     """Return whether a context's certificate has expired or may not be valid yet; reads no file."""
-    return not 0 < saved.ends_unix_s - now_unix_s <= _VALIDITY_MAX_S
+    return not 0 < saved.cert_expires_unix_s - now_unix_s <= _VALIDITY_MAX_S
 
 
-def start_renewal(saved: SavedContext, environment: Mapping[str, str], now_unix_s: float) -> None:
+def start_background_renewal(
+    saved: SavedContext, environment: Mapping[str, str], now_unix_s: float
+) -> None:
     """Spawn the renewal process, unless one was tried recently. Blocks only on the disk.
 
     The caller does not wait for the result.
     """
-    marker = saved.folder / _LAST_ATTEMPT_FILE
-    retry_interval_s = min(RETRY_INTERVAL_S, RETRY_FRACTION * (saved.ends_unix_s - now_unix_s))
+    marker = saved.directory / _LAST_ATTEMPT_FILE
+    retry_interval_s = min(
+        RETRY_INTERVAL_S, RETRY_FRACTION_OF_VALIDITY * (saved.cert_expires_unix_s - now_unix_s)
+    )
     try:
         if marker.exists() and 0 <= now_unix_s - marker.stat().st_mtime < retry_interval_s:
             return
@@ -66,7 +75,9 @@ def start_renewal(saved: SavedContext, environment: Mapping[str, str], now_unix_
         os.posix_spawn(sys.executable, command, environment, file_actions=redirections, setpgroup=0)
 
 
-async def renew(client: Client, saved: SavedContext, contexts: Contexts) -> SavedContext:
+async def renew_context_certificate(
+    client: Client, saved: SavedContext, contexts: ContextStore
+) -> SavedContext:
     """Get and save a new certificate, and refresh the scheduler addresses and the user's role.
 
     Args:
@@ -79,12 +90,12 @@ async def renew(client: Client, saved: SavedContext, contexts: Contexts) -> Save
     """
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-    from dray.access.authority import PrivateKey, certificate_request, valid_until_unix_s
+    from dray.access.authority import PrivateKey, create_csr, valid_until_unix_s
     from dray.cli.views.text import enum_name
 
-    key = load_pem_private_key(await asyncio.to_thread(saved.key.read_bytes), None)
+    key = load_pem_private_key(await asyncio.to_thread(saved.key_path.read_bytes), None)
     assert isinstance(key, PrivateKey), "a key that `dray login` did not make"
-    reply = await client.renew_certificate(certificate_request(key))
+    reply = await client.renew_certificate(create_csr(key))
     status = await client.get_status()
     addresses = [
         scheduler.address for scheduler in status.schedulers if scheduler.address is not None
@@ -97,10 +108,10 @@ async def renew(client: Client, saved: SavedContext, contexts: Contexts) -> Save
         hosts=tuple(dict.fromkeys((saved.hosts[0], *(addresses or saved.hosts))))[:ADDRESSES_MAX],
         role=enum_name(account.role) if account else saved.role,
         projects=account.projects if account else saved.projects,
-        ends_unix_s=valid_until_unix_s(reply.certificate),
+        cert_expires_unix_s=valid_until_unix_s(reply.certificate),
     )
     await asyncio.to_thread(
-        contexts.renewed,
+        contexts.save_renewed_certificate,
         changed,
         certificate=reply.certificate,
         authorities=reply.authorities,

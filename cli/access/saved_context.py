@@ -21,8 +21,8 @@ class SavedContext:
         user: The user's name in the cluster.
         role: The user's role, as of the last login or renewal.
         projects: The projects that a deployer may change.
-        ends_unix_s: When the certificate expires.
-        folder: The directory that holds the context's files.
+        cert_expires_unix_s: When the certificate expires.
+        directory: The directory that holds the context's files.
     """
 
     name: str
@@ -31,20 +31,20 @@ class SavedContext:
     user: str = ""
     role: str = ""
     projects: tuple[str, ...] = ()
-    ends_unix_s: float = 0.0
-    folder: Path = Path()
+    cert_expires_unix_s: float = 0.0
+    directory: Path = Path()
 
     @property
-    def cert(self) -> Path:
+    def cert_path(self) -> Path:
         """The certificate."""
-        return self.folder / "cert.pem"
+        return self.directory / "cert.pem"
 
     @property
-    def key(self) -> Path:
+    def key_path(self) -> Path:
         """Its private key."""
-        return self.folder / "key.pem"
+        return self.directory / "key.pem"
 
     @property
-    def ca(self) -> Path:
+    def ca_path(self) -> Path:
         """The cluster's CA certificates; the first is the signing CA."""
-        return self.folder / "ca.pem"
+        return self.directory / "ca.pem"

@@ -7,7 +7,7 @@ from typing import Final
 
 from dray.access.authority import valid_until_unix_s
 from dray.addresses import ADDRESSES_MAX, HostPort
-from dray.cli.access.contexts import Contexts
+from dray.cli.access.contexts import ContextStore
 from dray.cli.access.saved_context import SavedContext
 from dray.cli.exit_status import UsageError
 from dray.cli.views.text import enum_name
@@ -16,14 +16,14 @@ from dray.errors import DrayError
 from dray.tls import Tls
 from dray.views import User
 
-__all__ = ["fetch_user", "save_access"]
+__all__ = ["fetch_user", "save_login_context"]
 
 _HOST_CHARS_IN_NAME_MAX: Final = 60  # characters of a host in a context's name
 _CLIENT_TIMEOUTS: Final = ClientLimits(call_s=5.0, attempt_s=5.0, unreachable_s=3.0)
 
 
-def save_access(
-    contexts: Contexts,
+def save_login_context(
+    contexts: ContextStore,
     hosts: Sequence[HostPort],
     tls: Tls,
     *,
@@ -57,7 +57,7 @@ def save_access(
         valid_until_unix_s(tls.cert),
     )
     saved = contexts.save(saved, certificate=tls.cert, private_key=tls.key, authorities=tls.ca)
-    contexts.use(saved.name)
+    contexts.set_current(saved.name)
     return saved
 
 
@@ -74,10 +74,10 @@ async def fetch_user(hosts: Sequence[HostPort], tls: Tls, name: str) -> User | N
     return next((user for user in users if user.name == name), None)
 
 
-def _choose_context_name(contexts: Contexts, host: str, user: str, cluster_id: str) -> str:
+def _choose_context_name(contexts: ContextStore, host: str, user: str, cluster_id: str) -> str:
     """Choose a context name that does not replace the context of another cluster or user."""
     taken = set()
-    for name in contexts.names():
+    for name in contexts.list_names():
         try:
             existing = contexts.read(name)
         except UsageError:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import JoinToken
 
-__all__ = ["CreatedToken", "create_token", "read_ca_key"]
+__all__ = ["CreatedToken", "create_token", "read_ca_public_key"]
 
 _COMMAND_TEMPLATE_BY_KIND: Final = {
     TokenKind.WORKER: "dray join {address} --token {token}",
@@ -36,12 +36,12 @@ class CreatedToken:
     """A new token.
 
     Attributes:
-        text: The secret token string; the cluster does not store it.
+        secret_text: The secret token string; the cluster does not store it.
         token: The cluster's record of the token.
         command: The command to run on the other host.
     """
 
-    text: str
+    secret_text: str
     token: JoinToken
     command: str
 
@@ -50,7 +50,7 @@ class CreatedToken:
         return f"CreatedToken({self.token!r})"
 
 
-def read_ca_key(context: Context) -> PublicKey:
+def read_ca_public_key(context: Context) -> PublicKey:
     """Return the public key of the cluster's signing CA. Blocks on the disk.
 
     Raises:
@@ -99,7 +99,7 @@ async def create_token(
     assert reply.token is not None, "a token without what is kept of it"
     # The CA may have been rotated since this host got its certificate.
     text = dataclasses.replace(
-        token, authority=_first_public_key(reply.authority) or authority
+        token, ca_public_key=_first_public_key(reply.authority) or authority
     ).text
     address = await _find_reachable_scheduler_address(client, hosts)
     return CreatedToken(

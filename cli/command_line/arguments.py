@@ -10,22 +10,24 @@ from dray.cli.settings import OutputFormat
 from dray.errors import InvalidRequest
 
 __all__ = [
-    "add_compose",
+    "add_compose_flags",
     "add_compose_load_flags",
-    "add_format",
+    "add_format_flag",
     "add_wait_flags",
-    "duration_s",
+    "parse_duration_s",
     "parse_past_time",
+    "parse_revision",
+    "parse_scale_argument",
     "parse_time",
-    "revision",
-    "scale",
 ]
 
-WAIT_DEFAULT: Final = "5m"
-UNIX_S_MAX: Final = 9_000_000_000  # the year 2255; milliseconds, taken for seconds, are beyond it
+DEFAULT_WAIT_TIMEOUT: Final = "5m"
+TIMESTAMP_UNIX_S_MAX: Final = (
+    9_000_000_000  # the year 2255; milliseconds, taken for seconds, are beyond it
+)
 
 
-def duration_s(text: str) -> float:
+def parse_duration_s(text: str) -> float:
     """Return the seconds of an argument such as 1m30s; a bare number is seconds, too."""
     from dray.units import parse_duration
 
@@ -51,7 +53,8 @@ def parse_time(text: str, now_s: float) -> float:
         now_s: The wall clock.
 
     Raises:
-        argparse.ArgumentTypeError: It is none of them, or before 1970 or beyond `UNIX_S_MAX`.
+        argparse.ArgumentTypeError: It is none of them, or before 1970 or beyond
+        `TIMESTAMP_UNIX_S_MAX`.
     """
     import datetime
 
@@ -65,7 +68,7 @@ def parse_time(text: str, now_s: float) -> float:
         unix_s = float(text) if is_number else datetime.datetime.fromisoformat(text).timestamp()
     except (ValueError, OverflowError):
         unix_s = -1.0
-    if not 0 <= unix_s <= UNIX_S_MAX:
+    if not 0 <= unix_s <= TIMESTAMP_UNIX_S_MAX:
         raise argparse.ArgumentTypeError(
             f"{text[:40]!r} is not a time: write 10m (ago), 2026-01-31T15:04:05 (here, or with a "
             "zone: …Z, …+02:00) or a Unix time in seconds"
@@ -73,14 +76,14 @@ def parse_time(text: str, now_s: float) -> float:
     return unix_s
 
 
-def revision(text: str) -> int:
+def parse_revision(text: str) -> int:
     """Return the number of a revision."""
     if not text.isdecimal() or len(text) > 18:
         raise argparse.ArgumentTypeError(f"{text[:40]!r} is not a revision")
     return int(text)
 
 
-def scale(text: str) -> tuple[str, int]:
+def parse_scale_argument(text: str) -> tuple[str, int]:
     """Return the service and the number of `SERVICE=REPLICAS`."""
     name, _, number = text.partition("=")
     if not name or not number.isdecimal() or len(number) > 9:
@@ -90,7 +93,7 @@ def scale(text: str) -> tuple[str, int]:
     return name, int(number)
 
 
-def add_format(parser: argparse.ArgumentParser, *formats: OutputFormat) -> None:
+def add_format_flag(parser: argparse.ArgumentParser, *formats: OutputFormat) -> None:
     """Add `--format`.
 
     Args:
@@ -111,7 +114,7 @@ def add_compose_load_flags(
         parser.add_argument(f"--{flag}", dest=name, action="append", metavar=metavar, help=text)
 
 
-def add_compose(parser: argparse.ArgumentParser) -> None:
+def add_compose_flags(parser: argparse.ArgumentParser) -> None:
     """Add the `docker compose` flags that select and load a project."""
     parser.add_argument(
         "-f",
@@ -140,8 +143,8 @@ def add_wait_flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-d", "--detach", action="store_true", help="do not wait for the result")
     parser.add_argument(
         "--timeout",
-        type=duration_s,
-        default=duration_s(WAIT_DEFAULT),
+        type=parse_duration_s,
+        default=parse_duration_s(DEFAULT_WAIT_TIMEOUT),
         metavar="DURATION",
-        help=f"how long to wait; the operation continues afterwards (default: {WAIT_DEFAULT})",
+        help=f"how long to wait; the operation continues afterwards (default: {DEFAULT_WAIT_TIMEOUT})",
     )

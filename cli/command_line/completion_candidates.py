@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from dray.cli.context import Context
     from dray.client import Client
 
-__all__ = ["KINDS", "completion_kind", "names"]
+__all__ = ["CANDIDATE_LISTERS_BY_KIND", "kind_of_next_argument", "list_candidates"]
 
 RESPONSE_TIMEOUT_S: Final = 1.0  # short, because the user is waiting after pressing Tab
 _T = TypeVar("_T")
@@ -26,8 +26,8 @@ _T = TypeVar("_T")
 _SHELL_SAFE_NAME: Final = re.compile(r"[\w./:@-]+")
 
 
-def completion_kind(words: Sequence[str]) -> str:
-    """Return the key of `KINDS` for the next word; empty for a file or anything else.
+def kind_of_next_argument(words: Sequence[str]) -> str:
+    """Return the key of `CANDIDATE_LISTERS_BY_KIND` for the next word; empty for a file or anything else.
 
     Args:
         words: The command line before the word that is completed, without `dray`.
@@ -79,9 +79,13 @@ _KIND_BY_METAVAR: Final = {
 }
 
 
-def names(context: Context, kind: str) -> list[str]:
+def list_candidates(context: Context, kind: str) -> list[str]:
     """Return the existing names of a kind, except those with shell metacharacters."""
-    return sorted(filter(_SHELL_SAFE_NAME.fullmatch, KINDS[kind](context))) if kind in KINDS else []
+    return (
+        sorted(filter(_SHELL_SAFE_NAME.fullmatch, CANDIDATE_LISTERS_BY_KIND[kind](context)))
+        if kind in CANDIDATE_LISTERS_BY_KIND
+        else []
+    )
 
 
 def _query_cluster(context: Context, query: Callable[[Client], Awaitable[_T]]) -> _T:
@@ -92,25 +96,25 @@ def _query_cluster(context: Context, query: Callable[[Client], Awaitable[_T]]) -
     """
     import asyncio
 
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
 
     async def in_time(client: Client) -> _T:
         async with asyncio.timeout(RESPONSE_TIMEOUT_S):
             return await query(client)
 
     try:
-        return ask(context, in_time)
+        return call_cluster(context, in_time)
     except TimeoutError as error:
         raise Unavailable("the request to the cluster timed out") from error
 
 
 def _list_services(context: Context) -> list[str]:
     """Return the local Compose file's services, or else the cluster's as PROJECT/SERVICE."""
-    from dray.cli.command_line.targets import local_services
+    from dray.cli.command_line.targets import list_compose_file_services
     from dray.cli.exit_status import UsageError
 
     try:
-        return local_services(context)
+        return list_compose_file_services(context)
     except UsageError:
         services = _query_cluster(context, lambda client: client.list_services()).services
         return [f"{service.record.project}/{service.record.spec.name}" for service in services]
@@ -149,7 +153,7 @@ def _list_volumes(context: Context) -> list[str]:
     from dray.cli.storage.inventory import fetch_inventory
 
     async def of(client: Client) -> set[str]:
-        storages = (await fetch_inventory(client)).nodes.values()
+        storages = (await fetch_inventory(client)).storage_by_node.values()
         return {
             volume_display_name(volume)
             for storage in storages
@@ -175,12 +179,12 @@ def _list_projects(context: Context) -> list[str]:
 
 
 def _list_contexts(context: Context) -> list[str]:
-    from dray.cli.access.contexts import Contexts, config_directory
+    from dray.cli.access.contexts import ContextStore, config_directory
 
-    return list(Contexts(config_directory(dict(context.settings.environment))).names())
+    return list(ContextStore(config_directory(dict(context.settings.environment))).list_names())
 
 
-KINDS: Final[Mapping[str, Callable[[Context], list[str]]]] = {
+CANDIDATE_LISTERS_BY_KIND: Final[Mapping[str, Callable[[Context], list[str]]]] = {
     "services": _list_services,
     "tasks": _list_tasks,
     "nodes": _list_nodes,

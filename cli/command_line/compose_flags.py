@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-__all__ = ["hint_for"]
+__all__ = ["hint_for_unknown_flags"]
 
 _GRACE_PERIOD_HINT: Final = (
     "`stop_grace_period` in the file sets how long a container may take to stop"
@@ -55,7 +55,7 @@ _HINTS_BY_VERB_AND_FLAG: Final[Mapping[str, Mapping[str, str]]] = {
 }
 
 
-def hint_for(verb: str, unknown: Sequence[str]) -> str:
+def hint_for_unknown_flags(verb: str, unknown: Sequence[str]) -> str:
     """Return a hint for flags that a command does not have.
 
     Args:

@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-__all__ = ["EXAMPLES", "HEADING", "examples_of", "format_examples"]
+__all__ = ["EXAMPLES", "EXAMPLES_HEADING", "examples_of", "format_examples"]
 
-HEADING: Final = "examples:"
+EXAMPLES_HEADING: Final = "examples:"
 
 EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
     "up": {

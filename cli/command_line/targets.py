@@ -17,18 +17,18 @@ from dray.cli.context import Context
 from dray.cli.exit_status import UsageError
 
 __all__ = [
-    "NoProject",
+    "NoProjectError",
     "ServiceTarget",
-    "add_project",
-    "explicit_project",
-    "local_services",
+    "add_project_flags",
+    "list_compose_file_services",
     "parse_services",
     "parse_target",
+    "project_from_flags",
     "resolve_project",
 ]
 
 
-class NoProject(UsageError):
+class NoProjectError(UsageError):
     """Neither the command line, the environment nor a Compose file names a project."""
 
 
@@ -41,7 +41,7 @@ class ServiceTarget:
     slot: int = 0
 
 
-def add_project(
+def add_project_flags(
     parser: argparse.ArgumentParser,
     *,
     has_short_file: bool = True,
@@ -91,8 +91,8 @@ def parse_target(
     if not project:
         try:
             project = resolve_project(args, context)
-        except NoProject as error:
-            raise NoProject(
+        except NoProjectError as error:
+            raise NoProjectError(
                 f"cannot determine the project of the service {service!r}: there is no "
                 "Compose file here",
                 hint=f"write PROJECT/{rest}, or add -p PROJECT",
@@ -131,7 +131,7 @@ def resolve_project(args: argparse.Namespace, context: Context) -> str:
     return name or _project_name_from_file(args, environment)
 
 
-def explicit_project(args: argparse.Namespace, context: Context) -> str:
+def project_from_flags(args: argparse.Namespace, context: Context) -> str:
     """Return the project that the flags select; empty if no such flag is given.
 
     Raises:
@@ -141,7 +141,7 @@ def explicit_project(args: argparse.Namespace, context: Context) -> str:
     return resolve_project(args, context) if has_flags else ""
 
 
-def local_services(context: Context) -> list[str]:
+def list_compose_file_services(context: Context) -> list[str]:
     """Return the services of the Compose file here or above.
 
     Raises:
@@ -159,7 +159,9 @@ def _read_compose_config(
     args: argparse.Namespace, environment: dict[str, str]
 ) -> Mapping[str, Any]:
     """Return the canonical config of the selected Compose file."""
-    from dray.cli.compose.files import load_request  # brings the loader of Compose files: 30 ms
+    from dray.cli.compose.files import (
+        build_load_request,  # brings the loader of Compose files: 30 ms
+    )
     from dray.compose.canonical.config import read_project
     from dray.files import DiskFiles
 
@@ -173,9 +175,9 @@ def _read_compose_config(
         allow_ignored=True,
     )
     try:
-        request = load_request(flags, environment, str(Path.cwd()), files)
+        request = build_load_request(flags, environment, str(Path.cwd()), files)
     except UsageError as error:
-        raise NoProject(
+        raise NoProjectError(
             "cannot determine the project: there is no Compose file here",
             hint="name it with -p PROJECT, or write PROJECT/SERVICE",
         ) from error

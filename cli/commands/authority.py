@@ -10,7 +10,7 @@ import argparse
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from dray.cli.command_line.arguments import add_format
+from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -22,7 +22,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     actions: Any = parser.add_subparsers(
         title="actions", metavar="ACTION", dest="action", required=True
     )
-    add_format(actions.add_parser("show", help="list the CAs, and who still needs an old one"))
+    add_format_flag(actions.add_parser("show", help="list the CAs, and who still needs an old one"))
     replace = actions.add_parser(
         "replace",
         help=("create a new CA; nodes and users renew their certificates automatically"),
@@ -45,26 +45,26 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _show_cas(_args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.views.authority import AuthorityView
     from dray.clock import SystemClock
 
-    reply = ask(context, lambda client: client.get_authority())
-    context.show(AuthorityView(reply, SystemClock().unix_s()))
+    reply = call_cluster(context, lambda client: client.get_authority())
+    context.print_result(AuthorityView(reply, SystemClock().unix_s()))
     return ExitCode.CONVERGED
 
 
 def _rotate_ca(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.access.contexts import Contexts, config_directory
-    from dray.cli.access.renewal import renew
-    from dray.cli.connection import ask
+    from dray.cli.access.contexts import ContextStore, config_directory
+    from dray.cli.access.renewal import renew_context_certificate
+    from dray.cli.connection import call_cluster
     from dray.cli.exit_status import UsageError
     from dray.cli.views.text import pluralize
 
     if args.force and not args.finish:
         raise UsageError("--force requires --finish")
     if not args.finish:
-        replaced = ask(context, lambda client: client.replace_authority())
+        replaced = call_cluster(context, lambda client: client.replace_authority())
         new = replaced.authorities[0]
         print(f"CA {new.authority_id}: signs new certificates from now on", file=context.out)
         if replaced.managers:
@@ -80,9 +80,9 @@ def _rotate_ca(args: argparse.Namespace, context: Context) -> ExitCode:
         )
         return ExitCode.CONVERGED
     if (saved := context.settings.context) is not None:  # renew first, or this user is locked out
-        contexts = Contexts(config_directory(dict(context.settings.environment)))
-        ask(context, lambda client: renew(client, saved, contexts))
-    reply = ask(context, lambda client: client.retire_authorities(force=args.force))
+        contexts = ContextStore(config_directory(dict(context.settings.environment)))
+        call_cluster(context, lambda client: renew_context_certificate(client, saved, contexts))
+    reply = call_cluster(context, lambda client: client.retire_authorities(force=args.force))
     print(f"CA {reply.authorities[0].authority_id}: the only trusted one", file=context.out)
     if reply.nodes:
         context.warn(f"these nodes have to join again: {', '.join(reply.nodes)}")

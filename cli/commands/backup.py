@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.access.passphrase import add_passphrase, passphrase
+from dray.cli.access.passphrase import add_passphrase_flag, read_passphrase
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
@@ -26,7 +26,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="in a directory: keep only the newest COUNT backups",
     )
     secret = parser.add_mutually_exclusive_group()
-    add_passphrase(secret)
+    add_passphrase_flag(secret)
     secret.add_argument(
         "--key-file",
         metavar="PATH",
@@ -38,16 +38,16 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Write the backup, then remove older ones if that was asked for."""
     from pathlib import Path
 
-    from dray.cli.views.text import bytes_text
+    from dray.cli.views.text import format_size
     from dray.clock import SystemClock
-    from dray.host.layout import Layout
+    from dray.host.layout import HostLayout
     from dray.host.store.backup import (
-        backup,
-        backup_name,
+        backup_file_name,
         prune_backups,
         remove_partial_backups,
+        write_backup,
     )
-    from dray.host.store.encryption import Secret
+    from dray.host.store.encryption import BackupSecret
     from dray.host.store.key_file import read_key_file
 
     now_s = SystemClock().unix_s()
@@ -55,16 +55,16 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     is_directory = path.is_dir()
     if args.keep is not None and (args.keep < 1 or not is_directory):
         raise UsageError("--keep needs a directory, and a number above 0")
-    secret: Secret
+    secret: BackupSecret
     if args.key_file is not None:
         secret = read_key_file(Path(args.key_file))
     else:
-        secret = passphrase(args.passphrase_file, is_new=True)
+        secret = read_passphrase(args.passphrase_file, is_new=True)
     if args.keep is not None:
         remove_partial_backups(path, now_s)
-    file = path / backup_name(now_s) if is_directory else path
-    backup(file, secret, Layout(), now_s)
-    print(f"{file}: {bytes_text(file.stat().st_size)}", file=context.out)
+    file = path / backup_file_name(now_s) if is_directory else path
+    write_backup(file, secret, HostLayout(), now_s)
+    print(f"{file}: {format_size(file.stat().st_size)}", file=context.out)
     if args.keep is not None:
         for removed in prune_backups(path, args.keep, file):
             print(f"{removed}: removed", file=context.out)

@@ -6,7 +6,11 @@ import argparse
 from collections.abc import Mapping
 from typing import Final
 
-from dray.cli.command_line.completion_candidates import KINDS, completion_kind, names
+from dray.cli.command_line.completion_candidates import (
+    CANDIDATE_LISTERS_BY_KIND,
+    kind_of_next_argument,
+    list_candidates,
+)
 from dray.cli.context import Context
 from dray.cli.daemons import DAEMON_ACTIONS
 from dray.cli.exit_status import ExitCode
@@ -87,7 +91,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
     parser.add_argument(
         "shell",
-        choices=["bash", "zsh", "fish", "names", *KINDS],
+        choices=["bash", "zsh", "fish", "names", *CANDIDATE_LISTERS_BY_KIND],
         help="the shell; or, for its script, a kind of names, or the words typed so far",
     )
     parser.add_argument("words", nargs=argparse.REMAINDER, metavar="WORD …", help="with `names`")
@@ -95,23 +99,23 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Print the script, or names."""
-    if args.shell == "names" or args.shell in KINDS:
-        kind = completion_kind(args.words) if args.shell == "names" else args.shell
-        context.out.writelines(f"{name}\n" for name in names(context, kind))
+    if args.shell == "names" or args.shell in CANDIDATE_LISTERS_BY_KIND:
+        kind = kind_of_next_argument(args.words) if args.shell == "names" else args.shell
+        context.out.writelines(f"{name}\n" for name in list_candidates(context, kind))
         return ExitCode.CONVERGED
-    from dray.cli.app import VERBS, actions_of, help_of
+    from dray.cli.app import VERBS, action_help_by_name, format_verb_help
 
     quoted = {verb: text.replace("'", "’") for verb, text in VERBS.items()}
     options: dict[tuple[str, ...], list[str]] = {}
     actions = {"scheduler": list(DAEMON_ACTIONS)}
     for verb in VERBS:
-        if action_helps := actions_of(verb):
+        if action_helps := action_help_by_name(verb):
             actions[verb] = list(action_helps)
             # Before the command's own options: the first matching pattern wins.
             options |= {
                 (verb, action): _find_long_options(text) for action, text in action_helps.items()
             }
-        options[verb,] = _find_long_options(help_of(verb))
+        options[verb,] = _find_long_options(format_verb_help(verb))
     if args.shell == "fish":
         context.out.write(_build_fish_script(quoted, actions, options))
         return ExitCode.CONVERGED
@@ -131,9 +135,9 @@ def _find_long_options(text: str) -> list[str]:
     """Return the long options that appear in a help text."""
     import re
 
-    from dray.cli.command_line.examples import HEADING
+    from dray.cli.command_line.examples import EXAMPLES_HEADING
 
-    arguments = text.partition(f"\n{HEADING}\n")[0]  # examples name other actions' options
+    arguments = text.partition(f"\n{EXAMPLES_HEADING}\n")[0]  # examples name other actions' options
     return sorted(set(re.findall(r"(?<![\w-])--[a-z][a-z-]*[a-z]", arguments)))
 
 

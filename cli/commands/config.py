@@ -11,22 +11,22 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dray.cli.command_line.arguments import add_compose, add_format
+from dray.cli.command_line.arguments import add_compose_flags, add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.cli.settings import OutputFormat
 
 if TYPE_CHECKING:
     from dray.compose import LoadRequest, Problem
-    from dray.compose.canonical.config import Canonical, ReadResult
+    from dray.compose.canonical.config import CanonicalProject, ReadResult
 
 __all__ = ["add_arguments", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
-    add_compose(parser)
-    add_format(parser, OutputFormat.YAML, OutputFormat.JSON)
+    add_compose_flags(parser)
+    add_format_flag(parser, OutputFormat.YAML, OutputFormat.JSON)
     parser.add_argument("--no-interpolate", action="store_true", help="do not replace variables")
     parser.add_argument(
         "--deployed",
@@ -75,30 +75,30 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 def _print_deployed_project(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.command_line.targets import resolve_project
-    from dray.cli.compose.deployed import fetch_deployed
-    from dray.cli.connection import ask
-    from dray.cli.console.render import show_plain
-    from dray.compose.canonical.yaml_output import escape_dollars, yaml_text
-    from dray.compose.export import export_project, hide_values
+    from dray.cli.compose.deployed import fetch_deployed_spec
+    from dray.cli.connection import call_cluster
+    from dray.cli.console.render import write_json_or_yaml
+    from dray.compose.canonical.yaml_output import dump_config_yaml, escape_dollars
+    from dray.compose.export import export_project, hide_sensitive_values
 
     if args.quiet or args.check or args.hash is not None or args.no_interpolate:
         raise UsageError(
             "--deployed cannot be combined with --quiet, --check, --hash or --no-interpolate"
         )
     project = args.deployed or resolve_project(args, context)
-    spec, notes = ask(context, lambda client: fetch_deployed(client, project))
+    spec, notes = call_cluster(context, lambda client: fetch_deployed_spec(client, project))
     config = export_project(spec)
     if args.services or args.images or args.volumes:
         _print_config(config, args, context)
     else:
         is_json = context.settings.output_format is OutputFormat.JSON
         config = config if is_json else escape_dollars(config)
-        if not args.show_values and hide_values(config):
+        if not args.show_values and hide_sensitive_values(config):
             notes.append("environment values and password hashes are hidden; add --show-values")
         if is_json:
-            show_plain(config, OutputFormat.JSON, context.out)
+            write_json_or_yaml(config, OutputFormat.JSON, context.out)
         else:
-            context.out.write(yaml_text(config, escape=False))
+            context.out.write(dump_config_yaml(config, escape=False))
     for note in notes:
         context.warn(note)
     return ExitCode.CONVERGED
@@ -107,13 +107,13 @@ def _print_deployed_project(args: argparse.Namespace, context: Context) -> ExitC
 def _print_compose_files(args: argparse.Namespace, context: Context) -> ExitCode:
     from dataclasses import replace
 
-    from dray.cli.compose.files import load_request
+    from dray.cli.compose.files import build_load_request
     from dray.compose.canonical.config import read_project
     from dray.files import DiskFiles
 
     files = DiskFiles()
     environment = dict(context.settings.environment)
-    request = load_request(args, environment, str(Path.cwd()), files)
+    request = build_load_request(args, environment, str(Path.cwd()), files)
     request = replace(request, interpolate=not args.no_interpolate)
     reading = read_project(request, files)
     canonical = reading.canonical
@@ -140,7 +140,7 @@ def _report_errors(problems: Iterable[Problem], context: Context) -> ExitCode:
 
 def _validate_project(
     reading: ReadResult,
-    canonical: Canonical,
+    canonical: CanonicalProject,
     request: LoadRequest,
     context: Context,
     *,
@@ -152,28 +152,32 @@ def _validate_project(
     Unsupported keys do not keep a project from being printed; only `--check` and `--quiet` fail on
     them.
     """
-    from dray.compose.loading import problems_of, project_of, refusals_of
+    from dray.compose.loading import collect_deploy_errors, collect_load_errors, convert_to_project
 
-    projected = project_of(reading, request)
-    if problems := problems_of(reading, projected):
+    projected = convert_to_project(reading, request)
+    if problems := collect_load_errors(reading, projected):
         status = _report_errors(problems, context)
         if is_full:
             reported_paths = {problem.path for problem in problems}
             _print_refusals(
-                (refusal for refusal in projected.refusals if refusal.path not in reported_paths),
+                (
+                    refusal
+                    for refusal in projected.unsupported_keys
+                    if refusal.path not in reported_paths
+                ),
                 context,
             )
         return status
     for problem in canonical.warnings:
         context.warn(f"warning: {problem}")
-    for problem in projected.ignored if says_ignored else ():
+    for problem in projected.ignored_keys if says_ignored else ():
         context.warn(f"ignored: {problem}")
-    refused = refusals_of(projected) if is_full else ()
+    refused = collect_deploy_errors(projected) if is_full else ()
     if is_full and not refused:
-        from dray.cli.compose.offline_checks import mount_warnings, request_refusals
+        from dray.cli.compose.offline_checks import find_mount_problems, find_request_problems
 
-        refused = request_refusals(projected.project, canonical)
-        for problem in mount_warnings(projected.project, canonical, request):
+        refused = find_request_problems(projected.project, canonical)
+        for problem in find_mount_problems(projected.project, canonical, request):
             context.warn(f"warning: unless the service runs on this host: {problem}")
     _print_refusals(refused, context)
     return ExitCode.REFUSED if refused else ExitCode.CONVERGED
@@ -198,14 +202,14 @@ def _print_config(config: Mapping[str, Any], args: argparse.Namespace, context: 
     elif args.hash is not None:
         _print_lines(context, _service_hash_lines(config, args.hash))
     else:
-        from dray.cli.console.render import show_plain
+        from dray.cli.console.render import write_json_or_yaml
         from dray.compose.canonical.shape import json_view
-        from dray.compose.canonical.yaml_output import yaml_text
+        from dray.compose.canonical.yaml_output import dump_config_yaml
 
         if context.settings.output_format is OutputFormat.JSON:
-            show_plain(json_view(config), OutputFormat.JSON, context.out)
+            write_json_or_yaml(json_view(config), OutputFormat.JSON, context.out)
         else:
-            context.out.write(yaml_text(config, escape=not args.no_interpolate))
+            context.out.write(dump_config_yaml(config, escape=not args.no_interpolate))
 
 
 def _print_lines(context: Context, lines: list[str]) -> None:

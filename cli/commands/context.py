@@ -9,8 +9,8 @@ import argparse
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from dray.cli.access.contexts import Contexts, config_directory
-from dray.cli.command_line.arguments import add_format
+from dray.cli.access.contexts import ContextStore, config_directory
+from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
@@ -22,12 +22,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     actions: Any = parser.add_subparsers(
         title="actions", metavar="ACTION", dest="action", required=True
     )
-    add_format(actions.add_parser("ls", help="list the clusters that you have logged in to"))
+    add_format_flag(actions.add_parser("ls", help="list the clusters that you have logged in to"))
     use = actions.add_parser("use", help="use this cluster from now on")
     use.add_argument("name", metavar="NAME")
     show = actions.add_parser("show", help="show the current context, or another one")
     show.add_argument("name", nargs="?", metavar="NAME")
-    add_format(show)
+    add_format_flag(show)
     renew = actions.add_parser(
         "renew", help="renew your certificate now; commands also renew it once a day"
     )
@@ -38,13 +38,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
-    contexts = Contexts(config_directory(dict(context.settings.environment)))
+    contexts = ContextStore(config_directory(dict(context.settings.environment)))
     return _HANDLERS_BY_ACTION[args.action](args, context, contexts)
 
 
-def _list_contexts(_args: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
+def _list_contexts(_args: argparse.Namespace, context: Context, contexts: ContextStore) -> ExitCode:
     saved_contexts = []
-    for name in contexts.names():
+    for name in contexts.list_names():
         try:
             saved_contexts.append(contexts.read(name))
         except UsageError as error:
@@ -58,14 +58,14 @@ def _print_contexts(saved_contexts: list[Any], context: Context) -> None:
     from dray.clock import SystemClock
 
     current = context.settings.context
-    context.show(
+    context.print_result(
         ContextsView(saved_contexts, current.name if current else "", SystemClock().unix_s())
     )
 
 
-def _use_context(args: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
+def _use_context(args: argparse.Namespace, context: Context, contexts: ContextStore) -> ExitCode:
     saved = contexts.read(args.name)
-    contexts.use(saved.name)
+    contexts.set_current(saved.name)
     print(f"context {saved.name}: in use", file=context.out)
     for variable in ("DRAY_CONTEXT", "DRAY_HOST", "DRAY_TLS_CERT"):
         if dict(context.settings.environment).get(variable):
@@ -73,7 +73,7 @@ def _use_context(args: argparse.Namespace, context: Context, contexts: Contexts)
     return ExitCode.CONVERGED
 
 
-def _select_context(args: argparse.Namespace, context: Context, contexts: Contexts) -> Any:
+def _select_context(args: argparse.Namespace, context: Context, contexts: ContextStore) -> Any:
     """Return the named context, or the current one."""
     if args.name:
         return contexts.read(args.name)
@@ -84,16 +84,16 @@ def _select_context(args: argparse.Namespace, context: Context, contexts: Contex
     return context.settings.context
 
 
-def _show_context(args: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
+def _show_context(args: argparse.Namespace, context: Context, contexts: ContextStore) -> ExitCode:
     _print_contexts([_select_context(args, context, contexts)], context)
     return ExitCode.CONVERGED
 
 
-def _renew_context(args: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
+def _renew_context(args: argparse.Namespace, context: Context, contexts: ContextStore) -> ExitCode:
     import dataclasses
 
-    from dray.cli.access.renewal import renew
-    from dray.cli.connection import ask
+    from dray.cli.access.renewal import renew_context_certificate
+    from dray.cli.connection import call_cluster
     from dray.cli.views.text import format_timestamp
 
     saved = _select_context(args, context, contexts)
@@ -102,24 +102,26 @@ def _renew_context(args: argparse.Namespace, context: Context, contexts: Context
     settings = dataclasses.replace(
         context.settings,
         hosts=saved.hosts,
-        tls_cert=saved.cert,
-        tls_key=saved.key,
-        tls_ca=saved.ca,
+        tls_cert=saved.cert_path,
+        tls_key=saved.key_path,
+        tls_ca=saved.ca_path,
         context=saved,
         problem=None,
     )
-    changed = ask(
+    changed = call_cluster(
         dataclasses.replace(context, settings=settings),
-        lambda client: renew(client, saved, contexts),
+        lambda client: renew_context_certificate(client, saved, contexts),
     )
     print(
-        f"context {saved.name}: renewed until {format_timestamp(changed.ends_unix_s)}",
+        f"context {saved.name}: renewed until {format_timestamp(changed.cert_expires_unix_s)}",
         file=context.out,
     )
     return ExitCode.CONVERGED
 
 
-def _remove_contexts(args: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
+def _remove_contexts(
+    args: argparse.Namespace, context: Context, contexts: ContextStore
+) -> ExitCode:
     for name in args.names:
         contexts.remove(name)
         print(f"context {name}: removed", file=context.out)
@@ -127,7 +129,7 @@ def _remove_contexts(args: argparse.Namespace, context: Context, contexts: Conte
 
 
 _HANDLERS_BY_ACTION: Final[
-    Mapping[str, Callable[[argparse.Namespace, Context, Contexts], ExitCode]]
+    Mapping[str, Callable[[argparse.Namespace, Context, ContextStore], ExitCode]]
 ] = {
     "ls": _list_contexts,
     "use": _use_context,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.arguments import add_format
+from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -18,18 +18,24 @@ __all__ = ["add_arguments", "run"]
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
-    add_format(parser)
+    add_format_flag(parser)
 
 
 def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the costs, from the nodes' `price` labels."""
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.settings import OutputFormat
 
-    view = ask(context, _fetch_costs)
-    context.show(view)
-    if view.spare and context.settings.output_format in (None, OutputFormat.TABLE):
-        names, saves = ", ".join(sorted(view.spare)), sum(view.spare.values())
+    view = call_cluster(context, _fetch_costs)
+    context.print_result(view)
+    if view.price_by_removable_node and context.settings.output_format in (
+        None,
+        OutputFormat.TABLE,
+    ):
+        names, saves = (
+            ", ".join(sorted(view.price_by_removable_node)),
+            sum(view.price_by_removable_node.values()),
+        )
         print(
             f"{names} are not needed, which would save {saves:.4f} per hour: `dray rebalance "
             "--compact --apply`"
@@ -39,13 +45,13 @@ def run(_args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _fetch_costs(client: Client) -> CostView:
-    from dray.cli.views.cost import compute_costs, price_of
+    from dray.cli.views.cost import compute_costs, hourly_price
     from dray.errors import FailedPrecondition
     from dray.model import GLOBAL_KINDS, ServiceKey
     from dray.views import RebalanceGoal
 
     nodes = (await client.list_nodes()).nodes
-    if all(price_of(node) is None for node in nodes):
+    if all(hourly_price(node) is None for node in nodes):
         raise FailedPrecondition(
             "no node has a price",
             hint="set an hourly price: `dray node label n1 price=0.12`",

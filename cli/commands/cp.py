@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.targets import add_project
+from dray.cli.command_line.targets import add_project_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -13,12 +13,12 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import CopyOptions
 
-__all__ = ["add_arguments", "copy_and_report", "parse_copy_sides", "run"]
+__all__ = ["add_arguments", "copy_and_report", "parse_source_and_target", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
-    add_project(parser)
+    add_project_flags(parser)
     parser.add_argument("-a", "--archive", action="store_true", help="keep owner and group")
     parser.add_argument("-L", "--follow-link", action="store_true", help="follow symbolic links")
     parser.add_argument("source", metavar="SOURCE", help="PATH, or [PROJECT/]SERVICE[.SLOT]:PATH")
@@ -27,14 +27,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Copy the files and print their size."""
-    source, target = parse_copy_sides(args, "dray cp ./file web:/srv/, or dray cp web:/srv/file .")
+    source, target = parse_source_and_target(
+        args, "dray cp ./file web:/srv/, or dray cp web:/srv/file ."
+    )
 
     import asyncio
 
     return asyncio.run(_copy_files(args, context, source, target))
 
 
-def parse_copy_sides(
+def parse_source_and_target(
     args: argparse.Namespace, example: str
 ) -> tuple[tuple[str, str] | None, tuple[str, str] | None]:
     """Return the name and path of source and target; None for the local side.
@@ -69,14 +71,14 @@ async def _copy_files(
     target: tuple[str, str] | None,
 ) -> ExitCode:
     from dray.cli.command_line.targets import parse_target
-    from dray.cli.connection import connected
+    from dray.cli.connection import open_client
     from dray.views import CopyOptions, TaskTarget
 
     name, path = source or target or ("", "")
     service = parse_target(name, args, context)
     task = TaskTarget(project=service.project, service=service.service, slot=service.slot)
     options = CopyOptions(task, path, args.archive, follow_links=args.follow_link)
-    async with connected(context) as client:
+    async with open_client(context) as client:
         await copy_and_report(client, context, args, options, is_out=source is not None)
     return ExitCode.CONVERGED
 
@@ -92,11 +94,11 @@ async def copy_and_report(
     """Copy between a local path and the target in `options`, and print the size."""
     from pathlib import Path
 
-    from dray.cli.archives import copy_in, copy_out
+    from dray.cli.archives import copy_from_container, copy_to_container
 
     if is_out:
-        size, destination = await copy_out(client, options, Path(args.target))
+        size, destination = await copy_from_container(client, options, Path(args.target))
         print(f"{size} bytes copied from {args.source} to {destination}", file=context.out)
     else:
-        size = await copy_in(client, args.source, options)
+        size = await copy_to_container(client, args.source, options)
         print(f"{size} bytes copied to {args.target}", file=context.out)

@@ -32,7 +32,7 @@ async def _supervise_daemons(root: Path, context: Context) -> ExitCode:
     import asyncio
     import signal
 
-    from dray.host.layout import Layout
+    from dray.host.layout import HostLayout
     from dray.host.supervision.foreground import run_daemons
 
     def say(text: str) -> None:
@@ -47,7 +47,7 @@ async def _supervise_daemons(root: Path, context: Context) -> ExitCode:
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, end, main)
     try:
-        await run_daemons(Layout(root), say)
+        await run_daemons(HostLayout(root), say)
     except asyncio.CancelledError:
         say("stopped; containers keep running, and the next `dray daemon` takes them over")
     return ExitCode.CONVERGED

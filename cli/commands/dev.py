@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
-SOCKETS: Final = ("/var/run/docker.sock", "/run/docker.sock")
+DOCKER_SOCKET_PATHS: Final = ("/var/run/docker.sock", "/run/docker.sock")
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -46,13 +46,13 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     import platform
 
     from dray.cli.dev import DevSettings
-    from dray.cli.dev.cluster import node_name
+    from dray.cli.dev.cluster import node_name_from_hostname
 
     environment = dict(context.settings.environment)
     settings = DevSettings(
-        data=_data_directory(args.data, environment),
+        data_directory=_data_directory(args.data, environment),
         docker_host=args.docker_host or _find_docker_host(environment),
-        node_name=node_name(platform.node()),
+        node_name=node_name_from_hostname(platform.node()),
         api_port=args.api_port,
     )
     return asyncio.run(_run_dev_cluster(settings, context))
@@ -70,12 +70,15 @@ async def _run_dev_cluster(settings: DevSettings, context: Context) -> ExitCode:
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, main.cancel)
     try:
-        async with DevCluster(settings, lambda text: _print_line(context, text)).up() as supervisor:
+        async with DevCluster(
+            settings, lambda text: _print_line(context, text)
+        ).run_daemons() as supervisor:
             _print_line(
-                context, f"the cluster is up at {settings.api}; its data is in {settings.data}"
+                context,
+                f"the cluster is up at {settings.api_address}; its data is in {settings.data_directory}",
             )
             # With a context in use, commands go to its cluster.
-            host_flag = f"--host {settings.api} " if context.settings.context else ""
+            host_flag = f"--host {settings.api_address} " if context.settings.context else ""
             _print_line(context, f"Try `dray {host_flag}up -f compose.yaml` in another terminal.")
             _print_line(context, "Ctrl-C stops dray.")
             await supervisor.run_forever()
@@ -101,4 +104,4 @@ def _find_docker_host(environment: dict[str, str]) -> str:
     docker_host = environment.get("DOCKER_HOST", "")
     if docker_host.startswith("unix://"):
         return docker_host
-    return f"unix://{next((path for path in SOCKETS if os.path.exists(path)), SOCKETS[0])}"
+    return f"unix://{next((path for path in DOCKER_SOCKET_PATHS if os.path.exists(path)), DOCKER_SOCKET_PATHS[0])}"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format, revision
-from dray.cli.command_line.targets import add_project
+from dray.cli.command_line.arguments import add_format_flag, parse_revision
+from dray.cli.command_line.targets import add_project_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -16,27 +16,31 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
     parser.add_argument("service", metavar="[PROJECT/]SERVICE", help="the service")
     parser.add_argument(
-        "from_revision", nargs="?", type=revision, metavar="FROM", help="default: the one before TO"
+        "from_revision",
+        nargs="?",
+        type=parse_revision,
+        metavar="FROM",
+        help="default: the one before TO",
     )
     parser.add_argument(
-        "to_revision", nargs="?", type=revision, metavar="TO", help="default: the newest"
+        "to_revision", nargs="?", type=parse_revision, metavar="TO", help="default: the newest"
     )
-    add_project(parser)
-    add_format(parser)
+    add_project_flags(parser)
+    add_format_flag(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the differences, and which of them replace tasks."""
     from dray.cli.command_line.targets import parse_target
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.views.changes import DiffView
 
     name = parse_target(args.service, args, context, has_slot=False)
-    reply = ask(
+    reply = call_cluster(
         context,
         lambda client: client.diff_revisions(
             name.project, name.service, args.from_revision, args.to_revision
         ),
     )
-    context.show(DiffView(reply.from_revision, reply.to_revision, reply.changes))
+    context.print_result(DiffView(reply.from_revision, reply.to_revision, reply.changes))
     return ExitCode.CONVERGED

@@ -5,8 +5,13 @@ from __future__ import annotations
 import argparse
 import contextlib
 
-from dray.cli.command_line.arguments import add_format
-from dray.cli.command_line.targets import NoProject, add_project, explicit_project, resolve_project
+from dray.cli.command_line.arguments import add_format_flag
+from dray.cli.command_line.targets import (
+    NoProjectError,
+    add_project_flags,
+    project_from_flags,
+    resolve_project,
+)
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -18,30 +23,30 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("name", help="an absolute name, or one as a container would use it")
     parser.add_argument("--type", default="A", help="A, AAAA, SRV, PTR … (default: A)")
     parser.add_argument("-n", "--node", default="", help="the node to ask (default: any)")
-    add_project(parser)
+    add_project_flags(parser)
     parser.add_argument(
         "--project", dest="project_name", metavar="NAME", help="the same as --project-name"
     )
     parser.add_argument("--service", default="", help="ask as a container of this service")
-    add_format(parser)
+    add_format_flag(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the answer; exit with 1 unless it is NOERROR."""
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.settings import OutputFormat
     from dray.cli.views.details import DnsView
     from dray.views import DnsQuery
 
-    project = explicit_project(args, context)
+    project = project_from_flags(args, context)
     if not project and (args.service or "." not in args.name):  # a name relative to a project
-        with contextlib.suppress(NoProject):
+        with contextlib.suppress(NoProjectError):
             project = resolve_project(args, context)
     query = DnsQuery(args.name, args.type.upper(), project, args.service)
-    reply = ask(context, lambda client: client.explain_dns(query, args.node))
+    reply = call_cluster(context, lambda client: client.explain_dns(query, args.node))
     view = DnsView(reply)
     if context.settings.output_format in (None, OutputFormat.TABLE):
         context.out.writelines(f"{line}\n" for line in view.lines())
-    context.show(view)
+    context.print_result(view)
     answered = reply.answer is not None and reply.answer.code == "NOERROR"
     return ExitCode.CONVERGED if answered else ExitCode.REFUSED

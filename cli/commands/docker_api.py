@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
-SOCKET: Final = "/run/dray/docker.sock"
-ENGINE: Final = "unix:///var/run/docker.sock"
+DEFAULT_LISTEN_SOCKET: Final = "/run/dray/docker.sock"
+DEFAULT_DOCKER_HOST: Final = "unix:///var/run/docker.sock"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -26,16 +26,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--socket",
         type=Path,
-        default=Path(SOCKET),
+        default=Path(DEFAULT_LISTEN_SOCKET),
         metavar="PATH",
-        help=f"where to listen (default: {SOCKET})",
+        help=f"where to listen (default: {DEFAULT_LISTEN_SOCKET})",
     )
     # Not $DOCKER_HOST: that may point at the socket that this command serves.
     parser.add_argument(
         "--docker-host",
-        default=ENGINE,
+        default=DEFAULT_DOCKER_HOST,
         metavar="SOCKET",
-        help=f"socket of the local Docker Engine (default: {ENGINE})",
+        help=f"socket of the local Docker Engine (default: {DEFAULT_DOCKER_HOST})",
     )
     parser.add_argument(
         "--read-only", action="store_true", help="refuse every call that would change something"
@@ -83,15 +83,15 @@ async def _serve_socket(
 
     from dray.cli.connector import ContextConnector
     from dray.clock import SystemClock
-    from dray.docker_api.cluster import Cluster
-    from dray.docker_api.engine import Engine
+    from dray.docker_api.cluster import CachedCluster
+    from dray.docker_api.engine import EngineProxy
     from dray.docker_api.serving import DockerApi
     from dray.errors import DrayError
 
     _cancel_on_signals()
     clock = SystemClock()
-    cluster = Cluster(ContextConnector(context), clock)
-    api = DockerApi(cluster, Engine(engine), clock, is_read_only=is_read_only)
+    cluster = CachedCluster(ContextConnector(context), clock)
+    api = DockerApi(cluster, EngineProxy(engine), clock, is_read_only=is_read_only)
     try:
         try:
             async with cluster.client() as client:
@@ -114,18 +114,20 @@ async def _serve_node_sockets(
     """Serve the node's sockets, which outlive this process, until they are idle."""
     import asyncio
 
-    from dray.cli.node_connectors import Machine
+    from dray.cli.node_connectors import NodeConnectorFactory
     from dray.clock import SystemClock
-    from dray.docker_api.engine import Engine
+    from dray.docker_api.engine import EngineProxy
     from dray.docker_api.listening import inherit_sockets
     from dray.docker_api.node_sockets import NodeDockerApi
 
     _cancel_on_signals()
     listeners = inherit_sockets(descriptors)
     try:
-        connectors = await asyncio.to_thread(Machine, context, settings)
+        connectors = await asyncio.to_thread(NodeConnectorFactory, context, settings)
         await NodeDockerApi(
-            connectors.connector, Engine(str(connectors.engine)), SystemClock()
+            connectors.connector_for_caller,
+            EngineProxy(str(connectors.engine_socket_path)),
+            SystemClock(),
         ).serve(listeners)
     except asyncio.CancelledError:
         return ExitCode.CONVERGED

@@ -6,7 +6,7 @@ import argparse
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.command_line.arguments import add_wait_flags
-from dray.cli.command_line.targets import add_project
+from dray.cli.command_line.targets import add_project_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "remove_services", "run"]
 
-PARTIAL_APPLY_WIRE_MINOR: Final = 4  # first `wire_minor` that supports partial applies
+PARTIAL_APPLY_WIRE_MINOR_MIN: Final = 4  # first `wire_minor` that supports partial applies
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -28,7 +28,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="[PROJECT/]SERVICE",
         help="only these services; the rest of the project stays (default: all of it)",
     )
-    add_project(parser)
+    add_project_flags(parser)
     parser.add_argument(
         "-v",
         "--volumes",
@@ -58,17 +58,17 @@ async def _remove_project_or_services(
 ) -> ExitCode:
     import asyncio
 
-    from dray.cli.connection import connected, print_warnings
+    from dray.cli.connection import open_client, print_warnings
     from dray.cli.console.status_line import StatusLine
-    from dray.cli.storage.removals import compare_volumes, list_volumes
+    from dray.cli.storage.removals import summarize_volume_removal, try_fetch_inventory
     from dray.cli.views.text import pluralize
     from dray.cli.wait.removed import wait_until_project_gone
-    from dray.cli.wait.stopped import confirm_stopped, list_tasks_to_stop
+    from dray.cli.wait.stopped import check_tasks_stopped, list_tasks_to_stop
 
-    async with connected(context) as client:
+    async with open_client(context) as client:
         if services:
             return await _remove_services_and_wait(client, args, context, project, services)
-        before = await list_volumes(client) if args.volumes and not args.detach else None
+        before = await try_fetch_inventory(client) if args.volumes and not args.detach else None
         tasks = [] if args.detach else await list_tasks_to_stop(client, project)
         reply = await client.remove_project(project, remove_volumes=args.volumes)
         print_warnings(context, reply.header)
@@ -84,14 +84,14 @@ async def _remove_project_or_services(
             return ExitCode.TIMED_OUT
         volumes = ""
         if before is not None:
-            after = await list_volumes(client)
-            count, notes = compare_volumes(project, reply.volumes, before, after)
+            after = await try_fetch_inventory(client)
+            count, notes = summarize_volume_removal(project, reply.volumes, before, after)
             volumes = f", {pluralize(count, 'volume')}" if count else ""
             for note in notes:
                 context.warn(note)
         summary = f"{pluralize(reply.tasks, 'task')}{volumes}"
         print(f"project {project}: removed, {summary}", file=context.out)
-        return await confirm_stopped(client, context, tasks)
+        return await check_tasks_stopped(client, context, tasks)
 
 
 async def remove_services(
@@ -107,7 +107,7 @@ async def remove_services(
     from dray.model import ProjectSpec
 
     write = write or Write()
-    if (await client.get_cluster_info()).wire_minor < PARTIAL_APPLY_WIRE_MINOR:
+    if (await client.get_cluster_info()).wire_minor < PARTIAL_APPLY_WIRE_MINOR_MIN:
         raise Unimplemented(
             "the cluster's schedulers are older than this command", hint="upgrade them first"
         )
@@ -131,7 +131,7 @@ async def _remove_services_and_wait(
     from dray.cli.console.status_line import StatusLine
     from dray.cli.exit_status import UsageError
     from dray.cli.wait.removed import wait_until_tasks_gone
-    from dray.cli.wait.stopped import confirm_stopped, list_tasks_to_stop
+    from dray.cli.wait.stopped import check_tasks_stopped, list_tasks_to_stop
 
     if args.volumes:
         raise UsageError(
@@ -155,4 +155,4 @@ async def _remove_services_and_wait(
         context.warn(f"{names}: still being removed after {args.timeout:g} s")
         return ExitCode.TIMED_OUT
     print(f"{names}: removed", file=context.out)
-    return await confirm_stopped(client, context, tasks)
+    return await check_tasks_stopped(client, context, tasks)

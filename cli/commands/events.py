@@ -7,8 +7,8 @@ import json
 import time
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.arguments import add_format, parse_past_time
-from dray.cli.command_line.targets import add_project, explicit_project, parse_target
+from dray.cli.command_line.arguments import add_format_flag, parse_past_time
+from dray.cli.command_line.targets import add_project_flags, parse_target, project_from_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -17,12 +17,12 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "follow", "run"]
 
-EVENTS_MAX = 1_000
+TAIL_EVENTS_MAX = 1_000
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
-    add_project(parser, has_short_file=False, default="all projects")
+    add_project_flags(parser, has_short_file=False, default="all projects")
     parser.add_argument(
         "-f",
         "--follow",
@@ -48,21 +48,21 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="the newest N events, 1 to 1000 (default: 50)",
     )
     parser.add_argument("--warnings", action="store_true", help="only warnings and errors")
-    add_format(parser)
+    add_format_flag(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the newest events that match, the oldest of them first."""
     import asyncio
 
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.exit_status import UsageError
     from dray.cli.views.lists import EventsView
     from dray.clock import SystemClock
     from dray.model import EventLevel
 
-    if not 1 <= args.tail <= EVENTS_MAX:
-        raise UsageError(f"--tail takes 1 to {EVENTS_MAX}, not {args.tail}")
+    if not 1 <= args.tail <= TAIL_EVENTS_MAX:
+        raise UsageError(f"--tail takes 1 to {TAIL_EVENTS_MAX}, not {args.tail}")
     named_files = args.files or []
     args.files = [path for path in named_files if path is not None]
     is_followed = None in named_files  # -f without a file
@@ -70,8 +70,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         name = parse_target(args.service, args, context, has_slot=False)
         project, args.service = name.project, name.service
     else:
-        project = explicit_project(args, context)
-    reply = ask(
+        project = project_from_flags(args, context)
+    reply = call_cluster(
         context,
         lambda client: client.list_events(
             project=project,
@@ -82,7 +82,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             items_max=args.tail,
         ),
     )
-    context.show(EventsView(tuple(reversed(reply.events)), SystemClock().unix_s()))
+    context.print_result(EventsView(tuple(reversed(reply.events)), SystemClock().unix_s()))
     if not is_followed:
         return ExitCode.CONVERGED
     last = max((event.sequence for event in reply.events), default=0)
@@ -91,7 +91,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 async def follow(args: argparse.Namespace, context: Context, project: str, last: int) -> ExitCode:
     """Print the events that follow a given one, a line each, until Ctrl-C."""
-    from dray.cli.connection import connected
+    from dray.cli.connection import open_client
     from dray.cli.settings import OutputFormat
     from dray.cli.views.lists import EventsView
     from dray.cli.views.text import enum_name
@@ -99,7 +99,7 @@ async def follow(args: argparse.Namespace, context: Context, project: str, last:
 
     is_structured = context.settings.output_format not in (None, OutputFormat.TABLE)
     is_caught_up = bool(last)
-    async with connected(context) as client:
+    async with open_client(context) as client:
         async for reply in client.watch([WatchKind.EVENT], project, is_patient=True):
             events = [change.event for change in reply.changes if change.event]
             for event in sorted(events, key=lambda item: item.sequence):
@@ -109,7 +109,7 @@ async def follow(args: argparse.Namespace, context: Context, project: str, last:
                 if not is_caught_up or not _matches_filters(event, args, project):
                     continue
                 if is_structured:
-                    (fields,) = EventsView([event], 0.0).plain()
+                    (fields,) = EventsView([event], 0.0).to_json()
                     context.out.write(json.dumps(fields) + "\n")
                 else:
                     by = f" (by {event.by})" if event.by else ""

@@ -6,7 +6,7 @@ import argparse
 import sys
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.targets import add_project
+from dray.cli.command_line.targets import add_project_flags
 from dray.cli.context import Context
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ __all__ = ["add_arguments", "run"]
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
-    add_project(parser)
+    add_project_flags(parser)
     parser.add_argument("-u", "--user", default="", help="user that runs it")
     parser.add_argument("-w", "--workdir", default="", metavar="DIR", help="working directory")
     parser.add_argument(
@@ -60,10 +60,10 @@ def run(args: argparse.Namespace, context: Context) -> int:
     if not args.command:
         raise UsageError("no command was given", hint="dray exec SERVICE COMMAND …")
     has_tty = not args.no_tty and sys.stdin.isatty() and sys.stdout.isatty()
-    return asyncio.run(_exec_in_container(_start(args, context, has_tty), context))
+    return asyncio.run(_exec_in_container(_build_exec_request(args, context, has_tty), context))
 
 
-def _start(args: argparse.Namespace, context: Context, has_tty: bool) -> ExecStart:
+def _build_exec_request(args: argparse.Namespace, context: Context, has_tty: bool) -> ExecStart:
     from dray.cli.command_line.targets import parse_target
     from dray.cli.console.terminal import terminal_size
     from dray.views import ExecStart, TaskTarget
@@ -84,8 +84,8 @@ def _start(args: argparse.Namespace, context: Context, has_tty: bool) -> ExecSta
 
 
 async def _exec_in_container(start: ExecStart, context: Context) -> int:
-    from dray.cli.connection import connected
+    from dray.cli.connection import open_client
     from dray.cli.console.terminal import run_attached
 
-    async with connected(context) as client:
+    async with open_client(context) as client:
         return await run_attached(client, start)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format
-from dray.cli.command_line.targets import add_project
+from dray.cli.command_line.arguments import add_format_flag
+from dray.cli.command_line.targets import add_project_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -24,14 +24,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="N",
         help="how many log lines of a failure to show (default: 10)",
     )
-    add_project(parser)
-    add_format(parser)
+    add_project_flags(parser)
+    add_format_flag(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Explain what is pending, node by node, and what is restarting, by its last attempts."""
     from dray.cli.command_line.targets import parse_target
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.exit_status import UsageError
     from dray.cli.settings import OutputFormat
     from dray.cli.views.details import ExplainView
@@ -39,12 +39,12 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     if not 0 <= args.lines <= LOG_LINES_MAX:
         raise UsageError(f"--lines takes 0 to {LOG_LINES_MAX}, not {args.lines}")
     name = parse_target(args.service, args, context, has_slot=False)
-    reply = ask(
+    reply = call_cluster(
         context, lambda client: client.explain_service(name.project, name.service, args.lines)
     )
     view = ExplainView(reply)
     if context.settings.output_format in (None, OutputFormat.TABLE):
         context.out.writelines(f"{line}\n" for line in view.lines())
     else:
-        context.show(view)
+        context.print_result(view)
     return ExitCode.CONVERGED

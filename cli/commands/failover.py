@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import duration_s
+from dray.cli.command_line.arguments import parse_duration_s
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -15,7 +15,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
     parser.add_argument(
         "--delay",
-        type=duration_s,
+        type=parse_duration_s,
         metavar="DURATION",
         help="the delay of services without x-dray.failover_delay, such as 30s; 0 by default",
     )
@@ -23,13 +23,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Set the delay if one is given, and print it."""
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.units import format_duration
 
     if args.delay is None:
-        cluster = ask(context, lambda client: client.get_cluster_info()).cluster
+        cluster = call_cluster(context, lambda client: client.get_cluster_info()).cluster
     else:
-        cluster = ask(context, lambda api: api.update_cluster(failover_delay_s=args.delay)).cluster
+        cluster = call_cluster(
+            context, lambda api: api.update_cluster(failover_delay_s=args.delay)
+        ).cluster
     assert cluster is not None, "every response names the cluster"
     print(f"failover delay: {format_duration(cluster.failover_delay_s)}", file=context.out)
     return ExitCode.CONVERGED

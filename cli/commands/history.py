@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format
-from dray.cli.command_line.targets import add_project
+from dray.cli.command_line.arguments import add_format_flag
+from dray.cli.command_line.targets import add_project_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -15,8 +15,8 @@ __all__ = ["add_arguments", "run"]
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
     parser.add_argument("service", metavar="[PROJECT/]SERVICE", help="the service")
-    add_project(parser)
-    add_format(parser)
+    add_project_flags(parser)
+    add_format_flag(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -24,12 +24,12 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
     from dray.cli.command_line.targets import parse_target
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.views.lists import HistoryView
     from dray.clock import SystemClock
 
     name = parse_target(args.service, args, context, has_slot=False)
-    listed, running, current = ask(
+    listed, running, current = call_cluster(
         context,
         lambda client: asyncio.gather(
             client.list_revisions(name.project, name.service),
@@ -38,5 +38,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         ),
     )
     rollout = current.service.rollout if current.service else None
-    context.show(HistoryView(listed.revisions, SystemClock().unix_s(), running.tasks, rollout))
+    context.print_result(
+        HistoryView(listed.revisions, SystemClock().unix_s(), running.tasks, rollout)
+    )
     return ExitCode.CONVERGED

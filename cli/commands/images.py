@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format
+from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -14,18 +14,18 @@ __all__ = ["add_arguments", "run"]
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
     parser.add_argument("nodes", nargs="*", metavar="NODE", help="only these (default: all nodes)")
-    add_format(parser)
+    add_format_flag(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Query the nodes, and list each image once."""
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.views.storage import ImagesView
     from dray.clock import SystemClock
 
-    inventory = ask(context, lambda client: fetch_inventory(client, args.nodes))
-    context.show(ImagesView(inventory.nodes, SystemClock().unix_s()))
-    for line in inventory.missing:
+    inventory = call_cluster(context, lambda client: fetch_inventory(client, args.nodes))
+    context.print_result(ImagesView(inventory.storage_by_node, SystemClock().unix_s()))
+    for line in inventory.skipped_node_messages:
         context.warn(f"warning: {line}")
     return ExitCode.CONVERGED

@@ -8,13 +8,13 @@ from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.command_line.arguments import WAIT_DEFAULT, add_format, duration_s
+from dray.cli.command_line.arguments import DEFAULT_WAIT_TIMEOUT, add_format_flag, parse_duration_s
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 from dray.cli.settings import OutputFormat
 
 if TYPE_CHECKING:
-    from dray.cli.swarm.importing import MovedStep
+    from dray.cli.swarm.importing import CompletedMigrationStep
     from dray.views import Node
 
 __all__ = ["add_arguments", "run"]
@@ -54,13 +54,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     swarm.add_argument(
         "--timeout",
-        type=duration_s,
-        default=duration_s(WAIT_DEFAULT),
+        type=parse_duration_s,
+        default=parse_duration_s(DEFAULT_WAIT_TIMEOUT),
         metavar="DURATION",
         help="how long a stack may take to start; after that, the Swarm runs it again "
-        f"(default: {WAIT_DEFAULT})",
+        f"(default: {DEFAULT_WAIT_TIMEOUT})",
     )
-    add_format(swarm)
+    add_format_flag(swarm)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -104,7 +104,7 @@ def _end_in_order(context: Context) -> None:
 
 
 async def _run(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.swarm.importing import apply_plan, make_plan, select_steps
+    from dray.cli.swarm.importing import apply_plan, select_steps, write_migration_plan
     from dray.cli.views.swarm import SwarmPlanView
     from dray.clock import SystemClock
     from dray.host.engine_client import EngineClient, dial_unix_socket
@@ -113,7 +113,7 @@ async def _run(args: argparse.Namespace, context: Context) -> ExitCode:
     hint = "start it, or name its socket with --docker-host"
     engine = EngineClient(lambda: dial_unix_socket(socket_path, hint))
     nodes = await _fetch_nodes(context, is_needed=args.apply)
-    listing, plan = await make_plan(args.folder, context, engine, nodes)
+    listing, plan = await write_migration_plan(args.folder, context, engine, nodes)
     if args.apply:
         _end_in_order(context)
         steps = select_steps(plan, args.stacks)
@@ -121,8 +121,8 @@ async def _run(args: argparse.Namespace, context: Context) -> ExitCode:
         async with contextlib.aclosing(moving):
             await _report_steps(context, moving)
         return ExitCode.CONVERGED
-    context.show(SwarmPlanView(plan))
-    for machine in plan.machines:
+    context.print_result(SwarmPlanView(plan))
+    for machine in plan.swarm_nodes:
         if not machine.is_joined and nodes:
             context.warn(f"{machine.name} is not a node of the cluster yet: `dray join` there")
     for stack in plan.stacks:
@@ -133,7 +133,7 @@ async def _run(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-async def _report_steps(context: Context, moving: AsyncIterator[MovedStep]) -> None:
+async def _report_steps(context: Context, moving: AsyncIterator[CompletedMigrationStep]) -> None:
     """Report migrated stacks: at once as text, or at the end in structured formats."""
     from dray.cli.views.swarm import SwarmMigratedView
 
@@ -147,16 +147,16 @@ async def _report_steps(context: Context, moving: AsyncIterator[MovedStep]) -> N
                 print(f"{', '.join(step.projects)}: moved{paused}", file=context.out, flush=True)
     finally:
         if is_plain:
-            context.show(SwarmMigratedView(tuple(moved)))
+            context.print_result(SwarmMigratedView(tuple(moved)))
 
 
 async def _fetch_nodes(context: Context, *, is_needed: bool) -> Sequence[Node]:
     """Return the cluster's nodes; none if a cluster is optional and does not exist yet."""
-    from dray.cli.connection import connected
+    from dray.cli.connection import open_client
     from dray.errors import DrayError
 
     try:
-        async with connected(context) as client:
+        async with open_client(context) as client:
             return (await client.list_nodes()).nodes
     except DrayError as error:
         if is_needed:

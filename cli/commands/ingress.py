@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.command_line.arguments import add_format, add_wait_flags
+from dray.cli.command_line.arguments import add_format_flag, add_wait_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -54,7 +54,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--access-log", action="store_true", help="log every request: `dray logs -p dray-ingress`"
     )
     add_wait_flags(enable)
-    add_format(actions.add_parser("status", help="list host names and their certificates"))
+    add_format_flag(actions.add_parser("status", help="list host names and their certificates"))
     actions.add_parser("authority", help="print the CA certificate of internal host names, as PEM")
     add_wait_flags(
         actions.add_parser("disable", help="stop the proxies; routes and certificates stay")
@@ -99,12 +99,12 @@ def _parse_acme_settings(args: argparse.Namespace) -> Acme:
 
 
 async def _deploy_proxies(args: argparse.Namespace, context: Context, acme: Acme) -> ExitCode:
-    from dray.cli.connection import connected, print_warnings
+    from dray.cli.connection import open_client, print_warnings
     from dray.cli.views.changes import ChangesView
-    from dray.cli.wait.converged import finish
+    from dray.cli.wait.converged import report_changes_and_wait
     from dray.cluster.ingress import IMAGE, proxy_project
 
-    async with connected(context) as client:
+    async with open_client(context) as client:
         if args.nodes:
             await _label_proxy_nodes(client, frozenset(args.nodes))
         project = proxy_project(
@@ -116,7 +116,7 @@ async def _deploy_proxies(args: argparse.Namespace, context: Context, acme: Acme
         reply = await client.apply_project(project)
         print_warnings(context, reply.header)
         view = ChangesView(project.name, reply.revision, reply.services)
-        return await finish(client, context, args, project.name, view)
+        return await report_changes_and_wait(client, context, args, project.name, view)
 
 
 async def _label_proxy_nodes(client: Client, names: frozenset[str]) -> None:
@@ -140,22 +140,22 @@ async def _label_proxy_nodes(client: Client, names: frozenset[str]) -> None:
 
 
 def _show_status(_args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.views.ingress import IngressView
     from dray.clock import SystemClock
 
-    reply = ask(context, lambda client: client.get_ingress())
-    context.show(IngressView(reply, SystemClock().unix_s()))
+    reply = call_cluster(context, lambda client: client.get_ingress())
+    context.print_result(IngressView(reply, SystemClock().unix_s()))
     if not reply.is_enabled:
         context.warn("ingress is not enabled: run `dray ingress enable`")
     return ExitCode.CONVERGED
 
 
 def _print_ca(_args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.errors import NotFound
 
-    reply = ask(context, lambda client: client.get_ingress())
+    reply = call_cluster(context, lambda client: client.get_ingress())
     if not reply.authority:
         raise NotFound(
             "the ingress CA does not exist yet",

@@ -9,19 +9,19 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.arguments import add_format
-from dray.cli.commands.join import add_host_options, prepare_setup
+from dray.cli.command_line.arguments import add_format_flag
+from dray.cli.commands.join import add_host_flags, prepare_host_setup
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.errors import AlreadyExists
 
 if TYPE_CHECKING:
-    from dray.cli.access.contexts import Contexts
+    from dray.cli.access.contexts import ContextStore
     from dray.host.setup import CreatedCluster, HostOptions
 
-__all__ = ["add_arguments", "run", "save_admin"]
+__all__ = ["add_arguments", "run", "save_admin_context"]
 
-PASSWORD_VARIABLE = "DRAY_SCHEDULER_ETCD_PASSWORD"  # noqa: S105  (a name; the scheduler's own)
+ETCD_PASSWORD_VARIABLE = "DRAY_SCHEDULER_ETCD_PASSWORD"  # noqa: S105  (a name; the scheduler's own)
 
 # Flags that apply only to an external etcd.
 _EXTERNAL_ETCD_FLAGS = ("etcd_cert", "etcd_key", "etcd_ca", "etcd_user", "restored")
@@ -34,7 +34,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="URL[,URL…]",
         help="client URLs of all members of an external etcd; dray then starts no daemons",
     )
-    add_host_options(parser)
+    add_host_flags(parser)
     parser.add_argument(
         "--range",
         dest="range_cidr",
@@ -70,9 +70,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--etcd-user",
         metavar="USER",
         default="",
-        help=f"user of etcd; its password is in ${PASSWORD_VARIABLE}",
+        help=f"user of etcd; its password is in ${ETCD_PASSWORD_VARIABLE}",
     )
-    add_format(parser)
+    add_format_flag(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -88,22 +88,22 @@ def _bootstrap_host(args: argparse.Namespace, context: Context) -> ExitCode:
     """Bootstrap a cluster on this host, and print how others join."""
     import asyncio
 
-    from dray.cli.access.contexts import Contexts, config_directory
+    from dray.cli.access.contexts import ContextStore, config_directory
 
     used = {f"--{name.replace('_', '-')}" for name in _EXTERNAL_ETCD_FLAGS if getattr(args, name)}
     if context.settings.insecure:
         used.add("--insecure")
     if used:
         raise UsageError(f"{', '.join(sorted(used))}: only with --etcd")
-    contexts = Contexts(config_directory(dict(context.settings.environment)))
+    contexts = ContextStore(config_directory(dict(context.settings.environment)))
     contexts.check_writable()
     ranges = (args.range_cidr, args.vip_range_cidr, args.node_prefix_length)
 
     async def make() -> tuple[HostOptions, CreatedCluster, str, str]:
-        setup, options = prepare_setup(args, context)
-        created = await setup.init(options, ranges)
-        await asyncio.to_thread(save_admin, contexts, created, options.name)
-        return options, created, *await setup.tokens(created)
+        setup, options = prepare_host_setup(args, context)
+        created = await setup.init_cluster(options, ranges)
+        await asyncio.to_thread(save_admin_context, contexts, created, options.name)
+        return options, created, *await setup.create_join_tokens(created)
 
     options, created, worker, manager = asyncio.run(make())
     lines = (
@@ -117,20 +117,20 @@ def _bootstrap_host(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def save_admin(contexts: Contexts, made: CreatedCluster, name: str) -> None:
+def save_admin_context(contexts: ContextStore, made: CreatedCluster, name: str) -> None:
     """Save a context for the cluster's first admin on this host."""
     from dray.addresses import HostPort
-    from dray.cli.access.saving import save_access
+    from dray.cli.access.saving import save_login_context
     from dray.cluster.ports import API_PORT
-    from dray.host.setup import ADMIN
+    from dray.host.setup import ADMIN_USER_NAME
     from dray.views import Role, User
 
-    save_access(
+    save_login_context(
         contexts,
         [HostPort(made.address, API_PORT)],
-        made.admin,
-        user=ADMIN,
-        known=User(ADMIN, Role.ADMIN),
+        made.admin_tls,
+        user=ADMIN_USER_NAME,
+        known=User(ADMIN_USER_NAME, Role.ADMIN),
         cluster_id=made.cluster_id,
         name=name,
     )
@@ -146,7 +146,7 @@ def _init_external_etcd(args: argparse.Namespace, context: Context) -> ExitCode:
         created = run_init(
             urls=args.etcd,
             files=(args.etcd_cert, args.etcd_key, args.etcd_ca),
-            login=(args.etcd_user, dict(settings.environment).get(PASSWORD_VARIABLE, "")),
+            login=(args.etcd_user, dict(settings.environment).get(ETCD_PASSWORD_VARIABLE, "")),
             insecure=settings.insecure,
             ranges=(args.range_cidr, args.vip_range_cidr, args.node_prefix_length),
             is_restored=args.restored,
@@ -163,5 +163,5 @@ def _init_external_etcd(args: argparse.Namespace, context: Context) -> ExitCode:
         created.vip_range_cidr,
         created.node_prefix_length,
     )
-    context.show(view)
+    context.print_result(view)
     return ExitCode.CONVERGED

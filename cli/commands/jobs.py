@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format
-from dray.cli.command_line.targets import add_project
+from dray.cli.command_line.arguments import add_format_flag
+from dray.cli.command_line.targets import add_project_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -20,14 +20,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="[PROJECT/]SERVICE",
         help="only these jobs, with all runs that are kept (default: the last run of each job)",
     )
-    add_project(parser, default="all projects")
-    add_format(parser)
+    add_project_flags(parser, default="all projects")
+    add_format_flag(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the jobs of one project or of all."""
-    from dray.cli.command_line.targets import explicit_project, parse_services
-    from dray.cli.connection import ask
+    from dray.cli.command_line.targets import parse_services, project_from_flags
+    from dray.cli.connection import call_cluster
     from dray.cli.views.jobs import JobsView
     from dray.clock import SystemClock
 
@@ -35,7 +35,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     if args.services:
         project, services = parse_services(args.services, args, context)
     else:
-        project = explicit_project(args, context)
-    reply = ask(context, lambda client: client.list_jobs(project, services))
-    context.show(JobsView(reply.jobs, SystemClock().unix_s(), has_all=bool(services)))
+        project = project_from_flags(args, context)
+    reply = call_cluster(context, lambda client: client.list_jobs(project, services))
+    context.print_result(
+        JobsView(reply.jobs, SystemClock().unix_s(), shows_all_runs=bool(services))
+    )
     return ExitCode.CONVERGED

@@ -10,17 +10,17 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import duration_s
+from dray.cli.command_line.arguments import parse_duration_s
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
 if TYPE_CHECKING:
     from dray.host.legacy_membership import LegacyNode
-    from dray.host.setup import HostOptions, Setup
+    from dray.host.setup import HostOptions, HostSetup
 
-__all__ = ["add_arguments", "add_host_options", "prepare_setup", "run"]
+__all__ = ["add_arguments", "add_host_flags", "prepare_host_setup", "run"]
 
-DOCKER_HOST: Final = "unix:///var/run/docker.sock"
+DEFAULT_DOCKER_HOST: Final = "unix:///var/run/docker.sock"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -38,15 +38,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--wait",
-        type=duration_s,
+        type=parse_duration_s,
         default=0.0,
         metavar="DURATION",
         help="how long to keep trying until the manager accepts the token (default: not at all)",
     )
-    add_host_options(parser)
+    add_host_flags(parser)
 
 
-def add_host_options(parser: argparse.ArgumentParser) -> None:
+def add_host_flags(parser: argparse.ArgumentParser) -> None:
     """Add the host options that `dray init` and `dray join` share."""
     parser.add_argument(
         "--advertise",
@@ -64,7 +64,7 @@ def add_host_options(parser: argparse.ArgumentParser) -> None:
         "--docker-host",
         metavar="SOCKET",
         default="",
-        help=f"socket of the Docker Engine (default: as before, or {DOCKER_HOST})",
+        help=f"socket of the Docker Engine (default: as before, or {DEFAULT_DOCKER_HOST})",
     )
 
 
@@ -78,7 +78,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cluster.ports import API_PORT
     from dray.errors import InvalidRequest
     from dray.host.clone_guard import refuse_if_clone
-    from dray.host.layout import Layout
+    from dray.host.layout import HostLayout
     from dray.host.legacy_membership import read_legacy_node
     from dray.host.setup import JoinedNode
 
@@ -89,15 +89,17 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     token = read_token(args.token, dict(context.settings.environment))
 
     async def join() -> JoinedNode:
-        await refuse_if_clone(Layout())
+        await refuse_if_clone(HostLayout())
         if args.wait:
             await wait_for_scheduler(address, token, args.wait)
-        legacy = read_legacy_node(Layout())
-        setup, options = prepare_setup(args, context, legacy)
-        return await setup.join(address, token, options, is_manager=args.manager, former=legacy)
+        legacy = read_legacy_node(HostLayout())
+        setup, options = prepare_host_setup(args, context, legacy)
+        return await setup.join_cluster(
+            address, token, options, is_manager=args.manager, former=legacy
+        )
 
     joined = asyncio.run(join())
-    if joined.is_renewed:
+    if joined.is_certificate_renewal:
         if args.advertise:
             context.warn("warning: its address has not changed; `dray readdress` changes it")
         print(f"{joined.name} has a new certificate", file=context.out)
@@ -107,29 +109,29 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def prepare_setup(
+def prepare_host_setup(
     args: argparse.Namespace, context: Context, former: LegacyNode | None = None
-) -> tuple[Setup, HostOptions]:
+) -> tuple[HostSetup, HostOptions]:
     """Return the host's setup, and the host options from the command line.
 
     Options that are not given keep their values, if the host is or was in a cluster.
     """
     import platform
 
-    from dray.cli.dev.cluster import node_name
-    from dray.host.layout import Layout
-    from dray.host.member import read_membership
-    from dray.host.setup import HostOptions, Setup
-    from dray.host.supervision.services import detect_services
+    from dray.cli.dev.cluster import node_name_from_hostname
+    from dray.host.layout import HostLayout
+    from dray.host.member import read_cluster_membership
+    from dray.host.setup import HostOptions, HostSetup
+    from dray.host.supervision.services import detect_service_manager
 
-    layout = Layout()
-    setup = Setup(layout, detect_services(layout), context.warn)
+    layout = HostLayout()
+    setup = HostSetup(layout, detect_service_manager(layout), context.warn)
     if former is not None:
         if args.name not in ("", former.name):
             context.warn(f"warning: this node's name in the cluster stays {former.name}")
-        address = args.advertise or former.address
+        address = args.advertise or former.advertise_address
         return setup, HostOptions(former.name, address, args.docker_host or former.docker_host)
-    member = read_membership(layout)
-    name = args.name or member.name or node_name(platform.node())
-    docker_host = args.docker_host or member.docker_host or DOCKER_HOST
+    member = read_cluster_membership(layout)
+    name = args.name or member.name or node_name_from_hostname(platform.node())
+    docker_host = args.docker_host or member.docker_host or DEFAULT_DOCKER_HOST
     return setup, HostOptions(name, args.advertise or member.address, docker_host)

@@ -5,14 +5,14 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.arguments import WAIT_DEFAULT, duration_s
+from dray.cli.command_line.arguments import DEFAULT_WAIT_TIMEOUT, parse_duration_s
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
 if TYPE_CHECKING:
-    from dray.host.layout import Layout
+    from dray.host.layout import HostLayout
     from dray.host.leaving import CleanupResult, LeaveActions, NodeRegistration
-    from dray.node.cleanup import Former
+    from dray.node.cleanup import NodeInstallation
 
 __all__ = ["add_arguments", "run"]
 
@@ -26,10 +26,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--timeout",
-        type=duration_s,
-        default=duration_s(WAIT_DEFAULT),
+        type=parse_duration_s,
+        default=parse_duration_s(DEFAULT_WAIT_TIMEOUT),
         metavar="DURATION",
-        help=f"how long to wait for tasks to move to other nodes (default: {WAIT_DEFAULT})",
+        help=f"how long to wait for tasks to move to other nodes (default: {DEFAULT_WAIT_TIMEOUT})",
     )
     parser.add_argument(
         "--volumes",
@@ -51,23 +51,25 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     import sys
 
     from dray.errors import FailedPrecondition
-    from dray.host.clone_guard import find_original
-    from dray.host.layout import Layout
+    from dray.host.clone_guard import find_original_node_address
+    from dray.host.layout import HostLayout
     from dray.host.removal import existing_dray_paths
-    from dray.host.settings_files import unit_variables
+    from dray.host.settings_files import read_environment_file
 
     if os.geteuid() != 0:
         raise FailedPrecondition("only root can change this host", hint="sudo dray leave")
     from dray.node import cleanup
 
-    layout = Layout()
-    node = cleanup.find(unit_variables(layout.settings / "node.env"), layout.node_settings)
+    layout = HostLayout()
+    node = cleanup.read_installation(
+        read_environment_file(layout.settings_directory / "node.env"), layout.node_settings_file
+    )
     if not node.node_id and not existing_dray_paths(layout):
         print("this host is not in a cluster", file=context.out)
         return ExitCode.CONVERGED
-    original = asyncio.run(find_original(layout))
+    original = asyncio.run(find_original_node_address(layout))
     leaving = _LeavingNode(context, layout, node, args, is_copy=bool(original))
-    is_unreachable = not original and not asyncio.run(leaving.look()) and node.node_id
+    is_unreachable = not original and not asyncio.run(leaving.check_can_drain()) and node.node_id
     if original:
         context.warn(
             f"this host is a copy of node {node.name}: the original at {original} stays in the "
@@ -102,14 +104,14 @@ class _LeavingNode:
     def __init__(
         self,
         context: Context,
-        layout: Layout,
-        former: Former,
+        layout: HostLayout,
+        former: NodeInstallation,
         args: argparse.Namespace,
         *,
         is_copy: bool = False,
     ) -> None:
-        from dray.host.removal import unused_keep_directory
-        from dray.host.store.departure import local_etcd_member
+        from dray.host.removal import unused_path_for_kept_data
+        from dray.host.store.departure import find_local_etcd_member
 
         self._context = context
         self._layout = layout
@@ -117,67 +119,73 @@ class _LeavingNode:
         self._args = args
         self._is_clone = is_copy  # then the node and the etcd member are the original's
         managers = [scheduler.host for scheduler in former.schedulers]
-        self._etcd_member = None if is_copy else local_etcd_member(layout, managers)
-        self._kept_data_directory = unused_keep_directory(layout) if args.keep_data else None
+        self._etcd_member = None if is_copy else find_local_etcd_member(layout, managers)
+        self._kept_data_directory = unused_path_for_kept_data(layout) if args.keep_data else None
 
-    async def look(self) -> bool:
+    async def check_can_drain(self) -> bool:
         """Return whether the cluster lets this node drain itself.
 
         Raises:
             FailedPrecondition: Tasks or the cluster cannot do without this node.
         """
-        from dray.cli.node_registration import open_cluster_node
-        from dray.host.leaving import check
+        from dray.cli.node_registration import open_registered_node
+        from dray.host.leaving import check_can_leave
 
-        async with open_cluster_node(self._context, self._node) as registration:
+        async with open_registered_node(self._context, self._node) as registration:
             if not self._args.force:
-                await check(self._build_leave_actions(registration))
+                await check_can_leave(self._build_leave_actions(registration))
             return registration is not None
 
     async def leave(self) -> CleanupResult:
         """Remove the node from the cluster."""
-        from dray.cli.node_registration import open_cluster_node
-        from dray.host.leaving import LeaveOptions, leave
+        from dray.cli.node_registration import open_registered_node
+        from dray.host.leaving import LeaveOptions, leave_cluster
 
         options = LeaveOptions(self._args.force, self._args.timeout)
         if self._is_clone:
-            return await leave(self._build_leave_actions(None), options)
-        async with open_cluster_node(self._context, self._node) as registration:
-            return await leave(self._build_leave_actions(registration), options)
+            return await leave_cluster(self._build_leave_actions(None), options)
+        async with open_registered_node(self._context, self._node) as registration:
+            return await leave_cluster(self._build_leave_actions(registration), options)
 
     def _build_leave_actions(self, registry: NodeRegistration | None) -> LeaveActions:
         from functools import partial
 
         from dray.host.leaving import LeaveActions
         from dray.host.live_restore import undo_live_restore
-        from dray.host.removal import remove_files
-        from dray.host.supervision.services import detect_services
+        from dray.host.removal import remove_dray_files
+        from dray.host.supervision.services import detect_service_manager
         from dray.node.cleanup import clean_up
 
         layout, former = self._layout, self._node
         return LeaveActions(
-            registry=registry,
-            store=self._etcd_member,
-            stop=detect_services(layout).stop,
-            clean_up=partial(clean_up, former, remove_volumes=self._args.volumes),
+            node_registration=registry,
+            etcd_membership=self._etcd_member,
+            stop_daemon=detect_service_manager(layout).stop,
+            remove_containers_and_network=partial(
+                clean_up, former, remove_volumes=self._args.volumes
+            ),
             restore_engine_settings=partial(undo_live_restore, layout),
-            remove_files=partial(remove_files, layout, former.data, self._kept_data_directory),
-            say=self._context.warn,
+            remove_files=partial(
+                remove_dray_files, layout, former.data_dir, self._kept_data_directory
+            ),
+            report_progress=self._context.warn,
         )
 
 
-def _print_cleanup_result(context: Context, former: Former, result: CleanupResult) -> None:
+def _print_cleanup_result(
+    context: Context, former: NodeInstallation, result: CleanupResult
+) -> None:
     """Print what was removed and what remains."""
     from dray.cli.views.text import pluralize
 
-    removed = [pluralize(result.containers, "container")]
+    removed = [pluralize(result.containers_removed, "container")]
     if result.volumes_removed:
         removed.append(pluralize(result.volumes_removed, "volume"))
     print(f"this host has left its cluster: {' and '.join(removed)} removed", file=context.out)
-    if result.volumes:
+    if result.volumes_kept:
         label = f"label=dray.cluster-id={former.cluster_id}"
         print(
-            f"{pluralize(len(result.volumes), 'volume')} with data left here; to remove them: "
+            f"{pluralize(len(result.volumes_kept), 'volume')} with data left here; to remove them: "
             f"docker volume rm $(docker volume ls -q --filter {label})",
             file=context.out,
         )

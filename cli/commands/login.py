@@ -35,8 +35,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
     from dray.addresses import parse_host_port
-    from dray.cli.access.contexts import Contexts, check_name, config_directory
-    from dray.cli.access.saving import fetch_user, save_access
+    from dray.cli.access.contexts import ContextStore, config_directory, validate_context_name
+    from dray.cli.access.saving import fetch_user, save_login_context
     from dray.cli.access.token_input import read_token
     from dray.client.joining import join_with_token
     from dray.cluster.ports import API_PORT
@@ -47,9 +47,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     except InvalidRequest as error:
         raise UsageError(error.message, hint=error.hint) from error
     if args.name is not None:
-        check_name(args.name)
+        validate_context_name(args.name)
     environment = dict(context.settings.environment)
-    contexts = Contexts(config_directory(environment))
+    contexts = ContextStore(config_directory(environment))
     contexts.check_writable()  # before the token is used up
     token = read_token(args.token, environment)
 
@@ -59,7 +59,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
     admitted, user = asyncio.run(log_in())
     reply = admitted.reply
-    saved = save_access(
+    saved = save_login_context(
         contexts,
         [address, *(parse_host_port(scheduler, API_PORT) for scheduler in reply.schedulers)],
         admitted.tls,
@@ -68,8 +68,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         cluster_id=reply.header.cluster_id or "",
         name=args.name or "",
     )
-    if admitted.clock_problem:
-        context.warn(f"warning: {admitted.clock_problem}")
+    if admitted.clock_skew_message:
+        context.warn(f"warning: {admitted.clock_skew_message}")
     print(f"logged in as {reply.name}{_permissions_suffix(user)}", file=context.out)
     print(f"commands now use this cluster, as the context {saved.name}", file=context.out)
     print(f"try: {_suggest_next_command(user)}", file=context.out)

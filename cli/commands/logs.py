@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING
 
 from dray.cli.command_line.arguments import parse_past_time
-from dray.cli.command_line.targets import add_project
+from dray.cli.command_line.targets import add_project_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
-TAIL_MAX = 100_000
-TAIL_DEFAULT = "100"
+TAIL_LINES_MAX = 100_000
+TAIL_LINES_DEFAULT = "100"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -29,7 +29,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="[PROJECT/]SERVICE[.SLOT]",
         help="only these services (default: all); with --access also host names",
     )
-    add_project(parser, has_short_file=False)
+    add_project_flags(parser, has_short_file=False)
     parser.add_argument(
         "-f", "--follow", action="store_true", help="follow: keep printing new lines"
     )
@@ -77,14 +77,14 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _print_logs(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.views.log_lines import LinePrinter
+    from dray.cli.views.log_lines import LogLineFormatter
 
     is_color = context.settings.is_color and context.out.isatty()
-    printer = LinePrinter(
+    printer = LogLineFormatter(
         has_prefix=not args.no_log_prefix, has_time=args.timestamps, is_color=is_color
     )
     async for lines in _stream_log_lines(_build_log_query(args, context), context):
-        context.out.writelines(printer.text(line) for line in lines)
+        context.out.writelines(printer.format_line(line) for line in lines)
         context.out.flush()
     return ExitCode.CONVERGED
 
@@ -94,11 +94,11 @@ async def _print_access_log(args: argparse.Namespace, context: Context) -> ExitC
     from collections import deque
     from dataclasses import replace
 
-    from dray.cli.connection import connected
-    from dray.cli.views.access_log import AccessPrinter
+    from dray.cli.connection import open_client
+    from dray.cli.views.access_log import AccessLogFormatter
     from dray.cluster.ingress import PROXY
 
-    async with connected(context) as client:
+    async with open_client(context) as client:
         routes = (await client.get_ingress()).routes
     hosts = {text for text in args.services if any(text in status.route.hosts for status in routes)}
     args.services = [text for text in args.services if text not in hosts]
@@ -112,21 +112,23 @@ async def _print_access_log(args: argparse.Namespace, context: Context) -> ExitC
         is_host = not hosts.isdisjoint(status.route.hosts)
         return is_host or (service.project == query.project and is_named)
 
-    printer = AccessPrinter(routes, is_wanted)
+    printer = AccessLogFormatter(routes, is_wanted)
     proxy_query = replace(query, project=PROXY.project, services=(), slots=())
     last: deque[str] = deque(maxlen=query.tail)
     proxy_query = (
-        proxy_query if query.follow or query.tail is None else replace(proxy_query, tail=TAIL_MAX)
+        proxy_query
+        if query.follow or query.tail is None
+        else replace(proxy_query, tail=TAIL_LINES_MAX)
     )
     async for lines in _stream_log_lines(proxy_query, context):
-        texts = filter(None, map(printer.text, lines))
+        texts = filter(None, map(printer.format_line, lines))
         if query.follow:
             context.out.writelines(texts)
             context.out.flush()
         else:
             last.extend(texts)
     context.out.writelines(last)
-    if not printer.has_seen:
+    if not printer.has_seen_request:
         context.warn("no request was logged: `dray ingress enable --access-log` has them logged")
     return ExitCode.CONVERGED
 
@@ -137,8 +139,8 @@ async def _stream_log_lines(
     """Yield log lines as they arrive, and print the stream's notices."""
     import asyncio
 
-    from dray.cli.connection import connected, refresh_context
-    from dray.cli.log_stream import log_replies
+    from dray.cli.connection import open_client, reload_context
+    from dray.cli.log_stream import stream_logs_with_resume
 
     now = context
     next_host: HostPort | None = None
@@ -146,15 +148,15 @@ async def _stream_log_lines(
     async def stream(query: LogQuery) -> AsyncIterator[StreamLogsResponse]:
         nonlocal now, next_host
         if next_host is not None:
-            now = await asyncio.to_thread(refresh_context, now, next_host)
-        async with connected(now) as client:
+            now = await asyncio.to_thread(reload_context, now, next_host)
+        async with open_client(now) as client:
             try:
                 async for reply in client.stream_logs(query):
                     yield reply
             finally:
                 next_host = client.channels.host
 
-    async for reply in log_replies(query, stream):
+    async for reply in stream_logs_with_resume(query, stream):
         yield reply.lines
         for notice in reply.notices:
             context.warn(notice.message)
@@ -174,9 +176,9 @@ def _build_log_query(args: argparse.Namespace, context: Context) -> LogQuery:
             hint="name one project",
         )
     has_time = args.since is not None or args.until is not None
-    tail = args.tail or ("all" if has_time else TAIL_DEFAULT)
-    if tail != "all" and not (tail.isdecimal() and int(tail) <= TAIL_MAX):
-        raise UsageError(f"--tail takes 0 to {TAIL_MAX} or all, not {tail!r}")
+    tail = args.tail or ("all" if has_time else TAIL_LINES_DEFAULT)
+    if tail != "all" and not (tail.isdecimal() and int(tail) <= TAIL_LINES_MAX):
+        raise UsageError(f"--tail takes 0 to {TAIL_LINES_MAX} or all, not {tail!r}")
     return LogQuery(
         project=projects.pop(),
         services=tuple(sorted({name.service for name in names})),

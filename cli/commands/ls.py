@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format
+from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -13,15 +13,15 @@ __all__ = ["add_arguments", "run"]
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the verb's arguments."""
-    add_format(parser)
+    add_format_flag(parser)
 
 
 def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     """Show every project with its slots by state."""
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.views.lists import ProjectsView
     from dray.clock import SystemClock
 
-    reply = ask(context, lambda client: client.list_projects())
-    context.show(ProjectsView(reply.projects, SystemClock().unix_s()))
+    reply = call_cluster(context, lambda client: client.list_projects())
+    context.print_result(ProjectsView(reply.projects, SystemClock().unix_s()))
     return ExitCode.CONVERGED

@@ -6,7 +6,7 @@ import argparse
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.command_line.arguments import add_format
+from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -29,10 +29,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         title="actions", metavar="ACTION", dest="action", required=True
     )
     listing = actions.add_parser("ls", help="list nodes")
-    add_format(listing)
+    add_format_flag(listing)
     members = actions.add_parser("members", help="show one node's gossip view of the others")
     members.add_argument("node", metavar="NODE")
-    add_format(members)
+    add_format_flag(members)
     for name, text in (
         ("drain", "move all tasks away, and accept no new ones"),
         ("pause", "accept no new tasks; those that run stay"),
@@ -73,13 +73,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     orphans.add_argument("nodes", nargs="*", metavar="NODE", help="default: all nodes")
     orphans.add_argument("--remove", action="store_true", help="stop and remove them")
-    add_format(orphans)
+    add_format_flag(orphans)
     actions.add_parser(
         "rotate-key", help="rotate the gossip key without interruption; see `members`"
     )
     for name, text in _DAEMON_ACTION_HELP.items():
         # Everything after these words is the daemon's own to read.
-        actions.add_parser(name, help=text, add_help=False).takes_rest = True
+        actions.add_parser(name, help=text, add_help=False).passes_arguments_through = True
 
 
 def _add_taint_arguments(parser: argparse.ArgumentParser) -> None:
@@ -95,7 +95,7 @@ def _add_taint_arguments(parser: argparse.ArgumentParser) -> None:
         "--dry-run", action="store_true", help="only show what would happen to running tasks"
     )
     parser.add_argument("-y", "--yes", action="store_true", help="evict tasks without asking")
-    add_format(parser)
+    add_format_flag(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> int:
@@ -108,14 +108,14 @@ def run(args: argparse.Namespace, context: Context) -> int:
 
 
 def _list_nodes(_args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.views.lists import NodesView
     from dray.cli.views.text import enum_name
 
-    reply = ask(context, lambda client: client.list_nodes())
+    reply = call_cluster(context, lambda client: client.list_nodes())
     if reply.header.is_observed is False:
         context.warn("there is no leader, so the state of nodes is unknown")
-    context.show(NodesView(reply.nodes))
+    context.print_result(NodesView(reply.nodes))
     for node in reply.nodes:
         for fault in node.faults:
             context.warn(f"{node.record.name}: {enum_name(fault.kind)}: {fault.message}")
@@ -123,11 +123,11 @@ def _list_nodes(_args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _list_gossip_members(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.views.lists import MembersView
 
-    reply = ask(context, lambda client: client.list_members(args.node))
-    context.show(MembersView(reply.members))
+    reply = call_cluster(context, lambda client: client.list_members(args.node))
+    context.print_result(MembersView(reply.members))
     return ExitCode.CONVERGED
 
 
@@ -137,7 +137,7 @@ def _make_availability_handler(name: str) -> Callable[[argparse.Namespace, Conte
     def act(args: argparse.Namespace, context: Context) -> ExitCode:
         from functools import partial
 
-        from dray.cli.connection import ask
+        from dray.cli.connection import call_cluster
         from dray.cli.wait.drained import predict_drain_problems
         from dray.model import Availability
 
@@ -145,7 +145,7 @@ def _make_availability_handler(name: str) -> Callable[[argparse.Namespace, Conte
         for node in args.nodes:
             is_drained = wanted is Availability.DRAIN
             predict = partial(predict_drain_problems, node=node)
-            problems = ask(context, predict) if is_drained else ()
+            problems = call_cluster(context, predict) if is_drained else ()
             _update_node(context, node, availability=wanted)
             print(f"node {node}: {wanted.name.lower()}", file=context.out)
             for problem in filter(None, problems):
@@ -175,33 +175,33 @@ def _edit_labels(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _edit_taints(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.node_taints import run_taint
+    from dray.cli.node_taints import run_taint_command
 
-    return run_taint(args, context)
+    return run_taint_command(args, context)
 
 
 def _update_node(context: Context, node: str, **changes: Any) -> None:
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
 
-    ask(context, lambda client: client.update_node(node, **changes))
+    call_cluster(context, lambda client: client.update_node(node, **changes))
 
 
 def _remove_nodes(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
 
     for node in args.nodes:
 
         async def remove(client: Client, node: str = node) -> Any:
             return await client.remove_node(node, force=args.force)
 
-        reply = ask(context, remove)
+        reply = call_cluster(context, remove)
         moved = f"; {len(reply.moved)} tasks start elsewhere" if reply.moved else ""
         print(f"node {node}: removed{moved}", file=context.out)
     return ExitCode.CONVERGED
 
 
 def _list_or_remove_orphans(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.views.lists import OrphansView
 
     async def find(client: Client) -> Any:
@@ -210,8 +210,8 @@ def _list_or_remove_orphans(args: argparse.Namespace, context: Context) -> ExitC
             return [(name, (await client.remove_orphans(name)).orphans) for name in names]
         return [(name, (await client.get_node(name)).orphans) for name in names]
 
-    orphans_by_node = ask(context, find)
-    context.show(OrphansView(orphans_by_node))
+    orphans_by_node = call_cluster(context, find)
+    context.print_result(OrphansView(orphans_by_node))
     count = sum(len(orphans) for _, orphans in orphans_by_node)
     if args.remove:
         context.warn(f"{count} containers are being removed")
@@ -221,9 +221,9 @@ def _list_or_remove_orphans(args: argparse.Namespace, context: Context) -> ExitC
 
 
 def _rotate_gossip_key(_args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
 
-    reply = ask(context, lambda client: client.rotate_gossip_key())
+    reply = call_cluster(context, lambda client: client.rotate_gossip_key())
     older = [str(key_id) for key_id in reply.key_ids if key_id != reply.key_id]
     also = f"; nodes still accept {', '.join(older)}" if older else ""
     print(f"gossip now encrypts with key {reply.key_id}{also}", file=context.out)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.targets import add_project
+from dray.cli.command_line.targets import add_project_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -25,13 +25,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="port of the container (default: all that are published)",
     )
     parser.add_argument("--protocol", choices=["tcp", "udp", "sctp"], help="protocol of the port")
-    add_project(parser)
+    add_project_flags(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Print one address per line; without a port argument, prefixed by its container port."""
     from dray.cli.command_line.targets import parse_target
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.exit_status import UsageError
 
     number, slash, protocol = (args.port or "").partition("/")
@@ -39,7 +39,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         raise UsageError(f"{args.port!r} is not a port", hint="write 80 or 53/udp")
     protocol = protocol or args.protocol or ("tcp" if args.port else "")
     name = parse_target(args.service, args, context, has_slot=False)
-    reply = ask(context, lambda client: client.get_service(name.project, name.service))
+    reply = call_cluster(context, lambda client: client.get_service(name.project, name.service))
     ports = reply.service.record.spec.ports if reply.service else ()
     matching = [
         port

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.targets import add_project
+from dray.cli.command_line.targets import add_project_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -28,8 +28,8 @@ CONNECTIONS_MAX: Final = 32  # half of a node's stream limit, shared with logs a
 class PortPair:
     """A local port (0: any free one) and a container port."""
 
-    here: int
-    there: int
+    local_port: int
+    container_port: int
 
 
 def parse_port_pair(text: str) -> PortPair:
@@ -46,7 +46,7 @@ def parse_port_pair(text: str) -> PortPair:
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
-    add_project(parser)
+    add_project_flags(parser)
     parser.add_argument(
         "--address",
         default="127.0.0.1",
@@ -84,12 +84,12 @@ async def _forward_ports(
     import contextlib
     import signal
 
-    from dray.cli.connection import connected
+    from dray.cli.connection import open_client
 
     stopping = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stopping.set)
-    async with connected(context) as client, contextlib.AsyncExitStack() as stack:
+    async with open_client(context) as client, contextlib.AsyncExitStack() as stack:
         await client.get_service(target.project, target.service)  # fail early on a wrong name
         group = await stack.enter_async_context(_ForwardedConnections(client, context, target))
         for pair in args.ports:
@@ -97,7 +97,9 @@ async def _forward_ports(
             stack.callback(server.close)
             host, port = server.sockets[0].getsockname()[:2]
             where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-            print(f"{where} -> {args.target} port {pair.there}", file=context.out, flush=True)
+            print(
+                f"{where} -> {args.target} port {pair.container_port}", file=context.out, flush=True
+            )
         await stopping.wait()
     return ExitCode.CONVERGED
 
@@ -136,16 +138,18 @@ class _ForwardedConnections:
         from dray.errors import FailedPrecondition
 
         def take(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            task = asyncio.create_task(self._forward_connection(wanted.there, reader, writer))
+            task = asyncio.create_task(
+                self._forward_connection(wanted.container_port, reader, writer)
+            )
             self._connection_tasks.add(task)
             task.add_done_callback(self._connection_tasks.discard)
 
         try:
-            return await asyncio.start_server(take, address, wanted.here)
+            return await asyncio.start_server(take, address, wanted.local_port)
         except OSError as error:
             raise FailedPrecondition(
-                f"cannot listen on port {wanted.here} of {address}: {error.strerror}",
-                hint=f"choose another one: 18080:{wanted.there}, or any free one: :{wanted.there}",
+                f"cannot listen on port {wanted.local_port} of {address}: {error.strerror}",
+                hint=f"choose another one: 18080:{wanted.container_port}, or any free one: :{wanted.container_port}",
             ) from error
 
     async def _forward_connection(

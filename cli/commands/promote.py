@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format, add_wait_flags
-from dray.cli.command_line.targets import add_project
+from dray.cli.command_line.arguments import add_format_flag, add_wait_flags
+from dray.cli.command_line.targets import add_project_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -15,9 +15,9 @@ __all__ = ["add_arguments", "run"]
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
     parser.add_argument("service", metavar="[PROJECT/]SERVICE", help="the service")
-    add_project(parser)
+    add_project_flags(parser)
     add_wait_flags(parser)
-    add_format(parser)
+    add_format_flag(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -29,13 +29,15 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 async def _promote_revision(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.command_line.targets import parse_target
-    from dray.cli.connection import connected
+    from dray.cli.connection import open_client
     from dray.cli.views.changes import ChangesView
-    from dray.cli.wait.converged import finish
+    from dray.cli.wait.converged import report_changes_and_wait
 
     name = parse_target(args.service, args, context, has_slot=False)
-    async with connected(context) as client:
+    async with open_client(context) as client:
         reply = await client.promote_service(name.project, name.service)
         changes = () if reply.service is None else (reply.service,)
         view = ChangesView(name.project, 0, changes)
-        return await finish(client, context, args, name.project, view, is_promotion=True)
+        return await report_changes_and_wait(
+            client, context, args, name.project, view, is_promotion=True
+        )

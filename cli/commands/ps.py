@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format
+from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.command_line.targets import (
-    NoProject,
-    add_project,
-    explicit_project,
+    NoProjectError,
+    add_project_flags,
     parse_services,
+    project_from_flags,
     resolve_project,
 )
 from dray.cli.context import Context
@@ -23,7 +23,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "services", nargs="*", metavar="[PROJECT/]SERVICE", help="only these services"
     )
-    add_project(parser, default="all projects")
+    add_project_flags(parser, default="all projects")
     parser.add_argument("-n", "--node", default="", help="only tasks on this node")
     parser.add_argument(
         "-a",
@@ -38,7 +38,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="print only container ids, as Docker on their node knows them (with -a: also of "
         "exited ones); see -n",
     )
-    add_format(parser)
+    add_format_flag(parser)
     parser.epilog = (
         "States: pending = not yet assigned to a node; starting; running; unhealthy = "
         "running, but its health check fails; failed = exited with an error, and may be "
@@ -51,7 +51,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show every slot: what it runs, where, and why not."""
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.exit_status import UsageError
     from dray.cli.views.tasks import TasksView, container_ids
     from dray.clock import SystemClock
@@ -60,13 +60,13 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     if services:
         try:
             project, services = parse_services(services, args, context)
-        except NoProject as error:
+        except NoProjectError as error:
             hint = f"{error.hint}; a whole project: -p {services[0]}"
             raise UsageError(error.message, hint=hint) from error
     else:
         # The ids are piped to commands that stop containers, so list one project, as Compose does.
-        project = (resolve_project if args.quiet else explicit_project)(args, context)
-    reply = ask(
+        project = (resolve_project if args.quiet else project_from_flags)(args, context)
+    reply = call_cluster(
         context,
         lambda client: client.list_tasks(
             project,
@@ -82,5 +82,5 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         ids = container_ids(reply.tasks, with_ended=args.all)
         context.out.writelines(f"{container_id}\n" for container_id in ids)
         return ExitCode.CONVERGED
-    context.show(TasksView(reply.tasks, SystemClock().unix_s()))
+    context.print_result(TasksView(reply.tasks, SystemClock().unix_s()))
     return ExitCode.CONVERGED

@@ -51,9 +51,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.addresses import HostPort, parse_host_port
     from dray.cluster.ports import API_PORT
     from dray.errors import FailedPrecondition, InvalidRequest
-    from dray.host.layout import Layout
-    from dray.host.readdressing import Readdressing
-    from dray.host.supervision.services import detect_services
+    from dray.host.layout import HostLayout
+    from dray.host.readdressing import HostReaddresser
+    from dray.host.supervision.services import detect_service_manager
 
     if args.manager and args.alone:
         raise UsageError("--alone takes no address of another manager")
@@ -63,10 +63,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         raise UsageError(error.message, hint=error.hint) from error
     if os.geteuid() != 0:
         raise FailedPrecondition("only root can change this host", hint="sudo dray readdress")
-    layout = Layout()
-    readdressing = Readdressing(
+    layout = HostLayout()
+    readdressing = HostReaddresser(
         layout,
-        detect_services(layout),
+        detect_service_manager(layout),
         context.warn,
         lambda others: args.yes or _confirm_without_other_managers(others, context),
     )
@@ -98,17 +98,17 @@ def _update_saved_contexts(result: ReaddressResult, context: Context) -> None:
     """Update the calling user's contexts to the cluster's new address."""
     from dataclasses import replace
 
-    from dray.cli.access.contexts import Contexts, config_directory
+    from dray.cli.access.contexts import ContextStore, config_directory
 
-    contexts = Contexts(config_directory(dict(context.settings.environment)))
-    for name in contexts.names():
+    contexts = ContextStore(config_directory(dict(context.settings.environment)))
+    for name in contexts.list_names():
         try:
             saved = contexts.read(name)
         except UsageError:
             continue  # damaged, as `dray context ls` says
         if saved.cluster_id == result.cluster_id:
-            contexts.renewed(
+            contexts.save_renewed_certificate(
                 replace(saved, hosts=result.schedulers),
-                certificate=saved.cert.read_bytes(),
-                authorities=saved.ca.read_bytes(),
+                certificate=saved.cert_path.read_bytes(),
+                authorities=saved.ca_path.read_bytes(),
             )

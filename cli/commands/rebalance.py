@@ -6,7 +6,7 @@ import argparse
 import re
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import add_format, add_wait_flags
+from dray.cli.command_line.arguments import add_format_flag, add_wait_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -50,7 +50,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--moves", type=int, default=100, metavar="N", help="at most N moves (default: 100)"
     )
     add_wait_flags(parser)
-    add_format(parser)
+    add_format_flag(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -70,17 +70,17 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     if args.stop:
         return _stop_rebalancing(context)
     if args.automatic:
-        return _set_automatic_mode(context, _settings(args, goal))
+        return _set_automatic_mode(context, _parse_automatic_settings(args, goal))
     return _show_plan(args, context, goal)
 
 
 def _show_plan(args: argparse.Namespace, context: Context, goal: RebalanceGoal) -> ExitCode:
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.settings import OutputFormat
     from dray.cli.views.changes import PlanView
 
-    reply = ask(context, lambda client: client.plan_rebalance(goal, args.moves))
-    context.show(PlanView(reply.moves))
+    reply = call_cluster(context, lambda client: client.plan_rebalance(goal, args.moves))
+    context.print_result(PlanView(reply.moves))
     if context.settings.output_format in (None, OutputFormat.TABLE):
         freed = ", ".join(reply.freed_nodes)
         print(f"{len(reply.moves)} moves" + (f"; empties {freed}" if freed else ""))
@@ -90,19 +90,19 @@ def _show_plan(args: argparse.Namespace, context: Context, goal: RebalanceGoal) 
 async def _start_rebalancing(
     args: argparse.Namespace, context: Context, goal: RebalanceGoal
 ) -> ExitCode:
-    from dray.cli.connection import connected
-    from dray.cli.wait.rebalanced import finish
+    from dray.cli.connection import open_client
+    from dray.cli.wait.rebalanced import wait_for_rebalancing
 
-    async with connected(context) as client:
+    async with open_client(context) as client:
         reply = await client.update_rebalancing(start=goal, moves_max=args.moves)
         assert reply.run_id is not None, "asked to begin"
         if args.detach:
             return ExitCode.CONVERGED
-        return await finish(client, context, reply.run_id, args.timeout)
+        return await wait_for_rebalancing(client, context, reply.run_id, args.timeout)
 
 
 def _stop_rebalancing(context: Context) -> ExitCode:
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.views.text import pluralize
 
     async def stop(client: Client) -> int:
@@ -110,21 +110,21 @@ def _stop_rebalancing(context: Context) -> ExitCode:
         run = (await client.get_rebalancing()).run
         return len(run.moves) if run is not None else 0
 
-    moving_count = ask(context, stop)
+    moving_count = call_cluster(context, stop)
     print(f"no more moves start; {pluralize(moving_count, 'task')} still moving", file=context.out)
     return ExitCode.CONVERGED
 
 
 def _set_automatic_mode(context: Context, settings: RebalanceSettings) -> ExitCode:
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.views.text import enum_name
 
-    ask(context, lambda client: client.update_rebalancing(settings=settings))
+    call_cluster(context, lambda client: client.update_rebalancing(settings=settings))
     print(f"automatic rebalancing: {enum_name(settings.mode)}", file=context.out)
     return ExitCode.CONVERGED
 
 
-def _settings(args: argparse.Namespace, goal: RebalanceGoal) -> RebalanceSettings:
+def _parse_automatic_settings(args: argparse.Namespace, goal: RebalanceGoal) -> RebalanceSettings:
     from dray.cli.exit_status import UsageError
     from dray.model import RebalanceMode
     from dray.views import RebalanceSettings

@@ -26,9 +26,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     import sys
 
     from dray.errors import FailedPrecondition
-    from dray.host.layout import Layout
-    from dray.host.readdressing import Readdressing
-    from dray.host.supervision.services import detect_services
+    from dray.host.layout import HostLayout
+    from dray.host.readdressing import HostReaddresser
+    from dray.host.supervision.services import detect_service_manager
 
     if not args.yes and not sys.stdin.isatty():
         raise UsageError("there is no terminal to ask for confirmation", hint="add --yes")
@@ -44,8 +44,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         print(question, end="", file=context.err, flush=True)
         return sys.stdin.readline().strip().lower() in {"y", "yes"}
 
-    layout = Layout()
-    steps = Readdressing(layout, detect_services(layout), context.warn, confirm)
+    layout = HostLayout()
+    steps = HostReaddresser(layout, detect_service_manager(layout), context.warn, confirm)
     result = asyncio.run(steps.recover_quorum())
     if not lost:
         print("the cluster has quorum: there is nothing to recover", file=context.out)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format, add_wait_flags
-from dray.cli.command_line.targets import add_project
+from dray.cli.command_line.arguments import add_format_flag, add_wait_flags
+from dray.cli.command_line.targets import add_project_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -20,9 +20,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="[PROJECT/]SERVICE",
         help="only these services (default: all)",
     )
-    add_project(parser)
+    add_project_flags(parser)
     add_wait_flags(parser)
-    add_format(parser)
+    add_format_flag(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -34,12 +34,12 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 async def _restart_services(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.command_line.targets import parse_services
-    from dray.cli.connection import connected
+    from dray.cli.connection import open_client
     from dray.cli.views.changes import ChangesView
-    from dray.cli.wait.converged import finish
+    from dray.cli.wait.converged import report_changes_and_wait
 
     project, services = parse_services(args.services, args, context)
-    async with connected(context) as client:
+    async with open_client(context) as client:
         reply = await client.restart_services(project, services)
         view = ChangesView(project, reply.revision, reply.services)
-        return await finish(client, context, args, project, view)
+        return await report_changes_and_wait(client, context, args, project, view)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.access.passphrase import add_passphrase, passphrase
+from dray.cli.access.passphrase import add_passphrase_flag, read_passphrase
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
@@ -29,7 +29,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--name", help="name of this manager (default: as before, or its host name)"
     )
-    add_passphrase(parser)
+    add_passphrase_flag(parser)
     parser.add_argument(
         "--key-file",
         metavar="PATH",
@@ -46,15 +46,15 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.addresses import is_ip
     from dray.cli.views.text import format_timestamp
     from dray.clock import SystemClock
-    from dray.host.layout import Layout
-    from dray.host.store.encryption import Secret, is_encrypted_with_key
+    from dray.host.layout import HostLayout
+    from dray.host.store.encryption import BackupSecret, is_encrypted_with_key
     from dray.host.store.key_file import read_key_file
-    from dray.host.store.restore import restore
-    from dray.host.store.settings import read_member_identity
+    from dray.host.store.restore import restore_backup
+    from dray.host.store.settings import read_member_name_and_address
     from dray.names import dns_label
 
-    layout = Layout()
-    name, address = read_member_identity(layout)
+    layout = HostLayout()
+    name, address = read_member_name_and_address(layout)
     name = args.name or name or dns_label(socket.gethostname().partition(".")[0]) or "manager"
     address = args.address or address
     if not is_ip(address):
@@ -62,14 +62,14 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     path = Path(args.file)
     with path.open("rb") as file:
         has_key = is_encrypted_with_key(file, str(path))
-    secret: Secret
+    secret: BackupSecret
     if not has_key:
-        secret = passphrase(args.passphrase_file, is_new=False)
-    elif args.key_file is None and not layout.secrets_key.exists():
+        secret = read_passphrase(args.passphrase_file, is_new=False)
+    elif args.key_file is None and not layout.secrets_key_file.exists():
         secret = {}  # decryption then fails and names the key that it needs
     else:
-        secret = read_key_file(Path(args.key_file or layout.secrets_key))
-    restored = restore(
+        secret = read_key_file(Path(args.key_file or layout.secrets_key_file))
+    restored = restore_backup(
         path,
         secret,
         layout,
@@ -77,8 +77,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         address=address,
         now_unix_s=SystemClock().unix_s(),
     )
-    made = format_timestamp(restored.made_unix_s)
+    made = format_timestamp(restored.backup_created_unix_s)
     print(f"the cluster is restored as it was at {made}", file=context.out)
-    if restored.replaced is not None:
-        context.warn(f"the previous data of this host is in {restored.replaced}")
+    if restored.previous_data_directory is not None:
+        context.warn(f"the previous data of this host is in {restored.previous_data_directory}")
     return ExitCode.CONVERGED

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format, add_wait_flags, revision
-from dray.cli.command_line.targets import add_project
+from dray.cli.command_line.arguments import add_format_flag, add_wait_flags, parse_revision
+from dray.cli.command_line.targets import add_project_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
@@ -25,12 +25,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "revision",
         nargs="?",
-        type=revision,
+        type=parse_revision,
         help="default: the last different one that served; see `dray history`",
     )
-    add_project(parser)
+    add_project_flags(parser)
     add_wait_flags(parser)
-    add_format(parser)
+    add_format_flag(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -43,36 +43,36 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 async def _revert_service(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.command_line.targets import parse_target
-    from dray.cli.connection import connected
+    from dray.cli.connection import open_client
     from dray.cli.views.changes import ChangesView
-    from dray.cli.wait.converged import finish
+    from dray.cli.wait.converged import report_changes_and_wait
 
     name = parse_target(args.service, args, context, has_slot=False)
-    async with connected(context) as client:
+    async with open_client(context) as client:
         reply = await client.revert_service(name.project, name.service, args.revision)
         changes = () if reply.service is None else (reply.service,)
         view = ChangesView(name.project, 0, changes)
-        return await finish(client, context, args, name.project, view)
+        return await report_changes_and_wait(client, context, args, name.project, view)
 
 
 async def _revert_project(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.command_line.targets import explicit_project
-    from dray.cli.connection import connected
+    from dray.cli.command_line.targets import project_from_flags
+    from dray.cli.connection import open_client
     from dray.cli.views.changes import ChangesView
-    from dray.cli.wait.converged import finish
+    from dray.cli.wait.converged import report_changes_and_wait
 
-    project = explicit_project(args, context)
+    project = project_from_flags(args, context)
     if not project:
         raise UsageError(
             "no service or project is named",
             hint="`dray revert PROJECT/SERVICE` reverts one service, `dray revert -p PROJECT` "
             "undoes the last `dray up`",
         )
-    async with connected(context) as client:
+    async with open_client(context) as client:
         reply = await client.revert_project(project)
         kept = (
             f" ({', '.join(reply.kept_secrets[:_SECRETS_SHOWN_MAX])})" if reply.kept_secrets else ""
         )
         context.warn(f"secrets{kept} stay at their current values, and so does the data in volumes")
         view = ChangesView(project, reply.revision, reply.services)
-        return await finish(client, context, args, project, view)
+        return await report_changes_and_wait(client, context, args, project, view)

@@ -10,7 +10,7 @@ import contextlib
 import sys
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.targets import add_project
+from dray.cli.command_line.targets import add_project_flags
 from dray.cli.commands import daemon
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
@@ -29,7 +29,7 @@ _SIGTERM_EXIT_STATUS: Final = 128 + 15  # as shells report it
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
     daemon.add_arguments(parser)
-    add_project(parser)
+    add_project_flags(parser)
     parser.add_argument(
         "-d",
         "--detach",
@@ -87,8 +87,8 @@ async def _run_service(args: argparse.Namespace, context: Context) -> int:
     import signal
 
     from dray.cli.command_line.targets import parse_target
-    from dray.cli.connection import connected
-    from dray.cli.job_output import FollowedRun
+    from dray.cli.connection import open_client
+    from dray.cli.job_output import JobRunFollower
 
     main = asyncio.current_task()
     assert main is not None
@@ -97,7 +97,7 @@ async def _run_service(args: argparse.Namespace, context: Context) -> int:
             asyncio.get_running_loop().add_signal_handler(number, main.cancel)
     name = parse_target(args.target, args, context, has_slot=False)
     is_inside = args.interactive or args.tty
-    async with connected(context) as client:
+    async with open_client(context) as client:
         options = _build_run_options(args, context, is_inside=is_inside)
         creating = asyncio.create_task(client.run_service(name.project, name.service, options))
         try:
@@ -105,7 +105,7 @@ async def _run_service(args: argparse.Namespace, context: Context) -> int:
             if args.detach:
                 print(created.run, file=context.out)
                 return ExitCode.CONVERGED
-            followed = FollowedRun(client, context, name.project, created.run)
+            followed = JobRunFollower(client, context, name.project, created.run)
             if is_inside and await followed.wait_until_running():
                 return await _run_interactive(client, name.project, created.run, args)
             await followed.stream_until_finished()
@@ -115,9 +115,9 @@ async def _run_service(args: argparse.Namespace, context: Context) -> int:
             with contextlib.suppress(DrayError):  # already finished
                 await client.stop_run(name.project, created.run)
             raise
-        if followed.is_silent and args.command and sys.stdin.isatty():
+        if followed.has_no_output and args.command and sys.stdin.isatty():
             context.warn("it wrote no output; -it connects this terminal")
-        return await followed.exit_code(name.service, created.number)
+        return await followed.fetch_exit_code(name.service, created.number)
 
 
 async def _run_interactive(

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format, add_wait_flags
-from dray.cli.command_line.targets import add_project
+from dray.cli.command_line.arguments import add_format_flag, add_wait_flags
+from dray.cli.command_line.targets import add_project_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -17,9 +17,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "scales", nargs="+", metavar="[PROJECT/]SERVICE=REPLICAS", help="the new replica counts"
     )
-    add_project(parser)
+    add_project_flags(parser)
     add_wait_flags(parser)
-    add_format(parser)
+    add_format_flag(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -30,19 +30,21 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _scale_services(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import connected
+    from dray.cli.connection import open_client
     from dray.cli.views.changes import ChangesView
-    from dray.cli.wait.converged import finish
-    from dray.cli.wait.stopped import confirm_stopped, list_tasks_to_stop
+    from dray.cli.wait.converged import report_changes_and_wait
+    from dray.cli.wait.stopped import check_tasks_stopped, list_tasks_to_stop
 
     project, replicas = _parse_replica_counts(args, context)
-    async with connected(context) as client:
+    async with open_client(context) as client:
         stopped = [name for name, count in replicas.items() if not count and not args.detach]
         tasks = await list_tasks_to_stop(client, project, stopped)
         reply = await client.scale_services(project, replicas)
         view = ChangesView(project, reply.revision, reply.services)
-        status = await finish(client, context, args, project, view, is_scaling=True)
-        return status or await confirm_stopped(client, context, tasks)
+        status = await report_changes_and_wait(
+            client, context, args, project, view, is_scaling=True
+        )
+        return status or await check_tasks_stopped(client, context, tasks)
 
 
 def _parse_replica_counts(args: argparse.Namespace, context: Context) -> tuple[str, dict[str, int]]:

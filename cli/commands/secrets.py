@@ -10,8 +10,8 @@ import argparse
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.command_line.arguments import add_format
-from dray.cli.command_line.targets import add_project, explicit_project
+from dray.cli.command_line.arguments import add_format_flag
+from dray.cli.command_line.targets import add_project_flags, project_from_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -32,9 +32,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     listing = actions.add_parser(
         "ls", help="list secrets, their ages and the services that use them; never their values"
     )
-    add_project(listing, default="all projects")
-    add_format(listing)
-    add_format(actions.add_parser("show", help="list the keys, and the progress of a replacement"))
+    add_project_flags(listing, default="all projects")
+    add_format_flag(listing)
+    add_format_flag(
+        actions.add_parser("show", help="list the keys, and the progress of a replacement")
+    )
     rotate = actions.add_parser("rotate", help="create a new key, and encrypt all secrets with it")
     rotate.add_argument(
         "--finish",
@@ -49,13 +51,13 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _list_secrets(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.views.secrets import SecretsView, list_secrets
     from dray.clock import SystemClock
 
-    project = explicit_project(args, context)
-    projects = ask(context, lambda client: _fetch_projects(client, project))
-    context.show(SecretsView(list_secrets(projects), SystemClock().unix_s()))
+    project = project_from_flags(args, context)
+    projects = call_cluster(context, lambda client: _fetch_projects(client, project))
+    context.print_result(SecretsView(list_secrets(projects), SystemClock().unix_s()))
     return ExitCode.CONVERGED
 
 
@@ -82,23 +84,23 @@ async def _fetch_projects(client: Client, project: str) -> list[GetProjectRespon
 
 
 def _show_encryption_keys(_args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.views.secrets_keys import SecretsKeysView
     from dray.clock import SystemClock
 
-    reply = ask(context, lambda client: client.get_secrets_keys())
-    context.show(SecretsKeysView(reply, SystemClock().unix_s()))
+    reply = call_cluster(context, lambda client: client.get_secrets_keys())
+    context.print_result(SecretsKeysView(reply, SystemClock().unix_s()))
     return ExitCode.CONVERGED
 
 
 def _rotate_encryption_key(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
 
     if args.finish:
-        kept = ask(context, lambda client: client.retire_secrets_keys()).keys[0]
+        kept = call_cluster(context, lambda client: client.retire_secrets_keys()).keys[0]
         print(f"key {kept.number:08x}: the only key now", file=context.out)
         return ExitCode.CONVERGED
-    new = ask(context, lambda client: client.rotate_secrets_key()).keys[0]
+    new = call_cluster(context, lambda client: client.rotate_secrets_key()).keys[0]
     print(f"key {new.number:08x}: encrypts as soon as all schedulers have it", file=context.out)
     context.warn(
         "when `dray secrets show` says that nothing is left: `dray secrets rotate "

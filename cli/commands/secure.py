@@ -23,36 +23,36 @@ def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     """Migrate the cluster, and list the nodes that did not follow."""
     import asyncio
 
-    from dray.cli.access.contexts import Contexts, config_directory
-    from dray.cli.commands.init import save_admin
+    from dray.cli.access.contexts import ContextStore, config_directory
+    from dray.cli.commands.init import save_admin_context
     from dray.errors import FailedPrecondition
-    from dray.host.layout import Layout
+    from dray.host.layout import HostLayout
     from dray.host.legacy_membership import read_legacy_node
-    from dray.host.setup import ADMIN, HostOptions, Setup
-    from dray.host.supervision.services import detect_services
+    from dray.host.setup import ADMIN_USER_NAME, HostOptions, HostSetup
+    from dray.host.supervision.services import detect_service_manager
 
-    layout = Layout()
+    layout = HostLayout()
     legacy = read_legacy_node(layout)
     if legacy is None:
         raise FailedPrecondition(
             "this host is not a node of a cluster with an external etcd",
             hint="`dray init` creates a cluster that has certificates from the start",
         )
-    contexts = Contexts(config_directory(dict(context.settings.environment)))
+    contexts = ContextStore(config_directory(dict(context.settings.environment)))
     contexts.check_writable()
 
     async def secure() -> tuple[str, str, str, tuple[str, ...]]:
-        setup = Setup(layout, detect_services(layout), context.warn)
-        options = HostOptions(legacy.name, legacy.address, legacy.docker_host)
-        created = await setup.secure(legacy, options)
-        await asyncio.to_thread(save_admin, contexts, created, options.name)
+        setup = HostSetup(layout, detect_service_manager(layout), context.warn)
+        options = HostOptions(legacy.name, legacy.advertise_address, legacy.docker_host)
+        created = await setup.migrate_to_managed_etcd(legacy, options)
+        await asyncio.to_thread(save_admin_context, contexts, created, options.name)
         missing = await setup.wait_for_rejoined_nodes(created)
-        return created.address, *await setup.tokens(created), missing
+        return created.address, *await setup.create_join_tokens(created), missing
 
     address, worker, manager, missing = asyncio.run(secure())
     lines = [
         "all connections use certificates now, and secrets are encrypted in etcd",
-        f"you are {ADMIN} here; to add others: dray user add NAME --role admin",
+        f"you are {ADMIN_USER_NAME} here; to add others: dray user add NAME --role admin",
         "the old etcd is no longer used: stop it on all hosts, and remove its data",
     ]
     if missing:

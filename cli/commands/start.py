@@ -31,14 +31,14 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 async def _start_services(
     args: argparse.Namespace, context: Context, project: str, names: list[str]
 ) -> ExitCode:
-    from dray.cli.commands.stop import scale, select_services
-    from dray.cli.connection import connected
-    from dray.cli.rollout.progress import Progress
-    from dray.cli.wait.converged import wait_for
+    from dray.cli.commands.stop import fetch_services, scale_and_wait
+    from dray.cli.connection import open_client
+    from dray.cli.rollout.progress import RolloutTracker
+    from dray.cli.wait.converged import wait_and_report_outcome
     from dray.model import JOB_KINDS, ServiceModeKind
 
-    async with connected(context) as client:
-        services = await select_services(client, project, names)
+    async with open_client(context) as client:
+        services = await fetch_services(client, project, names)
         for name in names:
             spec = services[name].record.spec
             kind = spec.mode.kind
@@ -67,7 +67,7 @@ async def _start_services(
             for name in (name for name, number in before.items() if number and name not in stopped):
                 hint = f"`dray start {project}/{name}` starts it"
                 context.warn(f"{name} stays stopped: the last `dray stop` did not name it; {hint}")
-        status = await scale(client, context, args, project, wanted)
+        status = await scale_and_wait(client, context, args, project, wanted)
         # Exit code 0 says that they run, also of services that were not stopped.
         active = {
             name: service.record.revision
@@ -78,8 +78,8 @@ async def _start_services(
         }
         if status or args.detach or not active:
             return status
-        progress = Progress(active, is_scaling=True)
-        return await wait_for(client, context, project, progress, args.timeout)
+        progress = RolloutTracker(active, is_scaling=True)
+        return await wait_and_report_outcome(client, context, project, progress, args.timeout)
 
 
 def _most_recently_stopped(stopped_records: Iterable[ServiceRecord]) -> set[str]:

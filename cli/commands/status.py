@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import add_format
+from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -26,28 +26,28 @@ _NO_QUORUM_MESSAGE: Final = (
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
-    add_format(parser)
+    add_format_flag(parser)
 
 
 def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the status; the exit status says whether there is a leader with quorum."""
     from dataclasses import replace
 
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.views.details import StatusView
     from dray.clock import SystemClock
     from dray.cluster.ports import STORE_PORT
     from dray.errors import DeadlineExceeded, Unavailable
 
     try:
-        reply = ask(context, lambda client: client.get_status())
+        reply = call_cluster(context, lambda client: client.get_status())
     except (Unavailable, DeadlineExceeded) as error:
         if context.settings.context is not None:  # a scheduler does not start without quorum
             error.hint = "; ".join(filter(None, (error.hint, _NO_SCHEDULER_HINT)))
         raise
     if is_lost := _has_lost_quorum(reply):  # nobody can record that the leader's lease expired
         reply = replace(reply, leader=None)
-    context.show(StatusView(reply, SystemClock().unix_s()))
+    context.print_result(StatusView(reply, SystemClock().unix_s()))
     if is_lost:
         is_managed = all(server.endpoint.endswith(f":{STORE_PORT}") for server in reply.etcd)
         context.warn(_NO_QUORUM_MESSAGE + (f"; {_RECOVER_HINT}" if is_managed else ""))

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from dray.model import ServiceSpec
     from dray.views import Job, Run, Service
 
-__all__ = ["add_arguments", "run", "scale", "select_services"]
+__all__ = ["add_arguments", "fetch_services", "run", "scale_and_wait"]
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -34,13 +34,13 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 async def _stop_services(
     args: argparse.Namespace, context: Context, project: str, names: list[str]
 ) -> ExitCode:
-    from dray.cli.connection import connected
-    from dray.cli.wait.converged import finish
-    from dray.cli.wait.stopped import confirm_stopped, list_tasks_to_stop
+    from dray.cli.connection import open_client
+    from dray.cli.wait.converged import report_changes_and_wait
+    from dray.cli.wait.stopped import check_tasks_stopped, list_tasks_to_stop
 
-    async with connected(context) as client:
+    async with open_client(context) as client:
         runs, others = await _split_run_and_service_names(client, context, project, names)
-        services = await select_services(client, project, others) if others or not names else {}
+        services = await fetch_services(client, project, others) if others or not names else {}
         stoppable, is_partial = _select_stoppable(context, project, services)
         tasks = [] if args.detach else await list_tasks_to_stop(client, project)
         view = await _scale_to_zero(client, context, project, stoppable)
@@ -49,7 +49,7 @@ async def _stop_services(
         await _stop_runs(client, context, project, runs)
         status = ExitCode.CONVERGED
         if view is not None:
-            status = await finish(client, context, args, project, view)
+            status = await report_changes_and_wait(client, context, args, project, view)
         elif not runs:
             context.warn("nothing to stop")
         if not args.detach:
@@ -58,7 +58,7 @@ async def _stop_services(
             status = status or await _wait_for_runs_to_stop(
                 client, context, project, runs, args.timeout
             )
-            status = status or await confirm_stopped(client, context, tasks)
+            status = status or await check_tasks_stopped(client, context, tasks)
     return status or (ExitCode.REFUSED if names and is_partial else ExitCode.CONVERGED)
 
 
@@ -66,7 +66,7 @@ def _select_stoppable(
     context: Context, project: str, services: Mapping[str, Service]
 ) -> tuple[dict[str, ServiceSpec], bool]:
     """Return the services that can be stopped, and whether another one keeps running."""
-    from dray.cli.rollout.progress import has_ended
+    from dray.cli.rollout.progress import is_job_finished
     from dray.model import JOB_KINDS, ONLY_BY_HAND
 
     stoppable, reasons = {}, {}
@@ -81,7 +81,7 @@ def _select_stoppable(
             reasons[name] = "it runs on every node"
         elif spec.dray.schedule not in ("", ONLY_BY_HAND):
             reasons[name] = "it runs on every node, by its schedule"
-        elif not has_ended(service):
+        elif not is_job_finished(service):
             reasons[name] = "it is a job that is still running"
     for name, reason in reasons.items():
         context.warn(f"{name} is not changed: {reason}; `dray down {project}/{name}` removes it")
@@ -195,7 +195,7 @@ async def _wait_for_runs_to_stop(
     return ExitCode.CONVERGED
 
 
-async def select_services(client: Client, project: str, names: list[str]) -> dict[str, Service]:
+async def fetch_services(client: Client, project: str, names: list[str]) -> dict[str, Service]:
     """Return services of a project by name.
 
     Args:
@@ -217,7 +217,7 @@ async def select_services(client: Client, project: str, names: list[str]) -> dic
     return {name: services[name] for name in names or sorted(services)}
 
 
-async def scale(
+async def scale_and_wait(
     client: Client,
     context: Context,
     args: argparse.Namespace,
@@ -226,11 +226,11 @@ async def scale(
 ) -> ExitCode:
     """Scale services, and wait for them as `args` says."""
     from dray.cli.views.changes import ChangesView
-    from dray.cli.wait.converged import finish
+    from dray.cli.wait.converged import report_changes_and_wait
 
     if not replicas:
         context.warn(f"nothing to {args.verb}")
         return ExitCode.CONVERGED
     reply = await client.scale_services(project, replicas)
     view = ChangesView(project, reply.revision, reply.services)
-    return await finish(client, context, args, project, view, is_scaling=True)
+    return await report_changes_and_wait(client, context, args, project, view, is_scaling=True)

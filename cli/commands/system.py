@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING, Any
 
-from dray.cli.command_line.arguments import add_format
+from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -29,7 +29,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action.add_argument(
             "nodes", nargs="*", metavar="NODE", help="only these (default: all nodes)"
         )
-    add_format(usage)
+    add_format_flag(usage)
     prune.add_argument(
         "-a",
         "--all",
@@ -57,13 +57,15 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _show_disk_usage(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.storage.inventory import fetch_inventory
-    from dray.cli.views.storage import DiskView
+    from dray.cli.views.storage import DiskUsageView
 
-    inventory = ask(context, lambda client: fetch_inventory(client, args.nodes, with_sizes=True))
-    context.show(DiskView(inventory.nodes))
-    for line in inventory.missing:
+    inventory = call_cluster(
+        context, lambda client: fetch_inventory(client, args.nodes, with_sizes=True)
+    )
+    context.print_result(DiskUsageView(inventory.storage_by_node))
+    for line in inventory.skipped_node_messages:
         context.warn(f"warning: {line}")
     return ExitCode.CONVERGED
 
@@ -72,22 +74,24 @@ def _prune_unused_data(args: argparse.Namespace, context: Context) -> ExitCode:
     """List what would be removed, ask for confirmation, and remove exactly that."""
     import sys
 
-    from dray.cli.connection import ask
-    from dray.cli.console.confirm import is_confirmed
+    from dray.cli.connection import call_cluster
+    from dray.cli.console.confirm import ask_yes_no
     from dray.cli.exit_status import UsageError
     from dray.cli.storage.core import plan_prune
     from dray.cli.storage.inventory import fetch_inventory
-    from dray.cli.storage.pruning import needed_images, remove_unused
+    from dray.cli.storage.pruning import execute_prune_plans, fetch_needed_images
     from dray.cli.views.storage import prune_lines
-    from dray.cli.views.text import bytes_text, pluralize
+    from dray.cli.views.text import format_size, pluralize
 
     async def plan(client: Client) -> tuple[list[NodePrunePlan], tuple[str, ...]]:
         inventory = await fetch_inventory(client, args.nodes, with_sizes=True)
-        needed = await needed_images(client)
-        prunes = plan_prune(inventory.nodes, needed, is_all=args.all, with_volumes=args.volumes)
-        return prunes, inventory.missing
+        needed = await fetch_needed_images(client)
+        prunes = plan_prune(
+            inventory.storage_by_node, needed, is_all=args.all, with_volumes=args.volumes
+        )
+        return prunes, inventory.skipped_node_messages
 
-    prunes, missing = ask(context, plan)
+    prunes, missing = call_cluster(context, plan)
     for line in missing:
         context.warn(f"warning: {line}")
     if not prunes:
@@ -97,16 +101,14 @@ def _prune_unused_data(args: argparse.Namespace, context: Context) -> ExitCode:
     for prune in prunes:
         context.out.writelines(f"{line}\n" for line in prune_lines(prune))
     context.out.flush()
-    freed = bytes_text(sum(prune.bytes_min for prune in prunes))
+    freed = format_size(sum(prune.freed_bytes_min for prune in prunes))
     where = pluralize(len(prunes), "node")
     if not args.yes:
         if not sys.stdin.isatty():
             raise UsageError("confirmation is needed, and this is not a terminal", hint="add --yes")
-        if not is_confirmed(
-            context, f"Remove all of this from {where}? It frees at least {freed}."
-        ):
+        if not ask_yes_no(context, f"Remove all of this from {where}? It frees at least {freed}."):
             return ExitCode.REFUSED
-    problems = ask(context, lambda client: remove_unused(client, prunes))
+    problems = call_cluster(context, lambda client: execute_prune_plans(client, prunes))
     for line in problems:
         context.warn(f"warning: {line}")
     if problems:

@@ -10,14 +10,14 @@ import argparse
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.command_line.arguments import add_format, duration_s
+from dray.cli.command_line.arguments import add_format_flag, parse_duration_s
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
 if TYPE_CHECKING:
     from dray.cli.access.tokens import CreatedToken
 
-__all__ = ["add_arguments", "run", "show_command"]
+__all__ = ["add_arguments", "print_join_command", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -27,7 +27,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     _add_create_options(
         actions.add_parser("create", help="create a token; the same as `dray token` alone")
     )
-    add_format(actions.add_parser("ls", help="list the tokens that are still valid"))
+    add_format_flag(actions.add_parser("ls", help="list the tokens that are still valid"))
     remove = actions.add_parser(
         "rm", help="revoke tokens; nodes and users that have used them are not affected"
     )
@@ -51,7 +51,7 @@ def _add_create_options(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--ttl",
-        type=duration_s,
+        type=parse_duration_s,
         metavar="DURATION",
         default=argparse.SUPPRESS,
         help="how long it is valid, up to 30d (default: 24h)",
@@ -71,14 +71,14 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _create_token(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.access.tokens import create_token, read_ca_key
-    from dray.cli.connection import ask
+    from dray.cli.access.tokens import create_token, read_ca_public_key
+    from dray.cli.connection import call_cluster
     from dray.views import TokenKind
 
     user = getattr(args, "user", "")
     kind = TokenKind.MANAGER if getattr(args, "manager", False) else TokenKind.WORKER
-    ca_key = read_ca_key(context)
-    created = ask(
+    ca_key = read_ca_public_key(context)
+    created = call_cluster(
         context,
         lambda client: create_token(
             client,
@@ -90,13 +90,13 @@ def _create_token(args: argparse.Namespace, context: Context) -> ExitCode:
             hosts=context.settings.hosts,
         ),
     )
-    print(created.text, file=context.out, flush=True)
+    print(created.secret_text, file=context.out, flush=True)
     if context.err.isatty():
-        show_command(created, context)
+        print_join_command(created, context)
     return ExitCode.CONVERGED
 
 
-def show_command(made: CreatedToken, context: Context) -> None:
+def print_join_command(made: CreatedToken, context: Context) -> None:
     """Print the command to run on the other host, and when the token expires."""
     from dray.cli.views.text import format_age
 
@@ -108,23 +108,23 @@ def show_command(made: CreatedToken, context: Context) -> None:
 
 
 def _list_tokens(_args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.views.access import TokensView
     from dray.clock import SystemClock
 
-    reply = ask(context, lambda client: client.list_tokens())
-    context.show(TokensView(reply.tokens, SystemClock().unix_s()))
+    reply = call_cluster(context, lambda client: client.list_tokens())
+    context.print_result(TokensView(reply.tokens, SystemClock().unix_s()))
     return ExitCode.CONVERGED
 
 
 def _revoke_tokens(args: argparse.Namespace, context: Context) -> ExitCode:
     from functools import partial
 
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.client import Client
 
     for token_id in args.tokens:
-        ask(context, partial(Client.remove_token, token_id=token_id))
+        call_cluster(context, partial(Client.remove_token, token_id=token_id))
         print(f"token {token_id}: revoked", file=context.out)
     return ExitCode.CONVERGED
 

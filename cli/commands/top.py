@@ -6,7 +6,7 @@ import argparse
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.targets import add_project, explicit_project
+from dray.cli.command_line.targets import add_project_flags, project_from_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -20,40 +20,45 @@ SNAPSHOT_LINES_MAX: Final = 1_000
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
-    add_project(parser, default="all projects")
+    add_project_flags(parser, default="all projects")
     parser.add_argument("--once", action="store_true", help="print it once and exit")
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Open the TUI on its usage page; print it once if the output is not a terminal."""
-    from dray.cli.commands.ui import INSTALL_COMMAND, is_installed, is_terminal, show
-    from dray.cli.connection import ask
+    from dray.cli.commands.ui import (
+        TEXTUAL_INSTALL_COMMAND,
+        is_terminal,
+        is_textual_installed,
+        run_tui,
+    )
+    from dray.cli.connection import call_cluster
 
-    project = explicit_project(args, context)
+    project = project_from_flags(args, context)
     if not args.once and is_terminal():
-        if is_installed():
+        if is_textual_installed():
             from dray.cli.ui.core.locations import PageKind
 
-            return asyncio.run(show(context, project, PageKind.USE))
-        context.warn(f"this is a snapshot; to follow it live: {INSTALL_COMMAND}")
-    ask(context, lambda client: _print_usage_snapshot(client, context, project))
+            return asyncio.run(run_tui(context, project, PageKind.USE))
+        context.warn(f"this is a snapshot; to follow it live: {TEXTUAL_INSTALL_COMMAND}")
+    call_cluster(context, lambda client: _print_usage_snapshot(client, context, project))
     return ExitCode.CONVERGED
 
 
 async def _print_usage_snapshot(client: Client, context: Context, project: str) -> None:
     from rich.console import Console
 
-    from dray.cli.console.top import screen
+    from dray.cli.console.top import render_top_screen
     from dray.cli.views.top import TopState
     from dray.clock import SystemClock
     from dray.views import WatchKind
 
     state = TopState()
     async for reply in client.watch([WatchKind.NODE, WatchKind.TASK], project, with_usage=True):
-        state.fold(reply.changes, is_reset=reply.is_reset)
+        state.apply_changes(reply.changes, is_reset=reply.is_reset)
         if reply.is_complete:
             break
     console = Console(
         file=context.out, no_color=not context.settings.is_color, highlight=False, markup=False
     )
-    console.print(screen(state, SNAPSHOT_LINES_MAX, SystemClock().unix_s()))
+    console.print(render_top_screen(state, SNAPSHOT_LINES_MAX, SystemClock().unix_s()))

@@ -9,7 +9,7 @@ from contextlib import suppress
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.command_line.targets import add_project, explicit_project
+from dray.cli.command_line.targets import add_project_flags, project_from_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
@@ -19,13 +19,20 @@ if TYPE_CHECKING:
     from dray.cli.ui.startup_screen import StartupScreen
     from dray.views import GetClusterInfoResponse
 
-__all__ = ["INSTALL_COMMAND", "add_arguments", "is_installed", "is_terminal", "run", "show"]
+__all__ = [
+    "TEXTUAL_INSTALL_COMMAND",
+    "add_arguments",
+    "is_terminal",
+    "is_textual_installed",
+    "run",
+    "run_tui",
+]
 
-INSTALL_COMMAND: Final = f"`{sys.executable} -m pip install 'textual>=8'`"
-REQUEST_FLUSH_S: Final = 0.001  # lets requests go out before imports block the event loop
+TEXTUAL_INSTALL_COMMAND: Final = f"`{sys.executable} -m pip install 'textual>=8'`"
+REQUEST_FLUSH_DELAY_S: Final = 0.001  # lets requests go out before imports block the event loop
 FIRST_SNAPSHOT_TIMEOUT_S: Final = 0.5  # for the cluster's initial state
 REDRAW_INTERVAL_S: Final = 0.05
-PAGES: Final = (
+START_PAGE_NAMES: Final = (
     *("projects", "services", "tasks", "nodes", "events", "jobs", "use"),
     *("images", "volumes", "routes", "secrets"),
 )
@@ -36,29 +43,29 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "page",
         nargs="?",
-        choices=PAGES,
-        default=PAGES[0],
+        choices=START_PAGE_NAMES,
+        default=START_PAGE_NAMES[0],
         metavar="PAGE",
-        help=f"page to start with: {', '.join(PAGES)} (default: {PAGES[0]})",
+        help=f"page to start with: {', '.join(START_PAGE_NAMES)} (default: {START_PAGE_NAMES[0]})",
     )
-    add_project(parser, default="all projects")
+    add_project_flags(parser, default="all projects")
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the TUI until the user quits."""
     from dray.cli.ui.core.locations import PageKind
 
-    if not is_installed():
+    if not is_textual_installed():
         raise UsageError(
             "`dray ui` needs the Python package textual",
-            hint=INSTALL_COMMAND,
+            hint=TEXTUAL_INSTALL_COMMAND,
         )
     if not is_terminal():
         raise UsageError("this is not a terminal", hint="`dray ps` and `dray ls` print lists")
-    return asyncio.run(show(context, explicit_project(args, context), PageKind(args.page)))
+    return asyncio.run(run_tui(context, project_from_flags(args, context), PageKind(args.page)))
 
 
-def is_installed() -> bool:
+def is_textual_installed() -> bool:
     """Return whether the TUI's dependencies are installed."""
     from importlib.util import find_spec
 
@@ -71,27 +78,27 @@ def is_terminal() -> bool:
     return sys.stdin.isatty() and sys.stdout.isatty() and sys.stderr.isatty()
 
 
-async def show(context: Context, project: str, kind: PageKind) -> ExitCode:
+async def run_tui(context: Context, project: str, kind: PageKind) -> ExitCode:
     """Run the TUI, starting on a given page.
 
     Raises:
         DrayError: The cluster cannot be reached, or refuses.
     """
-    from dray.cli.connection import connected
+    from dray.cli.connection import open_client
     from dray.cli.ui.core.cluster import ClusterState
     from dray.cli.ui.following import follow_cluster
 
     settings, cluster, has_snapshot = context.settings, ClusterState(), asyncio.Event()
 
     def told() -> None:
-        if cluster.is_known:
+        if cluster.has_snapshot:
             has_snapshot.set()
 
-    async with connected(context) as client:
+    async with open_client(context) as client:
         following = asyncio.create_task(follow_cluster(cluster, client, project, told), name="news")
         cluster_info = asyncio.create_task(client.get_cluster_info(), name="first answer")
         try:
-            await asyncio.sleep(REQUEST_FLUSH_S)
+            await asyncio.sleep(REQUEST_FLUSH_DELAY_S)
             from dray.cli.ui.core.session import Session  # overlaps the cluster's response
             from dray.cli.ui.startup_screen import StartupScreen
 
@@ -105,7 +112,7 @@ async def show(context: Context, project: str, kind: PageKind) -> ExitCode:
                     client,
                     news=following,
                     access=_connection_flags(settings),
-                    begins=startup_screen.hand_over,
+                    begins=startup_screen.release_terminal,
                     is_color=settings.is_color,
                 ).run_async()
         finally:

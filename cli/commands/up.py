@@ -7,11 +7,11 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from dray.cli.command_line.arguments import (
-    add_compose,
-    add_format,
+    add_compose_flags,
+    add_format_flag,
     add_wait_flags,
-    duration_s,
-    scale,
+    parse_duration_s,
+    parse_scale_argument,
 )
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
@@ -39,12 +39,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--scale",
         dest="scales",
         action="append",
-        type=scale,
+        type=parse_scale_argument,
         default=[],
         metavar="SERVICE=REPLICAS",
         help="number of replicas, instead of the file's; repeat for more services",
     )
-    add_compose(parser)
+    add_compose_flags(parser)
     building = parser.add_mutually_exclusive_group()
     building.add_argument(
         "--build", action="store_true", help="build all images (default: only missing ones)"
@@ -83,7 +83,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--wait-timeout",
         dest="timeout",
-        type=duration_s,
+        type=parse_duration_s,
         default=argparse.SUPPRESS,
         metavar="DURATION",
         help="the same as --timeout",
@@ -91,7 +91,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     for flags in (("-y", "--yes"), ("--quiet-pull",)):
         parser.add_argument(*flags, action="store_true", help="no effect: this is the default")
     parser.add_argument("--no-color", action="store_true", help="no colours, as with $NO_COLOR")
-    add_format(parser)
+    add_format_flag(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> int:
@@ -100,7 +100,7 @@ def run(args: argparse.Namespace, context: Context) -> int:
     if not args.watch:
         return _deploy(args, context)
     from dray.cli.exit_status import UsageError
-    from dray.cli.watching.loop import watch
+    from dray.cli.watching.loop import watch_files
 
     if args.dry_run or args.detach:
         raise UsageError("--watch cannot be combined with --dry-run or --detach")
@@ -108,7 +108,7 @@ def run(args: argparse.Namespace, context: Context) -> int:
     if status not in (ExitCode.CONVERGED, ExitCode.TIMED_OUT):
         return status
     project, rules = _load_watch_rules(args, context)
-    return watch(args, context, project, rules, _deploy)
+    return watch_files(args, context, project, rules, _deploy)
 
 
 def _normalize_pull_flag(args: argparse.Namespace) -> None:
@@ -131,13 +131,13 @@ def _load_watch_rules(
     """Return the project's name and its watch rules."""
     from pathlib import Path
 
-    from dray.cli.compose.files import load_request
+    from dray.cli.compose.files import build_load_request
     from dray.cli.watching.core import parse_watch_rules
     from dray.compose import Rejected, load
     from dray.files import DiskFiles
 
     files = DiskFiles()
-    request = load_request(args, dict(context.settings.environment), str(Path.cwd()), files)
+    request = build_load_request(args, dict(context.settings.environment), str(Path.cwd()), files)
     loaded = load(request, files)
     assert not isinstance(loaded, Rejected), "it was loaded a moment ago"
     return loaded.project.name, parse_watch_rules(loaded.config, args.services)
@@ -150,7 +150,7 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
     import time
     from pathlib import Path
 
-    from dray.cli.compose.files import load_request
+    from dray.cli.compose.files import build_load_request
     from dray.cli.exit_status import UsageError
     from dray.compose import Rejected, load
     from dray.errors import DrayError
@@ -165,7 +165,7 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
     files = DiskFiles()
     read_at_s = time.monotonic()
     environment = dict(context.settings.environment)
-    request = load_request(args, environment, str(Path.cwd()), files)
+    request = build_load_request(args, environment, str(Path.cwd()), files)
     request = dataclasses.replace(request, services=tuple(args.services))
     loaded = load(request, files)
     if isinstance(loaded, Rejected):
@@ -197,14 +197,18 @@ def _select_services(args: argparse.Namespace, loaded: Loaded) -> Loaded:
     """Return the project with only the requested services, at the requested scale."""
     import dataclasses
 
-    from dray.cli.compose.build_command import order_builds
-    from dray.cli.compose.selection import scaled, select
+    from dray.cli.compose.build_command import order_builds_by_dependency
+    from dray.cli.compose.selection import apply_scale_overrides, select_services
 
     project = loaded.project
     if args.services:
-        project = select(project, args.services, with_dependencies=not args.no_deps)
-    builds = order_builds(loaded.builds, {service.name for service in project.services})
-    return dataclasses.replace(loaded, project=scaled(project, dict(args.scales)), builds=builds)
+        project = select_services(project, args.services, with_dependencies=not args.no_deps)
+    builds = order_builds_by_dependency(
+        loaded.builds, {service.name for service in project.services}
+    )
+    return dataclasses.replace(
+        loaded, project=apply_scale_overrides(project, dict(args.scales)), builds=builds
+    )
 
 
 def _with_local_file_copies(
@@ -214,7 +218,7 @@ def _with_local_file_copies(
     import dataclasses
     import os.path
 
-    from dray.cli.compose.mount_check import resolve_mounts
+    from dray.cli.compose.mount_check import resolve_local_mounts
 
     directory = request.project_directory or os.path.dirname(request.files[0])
     if args.watch:
@@ -228,7 +232,9 @@ def _with_local_file_copies(
     services = frozenset(
         service.name for service in _select_services(args, loaded).project.services
     )
-    return resolve_mounts(context, loaded, directory, services, is_recreated=args.force_recreate)
+    return resolve_local_mounts(
+        context, loaded, directory, services, is_recreated=args.force_recreate
+    )
 
 
 def add_source_position(error: DrayError, loaded: Loaded) -> None:
@@ -294,13 +300,13 @@ async def _apply(
     import time
 
     from dray.cli.compose.image_pins import pin_images
-    from dray.cli.connection import connected, print_warnings
+    from dray.cli.connection import open_client, print_warnings
     from dray.cli.wait.removed import retry_after_removal
     from dray.client import Write
 
     project = loaded.project
     credentials = await asyncio.to_thread(_read_registry_credentials, context, project)
-    async with connected(context) as client:
+    async with open_client(context) as client:
         await _warn_about_unresolved_hosts(client, context, loaded)
         project = await pin_images(client, project, credentials, context.warn, pull=args.pull)
         if not args.dry_run:
@@ -321,8 +327,11 @@ async def _apply(
         read_ago_s = time.monotonic() - read_at_s
         # Imported only now, so that the deployment does not wait for the reporting code.
         from dray.cli.views.changes import ChangesView
-        from dray.cli.wait.converged import finish
-        from dray.cli.wait.overwritten import warn_about_overwritten, was_replaced
+        from dray.cli.wait.converged import report_changes_and_wait
+        from dray.cli.wait.overwritten import (
+            warn_about_overwritten_changes,
+            warn_if_changed_by_others,
+        )
 
         print_warnings(context, reply.header)
         changes = _warn_about_orphans(context, project.name, reply.services, in_file)
@@ -330,30 +339,32 @@ async def _apply(
         if args.dry_run:
             return _print_dry_run_plan(context, project, reply)
         view = ChangesView(project.name, reply.revision, reply.services)
-        await warn_about_overwritten(client, context, project.name, reply.services, read_ago_s)
-        status = await finish(client, context, args, project.name, view)
+        await warn_about_overwritten_changes(
+            client, context, project.name, reply.services, read_ago_s
+        )
+        status = await report_changes_and_wait(client, context, args, project.name, view)
         if status is not ExitCode.CONVERGED or args.detach:
             return status
-        is_replaced = await was_replaced(client, context, project.name, reply.services)
+        is_replaced = await warn_if_changed_by_others(client, context, project.name, reply.services)
         return ExitCode.REFUSED if is_replaced else status
 
 
 def _read_registry_credentials(context: Context, project: ProjectSpec) -> dict[str, bytes]:
     """Return the local credentials for a project's registries. Blocking."""
-    from dray.access.registry_logins import credentials_of
+    from dray.access.registry_logins import read_registry_credentials
     from dray.images import registry_of
 
     registries = {registry_of(spec.task.container.image.reference) for spec in project.services}
-    return credentials_of(registries, dict(context.settings.environment), context.warn)
+    return read_registry_credentials(registries, dict(context.settings.environment), context.warn)
 
 
 async def _warn_about_unresolved_hosts(client: Client, context: Context, loaded: Loaded) -> None:
     """Warn about host names that do not resolve to the cluster."""
     services = loaded.project.services
     if any(service.dray.ingress for service in services):
-        from dray.cli.compose.host_names import host_warnings
+        from dray.cli.compose.host_names import collect_ingress_warnings
 
-        for service, reason in await host_warnings(client, services):
+        for service, reason in await collect_ingress_warnings(client, services):
             position = _source_position_prefix(loaded, f"services.{service}.x-dray.ingress")
             context.warn(f"warning: {position}{reason}")
 
@@ -366,11 +377,11 @@ async def _run_preflight_steps(
     credentials: Mapping[str, bytes],
 ) -> None:
     """Run the preflight steps, which fail before anything is changed."""
-    from dray.cli.compose.existing_volumes import check_old_data
+    from dray.cli.compose.existing_volumes import check_existing_compose_volumes
     from dray.cli.compose.image_transfer import send_images
     from dray.cli.compose.prepull import prepull_images
 
-    await check_old_data(client, project)
+    await check_existing_compose_volumes(client, project)
     if built:
         await send_images(client, built, context.err, is_color=context.settings.is_color)
     await prepull_images(client, context, project, credentials)
@@ -380,7 +391,12 @@ def _print_dry_run_plan(
     context: Context, spec: ProjectSpec, reply: ApplyProjectResponse
 ) -> ExitCode:
     from dray.cli.settings import OutputFormat
-    from dray.cli.views.changes import PlanView, change_lines, pending_lines, update_lines
+    from dray.cli.views.changes import (
+        PlanView,
+        change_lines,
+        pending_reason_lines,
+        update_batch_lines,
+    )
     from dray.views import PlannedActionKind
 
     project = spec.name
@@ -396,11 +412,11 @@ def _print_dry_run_plan(
     if context.settings.output_format in (None, OutputFormat.TABLE):
         lines = [
             *change_lines(project, reply.services),
-            *update_lines(spec, reply.services),
-            *pending_lines(unplaced),
+            *update_batch_lines(spec, reply.services),
+            *pending_reason_lines(unplaced),
         ]
         context.out.writelines(f"{line}\n" for line in lines)
-    context.show(view)
+    context.print_result(view)
     if unplaced:
         context.warn("the nodes lack free capacity for some tasks; nothing was changed")
         return ExitCode.REFUSED

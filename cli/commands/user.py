@@ -9,7 +9,7 @@ import argparse
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.command_line.arguments import add_format
+from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 from dray.errors import InvalidRequest
@@ -70,7 +70,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             metavar="N",
             help="quota: replicas, whatever they reserve",
         )
-    add_format(actions.add_parser("ls", help="list the users; only admins see others"))
+    add_format_flag(actions.add_parser("ls", help="list the users; only admins see others"))
     remove = actions.add_parser("rm", help="remove users; they lose access at once")
     remove.add_argument("names", nargs="+", metavar="NAME")
 
@@ -107,15 +107,15 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _add_user(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.access.tokens import create_token, read_ca_key
-    from dray.cli.connection import ask
+    from dray.cli.access.tokens import create_token, read_ca_public_key
+    from dray.cli.connection import call_cluster
     from dray.cli.views.access import describe_permissions
     from dray.cli.views.text import format_age
     from dray.client import Write
     from dray.errors import AlreadyExists, RevisionConflict
     from dray.views import Role, TokenKind, User
 
-    ca_key = read_ca_key(context)
+    ca_key = read_ca_public_key(context)
     role, projects = Role[args.role.upper()], tuple(args.projects or ())
     user = User(args.name, role, projects, quota=_updated_quota(args, None))
 
@@ -132,7 +132,7 @@ def _add_user(args: argparse.Namespace, context: Context) -> ExitCode:
         created = await create_token(client, ca_key, TokenKind.USER, user=user.name, hosts=hosts)
         return created, stored
 
-    created, stored = ask(context, add)
+    created, stored = call_cluster(context, add)
     validity = format_age(created.token.created_unix_s, created.token.expires_unix_s)
     permissions = describe_permissions(stored)
     context.warn(f"{user.name} may {permissions}. To log in, once, within {validity}:")
@@ -143,7 +143,7 @@ def _add_user(args: argparse.Namespace, context: Context) -> ExitCode:
 def _update_user(args: argparse.Namespace, context: Context) -> ExitCode:
     import dataclasses
 
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.exit_status import UsageError
     from dray.errors import NotFound
     from dray.views import Role
@@ -168,7 +168,7 @@ def _update_user(args: argparse.Namespace, context: Context) -> ExitCode:
         wanted = dataclasses.replace(current, role=role, projects=projects, quota=quota)
         return (await client.set_user(wanted)).user or wanted
 
-    print(_describe_user(ask(context, change)), file=context.out)
+    print(_describe_user(call_cluster(context, change)), file=context.out)
     return ExitCode.CONVERGED
 
 
@@ -198,23 +198,23 @@ def _updated_quota(args: argparse.Namespace, current: Quota | None) -> Quota | N
 
 
 def _list_users(_args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.views.access import UsersView
     from dray.clock import SystemClock
 
-    reply = ask(context, lambda client: client.list_users())
-    context.show(UsersView(reply.users, SystemClock().unix_s()))
+    reply = call_cluster(context, lambda client: client.list_users())
+    context.print_result(UsersView(reply.users, SystemClock().unix_s()))
     return ExitCode.CONVERGED
 
 
 def _remove_users(args: argparse.Namespace, context: Context) -> ExitCode:
     from functools import partial
 
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.client import Client
 
     for name in args.names:
-        ask(context, partial(Client.remove_user, user=name))
+        call_cluster(context, partial(Client.remove_user, user=name))
         print(f"user {name}: removed", file=context.out)
     return ExitCode.CONVERGED
 

@@ -10,7 +10,7 @@ import argparse
 from typing import TYPE_CHECKING, Final
 
 from dray import __version__
-from dray.cli.command_line.arguments import add_format, duration_s
+from dray.cli.command_line.arguments import add_format_flag, parse_duration_s
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 from dray.cli.settings import DEFAULT_HOSTS, CliSettings
@@ -27,13 +27,13 @@ CONNECT_TIMEOUT_S: Final = 2.0
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
-    add_format(parser)
+    add_format_flag(parser)
     parser.add_argument(
         "--client", action="store_true", help="only this command's version, as `dray --version`"
     )
     parser.add_argument(
         "--timeout",
-        type=duration_s,
+        type=parse_duration_s,
         default=CONNECT_TIMEOUT_S,
         metavar="DURATION",
         help=f"how long to wait for the cluster's first response (default: {CONNECT_TIMEOUT_S:g}s)",
@@ -49,13 +49,15 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     system = f"{platform.system().lower()}/{platform.machine()}"
     components = [ComponentVersion("client", __version__, platform.python_version(), system)]
     if not args.client and _is_cluster_configured_or_local(context.settings, args.timeout):
-        from dray.cli.connection import ask
+        from dray.cli.connection import call_cluster
 
         try:
-            components += ask(context, lambda client: _fetch_versions(client, args.timeout))
+            components += call_cluster(
+                context, lambda client: _fetch_versions(client, args.timeout)
+            )
         except DrayError as error:
             context.warn(f"warning: the cluster's versions are unknown: {error}")
-    context.show(VersionsView(tuple(components)))
+    context.print_result(VersionsView(tuple(components)))
     return ExitCode.CONVERGED
 
 

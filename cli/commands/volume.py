@@ -6,7 +6,7 @@ import argparse
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from dray.cli.command_line.arguments import add_format
+from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
@@ -32,7 +32,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "-a", "--all", action="store_true", help="also anonymous volumes that belong to no project"
     )
     listing.add_argument("-s", "--size", action="store_true", help="also show their size")
-    add_format(listing)
+    add_format_flag(listing)
     copy = actions.add_parser(
         "cp", help="copy files into or out of a volume, whether its service runs or not"
     )
@@ -87,10 +87,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     if args.action == "ls":
         return _list_volumes(args, context)
     if args.action == "recover":
-        from dray.cli.storage.recovery import recover
+        from dray.cli.storage.recovery import recover_volume
 
         return asyncio.run(
-            recover(args, context, lambda text: _require_confirmation(args, context, text))
+            recover_volume(args, context, lambda text: _require_confirmation(args, context, text))
         )
     actions = {
         "cp": _copy_volume_files,
@@ -103,18 +103,18 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _list_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import ask
-    from dray.cli.storage.core import volumes_of
+    from dray.cli.connection import call_cluster
+    from dray.cli.storage.core import list_node_volumes
     from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.views.storage import VolumesView
     from dray.clock import SystemClock
 
-    inventory = ask(
+    inventory = call_cluster(
         context, lambda client: fetch_inventory(client, args.nodes, with_sizes=args.size)
     )
-    volumes = volumes_of(inventory.nodes, args.project_name or "", is_all=args.all)
-    context.show(VolumesView(volumes, SystemClock().unix_s()))
-    for line in inventory.missing:
+    volumes = list_node_volumes(inventory.storage_by_node, args.project_name or "", is_all=args.all)
+    context.print_result(VolumesView(volumes, SystemClock().unix_s()))
+    for line in inventory.skipped_node_messages:
         context.warn(f"warning: {line}")
     return ExitCode.CONVERGED
 
@@ -146,33 +146,33 @@ async def _find_volumes(
     """
     from dray.cli.storage.core import find_volumes_by_name
     from dray.cli.storage.inventory import fetch_inventory
-    from dray.cli.storage.recovery import select_copies
+    from dray.cli.storage.recovery import select_volume_copies
     from dray.errors import Unavailable
 
     known = await fetch_inventory(client, nodes, with_sizes=with_sizes)
     volumes = []
     for name in names:
-        copies = find_volumes_by_name(name, known.nodes)
-        if not copies and known.missing:
+        copies = find_volumes_by_name(name, known.storage_by_node)
+        if not copies and known.skipped_node_messages:
             raise Unavailable(
-                f"volume {name} may be on a node that did not respond: {'; '.join(known.missing)}",
+                f"volume {name} may be on a node that did not respond: {'; '.join(known.skipped_node_messages)}",
                 hint="see `dray node ls`",
             )
         if not copies:
             raise UsageError(f"no node has a volume {name}", hint="see `dray volume ls`")
-        copies = select_copies(name, copies, is_named=bool(nodes), is_removal=is_removal)
+        copies = select_volume_copies(name, copies, is_named=bool(nodes), is_removal=is_removal)
         if len(copies) > 1 and not nodes:
             where = ", ".join(node for node, _ in copies)
             raise UsageError(
                 f"{name} is on several nodes: {where}", hint="choose one with --node NODE"
             )
-        if is_sure and known.missing and not nodes:
+        if is_sure and known.skipped_node_messages and not nodes:
             raise UsageError(
-                f"{name} may also be on another node: {'; '.join(known.missing)}",
+                f"{name} may also be on another node: {'; '.join(known.skipped_node_messages)}",
                 hint=f"if its data is on {copies[0][0]}, add --node {copies[0][0]}",
             )
         volumes += copies
-    for line in known.missing:
+    for line in known.skipped_node_messages:
         context.warn(f"warning: {line}")
     return volumes
 
@@ -205,14 +205,14 @@ async def _find_one_volume(
 
 
 async def _copy_volume_files(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.commands.cp import copy_and_report, parse_copy_sides
-    from dray.cli.connection import connected
+    from dray.cli.commands.cp import copy_and_report, parse_source_and_target
+    from dray.cli.connection import open_client
     from dray.views import CopyOptions, TaskTarget
 
     example = "dray volume cp ./file shop/data:/, or dray volume cp shop/data:/file ."
-    source, target = parse_copy_sides(args, example)
+    source, target = parse_source_and_target(args, example)
     name, path = source or target or ("", "")
-    async with connected(context) as client:
+    async with open_client(context) as client:
         volume, _ = await _find_one_volume(client, context, args, name)
         options = CopyOptions(
             TaskTarget(), path, args.archive, follow_links=args.follow_link, volume=volume
@@ -224,22 +224,22 @@ async def _copy_volume_files(args: argparse.Namespace, context: Context) -> Exit
 async def _back_up_volume(args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
-    from dray.cli.connection import connected
-    from dray.cli.storage.volume_copies import save
-    from dray.cli.views.text import bytes_text
+    from dray.cli.connection import open_client
+    from dray.cli.storage.volume_copies import back_up_volume
+    from dray.cli.views.text import format_size
 
     path = await asyncio.to_thread(_require_nonexistent_path, args.file)
-    async with connected(context) as client:
+    async with open_client(context) as client:
         target, volume = await _find_one_volume(client, context, args, args.volume)
         if volume.users:
             context.warn(
                 f"warning: {', '.join(volume.users)} may write to it during the copy; for a "
                 "database, stop the service first: `dray stop`, and `dray start` afterwards"
             )
-        size, warning = await save(client, target, path, is_in_use=bool(volume.users))
+        size, warning = await back_up_volume(client, target, path, is_in_use=bool(volume.users))
     if warning:
         context.warn(f"warning: {warning}")
-    print(f"{args.volume} on {target.node} saved: {bytes_text(size)} in {path}", file=context.out)
+    print(f"{args.volume} on {target.node} saved: {format_size(size)} in {path}", file=context.out)
     return ExitCode.CONVERGED
 
 
@@ -266,32 +266,37 @@ async def _restore_volume(args: argparse.Namespace, context: Context) -> ExitCod
     import asyncio
     from pathlib import Path
 
-    from dray.cli.connection import connected
-    from dray.cli.storage.volume_copies import check_backup, check_node, restore, save
-    from dray.cli.views.text import bytes_text
+    from dray.cli.connection import open_client
+    from dray.cli.storage.volume_copies import (
+        back_up_volume,
+        check_node_supports_manifests,
+        restore_volume,
+        verify_backup_file,
+    )
+    from dray.cli.views.text import format_size
     from dray.errors import DrayError, ErrorCode, FailedPrecondition
 
     path = Path(args.file)
-    backup = await asyncio.to_thread(check_backup, path)
-    size = bytes_text(backup.content_bytes)
+    backup = await asyncio.to_thread(verify_backup_file, path)
+    size = format_size(backup.content_bytes)
     if not backup.has_checksum:
         context.warn(f"warning: {path} has no checksum: damage inside its files cannot be detected")
-    async with connected(context) as client:
+    async with open_client(context) as client:
         target, volume = await _find_one_volume(client, context, args, args.volume)
         if volume.users:
             raise FailedPrecondition(
                 f"{', '.join(volume.users)} uses {args.volume}",
                 hint="stop the service first: `dray stop`, and `dray start` afterwards",
             )
-        await check_node(client, target)
+        await check_node_supports_manifests(client, target)
         before = await asyncio.to_thread(_unused_backup_path, f"{volume.name}-before-restore")
         _require_confirmation(
             args, context, f"Replace the data of {args.volume} on {target.node} by {size}?"
         )
-        await save(client, target, before)
+        await back_up_volume(client, target, before)
         print(f"the old data is in {before}", file=context.out, flush=True)
         try:
-            await restore(client, target, path)
+            await restore_volume(client, target, path)
         except DrayError as error:
             if error.code not in (ErrorCode.FAILED_PRECONDITION, ErrorCode.INVALID_ARGUMENT):
                 error.hint = "the volume has all of its old data or all of the backup; retry"
@@ -304,14 +309,14 @@ async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
     """Copy the volume, verify it, record the move, and only then remove the old copy."""
     import dataclasses
 
-    from dray.cli.connection import connected
+    from dray.cli.connection import open_client
     from dray.cli.storage.core import find_volumes_by_name
     from dray.cli.storage.inventory import fetch_inventory
-    from dray.cli.storage.volume_copies import copy, discard
+    from dray.cli.storage.volume_copies import copy_volume, remove_volume_copy
     from dray.client import Write
     from dray.errors import FailedPrecondition
 
-    async with connected(context) as client:
+    async with open_client(context) as client:
         source, volume = await _find_one_volume(client, context, args, args.volume, is_sure=True)
         if not volume.project:
             raise UsageError(f"{args.volume} belongs to no project: copy it by `dray volume cp`")
@@ -322,32 +327,35 @@ async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
                 f"{', '.join(volume.users)} uses {args.volume}", hint="stop it first: `dray stop`"
             )
         on_target = await fetch_inventory(client, [args.target])
-        if on_target.missing or find_volumes_by_name(volume.name, on_target.nodes):
+        if on_target.skipped_node_messages or find_volumes_by_name(
+            volume.name, on_target.storage_by_node
+        ):
             reason = (
-                "; ".join(on_target.missing) or f"{args.target} has a volume of this name already"
+                "; ".join(on_target.skipped_node_messages)
+                or f"{args.target} has a volume of this name already"
             )
             raise FailedPrecondition(reason, hint="see `dray volume ls`")
         target = dataclasses.replace(source, node=args.target)
-        await copy(client, source, target)
+        await copy_volume(client, source, target)
         try:
             await client.move_volume(*where)
         except FailedPrecondition:  # a job has begun; after any other error it may have moved
-            await discard(client, target)
+            await remove_volume_copy(client, target)
             raise
         print(f"{args.volume} is on {args.target} now", file=context.out, flush=True)
-        if problem := await discard(client, source):
+        if problem := await remove_volume_copy(client, source):
             context.warn(f"warning: the old copy stays on {source.node}: {problem}")
     return ExitCode.CONVERGED
 
 
 async def _remove_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import connected
+    from dray.cli.connection import open_client
     from dray.cli.storage.core import volume_display_name
-    from dray.cli.views.text import bytes_text
+    from dray.cli.views.text import format_size
     from dray.errors import FailedPrecondition
     from dray.views import StorageRemoval
 
-    async with connected(context) as client:
+    async with open_client(context) as client:
         copies = await _find_volumes(
             client, context, args.volumes, args.nodes, with_sizes=True, is_removal=True
         )
@@ -359,7 +367,7 @@ async def _remove_volumes(args: argparse.Namespace, context: Context) -> ExitCod
                     hint="`dray down SERVICE` removes a service, `dray stop SERVICE` stops it",
                 )
         for node, volume in copies:
-            size = "" if volume.size_bytes is None else f", {bytes_text(volume.size_bytes)}"
+            size = "" if volume.size_bytes is None else f", {format_size(volume.size_bytes)}"
             stale = " (stale copy)" if volume.is_stale else ""
             print(f"{volume_display_name(volume)} on {node}{size}{stale}", file=context.err)
         _require_confirmation(args, context, "Remove these volumes with all their data?")
@@ -381,12 +389,12 @@ def _require_confirmation(args: argparse.Namespace, context: Context, question: 
     """
     import sys
 
-    from dray.cli.console.confirm import is_confirmed
+    from dray.cli.console.confirm import ask_yes_no
     from dray.errors import FailedPrecondition
 
     if args.yes:
         return
     if not sys.stdin.isatty():
         raise UsageError("confirmation is needed, and this is not a terminal", hint="add --yes")
-    if not is_confirmed(context, question):
+    if not ask_yes_no(context, question):
         raise FailedPrecondition("nothing was changed")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_compose
+from dray.cli.command_line.arguments import add_compose_flags
 from dray.cli.context import Context
 
 __all__ = ["add_arguments", "run"]
@@ -20,7 +20,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="do not deploy the project first; it must be running already",
     )
-    add_compose(parser)
+    add_compose_flags(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format
+from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -13,7 +13,7 @@ __all__ = ["add_arguments", "run"]
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
-    add_format(parser)
+    add_format_flag(parser)
 
 
 def run(_args: argparse.Namespace, context: Context) -> ExitCode:
@@ -21,11 +21,11 @@ def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     import re
 
     from dray.access.authority import valid_until_unix_s, verify_issuer
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
     from dray.cli.views.access import WhoamiView
     from dray.errors import FailedPrecondition
 
-    reply = ask(context, lambda client: client.list_users())
+    reply = call_cluster(context, lambda client: client.list_users())
     settings = context.settings
     files = settings.tls_files
     tls = None if files is None else files.read()
@@ -41,5 +41,5 @@ def run(_args: argparse.Namespace, context: Context) -> ExitCode:
         )
     cluster_id = reply.header.cluster_id or ""
     name = settings.context.name if settings.context else ""
-    context.show(WhoamiView(user, cluster_id, name, valid_until_unix_s(tls.cert)))
+    context.print_result(WhoamiView(user, cluster_id, name, valid_until_unix_s(tls.cert)))
     return ExitCode.CONVERGED

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from dray.compose import Build
 
-__all__ = ["BuildCommand", "build_command", "select_builds"]
+__all__ = ["BuildCommand", "make_build_command", "select_builds"]
 
 _BUILDX_ONLY_KEYS: Final = (
     "additional_contexts",
@@ -65,7 +65,7 @@ class BuildCommand:
     stdin: str = ""
 
 
-def build_command(
+def make_build_command(
     build: Build, secrets: Mapping[str, Any], images: Mapping[str, str], platform: str = ""
 ) -> BuildCommand:
     """Return the call that builds an image.
@@ -146,7 +146,9 @@ def _format_secret_option(mount: Mapping[str, Any], secrets: Mapping[str, Any]) 
     return f"id={name},src={definition.get('file') or source}"
 
 
-def order_builds(builds: Sequence[Build], services: Collection[str]) -> tuple[Build, ...]:
+def order_builds_by_dependency(
+    builds: Sequence[Build], services: Collection[str]
+) -> tuple[Build, ...]:
     """Return the builds of some services, each after the builds that it depends on."""
     by_service = {build.service: build for build in builds}
     ordered: dict[str, Build] = {}

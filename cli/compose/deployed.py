@@ -11,12 +11,12 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.model import ProjectSpec
 
-__all__ = ["fetch_deployed"]
+__all__ = ["fetch_deployed_spec"]
 
 _ROLLBACK_STATES: Final = (RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK)
 
 
-async def fetch_deployed(client: Client, project: str) -> tuple[ProjectSpec, list[str]]:
+async def fetch_deployed_spec(client: Client, project: str) -> tuple[ProjectSpec, list[str]]:
     """Return a project's spec, and a note for each service whose last update did not complete.
 
     After an automatic rollback the stored spec is the failed revision, so the revision that the

@@ -24,11 +24,11 @@ if TYPE_CHECKING:
 
 __all__ = [
     "LocalImage",
-    "build",
-    "compose_volumes",
-    "has_docker",
-    "local_images",
-    "push",
+    "build_image",
+    "has_docker_command",
+    "inspect_local_images",
+    "list_compose_volumes",
+    "push_image",
     "save_image",
     "tag_image",
 ]
@@ -45,17 +45,18 @@ class LocalImage:
 
     Attributes:
         image_id: The engine's id, "sha256:…".
-        digest: Its digest in the registry that its name refers to, "sha256:…"; empty if not there.
-        content: A digest of one platform's layers and config, "sha256:…", for containerd's image
-            store, where the id also depends on the build time. Empty if the id suffices.
+        registry_digest: Its digest in the registry that its name refers to, "sha256:…"; empty if
+            not there.
+        content_digest: A digest of one platform's layers and config, "sha256:…", for containerd's
+            image store, where the id also depends on the build time. Empty if the id suffices.
     """
 
     image_id: str
-    digest: str = ""
-    content: str = ""
+    registry_digest: str = ""
+    content_digest: str = ""
 
 
-def local_images(references: Iterable[str]) -> dict[str, LocalImage]:
+def inspect_local_images(references: Iterable[str]) -> dict[str, LocalImage]:
     """Inspect the given references, and return those that exist locally.
 
     Raises:
@@ -124,7 +125,7 @@ async def save_image(reference: str) -> AsyncGenerator[bytes, None]:
         raise FailedPrecondition(f"cannot save {reference}: {error.message}") from error
 
 
-def build(command: BuildCommand, err: TextIO, environment: Mapping[str, str]) -> None:
+def build_image(command: BuildCommand, err: TextIO, environment: Mapping[str, str]) -> None:
     """Build one image.
 
     Args:
@@ -142,7 +143,7 @@ def build(command: BuildCommand, err: TextIO, environment: Mapping[str, str]) ->
     )
 
 
-def push(reference: str, err: TextIO) -> None:
+def push_image(reference: str, err: TextIO) -> None:
     """Push an image to the registry in its name.
 
     Raises:
@@ -189,7 +190,7 @@ def _open_engine_session(action: str) -> Iterator[EngineSession]:
         ) from error
 
 
-def compose_volumes(project: str) -> frozenset[str]:
+def list_compose_volumes(project: str) -> frozenset[str]:
     """Return the volumes that `docker compose` has created for a project on this host.
 
     The result is empty if the local Docker cannot be queried: this host may be only a client.
@@ -202,13 +203,13 @@ def compose_volumes(project: str) -> frozenset[str]:
     return frozenset(volume["Name"] for volume in listing.get("Volumes") or ())
 
 
-def has_docker() -> bool:
+def has_docker_command() -> bool:
     """Return whether this host has the docker command."""
     return shutil.which("docker") is not None
 
 
 def _require_docker() -> None:
-    if not has_docker():
+    if not has_docker_command():
         raise FailedPrecondition(
             "building images needs the docker command, which is not on this host's PATH",
             hint="install it, or push the image from elsewhere and use --no-build",

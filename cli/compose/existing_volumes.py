@@ -18,12 +18,12 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.model import PlacementConstraint, ProjectSpec, ServiceSpec
 
-__all__ = ["check_old_data"]
+__all__ = ["check_existing_compose_volumes"]
 
 _NODE_IDENTITY_KEYS: Final = frozenset({"node.hostname", "node.name", "node.id"})
 
 
-async def check_old_data(client: Client, project: ProjectSpec) -> None:
+async def check_existing_compose_volumes(client: Client, project: ProjectSpec) -> None:
     """Refuse a new project whose services might start without data that is on this host.
 
     Single-node clusters and services that are pinned to a node are exempt.
@@ -31,11 +31,11 @@ async def check_old_data(client: Client, project: ProjectSpec) -> None:
     Raises:
         FailedPrecondition: The message names the volumes, the services and the fix.
     """
-    from dray.cli.compose.docker_client import compose_volumes
+    from dray.cli.compose.docker_client import list_compose_volumes
 
     if not project.volumes:
         return
-    local_volumes = await asyncio.to_thread(compose_volumes, project.name)
+    local_volumes = await asyncio.to_thread(list_compose_volumes, project.name)
     names = {volume.key: volume.name for volume in project.volumes if volume.name in local_volumes}
     unpinned = [
         service for service in project.services if _may_start_without_volume(service, names)

@@ -14,14 +14,21 @@ from typing import Final
 
 from dray.cli.exit_status import UsageError
 from dray.compose import FileSystem, LoadRequest
-from dray.compose.parse.dotenv import ENV_BYTES_MAX, BadEnvFile, parse_env
+from dray.compose.parse.dotenv import ENV_FILE_BYTES_MAX, EnvFileError, parse_env
 from dray.files import STANDARD_INPUT
 from dray.model import string_map
 
-__all__ = ["NAMES", "load_request"]
+__all__ = ["DEFAULT_FILE_NAMES", "build_load_request"]
 
-NAMES: Final = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
-_OVERRIDE_FILE_NAMES: Final = tuple(name.replace(".y", ".override.y") for name in NAMES)
+DEFAULT_FILE_NAMES: Final = (
+    "compose.yaml",
+    "compose.yml",
+    "docker-compose.yml",
+    "docker-compose.yaml",
+)
+_OVERRIDE_FILE_NAMES: Final = tuple(
+    name.replace(".y", ".override.y") for name in DEFAULT_FILE_NAMES
+)
 _PIPE_PATH_PREFIXES: Final = (
     STANDARD_INPUT,
     "/dev/fd/",
@@ -29,7 +36,7 @@ _PIPE_PATH_PREFIXES: Final = (
 )  # pipes have no project directory
 
 
-def load_request(
+def build_load_request(
     args: argparse.Namespace,
     environment: Mapping[str, str],
     folder: str,
@@ -38,7 +45,7 @@ def load_request(
     """Build the Compose loader's request from the flags and the environment.
 
     Args:
-        args: The flags of `dray.cli.command_line.arguments.add_compose`.
+        args: The flags of `dray.cli.command_line.arguments.add_compose_flags`.
         environment: Variables.
         folder: The working directory, absolute.
         files: Where `.env` and the usual names are looked for.
@@ -61,7 +68,8 @@ def load_request(
         )
         if not paths:
             raise UsageError(
-                f"there is no {NAMES[0]} in {base} or above it", hint="name a Compose file with -f"
+                f"there is no {DEFAULT_FILE_NAMES[0]} in {base} or above it",
+                hint="name a Compose file with -f",
             )
     if "-" in paths or paths[0].startswith(_PIPE_PATH_PREFIXES):
         paths = [STANDARD_INPUT if path == "-" else path for path in paths]
@@ -94,12 +102,12 @@ def _with_env_files(
     for path in env_files or [os.path.join(base, ".env")]:
         absolute_path = _make_absolute_path(directory, path)
         is_file = files.exists(absolute_path) and not files.exists(f"{absolute_path}/.")
-        content = files.read(absolute_path, ENV_BYTES_MAX) if is_file else None
-        if content is None or len(content) > ENV_BYTES_MAX:
+        content = files.read(absolute_path, ENV_FILE_BYTES_MAX) if is_file else None
+        if content is None or len(content) > ENV_FILE_BYTES_MAX:
             continue  # the loader reports the problem
         try:
             parse_env(content, added, environment.get)
-        except BadEnvFile as error:
+        except EnvFileError as error:
             raise UsageError(f"{absolute_path}:{error.line}: {error.message}") from None
     return added | dict(environment)
 
@@ -111,7 +119,7 @@ def _parse_compose_file_variable(environment: Mapping[str, str]) -> list[str]:
 
 def _find_default_files_upwards(directory: str, exists: Callable[[str], bool]) -> list[str]:
     while True:
-        base = _find_first_existing_file(directory, NAMES, exists)
+        base = _find_first_existing_file(directory, DEFAULT_FILE_NAMES, exists)
         if base:
             override = _find_first_existing_file(directory, _OVERRIDE_FILE_NAMES, exists)
             return [base, override] if override else [base]

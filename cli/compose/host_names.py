@@ -14,16 +14,18 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.model import ServiceSpec
 
-__all__ = ["Addresses", "find_dns_problems", "host_warnings"]
+__all__ = ["AddressesByHost", "collect_ingress_warnings", "find_dns_problems"]
 
 LOOKUP_TIMEOUT_S: Final = 1.0  # for all names together; slower lookups produce no warning
-HOSTS_MAX: Final = 16  # names that are looked up
+HOST_LOOKUPS_MAX: Final = 16  # names that are looked up
 
-Addresses: TypeAlias = Mapping[str, frozenset[str]]
+AddressesByHost: TypeAlias = Mapping[str, frozenset[str]]
 """Addresses by host name. Empty: there is no such name; an absent one is unknown."""
 
 
-async def host_warnings(client: Client, services: Iterable[ServiceSpec]) -> list[tuple[str, str]]:
+async def collect_ingress_warnings(
+    client: Client, services: Iterable[ServiceSpec]
+) -> list[tuple[str, str]]:
     """Return the services whose ingress routes cannot work yet, each with the reason."""
     from dray.cluster.ingress import is_public
 
@@ -38,14 +40,16 @@ async def host_warnings(client: Client, services: Iterable[ServiceSpec]) -> list
     if not (await client.get_ingress()).is_enabled:
         host, service = next(iter(hosts.items()))
         return [(service, f"no node serves {host} yet: run `dray ingress enable`")]
-    public_hosts = [host for host in hosts if is_public(host) and host[0] != "*"][:HOSTS_MAX]
+    public_hosts = [host for host in hosts if is_public(host) and host[0] != "*"][:HOST_LOOKUPS_MAX]
     resolved = await asyncio.to_thread(_resolve_host_names, public_hosts) if public_hosts else {}
     infos = [node.info for node in (await client.list_nodes()).nodes] if resolved else []
     node_addresses = {info.advertise_address for info in infos if info is not None}
     return [(hosts[host], reason) for host, reason in find_dns_problems(resolved, node_addresses)]
 
 
-def find_dns_problems(found: Addresses, machines: Collection[str]) -> Iterator[tuple[str, str]]:
+def find_dns_problems(
+    found: AddressesByHost, machines: Collection[str]
+) -> Iterator[tuple[str, str]]:
     """Yield the names that do not resolve to the cluster, each with the reason.
 
     Nodes with private addresses may be reachable under other addresses, so those are not compared.
@@ -60,7 +64,7 @@ def find_dns_problems(found: Addresses, machines: Collection[str]) -> Iterator[t
             yield host, f"{host} resolves to {min(addresses)}, which is not a node of this cluster"
 
 
-def _resolve_host_names(hosts: Iterable[str]) -> Addresses:
+def _resolve_host_names(hosts: Iterable[str]) -> AddressesByHost:
     """Look names up with the host's resolver; none is waited for beyond `LOOKUP_TIMEOUT_S`."""
     resolved: dict[str, frozenset[str]] = {}
 

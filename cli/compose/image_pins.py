@@ -14,17 +14,17 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.compose.pin_rules import (
-    Evidence,
-    Outcome,
+    ImageLookupResults,
+    PinDecision,
     PinLookup,
-    decide,
-    lookups_for,
-    required_lookup,
-    stored_pin,
+    decide_pin,
+    get_required_lookup,
+    get_stored_pin,
+    list_registry_lookups,
 )
 from dray.clock import Clock, SystemClock
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
-from dray.images import LOOKUPS_MAX, registry_of
+from dray.images import IMAGES_PER_QUERY_MAX, registry_of
 from dray.model import NodeCondition
 from dray.views import ImageInfo, ImageLookup, ImageQuery, SlotState
 
@@ -36,9 +36,11 @@ if TYPE_CHECKING:
 
 __all__ = ["pin_images"]
 
-NODES_MAX: Final = 8  # that are asked for their local images
-REGISTRY_NODES_MAX: Final = 3  # that try a registry, one after the other
-SERVICE_FILTER_MAX: Final = 100  # services whose tasks are listed by name; of more, all tasks are
+QUERIED_NODES_MAX: Final = 8  # that are asked for their local images
+REGISTRY_LOOKUP_NODES_MAX: Final = 3  # that try a registry, one after the other
+FILTERED_SERVICES_MAX: Final = (
+    100  # services whose tasks are listed by name; of more, all tasks are
+)
 ENGINE_TIMEOUT_S: Final = 5.0
 REGISTRY_TIMEOUT_S: Final = 20.0  # without a result; after half of it no further node is asked
 
@@ -70,34 +72,36 @@ async def pin_images(
     now_unix_s = (clock or SystemClock()).unix_s()
     stored = await _fetch_stored_services(client, project.name)
     needs = {
-        service.name: required_lookup(service, stored.get(service.name), pull, now_unix_s)
+        service.name: get_required_lookup(service, stored.get(service.name), pull, now_unix_s)
         for service in project.services
     }
     project = _with_pins(
         project,
         {
-            service.name: stored_pin(service, stored.get(service.name))
+            service.name: get_stored_pin(service, stored.get(service.name))
             for service in project.services
         },
     )
     services_to_look_up = [
-        service for service in project.services if needs[service.name] is not PinLookup.NOTHING
+        service for service in project.services if needs[service.name] is not PinLookup.NONE
     ]
     if not services_to_look_up:
         return project
     collector = _ImageLookupCollector(client, project.name, credentials)
-    evidence = await collector.gather(services_to_look_up, stored, needs)
-    if collector.is_too_old:
+    evidence = await collector.collect_results(services_to_look_up, stored, needs)
+    if collector.is_cluster_too_old:
         if pull == "always":
             raise FailedPrecondition(
                 "--pull needs a newer version of dray on the managers and nodes",
                 hint="upgrade them, or use `pull_policy: always` with --force-recreate",
             )
         return project
-    outcomes: dict[str, Outcome] = {}
+    outcomes: dict[str, PinDecision] = {}
     for service in services_to_look_up:
         name = service.name
-        outcomes[name] = decide(service, stored.get(name), needs[name], evidence[name], now_unix_s)
+        outcomes[name] = decide_pin(
+            service, stored.get(name), needs[name], evidence[name], now_unix_s
+        )
         if outcomes[name].is_pull_failed and pull == "always":
             raise FailedPrecondition(
                 f"{outcomes[name].warning}; nothing was changed",
@@ -137,16 +141,16 @@ class _ImageLookupCollector:
         self._has_unimplemented_response = False
 
     @property
-    def is_too_old(self) -> bool:
+    def is_cluster_too_old(self) -> bool:
         """Whether the scheduler, or every node that was asked, does not know the request."""
         return self._has_unimplemented_response and not self._has_lookup_response
 
-    async def gather(
+    async def collect_results(
         self,
         services: Sequence[ServiceSpec],
         stored: Mapping[str, ServiceSpec],
         needs: Mapping[str, PinLookup],
-    ) -> dict[str, Evidence]:
+    ) -> dict[str, ImageLookupResults]:
         """Return the evidence for each service."""
         listed = (await self._client.list_nodes()).nodes
         ready = [node.record.name for node in listed if node.condition is NodeCondition.READY]
@@ -156,7 +160,9 @@ class _ImageLookupCollector:
             if service.name in stored and stored[service.name].image_pin is None
         }
         running = await self._fetch_running_images(unpinned)
-        lookups_by_node: dict[str, set[ImageLookup]] = {node: set() for node in ready[:NODES_MAX]}
+        lookups_by_node: dict[str, set[ImageLookup]] = {
+            node: set() for node in ready[:QUERIED_NODES_MAX]
+        }
         for lookups in lookups_by_node.values():
             lookups.update(ImageLookup(_get_image_reference(service)) for service in services)
         for service in services:
@@ -178,11 +184,15 @@ class _ImageLookupCollector:
         references = {
             reference
             for service in services
-            for reference in lookups_for(service, needs[service.name], evidence[service.name])
+            for reference in list_registry_lookups(
+                service, needs[service.name], evidence[service.name]
+            )
         }
-        registry = await self._inspect_registry_images(list(local)[:REGISTRY_NODES_MAX], references)
+        registry = await self._inspect_registry_images(
+            list(local)[:REGISTRY_LOOKUP_NODES_MAX], references
+        )
         return {
-            name: dataclasses.replace(partial, registry=registry)
+            name: dataclasses.replace(partial, registry_images=registry)
             for name, partial in evidence.items()
         }
 
@@ -194,7 +204,7 @@ class _ImageLookupCollector:
         """
         if not services:
             return {}
-        named = sorted(services) if len(services) <= SERVICE_FILTER_MAX else ()
+        named = sorted(services) if len(services) <= FILTERED_SERVICES_MAX else ()
         images: dict[str, dict[str, str]] = {}
         for task in (await self._client.list_tasks(self._project, named)).tasks:
             image_id = task.observed.image_digest if task.observed else ""
@@ -243,8 +253,8 @@ class _ImageLookupCollector:
         loop = asyncio.get_running_loop()
         try:
             async with asyncio.timeout(timeout_s) as idle_timeout:
-                for first in range(0, len(lookups), LOOKUPS_MAX):
-                    batch = tuple(lookups[first : first + LOOKUPS_MAX])
+                for first in range(0, len(lookups), IMAGES_PER_QUERY_MAX):
+                    batch = tuple(lookups[first : first + IMAGES_PER_QUERY_MAX])
                     query = ImageQuery(batch, in_registry)
                     results = self._client.inspect_images(node, query, project=self._project)
                     async with contextlib.aclosing(results):
@@ -267,11 +277,11 @@ def _collect_node_results(
     service: ServiceSpec,
     local: Mapping[str, Mapping[ImageLookup, ImageInfo]],
     running: Mapping[str, str],
-) -> Evidence:
+) -> ImageLookupResults:
     by_tag = ImageLookup(_get_image_reference(service))
-    return Evidence(
-        on_nodes=tuple(images[by_tag] for images in local.values() if by_tag in images),
-        running=tuple(
+    return ImageLookupResults(
+        node_images=tuple(images[by_tag] for images in local.values() if by_tag in images),
+        running_images=tuple(
             local.get(node, {}).get(ImageLookup(by_tag.reference, image_id), ImageInfo())
             for image_id, node in running.items()
         ),

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from dray.compose import Build
     from dray.model import ProjectSpec
 
-__all__ = ["images_to_send", "send_images", "with_content_references"]
+__all__ = ["select_images_to_send", "send_images", "with_content_references"]
 
 CONCURRENT_UPLOADS_MAX: Final = 4  # nodes that receive an image at the same time
 ALL_NODES_TIMEOUT_S: Final = 5.0  # for live nodes to reconnect to a new leader
@@ -34,7 +34,9 @@ FIRST_NODE_TIMEOUT_S: Final = 15.0  # for a new leader to be elected
 POLL_INTERVAL_S: Final = 0.5
 
 
-def images_to_send(builds: tuple[Build, ...], images: Mapping[str, LocalImage]) -> dict[str, str]:
+def select_images_to_send(
+    builds: tuple[Build, ...], images: Mapping[str, LocalImage]
+) -> dict[str, str]:
     """Return the ids of built images that go to no registry, by their new reference.
 
     Args:
@@ -43,7 +45,7 @@ def images_to_send(builds: tuple[Build, ...], images: Mapping[str, LocalImage]) 
     """
     built = {build.image: images[build.image] for build in builds if build.image in images}
     return {
-        sent_reference(reference, image.content or image.image_id): image.image_id
+        sent_reference(reference, image.content_digest or image.image_id): image.image_id
         for reference, image in built.items()
         if not names_registry(reference)
     }
@@ -58,8 +60,8 @@ def with_content_references(project: ProjectSpec, images: Mapping[str, LocalImag
         if image is None:
             return reference
         if not names_registry(reference):
-            return sent_reference(reference, image.content or image.image_id)
-        return f"{reference}@{image.digest}" if image.digest else reference
+            return sent_reference(reference, image.content_digest or image.image_id)
+        return f"{reference}@{image.registry_digest}" if image.registry_digest else reference
 
     services = []
     for service in project.services:
@@ -99,13 +101,13 @@ async def send_images(
                 copied_bytes = await _upload_image(client, node, reference, image_id, progress)
             except DrayError as error:
                 failures[reference].append(error)
-                progress.say(f"warning: cannot send {reference} to {node}: {error}")
+                progress.print_line(f"warning: cannot send {reference} to {node}: {error}")
                 return
             finally:
-                progress.end(reference, node)
+                progress.mark_finished(reference, node)
         if copied_bytes:
             size = f"{copied_bytes / 1_000_000:.0f} MB"
-            progress.say(f"{reference} sent to {node} ({size})", is_progress=True)
+            progress.print_line(f"{reference} sent to {node} ({size})", is_progress=True)
 
     with TransferDisplay(err, is_color=is_color) as progress:
         async with asyncio.TaskGroup() as group:
@@ -158,7 +160,7 @@ async def _upload_image(
     except (NotFound, InvalidRequest):  # nodes of the last release try to unpack it
         async with contextlib.aclosing(save_image(reference)) as archive:
             sent = _count_bytes(
-                archive, lambda size: progress.note("sending", reference, node, size)
+                archive, lambda size: progress.record_progress("sending", reference, node, size)
             )
             return (await client.load_image(node, image, sent)).copied_bytes
     return 0

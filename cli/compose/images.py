@@ -7,16 +7,16 @@ import dataclasses
 from collections.abc import Collection, Iterable
 from typing import Any, cast
 
-from dray.cli.compose.build_command import build_command, select_builds
+from dray.cli.compose.build_command import make_build_command, select_builds
 from dray.cli.compose.docker_client import (
     LocalImage,
-    build,
-    has_docker,
-    local_images,
-    push,
+    build_image,
+    has_docker_command,
+    inspect_local_images,
+    push_image,
     tag_image,
 )
-from dray.cli.compose.image_transfer import images_to_send, with_content_references
+from dray.cli.compose.image_transfer import select_images_to_send, with_content_references
 from dray.cli.context import Context
 from dray.compose import Build, Loaded
 from dray.errors import FailedPrecondition, NotFound
@@ -44,14 +44,14 @@ def build_images(
     )  # without the services that they build on
     loaded = dataclasses.replace(loaded, builds=selected)
     try:
-        local = _inspect_built_images(loaded.builds) if has_docker() else {}
+        local = _inspect_built_images(loaded.builds) if has_docker_command() else {}
     except FailedPrecondition:
         if not args.no_build:
             raise
         local = {}  # without an engine there are none; the nodes pull what a registry has
     if not args.dry_run:
         _check_images_exist(loaded, local)
-    images = images_to_send(loaded.builds, local)
+    images = select_images_to_send(loaded.builds, local)
     if not args.dry_run:
         for reference, image_id in images.items():
             tag_image(image_id, reference)
@@ -65,11 +65,11 @@ def _inspect_built_images(builds: Iterable[Build]) -> dict[str, LocalImage]:
 
     A multi-platform image is identified by its id, which covers all platforms.
     """
-    images = local_images(spec.image for spec in builds)
+    images = inspect_local_images(spec.image for spec in builds)
     for spec in builds:
         platforms: Any = spec.options.get("platforms") or ()
         if spec.image in images and len(platforms) > 1:
-            images[spec.image] = dataclasses.replace(images[spec.image], content="")
+            images[spec.image] = dataclasses.replace(images[spec.image], content_digest="")
     return images
 
 
@@ -86,10 +86,10 @@ def _check_images_exist(loaded: Loaded, local: Collection[str]) -> None:
 
 def _fetch_deployed_references(context: Context, project: str) -> frozenset[str]:
     """Return the image references that a project has deployed, which their registries must have."""
-    from dray.cli.connection import ask
+    from dray.cli.connection import call_cluster
 
     try:
-        spec = ask(context, lambda client: client.get_project(project)).spec
+        spec = call_cluster(context, lambda client: client.get_project(project)).spec
     except NotFound:
         return frozenset()
     services = spec.services if spec is not None else ()
@@ -100,24 +100,24 @@ def _build_and_push(args: argparse.Namespace, context: Context, loaded: Loaded) 
     """Build what is asked for or missing, and push what its registry lacks."""
     config = cast("dict[str, Any]", loaded.config)
     images = {spec.service: spec.image for spec in loaded.builds}
-    present = {} if args.build else local_images(images.values())
+    present = {} if args.build else inspect_local_images(images.values())
     for spec in select_builds(loaded.builds, config["services"], present, is_forced=args.build):
         platform = config["services"][spec.service].get("platform") or ""
         secrets = config.get("secrets") or {}
-        command = build_command(spec, secrets, images, platform)
-        build(command, context.err, dict(context.settings.environment))
+        command = make_build_command(spec, secrets, images, platform)
+        build_image(command, context.err, dict(context.settings.environment))
     to_push = {
         reference: image
-        for reference, image in local_images(images.values()).items()
+        for reference, image in inspect_local_images(images.values()).items()
         # With containerd's store even an unpushed image has a digest, equal to its id.
-        if names_registry(reference) and image.digest in {"", image.image_id}
+        if names_registry(reference) and image.registry_digest in {"", image.image_id}
     }
-    are_all_unpushed = not any(image.digest for image in to_push.values())
+    are_all_unpushed = not any(image.registry_digest for image in to_push.values())
     deployed = (
         frozenset[str]()
         if are_all_unpushed
         else _fetch_deployed_references(context, loaded.project.name)
     )
     for reference, image in to_push.items():
-        if f"{reference}@{image.digest}" not in deployed:
-            push(reference, context.err)
+        if f"{reference}@{image.registry_digest}" not in deployed:
+            push_image(reference, context.err)

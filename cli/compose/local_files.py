@@ -6,17 +6,17 @@ import os
 import stat
 
 from dray.cli.compose.local_mounts import (
-    DIRECTORY_BYTES_MAX,
-    DIRECTORY_FILES_MAX,
+    COPIED_DIRECTORY_BYTES_MAX,
+    COPIED_DIRECTORY_FILES_MAX,
     LocalFile,
-    Source,
-    SourceKind,
+    MountSource,
+    MountSourceKind,
 )
 from dray.convert.wire import CONTENT_BYTES_MAX
 from dray.errors import DrayError
 from dray.files import DiskFiles
 
-__all__ = ["list_copyable_files", "read_source"]
+__all__ = ["list_copyable_files", "read_mount_source"]
 
 # Files that only keep an empty directory in version control.
 _PLACEHOLDER_FILE_NAMES = frozenset({".gitkeep", ".gitignore", ".keep", ".DS_Store"})
@@ -27,30 +27,34 @@ class _NotCopyableError(Exception):
     """A source cannot be copied; the message completes a sentence that begins with its path."""
 
 
-def read_source(path: str) -> Source:
+def read_mount_source(path: str) -> MountSource:
     """Inspect a bind mount's local source, and read its files if they are small enough to copy."""
     try:
         mode = os.stat(path).st_mode
     except (FileNotFoundError, NotADirectoryError):
         if os.path.islink(path):
             obstacle = f"is a link to {os.readlink(path)}, which does not exist"
-            return Source(SourceKind.OTHER, obstacle=obstacle)
-        return Source(SourceKind.MISSING, obstacle="does not exist")
+            return MountSource(MountSourceKind.OTHER, not_copyable_reason=obstacle)
+        return MountSource(MountSourceKind.MISSING, not_copyable_reason="does not exist")
     except OSError as error:
-        return Source(SourceKind.OTHER, obstacle=f"cannot be read: {error.strerror}")
+        return MountSource(
+            MountSourceKind.OTHER, not_copyable_reason=f"cannot be read: {error.strerror}"
+        )
     if not stat.S_ISREG(mode) and not stat.S_ISDIR(mode):
-        return Source(SourceKind.OTHER, obstacle="is a socket, a pipe or a device")
-    kind = SourceKind.FILE if stat.S_ISREG(mode) else SourceKind.DIRECTORY
+        return MountSource(
+            MountSourceKind.OTHER, not_copyable_reason="is a socket, a pipe or a device"
+        )
+    kind = MountSourceKind.FILE if stat.S_ISREG(mode) else MountSourceKind.DIRECTORY
     try:
-        if kind is SourceKind.FILE:
-            return Source(kind, {"": _read_file(path)})
+        if kind is MountSourceKind.FILE:
+            return MountSource(kind, {"": _read_file(path)})
         if _PLACEHOLDER_FILE_NAMES.issuperset(os.listdir(path)):
-            kind = SourceKind.EMPTY_DIRECTORY
-        return Source(kind, _read_directory(path))
+            kind = MountSourceKind.EMPTY_DIRECTORY
+        return MountSource(kind, _read_directory(path))
     except _NotCopyableError as error:
-        return Source(kind, obstacle=str(error))
+        return MountSource(kind, not_copyable_reason=str(error))
     except OSError as error:
-        return Source(kind, obstacle=f"cannot be read: {error.strerror}")
+        return MountSource(kind, not_copyable_reason=f"cannot be read: {error.strerror}")
 
 
 def list_copyable_files(directory: str) -> tuple[str, ...] | None:
@@ -83,8 +87,8 @@ def _read_directory(directory: str) -> dict[str, LocalFile]:
         except _NotCopyableError as error:
             raise _NotCopyableError(f"contains {name}, which {error}") from None
         size_bytes += len(files[name].content)
-        if size_bytes > DIRECTORY_BYTES_MAX:
-            raise _NotCopyableError(f"is larger than {DIRECTORY_BYTES_MAX // 1_000_000} MB")
+        if size_bytes > COPIED_DIRECTORY_BYTES_MAX:
+            raise _NotCopyableError(f"is larger than {COPIED_DIRECTORY_BYTES_MAX // 1_000_000} MB")
     return files
 
 
@@ -113,6 +117,6 @@ def _list_files(directory: str) -> tuple[str, ...]:
                     )
                 else:
                     raise _NotCopyableError(f"contains {name}, a socket, a pipe or a device")
-                if len(names) > DIRECTORY_FILES_MAX:
-                    raise _NotCopyableError(f"has more than {DIRECTORY_FILES_MAX} files")
+                if len(names) > COPIED_DIRECTORY_FILES_MAX:
+                    raise _NotCopyableError(f"has more than {COPIED_DIRECTORY_FILES_MAX} files")
     return tuple(sorted(names))

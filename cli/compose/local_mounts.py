@@ -32,17 +32,17 @@ from dray.model import (
 )
 
 __all__ = [
-    "DIRECTORY_BYTES_MAX",
-    "DIRECTORY_FILES_MAX",
+    "COPIED_DIRECTORY_BYTES_MAX",
+    "COPIED_DIRECTORY_FILES_MAX",
     "LocalFile",
-    "LocalFiles",
-    "Source",
-    "SourceKind",
-    "with_copies",
+    "LocalMountSources",
+    "MountSource",
+    "MountSourceKind",
+    "replace_mounts_with_copies",
 ]
 
-DIRECTORY_FILES_MAX: Final = 100  # that are copied of one mounted directory
-DIRECTORY_BYTES_MAX: Final = 1_000_000  # of all of them
+COPIED_DIRECTORY_FILES_MAX: Final = 100  # that are copied of one mounted directory
+COPIED_DIRECTORY_BYTES_MAX: Final = 1_000_000  # of all of them
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ class LocalFile:
         return not self.mode & 0o004
 
 
-class SourceKind(enum.Enum):
+class MountSourceKind(enum.Enum):
     """The type of a bind mount's local source; links are followed."""
 
     MISSING = enum.auto()
@@ -71,31 +71,31 @@ class SourceKind(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Source:
+class MountSource:
     """The source of a bind mount on this host.
 
     Attributes:
         kind: What it is.
         files: Its files by relative path, which is empty for a file that is mounted itself. None:
             it cannot be copied.
-        obstacle: Why not, as the end of a sentence that begins with its path.
+        not_copyable_reason: Why not, as the end of a sentence that begins with its path.
     """
 
-    kind: SourceKind
+    kind: MountSourceKind
     files: Mapping[str, LocalFile] | None = None
-    obstacle: str = ""
+    not_copyable_reason: str = ""
 
     @property
     def has_content(self) -> bool:
         """Whether the empty directory that Docker creates on a node would differ from it."""
-        return self.kind not in (SourceKind.MISSING, SourceKind.EMPTY_DIRECTORY)
+        return self.kind not in (MountSourceKind.MISSING, MountSourceKind.EMPTY_DIRECTORY)
 
 
-class LocalFiles:
+class LocalMountSources:
     """Recognizes and reads a project's bind mount sources that are local, not per-node, paths."""
 
     def __init__(
-        self, directory: str, read: Callable[[str], Source], sources: Collection[str] = ()
+        self, directory: str, read: Callable[[str], MountSource], sources: Collection[str] = ()
     ) -> None:
         """Prepare to read the paths of a project directory.
 
@@ -104,33 +104,41 @@ class LocalFiles:
             read: Returns what a path is; called once for each path.
             sources: Sources that were written relative to this host, wherever they are.
         """
-        self.folder = directory.rstrip("/") or "/"
-        self.read = functools.cache(read)
+        self.project_directory = directory.rstrip("/") or "/"
+        self.read_source = functools.cache(read)
         self._relative_sources = sources
 
-    def holds(self, path: str) -> bool:
+    def is_in_project_directory(self, path: str) -> bool:
         """Return whether a path is in the project directory."""
-        return f"{posixpath.normpath(path)}/".startswith(posixpath.join(self.folder, ""))
+        return f"{posixpath.normpath(path)}/".startswith(posixpath.join(self.project_directory, ""))
 
-    def is_local(self, mount: Mount) -> bool:
+    def is_local_bind_mount(self, mount: Mount) -> bool:
         """Return whether a mount's source is a local path."""
         if mount.kind is not MountKind.BIND:
             return False
         is_relative = mount.source in self._relative_sources
         is_system_path = is_everywhere(posixpath.normpath(mount.source))
-        if self.folder != "/" and self.holds(mount.source):
+        if self.project_directory != "/" and self.is_in_project_directory(mount.source):
             # `/run/docker.sock` means each node's own socket, also for a project in `/run`.
-            return is_relative or not is_system_path or self.read(mount.source).files is not None
+            return (
+                is_relative
+                or not is_system_path
+                or self.read_source(mount.source).files is not None
+            )
         return is_relative and not is_system_path
 
-    def display(self, path: str) -> str:
+    def format_path(self, path: str) -> str:
         """Return a path for messages: relative if it is in the project directory."""
-        return posixpath.relpath(path, self.folder) if self.holds(path) else path
+        return (
+            posixpath.relpath(path, self.project_directory)
+            if self.is_in_project_directory(path)
+            else path
+        )
 
-    def key(self, path: str) -> str:
+    def make_config_key(self, path: str) -> str:
         """Return the config or secret key for a copied file."""
         name = re.sub(r"[^a-zA-Z0-9._-]", "-", posixpath.basename(path))[:40]
-        relative = posixpath.relpath(path, self.folder).encode(errors="surrogateescape")
+        relative = posixpath.relpath(path, self.project_directory).encode(errors="surrogateescape")
         return f"{name}-{sha256(relative).hexdigest()[:8]}"
 
 
@@ -140,8 +148,8 @@ def _is_shadowed_by_mount(target: str, directory: str, mount_targets: Collection
     return any(f"{target}/".startswith(f"{path.rstrip('/')}/") for path in inner)
 
 
-def with_copies(
-    project: ProjectSpec, files: LocalFiles, copied: Collection[tuple[str, str]]
+def replace_mounts_with_copies(
+    project: ProjectSpec, files: LocalMountSources, copied: Collection[tuple[str, str]]
 ) -> ProjectSpec:
     """Return the project with configs and secrets in place of some bind mounts.
 
@@ -162,7 +170,7 @@ def with_copies(
             if (service.name, mount.target) not in copied:
                 mounts.append(mount)
                 continue
-            source_files = files.read(mount.source).files
+            source_files = files.read_source(mount.source).files
             assert source_files is not None, mount.source
             if "" not in source_files:  # hides what the image has there, as the directory would
                 options = TmpfsOptions(mode=0o755)
@@ -171,7 +179,9 @@ def with_copies(
                 target = posixpath.join(mount.target, path) if path else mount.target
                 if path and _is_shadowed_by_mount(target, mount.target, mount_targets):
                     continue
-                key = files.key(posixpath.join(mount.source, path) if path else mount.source)
+                key = files.make_config_key(
+                    posixpath.join(mount.source, path) if path else mount.source
+                )
                 name = f"{project.name}_{key}"
                 mounted = FileMount(key, target, str(file.uid), str(file.gid), file.mode)
                 if file.is_secret:

@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dray.addresses import is_loopback
-from dray.cli.compose.local_files import read_source
-from dray.cli.compose.local_mounts import LocalFiles, with_copies
+from dray.cli.compose.local_files import read_mount_source
+from dray.cli.compose.local_mounts import LocalMountSources, replace_mounts_with_copies
 from dray.cli.compose.mount_plan import ClusterFacts, plan_mounts
-from dray.cli.connection import ask
+from dray.cli.connection import call_cluster
 from dray.errors import NotFound
-from dray.host.core.proc import local_addresses
+from dray.host.core.proc import parse_local_addresses
 
 if TYPE_CHECKING:
     from dray.cli.context import Context
@@ -22,10 +22,10 @@ if TYPE_CHECKING:
     from dray.model import ProjectSpec
     from dray.views import Node
 
-__all__ = ["cluster_facts", "resolve_mounts"]
+__all__ = ["build_cluster_facts", "resolve_local_mounts"]
 
 
-def resolve_mounts(
+def resolve_local_mounts(
     context: Context,
     loaded: Loaded,
     directory: str,
@@ -43,13 +43,13 @@ def resolve_mounts(
         is_recreated: All tasks are replaced anyway.
     """
     project = loaded.project
-    files = LocalFiles(directory, read_source, loaded.local_sources)
+    files = LocalMountSources(directory, read_mount_source, loaded.local_sources)
     mounts = (mount for service in project.services for mount in service.task.container.mounts)
-    if not any(map(files.is_local, mounts)):
+    if not any(map(files.is_local_bind_mount, mounts)):
         return loaded
     is_direct = all(is_loopback(address.host) for address in context.settings.hosts)
     boot_id = _read_proc_file("sys/kernel/random/boot_id").strip()
-    addresses = local_addresses(_read_proc_file("net/fib_trie"))
+    addresses = parse_local_addresses(_read_proc_file("net/fib_trie"))
 
     async def fetch_facts(client: Client) -> ClusterFacts:
         nodes = (await client.list_nodes()).nodes
@@ -57,9 +57,9 @@ def resolve_mounts(
             deployed = (await client.get_project(project.name, with_environment=False)).spec
         except NotFound:
             deployed = None
-        return cluster_facts(nodes, deployed, boot_id, addresses, is_direct=is_direct)
+        return build_cluster_facts(nodes, deployed, boot_id, addresses, is_direct=is_direct)
 
-    cluster = ask(context, fetch_facts)
+    cluster = call_cluster(context, fetch_facts)
     plan = plan_mounts(
         project, loaded.config, files, cluster, is_recreated=is_recreated, services=services
     )
@@ -67,12 +67,14 @@ def resolve_mounts(
         return dataclasses.replace(loaded, refusals=tuple(plan.refusals))
     for note in plan.notes:
         context.warn(note)
-    if cluster.is_local and not plan.copied:
+    if cluster.is_only_this_host and not plan.copied_mounts:
         return loaded
-    return dataclasses.replace(loaded, project=with_copies(project, files, plan.copied))
+    return dataclasses.replace(
+        loaded, project=replace_mounts_with_copies(project, files, plan.copied_mounts)
+    )
 
 
-def cluster_facts(
+def build_cluster_facts(
     nodes: Sequence[Node],
     deployed: ProjectSpec | None,
     boot_id: str,

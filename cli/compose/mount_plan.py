@@ -5,7 +5,7 @@ the node lacks it. So a mount is kept only if the local source is empty too, if 
 this host, or if the mount is already deployed: then the node may hold data that containers wrote,
 which no copy may replace.
 
-Pure, except for the reads of `LocalFiles`.
+Pure, except for the reads of `LocalMountSources`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from dray.cli.compose.local_mounts import LocalFiles, SourceKind
+from dray.cli.compose.local_mounts import LocalMountSources, MountSourceKind
 from dray.compose import Position, Problem
 from dray.compose.parse.tree import mark_at
 from dray.model import GLOBAL_KINDS, ConstraintOp, Mount, MountKind, ProjectSpec, ServiceSpec
@@ -38,16 +38,17 @@ class ClusterFacts:
     """The facts about the cluster that the plan depends on.
 
     Attributes:
-        deployed: The project as the cluster has it; None: it is new.
-        own_node: Name, id and address of the node that this host is; empty: it is none.
+        deployed_project: The project as the cluster has it; None: it is new.
+        local_node_identifiers: Name, id and address of the node that this host is; empty: it is
+            none.
         has_one_node: The cluster has at most one node.
-        is_local: The cluster is this host alone, as with `dray dev`: files are not copied.
+        is_only_this_host: The cluster is this host alone, as with `dray dev`: files are not copied.
     """
 
-    deployed: ProjectSpec | None = None
-    own_node: tuple[str, ...] = ()
+    deployed_project: ProjectSpec | None = None
+    local_node_identifiers: tuple[str, ...] = ()
     has_one_node: bool = False
-    is_local: bool = False
+    is_only_this_host: bool = False
 
 
 @dataclass(slots=True)
@@ -55,12 +56,12 @@ class MountPlan:
     """The decisions for a project's local bind mounts.
 
     Attributes:
-        copied: Mounts that travel as read-only copies, as (service, target).
+        copied_mounts: Mounts that travel as read-only copies, as (service, target).
         notes: Lines for the user about what was decided.
         refusals: Mounts that would be an empty directory in place of what the user means.
     """
 
-    copied: set[tuple[str, str]] = field(default_factory=set)
+    copied_mounts: set[tuple[str, str]] = field(default_factory=set)
     notes: list[str] = field(default_factory=list)
     refusals: list[Problem] = field(default_factory=list)
 
@@ -77,7 +78,7 @@ class _ServiceBindMount(NamedTuple):
 def plan_mounts(
     project: ProjectSpec,
     config: Mapping[str, object],
-    files: LocalFiles,
+    files: LocalMountSources,
     cluster: ClusterFacts,
     *,
     is_recreated: bool = False,
@@ -97,14 +98,14 @@ def plan_mounts(
     plan = MountPlan()
     notes: dict[str, dict[str, None]] = {}
     refused: set[str] = set()
-    for bind in planner.binds:
+    for bind in planner.local_binds:
         if is_copied := planner.is_copied(bind):
-            plan.copied.add((bind.service.name, bind.mount.target))
+            plan.copied_mounts.add((bind.service.name, bind.mount.target))
         if services is not None and bind.service.name not in services:
             continue
-        path = files.display(bind.path)
+        path = files.format_path(bind.path)
         if is_copied:
-            if not bind.mount.read_only or not files.holds(bind.path):
+            if not bind.mount.read_only or not files.is_in_project_directory(bind.path):
                 notes.setdefault("copied to the containers, read-only", {})[path] = None
         elif refusal := planner.find_refusal(bind):
             if path not in refused:
@@ -112,7 +113,7 @@ def plan_mounts(
                     _make_mount_problem(config, bind, f"{path} {refusal[0]}", refusal[1])
                 )
             refused.add(path)
-        elif note := planner.find_note(bind):
+        elif note := planner.find_warning(bind):
             notes.setdefault(note, {})[path] = None
     for note, paths in notes.items():
         more = (
@@ -126,19 +127,29 @@ class _MountPlanner:
     """Decides one bind mount at a time, from indexes of the new and the deployed project."""
 
     def __init__(
-        self, project: ProjectSpec, files: LocalFiles, cluster: ClusterFacts, is_recreated: bool
+        self,
+        project: ProjectSpec,
+        files: LocalMountSources,
+        cluster: ClusterFacts,
+        is_recreated: bool,
     ) -> None:
         self._sources = files
         self._cluster_facts = cluster
-        self.binds = [bind for bind in _iter_bind_mounts(project) if files.is_local(bind.mount)]
-        deployed = list(_iter_bind_mounts(cluster.deployed)) if cluster.deployed else []
+        self.local_binds = [
+            bind for bind in _iter_bind_mounts(project) if files.is_local_bind_mount(bind.mount)
+        ]
+        deployed = (
+            list(_iter_bind_mounts(cluster.deployed_project)) if cluster.deployed_project else []
+        )
         self._deployed_binds_by_target = {
             (bind.service.name, bind.mount.target): bind for bind in deployed
         }
         self._deployed_paths = {bind.path for bind in deployed}
-        self._deployed_copies = _get_config_and_secret_targets(cluster.deployed)
+        self._deployed_copies = _get_config_and_secret_targets(cluster.deployed_project)
         # To add `:ro` to a mount is how a user asks for a copy of it.
-        read_only = {(bind.service.name, bind.path) for bind in self.binds if bind.mount.read_only}
+        read_only = {
+            (bind.service.name, bind.path) for bind in self.local_binds if bind.mount.read_only
+        }
         writing = [
             bind
             for bind in deployed
@@ -148,7 +159,7 @@ class _MountPlanner:
         self._paths_kept_on_nodes = {bind.path for bind in (*writing, *reading)}
         writing += [
             bind
-            for bind in self.binds
+            for bind in self.local_binds
             if not bind.mount.read_only and not self._looks_like_config_file(bind)
         ]
         self._writable_binds_by_path: dict[str, _ServiceBindMount] = {}  # by path
@@ -156,21 +167,21 @@ class _MountPlanner:
             str, _ServiceBindMount
         ] = {}  # by each directory above that path
         for bind in writing:
-            if files.is_local(bind.mount):
+            if files.is_local_bind_mount(bind.mount):
                 self._writable_binds_by_path.setdefault(bind.path, bind)
                 for parent in _list_parent_directories(bind.path):
                     self._writable_binds_by_ancestor.setdefault(parent, bind)
 
     def is_copied(self, bind: _ServiceBindMount) -> bool:
         """Return whether a read-only copy takes the place of a mount."""
-        source = self._sources.read(bind.mount.source)
+        source = self._sources.read_source(bind.mount.source)
         if source.files is None or not (bind.mount.read_only or self._looks_like_config_file(bind)):
             return False
-        if self._cluster_facts.is_local and not (
+        if self._cluster_facts.is_only_this_host and not (
             bind.mount.read_only and _runs_on_new_nodes(bind.service)
         ):
             return False
-        is_file = source.kind is SourceKind.FILE
+        is_file = source.kind is MountSourceKind.FILE
         if is_file and (bind.service.name, bind.mount.target) in self._deployed_copies:
             return True
         if bind.path in self._paths_kept_on_nodes:
@@ -183,7 +194,7 @@ class _MountPlanner:
 
     def find_refusal(self, bind: _ServiceBindMount) -> tuple[str, str] | None:
         """Return why a mount that is not copied cannot stay either, and what to do; or None."""
-        mount, source = bind.mount, self._sources.read(bind.mount.source)
+        mount, source = bind.mount, self._sources.read_source(bind.mount.source)
         if bind.path in self._deployed_paths or not _creates_missing_source(mount):
             return None
         if not source.has_content and (previous_path := self._find_deployed_source_path(bind)):
@@ -202,25 +213,25 @@ class _MountPlanner:
             )
         writer = self._find_overlapping_writable_bind(bind)
         if writer is None or (writer.service is bind.service and writer.path == bind.path):
-            if source.kind is SourceKind.MISSING and (
+            if source.kind is MountSourceKind.MISSING and (
                 mount.read_only or _has_config_file_name(mount)
             ):
                 cause = "does not exist; on a node it would be an empty directory"
                 return cause, self._build_refusal_hint(bind, "create it or correct the path")
         elif writer.path != bind.path and not self._always_share_node(bind.service, writer.service):
             return (
-                f"overlaps {self._sources.display(writer.path)}, which {writer.service.name} "
+                f"overlaps {self._sources.format_path(writer.path)}, which {writer.service.name} "
                 "writes to; on different nodes they would not see each other's files",
                 "give both services the same `deploy.placement.constraints: [node.hostname == "
                 "NAME]`, or share a named volume",
             )
         return None
 
-    def find_note(self, bind: _ServiceBindMount) -> str:
+    def find_warning(self, bind: _ServiceBindMount) -> str:
         """Return a warning about a mount that is kept; empty if none is needed."""
         if self._runs_on_this_host(bind.service) or not _creates_missing_source(bind.mount):
             return ""
-        source = self._sources.read(bind.mount.source)
+        source = self._sources.read_source(bind.mount.source)
         if bind.path not in self._deployed_paths:
             return "warning: created empty on the node that runs the service, and kept there"
         if not source.has_content:
@@ -236,7 +247,7 @@ class _MountPlanner:
 
     def _looks_like_config_file(self, bind: _ServiceBindMount) -> bool:
         """Return whether a source is a small file that services do not seem to keep data in."""
-        file = (self._sources.read(bind.mount.source).files or {}).get("")
+        file = (self._sources.read_source(bind.mount.source).files or {}).get("")
         if file is None or not file.content or posixpath.basename(bind.path) in _DATA_FILE_NAMES:
             return False
         return not file.content.startswith(_SQLITE_MAGIC) and file.content[16:20] != _BOLTDB_MAGIC
@@ -259,15 +270,17 @@ class _MountPlanner:
         before = self._deployed_binds_by_target.get((bind.service.name, bind.mount.target))
         if before is None or before.mount.read_only:
             return ""
-        relative = posixpath.relpath(bind.path, self._sources.folder)
+        relative = posixpath.relpath(bind.path, self._sources.project_directory)
         tail = "/" + "/".join(part for part in relative.split("/") if part != "..")
         return before.path if before.path.endswith(tail) else ""
 
     def _runs_on_this_host(self, service: ServiceSpec) -> bool:
         cluster = self._cluster_facts
-        if cluster.is_local or (cluster.has_one_node and cluster.own_node):
+        if cluster.is_only_this_host or (cluster.has_one_node and cluster.local_node_identifiers):
             return True
-        return not _get_pinned_nodes(service).isdisjoint(name.lower() for name in cluster.own_node)
+        return not _get_pinned_nodes(service).isdisjoint(
+            name.lower() for name in cluster.local_node_identifiers
+        )
 
     def _always_share_node(self, one: ServiceSpec, other: ServiceSpec) -> bool:
         """Return whether two services always share a node."""
@@ -288,27 +301,32 @@ class _MountPlanner:
 
     def _explain_not_copied(self, bind: _ServiceBindMount) -> tuple[str, str]:
         """Return why a source with content is not copied, and the closest fix."""
-        source = self._sources.read(bind.mount.source)
+        source = self._sources.read_source(bind.mount.source)
         if source.files is None:
             fix = "put it into the image, or into a named volume with `dray volume cp`"
-            return f"{source.obstacle}, so it is not copied", fix
+            return f"{source.not_copyable_reason}, so it is not copied", fix
         volume = "otherwise use a named volume, and fill it with `dray volume cp`"
         if not bind.mount.read_only:
-            what = "a data file" if source.kind is SourceKind.FILE else "a directory with content"
+            what = (
+                "a data file" if source.kind is MountSourceKind.FILE else "a directory with content"
+            )
             fix = f"add `:ro` if the service only reads it; {volume}"
             return f"is {what} and mounted writable, so it is not copied", fix
         writer = self._find_overlapping_writable_bind(bind)
         assert writer is not None, "nothing else keeps a read-only source from being copied"
-        name, path = writer.service.name, self._sources.display(writer.path)
+        name, path = writer.service.name, self._sources.format_path(writer.path)
         fix = f"add `:ro` there if {name} only reads it; {volume}"
         return f"is not copied, because {name} may write to {path}", fix
 
     def _build_refusal_hint(self, bind: _ServiceBindMount, fix: str) -> str:
         hint = fix
-        if self._cluster_facts.own_node and self._sources.read(bind.mount.source).has_content:
+        if (
+            self._cluster_facts.local_node_identifiers
+            and self._sources.read_source(bind.mount.source).has_content
+        ):
             hint += (
                 f"; or run {bind.service.name} here with `deploy.placement.constraints: "
-                f"[node.hostname == {self._cluster_facts.own_node[0]}]`"
+                f"[node.hostname == {self._cluster_facts.local_node_identifiers[0]}]`"
             )
         return f"{hint}; if the nodes have this path, set `bind.create_host_path: false`"
 

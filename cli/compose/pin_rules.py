@@ -6,51 +6,51 @@ import enum
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from dray.images import is_digest, is_sent, names_registry, short_digests
+from dray.images import abbreviate_digests, is_digest, is_sent, names_registry
 from dray.model import ImagePin, PullPolicy, ServiceSpec
 from dray.views import ImageInfo
 
 __all__ = [
-    "Evidence",
-    "Outcome",
+    "ImageLookupResults",
+    "PinDecision",
     "PinLookup",
-    "decide",
-    "lookups_for",
-    "required_lookup",
-    "stored_pin",
+    "decide_pin",
+    "get_required_lookup",
+    "get_stored_pin",
+    "list_registry_lookups",
 ]
 
 
 class PinLookup(enum.Enum):
     """The kind of lookup that a service's image needs."""
 
-    NOTHING = 1
+    NONE = 1
     """It keeps its pin, or gets none."""
-    FIRST = 2
+    NEW_IMAGE = 2
     """The image is new to the service: what its tag means now."""
-    ADOPT = 3
+    RUNNING_IMAGE = 3
     """The service has the image without a pin: which one it runs."""
-    NEWEST = 4
+    LATEST_DIGEST = 4
     """Whether the tag has moved."""
 
 
 @dataclass(frozen=True, slots=True)
-class Evidence:
+class ImageLookupResults:
     """The lookup results for one service's image.
 
     Attributes:
-        on_nodes: What its tag means on each node that responded.
-        running: The distinct images that its tasks have; one without an id is unknown.
-        registry: What registries said, by reference.
+        node_images: What its tag means on each node that responded.
+        running_images: The distinct images that its tasks have; one without an id is unknown.
+        registry_images: What registries said, by reference.
     """
 
-    on_nodes: tuple[ImageInfo, ...] = ()
-    running: tuple[ImageInfo, ...] = ()
-    registry: Mapping[str, ImageInfo] = field(default_factory=dict)
+    node_images: tuple[ImageInfo, ...] = ()
+    running_images: tuple[ImageInfo, ...] = ()
+    registry_images: Mapping[str, ImageInfo] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class PinDecision:
     """The pin of a service (None: it has none), and what its user should know.
 
     Attributes:
@@ -64,7 +64,7 @@ class Outcome:
     is_pull_failed: bool = False
 
 
-def stored_pin(service: ServiceSpec, stored: ServiceSpec | None) -> ImagePin | None:
+def get_stored_pin(service: ServiceSpec, stored: ServiceSpec | None) -> ImagePin | None:
     """Return the pin that the cluster has for a service's image, if it still applies."""
     if stored is None or not _has_same_tag(service, stored) or not service.takes_pin:
         return None
@@ -76,7 +76,7 @@ def _has_same_tag(service: ServiceSpec, stored: ServiceSpec | None) -> bool:
     return stored is not None and stored.task.container.image.reference == reference
 
 
-def required_lookup(
+def get_required_lookup(
     service: ServiceSpec, stored: ServiceSpec | None, pull: str, now_unix_s: float
 ) -> PinLookup:
     """Return the kind of lookup that a service's image needs.
@@ -89,72 +89,83 @@ def required_lookup(
     """
     image = service.task.container.image
     if not service.takes_pin or is_sent(image.reference):
-        return PinLookup.NOTHING
-    is_same, pin = _has_same_tag(service, stored), stored_pin(service, stored)
+        return PinLookup.NONE
+    is_same, pin = _has_same_tag(service, stored), get_stored_pin(service, stored)
     if "@" in image.reference:
-        return PinLookup.FIRST if pin is None else PinLookup.NOTHING
+        return PinLookup.NEW_IMAGE if pin is None else PinLookup.NONE
     if pull == "always":
-        return PinLookup.NEWEST
+        return PinLookup.LATEST_DIGEST
     if not is_same:
-        return PinLookup.FIRST
+        return PinLookup.NEW_IMAGE
     if pin is None:
-        return PinLookup.ADOPT
+        return PinLookup.RUNNING_IMAGE
     is_old = now_unix_s - pin.resolved_unix_s > image.pull_refresh_after_s
     is_due = image.pull_policy is PullPolicy.ALWAYS or (
         image.pull_policy is PullPolicy.REFRESH and is_old
     )
-    return PinLookup.NEWEST if is_due and not pull else PinLookup.NOTHING
+    return PinLookup.LATEST_DIGEST if is_due and not pull else PinLookup.NONE
 
 
-def lookups_for(service: ServiceSpec, need: PinLookup, evidence: Evidence) -> list[str]:
+def list_registry_lookups(
+    service: ServiceSpec, need: PinLookup, evidence: ImageLookupResults
+) -> list[str]:
     """Return the references whose registry has to be asked."""
     reference = service.task.container.image.reference
     if "@" in reference:
         return [reference]
-    present = _get_images_in_use(evidence) if need is PinLookup.ADOPT else ()
-    if not present and need is not PinLookup.NEWEST and _is_present_on_all_nodes(service, evidence):
-        present = evidence.on_nodes
+    present = _get_images_in_use(evidence) if need is PinLookup.RUNNING_IMAGE else ()
+    if (
+        not present
+        and need is not PinLookup.LATEST_DIGEST
+        and _is_present_on_all_nodes(service, evidence)
+    ):
+        present = evidence.node_images
         if any(image.digests for image in present):
             return [reference, *_list_shared_digest_references(reference, present)]
     return _list_shared_digest_references(reference, present) if present else [reference]
 
 
-def decide(
+def decide_pin(
     service: ServiceSpec,
     stored: ServiceSpec | None,
     need: PinLookup,
-    evidence: Evidence,
+    evidence: ImageLookupResults,
     now_unix_s: float,
-) -> Outcome:
-    """Return the pin of a service; see `required_lookup` for the arguments."""
+) -> PinDecision:
+    """Return the pin of a service; see `get_required_lookup` for the arguments."""
     reference = service.task.container.image.reference
     newest = _get_registry_digest(reference, evidence)
     if "@" in reference:  # it is one image anyway
         is_confirmed = newest == reference.partition("@")[2]
-        return Outcome(ImagePin(newest, now_unix_s, is_adopted=True) if is_confirmed else None)
-    if need is PinLookup.ADOPT and (in_use := _get_images_in_use(evidence)):
+        return PinDecision(ImagePin(newest, now_unix_s, is_adopted=True) if is_confirmed else None)
+    if need is PinLookup.RUNNING_IMAGE and (in_use := _get_images_in_use(evidence)):
         return _pin_running_image(service, in_use, evidence, now_unix_s)
-    is_same, pin = _has_same_tag(service, stored), stored_pin(service, stored)
-    if need is not PinLookup.NEWEST and _is_local_build(service, evidence):
+    is_same, pin = _has_same_tag(service, stored), get_stored_pin(service, stored)
+    if need is not PinLookup.LATEST_DIGEST and _is_local_build(service, evidence):
         return _decide_unpinned(
             reference, evidence, "the nodes' image is not known to its registry"
         )
     if not newest:
         problem = _get_registry_error(reference, evidence)
         if pin is not None:
-            return Outcome(pin, f"cannot check for a newer {reference}: {problem}", True)
+            return PinDecision(pin, f"cannot check for a newer {reference}: {problem}", True)
         outcome = _decide_unpinned(reference, evidence, problem)
         is_pulled = bool(outcome.warning) and not _is_present_but_never_pulled(evidence)
-        return Outcome(None, outcome.warning, is_pull_failed=need is PinLookup.NEWEST and is_pulled)
+        return PinDecision(
+            None, outcome.warning, is_pull_failed=need is PinLookup.LATEST_DIGEST and is_pulled
+        )
     if pin is not None:
-        return Outcome(pin if pin.digest == newest else ImagePin(newest, now_unix_s))
+        return PinDecision(pin if pin.digest == newest else ImagePin(newest, now_unix_s))
     is_in_use = is_same and all(newest in image.digests for image in _get_images_in_use(evidence))
-    return Outcome(ImagePin(newest, now_unix_s, is_adopted=is_in_use))
+    return PinDecision(ImagePin(newest, now_unix_s, is_adopted=is_in_use))
 
 
 def _pin_running_image(
-    service: ServiceSpec, in_use: tuple[ImageInfo, ...], evidence: Evidence, now_unix_s: float
-) -> Outcome:
+    service: ServiceSpec,
+    in_use: tuple[ImageInfo, ...],
+    evidence: ImageLookupResults,
+    now_unix_s: float,
+) -> PinDecision:
     """Pin the image that a service has already, or nothing."""
     reference = service.task.container.image.reference
     if not all(image.image_id for image in in_use):
@@ -164,30 +175,32 @@ def _pin_running_image(
     shared = _list_shared_digest_references(reference, in_use)
     for candidate in shared:
         if digest := _get_registry_digest(candidate, evidence):
-            return Outcome(ImagePin(digest, now_unix_s, is_adopted=True))
+            return PinDecision(ImagePin(digest, now_unix_s, is_adopted=True))
     if shared:
         return _decide_unpinned(reference, evidence, _get_registry_error(shared[0], evidence))
     if len({image.image_id for image in in_use}) > 1 and any(image.digests for image in in_use):
-        return Outcome(
+        return PinDecision(
             warning=f"the nodes of {service.name} have different images for {reference}; "
             "`dray up --pull` gives all tasks the newest one"
         )
     return _decide_unpinned(reference, evidence, "the nodes' image is not known to its registry")
 
 
-def _get_images_in_use(evidence: Evidence) -> tuple[ImageInfo, ...]:
+def _get_images_in_use(evidence: ImageLookupResults) -> tuple[ImageInfo, ...]:
     """Return the images that tasks have; without tasks, those that the next ones would get."""
-    return evidence.running or tuple(image for image in evidence.on_nodes if image.image_id)
+    return evidence.running_images or tuple(
+        image for image in evidence.node_images if image.image_id
+    )
 
 
-def _is_present_on_all_nodes(service: ServiceSpec, evidence: Evidence) -> bool:
+def _is_present_on_all_nodes(service: ServiceSpec, evidence: ImageLookupResults) -> bool:
     """Return whether no node would pull the image."""
     is_missing_only = service.task.container.image.pull_policy is PullPolicy.MISSING
-    on_nodes = evidence.on_nodes
+    on_nodes = evidence.node_images
     return is_missing_only and bool(on_nodes) and all(image.image_id for image in on_nodes)
 
 
-def _is_local_build(service: ServiceSpec, evidence: Evidence) -> bool:
+def _is_local_build(service: ServiceSpec, evidence: ImageLookupResults) -> bool:
     """Return whether all nodes have an image that the registry's must not displace.
 
     With containerd's store a built image has a digest too, which its registry does not know.
@@ -198,16 +211,16 @@ def _is_local_build(service: ServiceSpec, evidence: Evidence) -> bool:
         return True
     reference = service.task.container.image.reference
     newest = _get_registry_digest(reference, evidence)
-    has_own_digest = all(image.digests == (image.image_id,) for image in evidence.on_nodes)
-    shared = _list_shared_digest_references(reference, evidence.on_nodes)
+    has_own_digest = all(image.digests == (image.image_id,) for image in evidence.node_images)
+    shared = _list_shared_digest_references(reference, evidence.node_images)
     return (
         bool(newest and shared) and has_own_digest and not _get_registry_digest(shared[0], evidence)
     )
 
 
-def _is_present_but_never_pulled(evidence: Evidence) -> bool:
+def _is_present_but_never_pulled(evidence: ImageLookupResults) -> bool:
     """Return whether nodes have the image, and none has pulled it."""
-    present = [image for image in evidence.on_nodes if image.image_id]
+    present = [image for image in evidence.node_images if image.image_id]
     return bool(present) and not any(image.digests for image in present)
 
 
@@ -217,23 +230,23 @@ def _list_shared_digest_references(reference: str, images: Iterable[ImageInfo]) 
     return [f"{reference}@{digest}" for digest in sorted(shared) if is_digest(digest)]
 
 
-def _get_registry_digest(reference: str, evidence: Evidence) -> str:
-    digests = evidence.registry.get(reference, ImageInfo()).digests
+def _get_registry_digest(reference: str, evidence: ImageLookupResults) -> str:
+    digests = evidence.registry_images.get(reference, ImageInfo()).digests
     return next(filter(is_digest, digests), "")
 
 
-def _get_registry_error(reference: str, evidence: Evidence) -> str:
-    problem = evidence.registry.get(reference, ImageInfo()).problem
-    return short_digests(problem) or "no node got a response from its registry"
+def _get_registry_error(reference: str, evidence: ImageLookupResults) -> str:
+    problem = evidence.registry_images.get(reference, ImageInfo()).problem
+    return abbreviate_digests(problem) or "no node got a response from its registry"
 
 
-def _decide_unpinned(reference: str, evidence: Evidence, reason: str) -> Outcome:
+def _decide_unpinned(reference: str, evidence: ImageLookupResults, reason: str) -> PinDecision:
     """Return no pin, with a warning unless all nodes have one image that no registry gave them."""
-    ids = {image.image_id for image in evidence.on_nodes}
-    is_pulled = any(set(image.digests) - {image.image_id} for image in evidence.on_nodes)
+    ids = {image.image_id for image in evidence.node_images}
+    is_pulled = any(set(image.digests) - {image.image_id} for image in evidence.node_images)
     if len(ids) == 1 and "" not in ids and not is_pulled and not names_registry(reference):
-        return Outcome()
-    return Outcome(
+        return PinDecision()
+    return PinDecision(
         warning=f"{reference} is not pinned to a digest, so nodes may run different images: "
         + reason
     )

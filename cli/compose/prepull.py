@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from dray.cli.console.transfers import TransferDisplay
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
-from dray.images import is_sent, registry_of, short_digests
+from dray.images import abbreviate_digests, is_sent, registry_of
 from dray.model import GLOBAL_KINDS, PullPolicy
 from dray.views import ImageFetch, SlotState
 
@@ -29,10 +29,10 @@ __all__ = ["prepull_images"]
 _T = TypeVar("_T")
 
 CONCURRENT_PULLS_MAX: Final = 4  # images at the same time, and nodes that fetch one of them
-SERVICE_FILTER_MAX: Final = (
+FILTERED_SERVICES_MAX: Final = (
     100  # services whose tasks are asked for by name; of more, all tasks are
 )
-ALL_WITHIN_S: Final = 1_800.0  # after that, the rollout starts without waiting for the images
+PREPULL_TIMEOUT_S: Final = 1_800.0  # after that, the rollout starts without waiting for the images
 
 _RUNNING_STATES: Final = (SlotState.RUNNING, SlotState.UNHEALTHY)
 
@@ -46,7 +46,7 @@ class _PendingPull:
     nodes: tuple[str, ...]
 
     @property
-    def name(self) -> str:
+    def display_name(self) -> str:
         """The image for users: without its digest."""
         return self.image.reference.partition("@")[0]
 
@@ -77,16 +77,18 @@ async def prepull_images(
         async with semaphore:
             for first in range(0, len(pull.nodes), CONCURRENT_PULLS_MAX):
                 nodes = pull.nodes[first : first + CONCURRENT_PULLS_MAX]
-                if not await _PullBatch(client, progress, project.name, pull, nodes).fetch():
+                if not await _PullBatch(
+                    client, progress, project.name, pull, nodes
+                ).pull_on_nodes():
                     return  # the other nodes would fail the same way
 
     with TransferDisplay(context.err, is_color=context.settings.is_color) as progress:
         try:
-            async with asyncio.timeout(ALL_WITHIN_S):
+            async with asyncio.timeout(PREPULL_TIMEOUT_S):
                 await _gather_or_cancel(fetch(pull) for pull in pending_pulls)
         except TimeoutError:
-            text = f"new images are still being pulled after {ALL_WITHIN_S:g} s; continuing"
-            progress.say(f"dray: warning: {text}")
+            text = f"new images are still being pulled after {PREPULL_TIMEOUT_S:g} s; continuing"
+            progress.print_line(f"dray: warning: {text}")
 
 
 async def _find_pending_pulls(
@@ -107,7 +109,7 @@ async def _find_pending_pulls(
         return []
     services: dict[tuple[str, str], str] = {}
     nodes: dict[tuple[str, str], set[str]] = {}
-    named = sorted(changed) if len(changed) <= SERVICE_FILTER_MAX else ()
+    named = sorted(changed) if len(changed) <= FILTERED_SERVICES_MAX else ()
     for task in (await client.list_tasks(project.name, named)).tasks:
         if task.state in _RUNNING_STATES and task.node_name and task.slot.service in changed:
             image = changed[task.slot.service]
@@ -156,7 +158,7 @@ class _PullBatch:
         self._pulling_nodes: set[str] = set()
         self._pull_errors: list[str] = []
 
-    async def fetch(self) -> bool:
+    async def pull_on_nodes(self) -> bool:
         """Have all of them fetch it; return whether any has it now.
 
         Raises:
@@ -170,28 +172,34 @@ class _PullBatch:
                 context={"field": f"services.{self._pending_pull.service}.image"},
             )
         for refusal in self._pull_errors:
-            self._progress.say(f"dray: warning: {refusal}")
+            self._progress.print_line(f"dray: warning: {refusal}")
         return has_any
 
     async def _pull_on_node(self, node: str) -> bool:
-        image, name, progress = self._pending_pull.image, self._pending_pull.name, self._progress
+        image, name, progress = (
+            self._pending_pull.image,
+            self._pending_pull.display_name,
+            self._progress,
+        )
         replies = self._client.fetch_image(node, image, project=self._project)
         try:
             async with contextlib.aclosing(replies):
                 async for update in replies:
                     self._record_first_response(node, is_pulling=True)
-                    progress.note("pulling", name, node, update.done_bytes, update.total_bytes)
+                    progress.record_progress(
+                        "pulling", name, node, update.done_bytes, update.total_bytes
+                    )
         except DrayError as error:
             if error.context.get("image") == image.reference:
-                reason = short_digests(error.message)
+                reason = abbreviate_digests(error.message)
                 self._pull_errors.append(f"{node} cannot pull {name}: {reason}")
             elif error.code is not ErrorCode.UNIMPLEMENTED:  # that one is of the last release
                 text = f"{node} could not pull {name} in advance: {error.message}"
-                progress.say(f"dray: warning: {text}")
+                progress.print_line(f"dray: warning: {text}")
             has_image = False
         else:
             has_image = True
-        progress.end(name, node)
+        progress.mark_finished(name, node)
         self._record_first_response(node, is_pulling=False)
         return has_image
 
@@ -204,8 +212,8 @@ class _PullBatch:
             self._pulling_nodes.add(node)
         if self._pulling_nodes and not self._nodes_awaiting_response:
             names = ", ".join(sorted(self._pulling_nodes))
-            text = f"pulling {self._pending_pull.name} on {names}"
-            self._progress.say(text, is_progress=True)
+            text = f"pulling {self._pending_pull.display_name} on {names}"
+            self._progress.print_line(text, is_progress=True)
 
 
 async def _gather_or_cancel(coroutines: Iterable[Coroutine[None, None, _T]]) -> list[_T]:

@@ -9,10 +9,10 @@ from dray.cli.exit_status import UsageError
 from dray.model import ProjectSpec, ServiceModeKind
 from dray.names import pre_start_name
 
-__all__ = ["scaled", "select"]
+__all__ = ["apply_scale_overrides", "select_services"]
 
 
-def select(
+def select_services(
     project: ProjectSpec, names: Sequence[str], *, with_dependencies: bool = True
 ) -> ProjectSpec:
     """Return a project with only the named services and, by default, all they depend on.
@@ -38,7 +38,7 @@ def select(
     return dataclasses.replace(project, services=kept)
 
 
-def scaled(project: ProjectSpec, replicas: Mapping[str, int]) -> ProjectSpec:
+def apply_scale_overrides(project: ProjectSpec, replicas: Mapping[str, int]) -> ProjectSpec:
     """Return a project with other numbers of replicas, by service.
 
     Raises:

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from dray.cli.context import Context
 
-__all__ = ["is_confirmed"]
+__all__ = ["ask_yes_no"]
 
 
-def is_confirmed(context: Context, question: str) -> bool:
+def ask_yes_no(context: Context, question: str) -> bool:
     """Return whether the answer is yes; anything else is a no."""
     print(f"{question} [y/N] ", end="", file=context.err, flush=True)
     return sys.stdin.readline().strip().lower() in {"y", "yes"}

@@ -12,20 +12,22 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
 
     from dray.cli.context import Context
-    from dray.cli.rollout.progress import Progress, ServiceProgress
+    from dray.cli.rollout.progress import RolloutTracker, ServiceProgress
 
-__all__ = ["fit_to_screen", "progress_columns", "progress_display"]
+__all__ = ["fit_to_screen", "format_progress_cells", "progress_display"]
 
-BAR_COLUMNS: Final = 10
+PROGRESS_BAR_WIDTH: Final = 10
 REDRAWS_PER_S: Final = 8
 NOTE_LINES_MAX: Final = 2  # per service while live; the final frame shows all
-RESERVED_ROWS: Final = 4  # the footer, the "and N more" line, and two lines for the shell
+TERMINAL_ROWS_RESERVED: Final = 4  # the footer, the "and N more" line, and two lines for the shell
 _INDENT: Final = "    "
 _FOOTER: Final = "Ctrl-C stops waiting; the cluster continues"
 
 
 @contextlib.contextmanager
-def progress_display(context: Context, progress: Progress) -> Iterator[Callable[[list[str]], None]]:
+def progress_display(
+    context: Context, progress: RolloutTracker
+) -> Iterator[Callable[[list[str]], None]]:
     """Yield the callback that receives the lines of every change.
 
     On a terminal each service has a line that is redrawn in place, with its problems below, and the
@@ -60,16 +62,16 @@ def progress_display(context: Context, progress: Progress) -> Iterator[Callable[
             is_final = True
 
 
-def progress_columns(status: ServiceProgress, now_unix_s: float) -> tuple[str, str, str, str]:
+def format_progress_cells(status: ServiceProgress, now_unix_s: float) -> tuple[str, str, str, str]:
     """Return a service's name, bar, count and text; `now_unix_s` is the wall clock."""
-    share = status.done / status.desired if status.desired else 0.0
-    filled = int(share * BAR_COLUMNS)  # full only when all are
-    bar = "█" * filled + "░" * (BAR_COLUMNS - filled)
-    text = status.text
-    left_s = math.ceil(status.watched_until_unix_s - now_unix_s)
+    share = status.ready_slots / status.desired_slots if status.desired_slots else 0.0
+    filled = int(share * PROGRESS_BAR_WIDTH)  # full only when all are
+    bar = "█" * filled + "░" * (PROGRESS_BAR_WIDTH - filled)
+    text = status.status_text
+    left_s = math.ceil(status.monitored_until_unix_s - now_unix_s)
     if left_s > 0:
         text += f": {left_s} s left"
-    return status.service, bar, f"{status.done}/{status.desired}", text
+    return status.service, bar, f"{status.ready_slots}/{status.desired_slots}", text
 
 
 def fit_to_screen(
@@ -123,8 +125,8 @@ def _render_progress_block(
     columns, lines = size
     is_final = elapsed_s is None
     limit = len(statuses) + lines if is_final else NOTE_LINES_MAX
-    kept, left_out = fit_to_screen(statuses, columns, max(1, lines - RESERVED_ROWS), limit)
-    parts = [progress_columns(status, now_unix_s) for status, _ in kept]
+    kept, left_out = fit_to_screen(statuses, columns, max(1, lines - TERMINAL_ROWS_RESERVED), limit)
+    parts = [format_progress_cells(status, now_unix_s) for status, _ in kept]
     widths = [max((len(part[column]) for part in parts), default=0) for column in range(3)]
     table = Table.grid(padding=(0, 1, 0, 0))
     table.add_column(width=1)

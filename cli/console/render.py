@@ -14,10 +14,10 @@ if TYPE_CHECKING:
     from rich.console import Console
     from rich.table import Table as RichTable
 
-__all__ = ["PIPE_WIDTH", "show", "show_plain", "to_rich_table", "write_table"]
+__all__ = ["PIPED_OUTPUT_WIDTH", "to_rich_table", "write_json_or_yaml", "write_table", "write_view"]
 
 # The width used for pipes, so that nothing is wrapped or cut for a program.
-PIPE_WIDTH: Final = 10_000
+PIPED_OUTPUT_WIDTH: Final = 10_000
 _DEFAULT_TERMINAL_WIDTH: Final = 80  # for a terminal that reports no size
 _UNSTYLED_TERM_NAMES: Final = ("dumb", "unknown")
 _EMPTY_ENVIRONMENT: Final[Mapping[str, str]] = {}
@@ -26,7 +26,7 @@ _INDENT: Final = "    "
 _STRIPPED_CONTROL_CHARACTERS: Final = dict.fromkeys((7, 8, 11, 12, 13))
 
 
-def show(
+def write_view(
     view: View,
     output_format: OutputFormat,
     stream: TextIO,
@@ -44,7 +44,7 @@ def show(
         environment: Its `TERM` and `COLUMNS` tell of a terminal.
     """
     if output_format is not OutputFormat.TABLE:
-        show_plain(view.plain(), output_format, stream)
+        write_json_or_yaml(view.to_json(), output_format, stream)
         return
     if not stream.isatty():
         write_table(view.table(), stream, None)
@@ -54,7 +54,7 @@ def show(
     write_table(view.table(), stream, width, is_bold=is_bold)
 
 
-def show_plain(value: object, output_format: OutputFormat, stream: TextIO) -> None:
+def write_json_or_yaml(value: object, output_format: OutputFormat, stream: TextIO) -> None:
     """Write plain values as JSON or YAML, in the order they have."""
     if output_format is OutputFormat.JSON:
         stream.write(json.dumps(value, indent=2, ensure_ascii=False) + "\n")
@@ -62,7 +62,9 @@ def show_plain(value: object, output_format: OutputFormat, stream: TextIO) -> No
     import yaml
 
     dumper = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
-    yaml.dump(value, stream, Dumper=dumper, sort_keys=False, allow_unicode=True, width=PIPE_WIDTH)
+    yaml.dump(
+        value, stream, Dumper=dumper, sort_keys=False, allow_unicode=True, width=PIPED_OUTPUT_WIDTH
+    )
 
 
 def write_table(table: Table, stream: TextIO, width: int | None, *, is_bold: bool = False) -> None:
@@ -77,8 +79,8 @@ def write_table(table: Table, stream: TextIO, width: int | None, *, is_bold: boo
         is_bold: Whether the headings are bold.
     """
     lines = _format_table_lines(table) if width is None else _fit_table_to_width(table, width)
-    if lines is None or _line_width(lines) > PIPE_WIDTH:
-        _make_rich_console(stream, width or PIPE_WIDTH, is_color=is_bold).print(
+    if lines is None or _line_width(lines) > PIPED_OUTPUT_WIDTH:
+        _make_rich_console(stream, width or PIPED_OUTPUT_WIDTH, is_color=is_bold).print(
             to_rich_table(table)
         )
         return
@@ -92,7 +94,7 @@ def _terminal_width(terminal: TextIO, override: str) -> int:
     if (
         override.isascii()
         and override.isdigit()
-        and len(override) < len(str(PIPE_WIDTH))
+        and len(override) < len(str(PIPED_OUTPUT_WIDTH))
         and int(override)
     ):
         return int(override)
@@ -111,10 +113,10 @@ def _fit_table_to_width(table: Table, width: int) -> list[str] | None:
     lines = _format_table_lines(table)
     if lines is not None and _line_width(lines) <= width:
         return lines
-    if not table.has_notes:
+    if not table.has_notes_column:
         return None
     columns = list(range(len(table.columns) - 1))
-    for name in ("", *table.optional):
+    for name in ("", *table.optional_columns):
         columns = [index for index in columns if table.columns[index] != name]
         names = tuple(table.columns[index] for index in columns)
         lines = _format_table_lines(

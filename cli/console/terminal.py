@@ -19,10 +19,10 @@ if TYPE_CHECKING:
     from dray.client import Client, ExecSession
     from dray.views import ExecStart
 
-__all__ = ["Terminal", "run_attached", "terminal_size"]
+__all__ = ["AttachedTerminal", "run_attached", "terminal_size"]
 
-INPUT_BYTES_MAX: Final = 32_768  # read at once
-INPUTS_MAX: Final = 64  # queued input chunks; when full, reading pauses
+STDIN_READ_BYTES_MAX: Final = 32_768  # read at once
+QUEUED_INPUTS_MAX: Final = 64  # queued input chunks; when full, reading pauses
 _FORWARDED_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP)
 
 
@@ -32,14 +32,14 @@ def terminal_size() -> TerminalSize:
     return TerminalSize(max(1, size.columns), max(1, size.lines))
 
 
-class Terminal:
+class AttachedTerminal:
     """Passes keys, sizes and signals to a command, and puts the terminal back afterwards."""
 
     def __init__(self, session: ExecSession, *, is_raw: bool) -> None:
         """Attach to a command; with `is_raw` keys go to it one by one, Ctrl-C included."""
         self._session = session
         self._is_raw_mode = is_raw
-        self._input_queue: asyncio.Queue[ExecInput] = asyncio.Queue(maxsize=INPUTS_MAX)
+        self._input_queue: asyncio.Queue[ExecInput] = asyncio.Queue(maxsize=QUEUED_INPUTS_MAX)
         self._saved_termios: list[Any] | None = None
         self._send_task: asyncio.Task[None] | None = None
 
@@ -77,12 +77,12 @@ class Terminal:
             task.cancel()
         await asyncio.wait(tasks)
 
-    def write(self, data: bytes) -> None:
+    def write_stdout(self, data: bytes) -> None:
         """Write the command's standard output."""
         sys.stdout.buffer.write(data)
         sys.stdout.buffer.flush()
 
-    def write_error(self, data: bytes) -> None:
+    def write_stderr(self, data: bytes) -> None:
         """Write the command's standard error."""
         sys.stderr.buffer.write(data)
         sys.stderr.buffer.flush()
@@ -95,7 +95,7 @@ class Terminal:
             try:
                 data = await _read_when_ready(loop, descriptor)
             except PermissionError:  # epoll takes no plain files: they can always be read
-                data = await asyncio.to_thread(os.read, descriptor, INPUT_BYTES_MAX)
+                data = await asyncio.to_thread(os.read, descriptor, STDIN_READ_BYTES_MAX)
             if not data:
                 await self._input_queue.put(ExecInput(stdin_end=True))
                 return
@@ -125,14 +125,14 @@ async def run_attached(client: Client, start: ExecStart) -> int:
     """
     async with (
         client.exec(start) as session,
-        Terminal(session, is_raw=start.tty) as terminal,
+        AttachedTerminal(session, is_raw=start.tty) as terminal,
     ):
         status = 0
         async for output in session.output():  # the status comes last, or an error
             if output.stdout:
-                terminal.write(output.stdout)
+                terminal.write_stdout(output.stdout)
             if output.stderr:
-                terminal.write_error(output.stderr)
+                terminal.write_stderr(output.stderr)
             status = output.exit_code or 0
         return status
 
@@ -150,4 +150,4 @@ async def _read_when_ready(loop: asyncio.AbstractEventLoop, descriptor: int) -> 
         await ready
     finally:
         loop.remove_reader(descriptor)
-    return os.read(descriptor, INPUT_BYTES_MAX)
+    return os.read(descriptor, STDIN_READ_BYTES_MAX)

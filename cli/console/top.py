@@ -12,21 +12,21 @@ if TYPE_CHECKING:
 
     from dray.cli.views.top import TopState
 
-__all__ = ["screen"]
+__all__ = ["render_top_screen"]
 
 _HEALTHY_STATES: Final = frozenset({"ready", "running", "completed"})
 _TRANSITIONAL_STATES: Final = frozenset({"starting", "pending", "stopping"})
 
 
-def screen(state: TopState, lines: int, now_s: float) -> RenderableType:
+def render_top_screen(state: TopState, lines: int, now_s: float) -> RenderableType:
     """Render nodes and tasks in at most `lines` lines; `now_s` is the wall clock."""
     from rich.console import Group
     from rich.text import Text
 
     nodes, tasks = state.tables(lines, now_s)
     return Group(
-        Text(state.headline(), style="bold", no_wrap=True, overflow="ellipsis"),
-        Text(state.use(), no_wrap=True, overflow="ellipsis"),
+        Text(state.status_summary_line(), style="bold", no_wrap=True, overflow="ellipsis"),
+        Text(state.usage_summary_line(), no_wrap=True, overflow="ellipsis"),
         Text(),
         _to_single_line_table(nodes),
         Text(),

@@ -10,40 +10,45 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
     from rich.live import Live
 
-__all__ = ["Transfer", "TransferDisplay"]
+__all__ = ["ImageTransferProgress", "TransferDisplay"]
 
 REDRAWS_PER_S: Final = 8
-NODES_NAMED_MAX: Final = 3
+NODE_NAMES_SHOWN_MAX: Final = 3
 _BYTES_PER_MB: Final = 1_000_000  # as registries and `docker pull` count
 
 
 @dataclass(slots=True)
-class Transfer:
+class ImageTransferProgress:
     """The progress of one image.
 
     Attributes:
         verb: "pulling" or "sending".
-        nodes: The done and total bytes by node name; a total of 0 is unknown.
-        ended: The nodes that have finished or failed.
+        done_and_total_bytes_by_node: The done and total bytes by node name; a total of 0 is
+            unknown.
+        finished_nodes: The nodes that have finished or failed.
     """
 
     verb: str
-    nodes: dict[str, tuple[int, int]] = field(default_factory=dict)
-    ended: set[str] = field(default_factory=set)
+    done_and_total_bytes_by_node: dict[str, tuple[int, int]] = field(default_factory=dict)
+    finished_nodes: set[str] = field(default_factory=set)
 
     @property
-    def is_over(self) -> bool:
+    def is_finished(self) -> bool:
         """Whether no node is waited for."""
-        return self.ended >= self.nodes.keys()
+        return self.finished_nodes >= self.done_and_total_bytes_by_node.keys()
 
-    def text(self) -> str:
+    def format_progress(self) -> str:
         """Return the nodes and the byte counts as text."""
-        names = sorted(self.nodes)
-        where = ", ".join(names) if len(names) <= NODES_NAMED_MAX else f"{len(names)} nodes"
+        names = sorted(self.done_and_total_bytes_by_node)
+        where = ", ".join(names) if len(names) <= NODE_NAMES_SHOWN_MAX else f"{len(names)} nodes"
         done, total = (
-            round(sum(counts) / _BYTES_PER_MB) for counts in zip(*self.nodes.values(), strict=True)
+            round(sum(counts) / _BYTES_PER_MB)
+            for counts in zip(*self.done_and_total_bytes_by_node.values(), strict=True)
         )
-        is_known = all(total for _, total in self.nodes.values()) and not self.is_over
+        is_known = (
+            all(total for _, total in self.done_and_total_bytes_by_node.values())
+            and not self.is_finished
+        )
         amount = f"{done} of {total} MB" if is_known else f"{done} MB"
         way = "to" if self.verb == "sending" else "on"
         return f"{way} {where}  {amount}"
@@ -57,7 +62,7 @@ class TransferDisplay:
         self._stream = stream
         self._is_color = is_color
         self._is_terminal = stream.isatty()
-        self._transfers_by_image: dict[str, Transfer] = {}
+        self._transfers_by_image: dict[str, ImageTransferProgress] = {}
         self._live_display: Live | None = None
 
     def __enter__(self) -> Self:
@@ -72,7 +77,7 @@ class TransferDisplay:
         if self._live_display is not None:
             self._live_display.stop()
 
-    def say(self, text: str, *, is_progress: bool = False) -> None:
+    def print_line(self, text: str, *, is_progress: bool = False) -> None:
         """Print a line; a progress line is printed only if the stream is not a terminal."""
         if self._live_display is not None:
             if not is_progress:
@@ -80,19 +85,23 @@ class TransferDisplay:
         elif not (is_progress and self._is_terminal):
             print(text, file=self._stream, flush=True)
 
-    def note(self, verb: str, image: str, node: str, done_bytes: int, total_bytes: int = 0) -> None:
+    def record_progress(
+        self, verb: str, image: str, node: str, done_bytes: int, total_bytes: int = 0
+    ) -> None:
         """Record a node's progress on an image."""
         if self._is_terminal:
-            self._transfers_by_image.setdefault(image, Transfer(verb)).nodes[node] = (
+            self._transfers_by_image.setdefault(
+                image, ImageTransferProgress(verb)
+            ).done_and_total_bytes_by_node[node] = (
                 done_bytes,
                 total_bytes,
             )
             self._start_live_display()
 
-    def end(self, image: str, node: str) -> None:
+    def mark_finished(self, image: str, node: str) -> None:
         """Record that a node has finished with an image, successfully or not."""
         if image in self._transfers_by_image:
-            self._transfers_by_image[image].ended.add(node)
+            self._transfers_by_image[image].finished_nodes.add(node)
 
     def _start_live_display(self) -> None:
         if self._live_display is not None:
@@ -120,7 +129,9 @@ class TransferDisplay:
         table.add_column(width=1)
         table.add_column(no_wrap=True, overflow="ellipsis")
         for image, transfer in self._transfers_by_image.items():
-            mark = Text("✔", "green") if transfer.is_over else spinner
-            line = Text.assemble(f"{transfer.verb} ", (image, "bold"), f" {transfer.text()}")
+            mark = Text("✔", "green") if transfer.is_finished else spinner
+            line = Text.assemble(
+                f"{transfer.verb} ", (image, "bold"), f" {transfer.format_progress()}"
+            )
             table.add_row(mark, line)
         return table

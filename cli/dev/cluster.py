@@ -17,7 +17,7 @@ from dray.addresses import HostPort
 from dray.client import Client, ClientLimits
 from dray.cluster.ports import API_PORT, GOSSIP_PORT
 from dray.errors import DrayError, FailedPrecondition
-from dray.host.processes import DRAY, take_lock
+from dray.host.processes import DRAY, try_lock_file
 from dray.host.supervision.daemons import Program
 from dray.host.supervision.supervisor import RESTART_BACKOFF, ProcessSupervisor
 from dray.model import NodeCondition
@@ -26,16 +26,18 @@ from dray.retry import Backoff
 
 __all__ = ["DevCluster", "DevSettings", "create_supervisor"]
 
-HOST: Final = "127.0.0.1"
+LOOPBACK_HOST: Final = "127.0.0.1"
 CONNECT_TIMEOUT_S: Final = 1.0
 POLL_INTERVAL_S: Final = 0.1
 INIT_TIMEOUT_S: Final = 30.0
 STOP_TIMEOUT_S: Final = 20.0  # from SIGTERM to SIGKILL
 FATAL_EXITS_PER_MINUTE: Final = 5
 ETCD_QUOTA_BYTES: Final = 2 * 1024**3
-CALL_TIMEOUT_S: Final = 2.0  # for one call to a starting scheduler
+SCHEDULER_CALL_TIMEOUT_S: Final = 2.0  # for one call to a starting scheduler
 _CLIENT_TIMEOUTS: Final = ClientLimits(
-    call_s=CALL_TIMEOUT_S, attempt_s=CALL_TIMEOUT_S, unreachable_s=CALL_TIMEOUT_S
+    call_s=SCHEDULER_CALL_TIMEOUT_S,
+    attempt_s=SCHEDULER_CALL_TIMEOUT_S,
+    unreachable_s=SCHEDULER_CALL_TIMEOUT_S,
 )
 
 
@@ -44,7 +46,7 @@ class DevSettings:
     """The data directory and ports of a single-node development cluster.
 
     Attributes:
-        data: The directory for all its state.
+        data_directory: The directory for all its state.
         docker_host: The Docker Engine's socket, "unix:///…".
         api_port: The scheduler's API port.
         etcd_port: etcd's client port; the next one is its peer port.
@@ -53,7 +55,7 @@ class DevSettings:
         node_name: The node's name.
     """
 
-    data: Path
+    data_directory: Path
     docker_host: str
     node_name: str
     api_port: int = API_PORT
@@ -64,12 +66,12 @@ class DevSettings:
     @property
     def etcd_url(self) -> str:
         """Where the scheduler finds etcd."""
-        return f"http://{HOST}:{self.etcd_port}"
+        return f"http://{LOOPBACK_HOST}:{self.etcd_port}"
 
     @property
-    def api(self) -> HostPort:
+    def api_address(self) -> HostPort:
         """Where users find the scheduler."""
-        return HostPort(HOST, self.api_port)
+        return HostPort(LOOPBACK_HOST, self.api_port)
 
 
 class DevCluster:
@@ -79,10 +81,10 @@ class DevCluster:
         """Prepare the cluster without starting it; `report` receives progress messages."""
         self._settings = settings
         self._report = report
-        self._log_directory = settings.data / "log"
+        self._log_directory = settings.data_directory / "log"
 
     @contextlib.asynccontextmanager
-    async def up(self) -> AsyncIterator[ProcessSupervisor]:
+    async def run_daemons(self) -> AsyncIterator[ProcessSupervisor]:
         """Start all processes in order, and stop them when the block exits.
 
         Containers keep running: the node daemon leaves them, and the next one adopts them.
@@ -120,7 +122,7 @@ class DevCluster:
                 hint="start it, or name its socket with --docker-host unix:///PATH",
             )
         self._log_directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        return _lock_data_directory(self._settings.data)
+        return _lock_data_directory(self._settings.data_directory)
 
     async def _wait_for_free_ports(self) -> None:
         """Wait until leftovers of a killed `dray dev` free the ports; they would look ready."""
@@ -148,7 +150,7 @@ class DevCluster:
         idle_timeout = supervisor.create_idle_timeout(INIT_TIMEOUT_S, process.pid)
         finished = asyncio.create_task(process.communicate())
         while not (await asyncio.wait({finished}, timeout=POLL_INTERVAL_S))[0]:
-            if await idle_timeout.is_over():
+            if await idle_timeout.has_expired():
                 process.kill()
                 await finished
                 raise FailedPrecondition(
@@ -160,10 +162,10 @@ class DevCluster:
 
     def _etcd_program(self) -> Program:
         settings = self._settings
-        peer = f"http://{HOST}:{settings.etcd_port + 1}"
+        peer = f"http://{LOOPBACK_HOST}:{settings.etcd_port + 1}"
         flags = {
             "name": "dev",
-            "data-dir": settings.data / "etcd",
+            "data-dir": settings.data_directory / "etcd",
             "listen-client-urls": settings.etcd_url,
             "advertise-client-urls": settings.etcd_url,
             "listen-peer-urls": peer,
@@ -180,9 +182,9 @@ class DevCluster:
         command = (
             *(*DRAY, "scheduler", "run"),
             *("--etcd", settings.etcd_url),
-            *("--listen", str(settings.api), "--advertise", str(settings.api)),
-            *("--metrics-listen", f"{HOST}:{settings.metrics_port}"),
-            *("--data", str(settings.data / "scheduler")),
+            *("--listen", str(settings.api_address), "--advertise", str(settings.api_address)),
+            *("--metrics-listen", f"{LOOPBACK_HOST}:{settings.metrics_port}"),
+            *("--data", str(settings.data_directory / "scheduler")),
         )
         return _create_program("scheduler", command, self._has_leader)
 
@@ -190,22 +192,22 @@ class DevCluster:
         settings = self._settings
         command = (
             *(*DRAY, "node", "run"),
-            *("--scheduler", str(settings.api), "--name", settings.node_name),
-            *("--advertise", HOST, "--gossip-port", str(settings.gossip_port)),
-            *("--metrics-listen", f"{HOST}:{settings.metrics_port + 1}"),
+            *("--scheduler", str(settings.api_address), "--name", settings.node_name),
+            *("--advertise", LOOPBACK_HOST, "--gossip-port", str(settings.gossip_port)),
+            *("--metrics-listen", f"{LOOPBACK_HOST}:{settings.metrics_port + 1}"),
             *("--docker-host", settings.docker_host),
-            *("--data", str(settings.data / "node")),
+            *("--data", str(settings.data_directory / "node")),
         )
         return _create_program("node", command, self._has_ready_node)
 
     async def _has_leader(self) -> bool:
-        async with Client([self._settings.api], limits=_CLIENT_TIMEOUTS) as client:
+        async with Client([self._settings.api_address], limits=_CLIENT_TIMEOUTS) as client:
             with contextlib.suppress(DrayError):
                 return (await client.get_status()).leader is not None
         return False
 
     async def _has_ready_node(self) -> bool:
-        async with Client([self._settings.api], limits=_CLIENT_TIMEOUTS) as client:
+        async with Client([self._settings.api_address], limits=_CLIENT_TIMEOUTS) as client:
             with contextlib.suppress(DrayError):
                 nodes = (await client.list_nodes()).nodes
                 return any(node.condition is NodeCondition.READY for node in nodes)
@@ -238,7 +240,7 @@ def _create_program(
 
 def _lock_data_directory(data: Path) -> int:
     """Lock the data directory, which two clusters would corrupt; return the descriptor."""
-    lock = take_lock(data / "lock")
+    lock = try_lock_file(data / "lock")
     if lock is None:
         raise FailedPrecondition(
             f"another `dray dev` uses {data}", hint="stop it: only one can run on a host"
@@ -250,7 +252,7 @@ def _create_port_probe(port: int) -> Callable[[], Awaitable[bool]]:
     async def is_ready() -> bool:
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                _, writer = await asyncio.open_connection(HOST, port)
+                _, writer = await asyncio.open_connection(LOOPBACK_HOST, port)
         except (OSError, TimeoutError):
             return False
         writer.close()
@@ -259,6 +261,6 @@ def _create_port_probe(port: int) -> Callable[[], Awaitable[bool]]:
     return is_ready
 
 
-def node_name(hostname: str) -> str:
+def node_name_from_hostname(hostname: str) -> str:
     """Return a host's host name as the name of a node, which is a DNS label."""
     return dns_label(re.sub(r"\..*", "", hostname)) or "dev"

@@ -9,10 +9,10 @@ from dray.cli.views.text import pluralize
 from dray.model import JOB_KINDS
 from dray.views import Service
 
-__all__ = ["CRASH_LOOP_WAIT_S", "CrashTracker"]
+__all__ = ["CRASH_LOOP_TIMEOUT_S", "CrashTracker"]
 
 # Many applications exit until their database accepts connections, which can take this long.
-CRASH_LOOP_WAIT_S: Final = 60.0
+CRASH_LOOP_TIMEOUT_S: Final = 60.0
 
 
 @dataclass(slots=True)
@@ -23,7 +23,7 @@ class _RestartHistory:
         restarts: Restarts of its current tasks, as last reported.
         new_restarts: Restarts since the wait began.
         looping_since_s: Since when it has been in a crash loop, monotonic; None: it is in none.
-        has_crash_looped_too_long: It crashed again after `CRASH_LOOP_WAIT_S` in that loop.
+        has_crash_looped_too_long: It crashed again after `CRASH_LOOP_TIMEOUT_S` in that loop.
     """
 
     restarts: int
@@ -39,7 +39,7 @@ class CrashTracker:
         """Start with none."""
         self._histories: dict[str, _RestartHistory] = {}
 
-    def see(self, service: Service, now_s: float) -> None:
+    def observe(self, service: Service, now_s: float) -> None:
         """Record a service's newest state. Jobs are ignored: they have their own attempt limit."""
         if service.record.spec.mode.kind in JOB_KINDS:
             return
@@ -51,14 +51,14 @@ class CrashTracker:
             history.looping_since_s, history.has_crash_looped_too_long = None, False
         elif history.looping_since_s is None:
             history.looping_since_s = now_s
-        elif added and now_s - history.looping_since_s >= CRASH_LOOP_WAIT_S:
+        elif added and now_s - history.looping_since_s >= CRASH_LOOP_TIMEOUT_S:
             history.has_crash_looped_too_long = True
 
     def has_crash_looped_too_long(self, name: str) -> bool:
         """Return whether a service has been in a crash loop for too long to wait any longer."""
         return name in self._histories and self._histories[name].has_crash_looped_too_long
 
-    def warnings(self, name: str) -> tuple[str, ...]:
+    def restart_warnings(self, name: str) -> tuple[str, ...]:
         """Return a warning for a service that crashed during the wait and has recovered."""
         count = self._histories[name].new_restarts if name in self._histories else 0
         if not count:

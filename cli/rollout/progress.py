@@ -10,7 +10,7 @@ from typing import Final
 
 from dray.cli.rollout.crashes import CrashTracker
 from dray.cli.rollout.stability import TaskStabilityTracker
-from dray.cli.views.text import ports_text, requests_text, slots_text
+from dray.cli.views.text import format_canary_requests, format_ports, format_slot_counts
 from dray.model import JOB_KINDS, DependencyCondition, PublishedPort
 from dray.views import (
     ObjectChange,
@@ -20,13 +20,13 @@ from dray.views import (
     SlotState,
 )
 
-__all__ = ["Outcome", "Progress", "ServiceProgress", "has_ended"]
+__all__ = ["RolloutTracker", "ServiceProgress", "WaitOutcome", "is_job_finished"]
 
 PORTS_SHOWN_MAX: Final = 5  # of one service in its line
 PROBLEMS_SHOWN_MAX: Final = 3  # of one service when the wait is over
 
 
-class Outcome(enum.Enum):
+class WaitOutcome(enum.Enum):
     """The result of waiting for a change."""
 
     PENDING = 1
@@ -41,9 +41,9 @@ class Outcome(enum.Enum):
 
 
 _OUTCOME_BY_ROLLOUT_STATE: Final = {
-    RolloutState.ROLLED_BACK: Outcome.ROLLED_BACK,
-    RolloutState.ROLLING_BACK: Outcome.PENDING,
-    RolloutState.PAUSED: Outcome.PAUSED,
+    RolloutState.ROLLED_BACK: WaitOutcome.ROLLED_BACK,
+    RolloutState.ROLLING_BACK: WaitOutcome.PENDING,
+    RolloutState.PAUSED: WaitOutcome.PAUSED,
 }
 
 
@@ -53,21 +53,21 @@ class ServiceProgress:
 
     Attributes:
         service: Its name.
-        done: The slots in their desired state, at most `desired`.
-        desired: The number of desired slots.
-        text: The slot counts by state, and the published ports once it has converged.
-        watched_until_unix_s: When the monitor period ends, if only that remains; otherwise 0.
+        ready_slots: The slots in their desired state, at most `desired_slots`.
+        desired_slots: The number of desired slots.
+        status_text: The slot counts by state, and the published ports once it has converged.
+        monitored_until_unix_s: When the monitor period ends, if only that remains; otherwise 0.
         problems: What blocks it, the most frequent first.
         outcome: Its result so far.
     """
 
     service: str
-    done: int
-    desired: int
-    text: str
+    ready_slots: int
+    desired_slots: int
+    status_text: str
     problems: tuple[str, ...]
-    outcome: Outcome
-    watched_until_unix_s: float = 0.0
+    outcome: WaitOutcome
+    monitored_until_unix_s: float = 0.0
 
 
 # Parts of a line that change without any progress: the source port of a connection attempt, the
@@ -78,7 +78,7 @@ _CONDITION_COMPLETED: Final = DependencyCondition.COMPLETED
 _RUNNING_OR_COMPLETED: Final = frozenset({SlotState.RUNNING, SlotState.COMPLETED})
 
 
-class Progress:
+class RolloutTracker:
     """Tracks the services that a command waits for."""
 
     def __init__(
@@ -100,7 +100,7 @@ class Progress:
         self._stability = TaskStabilityTracker()
         self._last_response_s = 0.0  # monotonic
 
-    def fold(self, changes: Iterable[ObjectChange], now_s: float = 0.0) -> list[str]:
+    def apply_changes(self, changes: Iterable[ObjectChange], now_s: float = 0.0) -> list[str]:
         """Apply changes seen at a monotonic time; return a line for each service that changed."""
         lines: list[str] = []
         self._last_response_s = now_s
@@ -114,7 +114,7 @@ class Progress:
             self._services[name] = service
             if name not in self._requested_revisions:
                 continue
-            self._crash_tracker.see(service, now_s)
+            self._crash_tracker.observe(service, now_s)
             line = _progress_line(service)
             stable_line = _VOLATILE_TEXT_PATTERN.sub("", line)
             if self._last_line_by_service.get(name) != stable_line:
@@ -129,7 +129,7 @@ class Progress:
             name: service.record.revision
             for name, service in self._services.items()
             if service.failed and name not in self._requested_revisions
-            if self._is_job(name) and has_ended(service)
+            if self._is_job(name) and is_job_finished(service)
         }
         awaited = {
             job
@@ -139,7 +139,7 @@ class Progress:
         }
         return {name: failed[name] for name in awaited & failed.keys()}
 
-    def forget(self) -> None:
+    def clear_state(self) -> None:
         """Drop all service state, because the watch was reset and will resend it."""
         self._services.clear()
         self._stability.clear()
@@ -159,25 +159,30 @@ class Progress:
             and rollout.to_revision >= self._requested_revisions[name]
         )
 
-    def outcome(self) -> Outcome:
+    def outcome(self) -> WaitOutcome:
         """Return the overall outcome: the worst one, once nothing is pending."""
         by_name = {
             name: self._outcome_of(name, number) for name, number in self._awaited_revisions.items()
         }
-        failed = {name for name, result in by_name.items() if result is Outcome.FAILED}
-        given_up = (Outcome.ROLLED_BACK, Outcome.PAUSED)
+        failed = {name for name, result in by_name.items() if result is WaitOutcome.FAILED}
+        given_up = (WaitOutcome.ROLLED_BACK, WaitOutcome.PAUSED)
         blocking = {name for name, result in by_name.items() if result in given_up}
         blocking |= {name for name in failed if self._is_job(name)}
         hopeless = self._find_blocked_dependents(failed, blocking)
         outcomes = [
             outcome
             for name, outcome in by_name.items()
-            if outcome is not Outcome.PENDING or name not in hopeless
+            if outcome is not WaitOutcome.PENDING or name not in hopeless
         ]
-        for outcome in (Outcome.ROLLED_BACK, Outcome.PAUSED, Outcome.FAILED, Outcome.CRASH_LOOP):
-            if outcome in outcomes and Outcome.PENDING not in outcomes:
+        for outcome in (
+            WaitOutcome.ROLLED_BACK,
+            WaitOutcome.PAUSED,
+            WaitOutcome.FAILED,
+            WaitOutcome.CRASH_LOOP,
+        ):
+            if outcome in outcomes and WaitOutcome.PENDING not in outcomes:
                 return outcome
-        return Outcome.PENDING if Outcome.PENDING in outcomes else Outcome.CONVERGED
+        return WaitOutcome.PENDING if WaitOutcome.PENDING in outcomes else WaitOutcome.CONVERGED
 
     def _is_job(self, name: str) -> bool:
         return self._services[name].record.spec.mode.kind in JOB_KINDS
@@ -204,18 +209,18 @@ class Progress:
                 return blocked
             blocked |= more
 
-    def _outcome_of(self, name: str, revision: int) -> Outcome:
+    def _outcome_of(self, name: str, revision: int) -> WaitOutcome:
         service = self._services.get(name)
         if service is None:
-            return Outcome.PENDING
+            return WaitOutcome.PENDING
         record, rollout = service.record, service.rollout
         if record.spec.mode.is_off and record.revision >= revision:
             # The result of an earlier update is irrelevant to a stopped service.
-            return Outcome.CONVERGED if service.is_converged else Outcome.PENDING
+            return WaitOutcome.CONVERGED if service.is_converged else WaitOutcome.PENDING
         if self._is_scaled_after_rollback(name):
             is_stable = self._stability.has_stable_replicas(service, self._last_response_s)
             if service.is_converged or is_stable:
-                return Outcome.CONVERGED
+                return WaitOutcome.CONVERGED
         elif (
             rollout is not None
             and rollout.to_revision >= revision
@@ -225,18 +230,18 @@ class Progress:
             is_back = rollout.state is not RolloutState.ROLLED_BACK or _running_or_completed_count(
                 service
             ) == _slot_count(service)
-            return _OUTCOME_BY_ROLLOUT_STATE[rollout.state] if is_back else Outcome.PENDING
+            return _OUTCOME_BY_ROLLOUT_STATE[rollout.state] if is_back else WaitOutcome.PENDING
         if record.revision < revision:
-            return Outcome.PENDING
+            return WaitOutcome.PENDING
         is_own = rollout is not None and rollout.to_revision >= revision
         if service.is_converged or (is_own and self._awaits_promotion(service)):
-            return Outcome.CONVERGED
+            return WaitOutcome.CONVERGED
         if (
             self._crash_tracker.has_crash_looped_too_long(name)
             and _rollout_in_progress(service) is None
         ):
-            return Outcome.CRASH_LOOP  # an update has its own failure action
-        return Outcome.FAILED if has_ended(service) else Outcome.PENDING
+            return WaitOutcome.CRASH_LOOP  # an update has its own failure action
+        return WaitOutcome.FAILED if is_job_finished(service) else WaitOutcome.PENDING
 
     def _awaits_promotion(self, service: Service) -> bool:
         """Return whether a blue-green update has gone as far as it goes without an operator.
@@ -251,7 +256,7 @@ class Progress:
             return False
         return (canary.is_held and not self._is_promotion) or canary.percent == 100
 
-    def pauses_s(self) -> float:
+    def total_canary_pause_s(self) -> float:
         """Return how long canary updates wait between their steps, all in all, seconds."""
         pauses = [
             canary.pause_s * len(canary.steps)
@@ -273,7 +278,7 @@ class Progress:
         self, name: str, revision: int, service: Service | None
     ) -> ServiceProgress:
         if service is None:
-            return ServiceProgress(name, 0, 0, "waits", (), Outcome.PENDING)
+            return ServiceProgress(name, 0, 0, "waits", (), WaitOutcome.PENDING)
         rollout = _rollout_in_progress(service)
         looping = sum(
             count.crash_looping for count in service.slots if count.state in _RUNNING_OR_COMPLETED
@@ -291,7 +296,7 @@ class Progress:
             service.watched_until_unix_s,
         )
 
-    def warnings(self) -> list[str]:
+    def warning_lines(self) -> list[str]:
         """Return the problems to print as warnings after the services have converged."""
         return [
             f"{name}: {problem}"
@@ -299,7 +304,7 @@ class Progress:
             if name in self._services
             for problem in (
                 *self._services[name].problems,
-                *self._crash_tracker.warnings(name),
+                *self._crash_tracker.restart_warnings(name),
                 *self._rollback_warnings(name),
             )
         ]
@@ -314,7 +319,7 @@ class Progress:
             "; `dray up` retries the update",
         )
 
-    def failures(self) -> list[str]:
+    def rollout_failure_messages(self) -> list[str]:
         """Return the messages of the services' rollouts, which explain their failures."""
         services = [(name, self._services.get(name)) for name in sorted(self._awaited_revisions)]
         return [
@@ -323,17 +328,17 @@ class Progress:
             if service is not None and service.rollout is not None and service.rollout.message
         ]
 
-    def blocked(self) -> list[str]:
+    def unconverged_services(self) -> list[str]:
         """Return the services that have not converged, failed ones first."""
         unconverged = [
             standing
             for standing in self.service_progress()
-            if standing.outcome is not Outcome.CONVERGED
+            if standing.outcome is not WaitOutcome.CONVERGED
         ]
-        unconverged.sort(key=lambda standing: standing.outcome is Outcome.PENDING)
+        unconverged.sort(key=lambda standing: standing.outcome is WaitOutcome.PENDING)
         return [standing.service for standing in unconverged]
 
-    def problems(self) -> list[str]:
+    def problem_lines(self) -> list[str]:
         """Return a line for each problem that keeps a service from converging."""
         lines: list[str] = []
         for name in sorted(self._awaited_revisions):
@@ -346,7 +351,7 @@ class Progress:
         return lines
 
 
-def has_ended(service: Service) -> bool:
+def is_job_finished(service: Service) -> bool:
     """Return whether all of a job is done, or some of it has failed and nothing runs any more."""
     completed = sum(slots.count for slots in service.slots if slots.state is SlotState.COMPLETED)
     is_over = service.failed > 0 and service.failed + completed >= service.desired
@@ -388,13 +393,13 @@ def _progress_line(service: Service) -> str:
 def _brief_status(service: Service) -> str:
     """Return a service's status for a line that already shows its bar and counts."""
     if not service.is_converged:
-        requests = requests_text(service.rollout) if service.rollout is not None else ""
+        requests = format_canary_requests(service.rollout) if service.rollout is not None else ""
         return "; ".join(
             filter(None, (_status_text(service).removesuffix(f" of {service.desired}"), requests))
         )
-    counts = slots_text(service.slots)
+    counts = format_slot_counts(service.slots)
     return "  ".join(
-        filter(None, (counts or "nothing to run", ports_text(_ports_to_show(service))))
+        filter(None, (counts or "nothing to run", format_ports(_ports_to_show(service))))
     )
 
 
@@ -403,7 +408,7 @@ def _ports_to_show(service: Service) -> tuple[PublishedPort, ...]:
 
 
 def _status_text(service: Service) -> str:
-    counts = slots_text(service.slots)
+    counts = format_slot_counts(service.slots)
     rollout = service.rollout
     note = f"; {rollout.message}" if rollout is not None and rollout.message else ""
     if service.is_converged:

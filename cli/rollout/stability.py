@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dray.cluster.crash_loops import stable_after_s
+from dray.cluster.crash_loops import required_stable_uptime_s
 from dray.model import Health
 from dray.views import SlotState
 
@@ -71,7 +71,7 @@ def _required_uptime_s(task: Task, spec: ServiceSpec) -> float:
     """Return how long a ready task must stay up, by the scheduler's rule for convergence."""
     report = task.observed
     assert report is not None, task
-    after_crashes_s = stable_after_s(report.short_runs_s)
+    after_crashes_s = required_stable_uptime_s(report.short_runs_s)
     if report.health is Health.HEALTHY:
         return after_crashes_s
     return max(spec.update.monitor_s, after_crashes_s)

@@ -10,31 +10,37 @@ from pathlib import Path
 from typing import IO
 
 from dray.errors import FailedPrecondition
-from dray.volume_archive.entries import Entry, Kind, digest_content
+from dray.volume_archive.entries import FileEntry, FileKind, digest_content
 from dray.volume_archive.layout import checksum_block
 from dray.volume_archive.reader import ArchiveReader
 
-__all__ = ["Backup", "finalize_backup", "publish", "read_backup", "read_entries"]
+__all__ = [
+    "BackupInfo",
+    "finalize_backup",
+    "move_to_final_path",
+    "read_backup_info",
+    "read_manifest_entries",
+]
 
 
 @dataclass(frozen=True, slots=True)
-class Backup:
+class BackupInfo:
     """A backup that was read to its end.
 
     Attributes:
         content_bytes: The size of its files.
-        is_exact: It has all metadata; otherwise it has what the engine's archives hold.
+        has_full_metadata: It has all metadata; otherwise it has what the engine's archives hold.
         has_checksum: Its checksum matches; earlier releases wrote none.
         sha256: The digest of its bytes, without the checksum.
     """
 
     content_bytes: int
-    is_exact: bool
+    has_full_metadata: bool
     has_checksum: bool
     sha256: str
 
 
-def read_backup(path: Path) -> Backup:
+def read_backup_info(path: Path) -> BackupInfo:
     """Read a backup to its end.
 
     Raises:
@@ -43,22 +49,24 @@ def read_backup(path: Path) -> Backup:
     with path.open("rb") as file:
         reader = ArchiveReader(file)
         size_bytes = sum(entry.size_bytes for entry, _ in reader.entries())
-    return Backup(size_bytes, reader.is_exact, reader.has_checksum, reader.sha256)
+    return BackupInfo(size_bytes, reader.is_written_by_dray, reader.has_checksum, reader.sha256)
 
 
-def read_entries(path: Path) -> Iterator[Entry]:
+def read_manifest_entries(path: Path) -> Iterator[FileEntry]:
     """Yield the manifest of the files that a backup would restore."""
     with path.open("rb") as file:
         for entry, chunks in ArchiveReader(file).entries():
             yield (
-                replace(entry, digest=digest_content(chunks)) if entry.kind is Kind.FILE else entry
+                replace(entry, digest=digest_content(chunks))
+                if entry.kind is FileKind.FILE
+                else entry
             )
 
 
-def finalize_backup(file: IO[bytes], path: Path) -> Backup:
+def finalize_backup(file: IO[bytes], path: Path) -> BackupInfo:
     """Flush a new backup and read it back; add a checksum if the node has sent none."""
     file.flush()
-    backup = read_backup(path)
+    backup = read_backup_info(path)
     if not backup.has_checksum:
         file.write(checksum_block(backup.sha256))
         file.flush()
@@ -66,7 +74,7 @@ def finalize_backup(file: IO[bytes], path: Path) -> Backup:
     return backup
 
 
-def publish(partial: Path, path: Path) -> None:
+def move_to_final_path(partial: Path, path: Path) -> None:
     """Durably give a complete file its final name, without replacing another file.
 
     Raises:

@@ -8,22 +8,22 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from dray.cluster.anonymous_volumes import parse_anonymous_key
-from dray.images import copy_reference, full_name
+from dray.images import full_name, reference_for_copied_image
 
 if TYPE_CHECKING:
     from dray.views import StorageAnswer, StoredImage, StoredVolume
 
 __all__ = [
     "UNTAGGED_NAME",
+    "ClusterImage",
     "NodePrunePlan",
-    "PlacedImage",
-    "PlacedVolume",
+    "NodeVolume",
     "find_volumes_by_name",
-    "images_by_name",
+    "group_images_by_tag",
     "is_anonymous",
+    "list_node_volumes",
     "plan_prune",
     "volume_display_name",
-    "volumes_of",
 ]
 
 UNTAGGED_NAME: Final = "<none>"
@@ -31,7 +31,7 @@ _ANONYMOUS_VOLUME_NAME: Final = re.compile(r"[0-9a-f]{64}")
 
 
 @dataclass(frozen=True, slots=True)
-class PlacedImage:
+class ClusterImage:
     """One tag of an image, with the nodes that have it.
 
     Attributes:
@@ -50,16 +50,16 @@ class PlacedImage:
 
 
 @dataclass(frozen=True, slots=True)
-class PlacedVolume:
+class NodeVolume:
     """A volume and the node that has it."""
 
     node: str
     volume: StoredVolume
 
 
-def images_by_name(
+def group_images_by_tag(
     nodes: Mapping[str, StorageAnswer], wanted: Mapping[str, Iterable[str]] | None = None
-) -> list[PlacedImage]:
+) -> list[ClusterImage]:
     """Return each image tag once, merged across the nodes.
 
     Args:
@@ -73,7 +73,7 @@ def images_by_name(
                 copies_by_tag.setdefault((name, image.image_id), []).append((node, image))
     services_by_image: dict[str, list[str]] = {}
     for service, names in (wanted or {}).items():
-        for name in (*names, *map(copy_reference, names)):
+        for name in (*names, *map(reference_for_copied_image, names)):
             services_by_image.setdefault(full_name(name), []).append(service)
     placed = []
     for (name, _), copies in sorted(copies_by_tag.items()):
@@ -84,13 +84,13 @@ def images_by_name(
         )
         containers = sum(copy.containers for _, copy in copies)
         node_names = tuple(node for node, _ in copies)
-        placed.append(PlacedImage(name, image, node_names, containers, tuple(services)))
+        placed.append(ClusterImage(name, image, node_names, containers, tuple(services)))
     return placed
 
 
-def volumes_of(
+def list_node_volumes(
     nodes: Mapping[str, StorageAnswer], project: str = "", *, is_all: bool = False
-) -> list[PlacedVolume]:
+) -> list[NodeVolume]:
     """Return the nodes' volumes, those of projects first.
 
     Args:
@@ -99,7 +99,7 @@ def volumes_of(
         is_all: Include anonymous volumes.
     """
     placed = [
-        PlacedVolume(node, volume)
+        NodeVolume(node, volume)
         for node, storage in nodes.items()
         for volume in storage.volumes
         if project in ("", volume.project) and (is_all or not is_anonymous(volume))
@@ -149,13 +149,13 @@ class NodePrunePlan:
     volumes: tuple[StoredVolume, ...] = ()
 
     @property
-    def bytes_min(self) -> int:
+    def freed_bytes_min(self) -> int:
         """The minimum number of bytes freed; shared layers may be freed as well."""
         unshared = (image.size_bytes - (image.shared_bytes or 0) for image in self.images)
         return sum(unshared) + self.cache_bytes + sum(v.size_bytes or 0 for v in self.volumes)
 
     @property
-    def names(self) -> tuple[str, ...]:
+    def image_references(self) -> tuple[str, ...]:
         """The references to remove: every name of each image, or its id if it has none."""
         return tuple(
             name

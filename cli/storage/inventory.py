@@ -25,8 +25,8 @@ _REACHABLE_CONDITIONS: Final = (NodeCondition.READY, NodeCondition.ISOLATED)
 class StorageInventory:
     """Each node's storage by node name, and a message for each node that was skipped."""
 
-    nodes: dict[str, StorageAnswer]
-    missing: tuple[str, ...] = ()
+    storage_by_node: dict[str, StorageAnswer]
+    skipped_node_messages: tuple[str, ...] = ()
 
 
 async def fetch_inventory(

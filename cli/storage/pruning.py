@@ -7,19 +7,19 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from dray.errors import DrayError, NotFound
-from dray.images import copy_reference
+from dray.images import reference_for_copied_image
 from dray.views import StorageRemoval
 
 if TYPE_CHECKING:
     from dray.cli.storage.core import NodePrunePlan
     from dray.client import Client
 
-__all__ = ["needed_images", "remove_unused"]
+__all__ = ["execute_prune_plans", "fetch_needed_images"]
 
 CONCURRENT_REQUESTS_MAX: Final = 16  # services whose revisions are asked for, and nodes that remove
 
 
-async def needed_images(client: Client) -> frozenset[str]:
+async def fetch_needed_images(client: Client) -> frozenset[str]:
     """Return the images of all services and of the revisions that they can go back to."""
     services = (await client.list_services()).services
     semaphore = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
@@ -31,7 +31,7 @@ async def needed_images(client: Client) -> frozenset[str]:
             except NotFound:  # it was removed meanwhile
                 return []
         references = [record.spec.pinned_image.reference for record in revisions]
-        return [*references, *map(copy_reference, references)]
+        return [*references, *map(reference_for_copied_image, references)]
 
     names = await asyncio.gather(
         *(
@@ -42,14 +42,16 @@ async def needed_images(client: Client) -> frozenset[str]:
     return frozenset(name for references in names for name in references)
 
 
-async def remove_unused(client: Client, prunes: Sequence[NodePrunePlan]) -> list[str]:
+async def execute_prune_plans(client: Client, prunes: Sequence[NodePrunePlan]) -> list[str]:
     """Remove the planned items; return a message for each that could not be removed."""
     semaphore = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
     problems: list[str] = []
 
     async def prune_node(prune: NodePrunePlan) -> None:
         volumes = tuple(volume.name for volume in prune.volumes)
-        removal = StorageRemoval(prune.names, volumes=volumes, build_cache=prune.cache_bytes > 0)
+        removal = StorageRemoval(
+            prune.image_references, volumes=volumes, build_cache=prune.cache_bytes > 0
+        )
         async with semaphore:
             try:
                 done = [result async for result in client.remove_storage(prune.node, removal)]

@@ -6,7 +6,7 @@ import argparse
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from dray.cli.connection import connected, print_warnings
+from dray.cli.connection import open_client, print_warnings
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.client import Write
@@ -14,10 +14,10 @@ from dray.client import Write
 if TYPE_CHECKING:
     from dray.views import StoredVolume
 
-__all__ = ["recover", "select_copies"]
+__all__ = ["recover_volume", "select_volume_copies"]
 
 
-async def recover(
+async def recover_volume(
     args: argparse.Namespace, context: Context, confirm: Callable[[str], None]
 ) -> ExitCode:
     """Give up the lost copy of a volume, or choose the current one.
@@ -31,7 +31,7 @@ async def recover(
     project, _, volume = name.partition("/")
     if not project or not volume:
         raise UsageError(f"{name} is not PROJECT/VOLUME", hint="see `dray volume ls`")
-    async with connected(context) as client:
+    async with open_client(context) as client:
         plan = await client.recover_volume(project, volume, Write(dry_run=True), node=source)
         if not source:
             if plan.stale_nodes:
@@ -58,7 +58,7 @@ async def recover(
     return ExitCode.CONVERGED
 
 
-def select_copies(
+def select_volume_copies(
     name: str, copies: list[tuple[str, StoredVolume]], *, is_named: bool, is_removal: bool
 ) -> list[tuple[str, StoredVolume]]:
     """Return the copies of a volume that a command means, each with its node.

@@ -12,23 +12,25 @@ from dray.errors import DrayError
 if TYPE_CHECKING:
     from dray.client import Client
 
-__all__ = ["compare_volumes", "list_volumes"]
+__all__ = ["summarize_volume_removal", "try_fetch_inventory"]
 
-TIMEOUT_S: Final = 15.0  # a hung engine must not hold up the removal
+LIST_VOLUMES_TIMEOUT_S: Final = 15.0  # a hung engine must not hold up the removal
 
 
-async def list_volumes(client: Client) -> StorageInventory:
+async def try_fetch_inventory(client: Client) -> StorageInventory:
     """Return the nodes' storage; a failure does not stop the removal."""
     try:
-        async with asyncio.timeout(TIMEOUT_S):
+        async with asyncio.timeout(LIST_VOLUMES_TIMEOUT_S):
             return await fetch_inventory(client)
     except TimeoutError:
-        return StorageInventory({}, (f"a node did not list its volumes within {TIMEOUT_S:g} s",))
+        return StorageInventory(
+            {}, (f"a node did not list its volumes within {LIST_VOLUMES_TIMEOUT_S:g} s",)
+        )
     except DrayError as error:
         return StorageInventory({}, (error.message,))
 
 
-def compare_volumes(
+def summarize_volume_removal(
     project: str, requested: Collection[str], before: StorageInventory, after: StorageInventory
 ) -> tuple[int, list[str]]:
     """Return how many of a project's volumes are gone, and a note on each that is not.
@@ -40,8 +42,8 @@ def compare_volumes(
         after: What they store now. Volumes of a node that is missing in either are not counted.
     """
     notes, kept, existed = [], set(), set()
-    for node, storage in after.nodes.items():
-        earlier = before.nodes[node].volumes if node in before.nodes else ()
+    for node, storage in after.storage_by_node.items():
+        earlier = before.storage_by_node[node].volumes if node in before.storage_by_node else ()
         existed |= {volume.name for volume in earlier if volume.project == project}
         for volume in storage.volumes:
             if volume.project == project:
@@ -52,5 +54,8 @@ def compare_volumes(
                 continue
             kept.add(volume.name)
             notes.append(f"volume {volume.name} is kept on {node}: {cause}")
-    notes += (f"not all volumes were checked: {line}" for line in after.missing or before.missing)
+    notes += (
+        f"not all volumes were checked: {line}"
+        for line in after.skipped_node_messages or before.skipped_node_messages
+    )
     return len(existed - kept), notes

@@ -17,35 +17,47 @@ from typing import IO, TYPE_CHECKING, Final
 
 from dray.cli.exit_status import UsageError
 from dray.cli.storage.backup_files import (
-    Backup,
+    BackupInfo,
     finalize_backup,
-    publish,
-    read_backup,
-    read_entries,
+    move_to_final_path,
+    read_backup_info,
+    read_manifest_entries,
 )
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, InvalidRequest
 from dray.views import CopyOptions, StorageRemoval, TaskTarget
-from dray.volume_archive.entries import MANIFEST_HEADER, Entry, compare_manifests, display_path
+from dray.volume_archive.entries import (
+    MANIFEST_HEADER,
+    FileEntry,
+    describe_manifest_difference,
+    display_path,
+)
 
 if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import VolumeTarget
 
-__all__ = ["check_backup", "check_node", "copy", "discard", "restore", "save"]
+__all__ = [
+    "back_up_volume",
+    "check_node_supports_manifests",
+    "copy_volume",
+    "remove_volume_copy",
+    "restore_volume",
+    "verify_backup_file",
+]
 
 CHUNK_BYTES: Final = 1_048_576
 _VOLUME_CONTENT_PATH: Final = "/."  # of the volume, without a directory around it
 _UNDELETABLE_FILE_FLAGS: Final = frozenset({"schg", "sappnd"})  # immutable, append only
 
 
-def check_backup(path: Path) -> Backup:
+def verify_backup_file(path: Path) -> BackupInfo:
     """Read a backup to its end.
 
     Raises:
         UsageError: It is damaged or truncated.
     """
     try:
-        return read_backup(path)
+        return read_backup_info(path)
     except InvalidRequest as error:
         raise UsageError(
             f"{path} is not a complete archive of a volume: {error.message}",
@@ -53,7 +65,7 @@ def check_backup(path: Path) -> Backup:
         ) from error
 
 
-async def check_node(client: Client, volume: VolumeTarget) -> None:
+async def check_node_supports_manifests(client: Client, volume: VolumeTarget) -> None:
     """Check that a node can read and replace a volume exactly; it need not exist there.
 
     Raises:
@@ -74,7 +86,7 @@ async def check_node(client: Client, volume: VolumeTarget) -> None:
     _check_manifest_header(head, volume)
 
 
-async def save(
+async def back_up_volume(
     client: Client, volume: VolumeTarget, path: Path, *, is_in_use: bool = False
 ) -> tuple[int, str]:
     """Write a volume into a new file, which appears once it is complete and verified.
@@ -99,17 +111,17 @@ async def save(
             await _download_to_file(client, _archive_copy_options(volume), file)
             backup = await asyncio.to_thread(finalize_backup, file, partial)
         warning = await _verify_backup(client, volume, partial, backup, is_in_use=is_in_use)
-        await asyncio.to_thread(publish, partial, path)
+        await asyncio.to_thread(move_to_final_path, partial, path)
     finally:
         await asyncio.to_thread(partial.unlink, missing_ok=True)
     return backup.content_bytes, warning
 
 
 async def _verify_backup(
-    client: Client, volume: VolumeTarget, path: Path, backup: Backup, *, is_in_use: bool
+    client: Client, volume: VolumeTarget, path: Path, backup: BackupInfo, *, is_in_use: bool
 ) -> str:
     """Compare a backup with its volume; return a warning or an empty text."""
-    if not backup.is_exact:
+    if not backup.has_full_metadata:
         return (
             f"{volume.node} could read {volume.name} only through Docker: the backup lacks ACLs, "
             "most extended attributes, holes and fractions of seconds, and was not compared with "
@@ -118,7 +130,9 @@ async def _verify_backup(
     with tempfile.TemporaryFile() as manifest:
         await _download_to_file(client, _manifest_copy_options(volume), manifest)
         entries = _read_manifest(manifest, volume)
-        difference = await asyncio.to_thread(compare_manifests, entries, read_entries(path))
+        difference = await asyncio.to_thread(
+            describe_manifest_difference, entries, read_manifest_entries(path)
+        )
     if difference and not is_in_use:
         raise FailedPrecondition(
             f"the backup differs from the volume, and was not kept: {difference}",
@@ -127,8 +141,8 @@ async def _verify_backup(
     return difference and f"the volume changed during the backup: {difference}"
 
 
-async def restore(client: Client, volume: VolumeTarget, path: Path) -> None:
-    """Replace the content of an unused volume with that of a file; call `check_node` first.
+async def restore_volume(client: Client, volume: VolumeTarget, path: Path) -> None:
+    """Replace the content of an unused volume with that of a file; call `check_node_supports_manifests` first.
 
     Raises:
         DrayError: The volume has its old content, or all of the new if the response was lost.
@@ -142,14 +156,14 @@ async def restore(client: Client, volume: VolumeTarget, path: Path) -> None:
     await client.copy_to_task(_replace_copy_options(volume), pieces())
 
 
-async def copy(client: Client, source: VolumeTarget, target: VolumeTarget) -> None:
+async def copy_volume(client: Client, source: VolumeTarget, target: VolumeTarget) -> None:
     """Copy a volume that nothing uses to a node that lacks it, and compare both.
 
     Raises:
         DrayError: It broke off, or the copy differs. The source is not changed.
     """
-    await check_node(client, source)
-    await check_node(client, target)
+    await check_node_supports_manifests(client, source)
+    await check_node_supports_manifests(client, target)
     hint = f"if a copy is left, run `dray volume rm {target.name} --node {target.node}`"
     # After a failure here the node removes what it has created. What else is there may be the copy
     # of another move, whose source is about to go.
@@ -166,7 +180,7 @@ async def copy(client: Client, source: VolumeTarget, target: VolumeTarget) -> No
     try:
         await _verify_copy(client, source, target)
     except BaseException as error:
-        if await discard(client, target) and isinstance(error, DrayError):
+        if await remove_volume_copy(client, target) and isinstance(error, DrayError):
             error.hint = f"the volume stays on {source.node}; {hint}"
         raise
 
@@ -178,7 +192,7 @@ async def _verify_copy(client: Client, source: VolumeTarget, target: VolumeTarge
         await _download_to_file(client, _manifest_copy_options(source), original)
         entries = map(_check_deletable, _read_manifest(original, source))
         difference = await asyncio.to_thread(
-            compare_manifests, entries, _read_manifest(copied, target)
+            describe_manifest_difference, entries, _read_manifest(copied, target)
         )
     if difference:
         raise FailedPrecondition(
@@ -188,7 +202,7 @@ async def _verify_copy(client: Client, source: VolumeTarget, target: VolumeTarge
         )
 
 
-def _check_deletable(entry: Entry) -> Entry:
+def _check_deletable(entry: FileEntry) -> FileEntry:
     """Refuse a file at which the engine would stop, halfway through removing the original."""
     if _UNDELETABLE_FILE_FLAGS.intersection(entry.flags):
         raise FailedPrecondition(
@@ -198,7 +212,7 @@ def _check_deletable(entry: Entry) -> Entry:
     return entry
 
 
-async def discard(client: Client, volume: VolumeTarget) -> str:
+async def remove_volume_copy(client: Client, volume: VolumeTarget) -> str:
     """Remove a volume of which there is another copy; return why it stays, or an empty text."""
     removal = StorageRemoval(volumes=(volume.name,))
     try:
@@ -214,10 +228,10 @@ async def _download_to_file(client: Client, options: CopyOptions, file: IO[bytes
             await asyncio.to_thread(file.write, piece)
 
 
-def _read_manifest(manifest: IO[bytes], volume: VolumeTarget) -> Iterator[Entry]:
+def _read_manifest(manifest: IO[bytes], volume: VolumeTarget) -> Iterator[FileEntry]:
     manifest.seek(0)
     _check_manifest_header(manifest.read(len(MANIFEST_HEADER)), volume)
-    yield from map(Entry.decode, manifest)
+    yield from map(FileEntry.decode, manifest)
 
 
 def _check_manifest_header(head: bytes, volume: VolumeTarget) -> None:

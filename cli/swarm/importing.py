@@ -9,29 +9,29 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.connector import ContextConnector
-from dray.cli.swarm.core.compose_files import entry_name, stack_files
-from dray.cli.swarm.core.file_checks import constrained_services, find_file_problems
-from dray.cli.swarm.core.listing import Stack, SwarmSnapshot, group_into_stacks
+from dray.cli.swarm.core.compose_files import generate_stack_files, get_resource_name
+from dray.cli.swarm.core.file_checks import find_file_problems, find_node_constrained_services
 from dray.cli.swarm.core.node_mapping import match_nodes
 from dray.cli.swarm.core.plan import (
-    Plan,
+    MigrationPlan,
+    StackFileInfo,
     StackMigration,
-    WrittenStack,
-    completed_services,
+    find_completed_services,
     plan_migration,
 )
+from dray.cli.swarm.core.snapshot import Stack, SwarmSnapshot, group_into_stacks
 from dray.cli.swarm.output_directory import (
-    COMPOSE_NAME,
-    is_changed,
+    COMPOSE_FILE_NAME,
+    is_edited_by_user,
     load_stack,
-    read_digests,
+    read_generated_file_digests,
     write_plan,
     write_stack,
 )
 from dray.cli.swarm.reading import read_swarm
 from dray.compose import Rejected
-from dray.docker_api.cluster import Cluster
-from dray.docker_api.core.names import known_names
+from dray.docker_api.cluster import CachedCluster
+from dray.docker_api.core.names import index_resource_names
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import ProjectSpec, SecretSpec
 
@@ -44,14 +44,20 @@ if TYPE_CHECKING:
 
 _PORT_TAKEOVER_WIRE_MINOR: Final = 5  # first `wire_minor` that takes ports over
 
-__all__ = ["SECRETS_PROJECT", "MovedStep", "apply_plan", "make_plan", "select_steps"]
+__all__ = [
+    "SECRETS_PROJECT",
+    "CompletedMigrationStep",
+    "apply_plan",
+    "select_steps",
+    "write_migration_plan",
+]
 
 SECRETS_PROJECT: Final = "swarm-secrets"
 """The project that holds the secrets copied from the Swarm; stacks declare them external."""
 
 
 @dataclass(frozen=True, slots=True)
-class MovedStep:
+class CompletedMigrationStep:
     """A completed migration step.
 
     Attributes:
@@ -63,9 +69,9 @@ class MovedStep:
     pause_s: float
 
 
-async def make_plan(
+async def write_migration_plan(
     directory: Path, context: Context, engine: EngineClient, nodes: Sequence[Node]
-) -> tuple[SwarmSnapshot, Plan]:
+) -> tuple[SwarmSnapshot, MigrationPlan]:
     """Read the Swarm, write its files except those that the user changed, and return the plan.
 
     Args:
@@ -85,23 +91,23 @@ async def make_plan(
 
 def _write_files_and_plan(
     directory: Path, context: Context, listing: SwarmSnapshot, nodes: Sequence[Node]
-) -> Plan:
+) -> MigrationPlan:
     swarm_nodes = match_nodes(listing.nodes, nodes)
     all_stacks = group_into_stacks(listing.services)
     environment = dict(context.settings.environment)
     dray_only_nodes = sorted(
         {machine.record.name for machine in nodes} - {machine.name for machine in swarm_nodes}
     )
-    digests = read_digests(directory)
+    digests = read_generated_file_digests(directory)
     written = {}
     for stack in all_stacks:
-        file = directory / stack.project / COMPOSE_NAME
-        ended = completed_services(stack, listing)
+        file = directory / stack.project / COMPOSE_FILE_NAME
+        ended = find_completed_services(stack, listing)
         try:
-            files = stack_files(stack, listing, swarm_nodes, ended, dray_only_nodes)
+            files = generate_stack_files(stack, listing, swarm_nodes, ended, dray_only_nodes)
         except (InvalidRequest, NotFound) as error:
-            if not is_changed(directory, stack.project, digests):  # no hand-written file
-                written[stack.project] = WrittenStack(str(file), problems=(error.message,))
+            if not is_edited_by_user(directory, stack.project, digests):  # no hand-written file
+                written[stack.project] = StackFileInfo(str(file), problems=(error.message,))
                 continue
             context.warn(f"{file} stays as it is: {error.message}")
         else:
@@ -115,18 +121,22 @@ def _write_files_and_plan(
 
 def _inspect_stack_file(
     file: Path, stack: Stack, ended: Collection[str], environment: Mapping[str, str]
-) -> WrittenStack:
+) -> StackFileInfo:
     """Load a stack's file as it is on disk, since the user may have edited it."""
     loaded = load_stack(file, environment)
     awaited = [name for name in stack.services if name not in ended]
     problems = find_file_problems(loaded, stack.project, awaited)
     if isinstance(loaded, Rejected):
-        return WrittenStack(str(file), problems=problems)
+        return StackFileInfo(str(file), problems=problems)
     secrets = tuple(sorted(secret.name for secret in loaded.project.secrets if secret.external))
-    return WrittenStack(str(file), secrets, problems, constrained_services(loaded.project))
+    return StackFileInfo(
+        str(file), secrets, problems, find_node_constrained_services(loaded.project)
+    )
 
 
-def select_steps(plan: Plan, names: Collection[str]) -> tuple[tuple[StackMigration, ...], ...]:
+def select_steps(
+    plan: MigrationPlan, names: Collection[str]
+) -> tuple[tuple[StackMigration, ...], ...]:
     """Return the steps of the named stacks; none named: all steps.
 
     Raises:
@@ -157,13 +167,13 @@ def select_steps(plan: Plan, names: Collection[str]) -> tuple[tuple[StackMigrati
 
 async def apply_plan(
     listing: SwarmSnapshot,
-    plan: Plan,
+    plan: MigrationPlan,
     steps: Sequence[Sequence[StackMigration]],
     context: Context,
     engine: EngineClient,
     clock: Clock,
     timeout_s: float,
-) -> AsyncGenerator[MovedStep, None]:
+) -> AsyncGenerator[CompletedMigrationStep, None]:
     """Run the steps of a plan, and yield each completed one.
 
     Raises:
@@ -172,20 +182,20 @@ async def apply_plan(
     from dray.cli.swarm.migration import Migrator
     from dray.cli.swarm.swarm_services import SwarmServices
 
-    cluster = Cluster(ContextConnector(context), clock)
+    cluster = CachedCluster(ContextConnector(context), clock)
     swarm = SwarmServices(engine, clock, timeout_s)
     try:
         async with cluster.client() as client:
             await _check_nodes_support_port_takeover(client)
-            await Migrator(swarm, client, context, clock, timeout_s).prepare(plan)
+            await Migrator(swarm, client, context, clock, timeout_s).copy_node_settings(plan)
         for step in steps:
             projects = tuple(stack.project for stack in step)
             context.warn(f"moving {', '.join(projects)}")
             async with cluster.client() as client:
                 await _import_secrets(listing, step, cluster, client, engine, clock)
                 migrator = Migrator(swarm, client, context, clock, timeout_s)
-                pause_s = await migrator.move(step)
-            yield MovedStep(projects, pause_s)
+                pause_s = await migrator.migrate_step(step)
+            yield CompletedMigrationStep(projects, pause_s)
     finally:
         await cluster.close()
 
@@ -202,7 +212,7 @@ async def _check_nodes_support_port_takeover(client: Client) -> None:
 async def _import_secrets(
     listing: SwarmSnapshot,
     step: Sequence[StackMigration],
-    cluster: Cluster,
+    cluster: CachedCluster,
     client: Client,
     engine: EngineClient,
     clock: Clock,
@@ -210,9 +220,11 @@ async def _import_secrets(
     """Give the cluster the secrets that a step needs and that it has not yet."""
     from dray.cli.swarm.secrets import extract_secrets
 
-    existing = known_names(stored.spec for stored in await cluster.projects(client))["secrets"]
+    existing = index_resource_names(stored.spec for stored in await cluster.fetch_projects(client))[
+        "secrets"
+    ]
     needed = {name for stack in step for name in stack.secrets} - existing.keys()
-    listed = [secret for secret in listing.secrets if entry_name(secret) in needed]
+    listed = [secret for secret in listing.secrets if get_resource_name(secret) in needed]
     if not listed:
         return
     contents = await extract_secrets(engine, clock, listed)

@@ -13,10 +13,10 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dray.access.registry_logins import credentials_of
-from dray.cli.rollout.progress import Outcome, Progress
+from dray.access.registry_logins import read_registry_credentials
+from dray.cli.rollout.progress import RolloutTracker, WaitOutcome
 from dray.cli.swarm.core.file_checks import find_file_problems
-from dray.cli.swarm.core.plan import MigrationStrategy, Plan, StackMigration
+from dray.cli.swarm.core.plan import MigrationPlan, MigrationStrategy, StackMigration
 from dray.cli.swarm.output_directory import freeze_stack_files, load_stack
 from dray.cli.wait.converged import wait_for_outcome
 from dray.cli.wait.removed import wait_until_project_gone
@@ -67,15 +67,15 @@ class Migrator:
         self._clock = clock
         self._timeout_s = timeout_s
 
-    async def prepare(self, plan: Plan) -> None:
+    async def copy_node_settings(self, plan: MigrationPlan) -> None:
         """Give dray's nodes the labels and the availability that they have in the Swarm."""
-        for node in plan.machines:
+        for node in plan.swarm_nodes:
             if node.is_joined and (node.labels or node.availability):
                 await self._client.update_node(
                     node.name, labels=node.labels, availability=node.availability
                 )
 
-    async def move(self, step: Sequence[StackMigration]) -> float:
+    async def migrate_step(self, step: Sequence[StackMigration]) -> float:
         """Move the stacks of one step.
 
         Returns:
@@ -124,7 +124,7 @@ class Migrator:
         awaited = [
             service.name
             for service in stack.services
-            if service.move is not MigrationStrategy.ENDED
+            if service.strategy is not MigrationStrategy.ENDED
         ]
         problems = find_file_problems(loaded, stack.project, awaited)
         if problems or not isinstance(loaded, Loaded):  # it was changed while others moved
@@ -141,7 +141,9 @@ class Migrator:
             for service in project.services
         }
         environment = dict(self._context.settings.environment)
-        return await asyncio.to_thread(credentials_of, registries, environment, self._context.warn)
+        return await asyncio.to_thread(
+            read_registry_credentials, registries, environment, self._context.warn
+        )
 
     async def _check_placeable(
         self, project: ProjectSpec, credentials: Mapping[str, bytes]
@@ -219,7 +221,7 @@ class Migrator:
                 for service in reply.services
                 if service.kind not in (ChangeKind.REMOVED, ChangeKind.KEPT)
             }
-            applied.append((project.name, Progress(wanted)))
+            applied.append((project.name, RolloutTracker(wanted)))
         running_since_s = 0.0
         for name, progress in applied:
             project_awaited = {service for project, service in awaited if project == name}
@@ -229,7 +231,7 @@ class Migrator:
         return running_since_s
 
     async def _wait_until_converged(
-        self, project: str, progress: Progress, awaited: set[str]
+        self, project: str, progress: RolloutTracker, awaited: set[str]
     ) -> float:
         """Wait for one project; return when all of the awaited services first ran."""
         from dray.cli.console.progress import progress_display
@@ -247,7 +249,7 @@ class Migrator:
             if (
                 watched
                 and not ran_s
-                and all(0 < standing.desired <= standing.done for standing in watched)
+                and all(0 < standing.desired_slots <= standing.ready_slots for standing in watched)
             ):
                 ran_s = self._clock.monotonic_s()
 
@@ -256,12 +258,12 @@ class Migrator:
                 with progress_display(self._context, progress) as show:
                     outcome = await wait_for_outcome(self._client, project, progress, note)
         except TimeoutError:
-            reason = "; ".join(progress.problems())
+            reason = "; ".join(progress.problem_lines())
             raise DeadlineExceeded(
                 f"{project} is still not running after {self._timeout_s:g} s: {reason}"
             ) from None
-        if outcome is not Outcome.CONVERGED:
-            reason = "; ".join((*progress.failures(), *progress.problems()))
+        if outcome is not WaitOutcome.CONVERGED:
+            reason = "; ".join((*progress.rollout_failure_messages(), *progress.problem_lines()))
             raise FailedPrecondition(f"{project} is not running: {reason}")
         return ran_s
 
@@ -354,7 +356,7 @@ def _exclude_zero_replica_services(
 ) -> set[tuple[str, str]]:
     """Return the given services except those scaled to 0."""
     idle = {
-        (s.project, service.name) for s in step for service in s.services if service.count == "0"
+        (s.project, service.name) for s in step for service in s.services if service.replicas == "0"
     }
     return set(services) - idle
 
@@ -367,5 +369,5 @@ def _services_by_strategy(
         (stack.project, service.name): service.swarm_id
         for stack in step
         for service in stack.services
-        if service.move is move
+        if service.strategy is move
     }

@@ -9,32 +9,32 @@ from pathlib import Path
 from typing import Any, Final
 
 from dray.cli.swarm.core.compose_files import StackFiles
-from dray.cli.swarm.core.plan import Plan
+from dray.cli.swarm.core.plan import MigrationPlan
 from dray.compose import Loaded, LoadRequest, Rejected, load
-from dray.compose.canonical.yaml_output import yaml_text
+from dray.compose.canonical.yaml_output import dump_config_yaml
 from dray.errors import FailedPrecondition
 from dray.files import DiskFiles
 from dray.model import string_map
 from dray.utils.atomic_files import write_file
 
 __all__ = [
-    "COMPOSE_NAME",
+    "COMPOSE_FILE_NAME",
     "freeze_stack_files",
-    "is_changed",
+    "is_edited_by_user",
     "load_stack",
-    "read_digests",
+    "read_generated_file_digests",
     "write_plan",
     "write_stack",
 ]
 
-COMPOSE_NAME: Final = "compose.yaml"
+COMPOSE_FILE_NAME: Final = "compose.yaml"
 _PLAN_FILE_NAME: Final = "plan.json"
 _DIGESTS_KEY: Final = "files"  # in the plan: SHA-256 of each file as it was written, by its path
 _PROJECT_NAME_VARIABLE: Final = "COMPOSE_PROJECT_NAME"
 _DIRECTORY_MODE: Final = 0o700  # variables often hold passwords
 
 
-def read_digests(directory: Path) -> dict[str, str]:
+def read_generated_file_digests(directory: Path) -> dict[str, str]:
     """Return the digests of the generated files; files written by the user have none."""
     digests = _read_plan_file(directory).get(_DIGESTS_KEY)
     return dict(digests) if isinstance(digests, dict) else {}
@@ -52,12 +52,12 @@ def _sha256_hex(content: bytes) -> str:
     return hashlib.sha256(content).hexdigest()
 
 
-def is_changed(directory: Path, project: str, digests: Mapping[str, str]) -> bool:
+def is_edited_by_user(directory: Path, project: str, digests: Mapping[str, str]) -> bool:
     """Return whether the user has written or edited a stack's Compose file."""
-    path = directory / project / COMPOSE_NAME
+    path = directory / project / COMPOSE_FILE_NAME
     if not path.is_file():
         return False
-    return digests.get(f"{project}/{COMPOSE_NAME}") != _sha256_hex(path.read_bytes())
+    return digests.get(f"{project}/{COMPOSE_FILE_NAME}") != _sha256_hex(path.read_bytes())
 
 
 def write_stack(
@@ -78,7 +78,10 @@ def write_stack(
         DrayError: The files cannot be written.
     """
     stack_directory = directory / project
-    contents = {COMPOSE_NAME: yaml_text(files.compose).encode(), **files.configs}
+    contents = {
+        COMPOSE_FILE_NAME: dump_config_yaml(files.compose_file).encode(),
+        **files.config_contents_by_path,
+    }
     kept = []
     for name, content in contents.items():
         path = stack_directory / name
@@ -105,7 +108,7 @@ def load_stack(file: Path, environment: Mapping[str, str]) -> Loaded | Rejected:
     return load(request, DiskFiles())
 
 
-def write_plan(directory: Path, plan: Plan, digests: Mapping[str, str]) -> None:
+def write_plan(directory: Path, plan: MigrationPlan, digests: Mapping[str, str]) -> None:
     """Write the plan beside the stacks, with the digests of their files.
 
     Raises:
@@ -131,7 +134,7 @@ def freeze_stack_files(file: Path) -> None:
     directory, project = file.parent.parent, file.parent.name
     digests = {
         key: digest
-        for key, digest in read_digests(directory).items()
+        for key, digest in read_generated_file_digests(directory).items()
         if not key.startswith(f"{project}/")
     }
     if plan := _read_plan_file(directory):

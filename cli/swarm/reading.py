@@ -6,8 +6,8 @@ import asyncio
 from pathlib import Path
 from typing import Final
 
-from dray.cli.swarm.core.listing import SwarmSnapshot
-from dray.cli.swarm.core.suspension import is_suspended, original_service, saved_data_nodes
+from dray.cli.swarm.core.snapshot import SwarmSnapshot
+from dray.cli.swarm.core.suspension import get_saved_data_nodes, is_suspended, restore_original_spec
 from dray.cli.swarm.engine_calls import call_swarm
 from dray.docker_api.core.requests import get_object, get_objects, get_string
 from dray.docker_api.core.values import Json
@@ -35,11 +35,11 @@ async def read_swarm(engine: EngineClient) -> SwarmSnapshot:
     networks = await _fetch_networks(engine, services)
     return SwarmSnapshot(
         services=tuple(
-            _replace_predefined_network_ids(original_service(service), networks)
+            _replace_predefined_network_ids(restore_original_spec(service), networks)
             for service in services
         ),
-        held={
-            get_string(service, "ID"): saved_data_nodes(service)
+        data_nodes_by_suspended_service={
+            get_string(service, "ID"): get_saved_data_nodes(service)
             for service in services
             if is_suspended(service)
         },

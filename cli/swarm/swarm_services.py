@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any, Final
 
-from dray.cli.swarm.core.local_data import data_constraints, find_service_data
-from dray.cli.swarm.core.suspension import is_suspended, original_service, stopped_spec
+from dray.cli.swarm.core.local_data import build_data_constraints, find_service_data
+from dray.cli.swarm.core.suspension import build_suspended_spec, is_suspended, restore_original_spec
 from dray.cli.swarm.engine_calls import call_swarm, list_tasks
 from dray.cli.swarm.reading import read_swarm
 from dray.clock import Clock
@@ -41,10 +41,10 @@ class SwarmServices:
         listing = await read_swarm(self._engine)
         for service in await self._fetch_services(services):
             if not is_suspended(service):
-                homes = find_service_data(service, listing).homes
-                pins = data_constraints(service, listing)
+                homes = find_service_data(service, listing).node_ids
+                pins = build_data_constraints(service, listing)
                 await self._update_service(
-                    service, stopped_spec(get_object(service, "Spec"), homes, pins)
+                    service, build_suspended_spec(get_object(service, "Spec"), homes, pins)
                 )
         await self._wait_until_stopped(services)
 
@@ -52,7 +52,9 @@ class SwarmServices:
         """Restore stopped services to their saved specs."""
         for service in await self._fetch_services(services):
             if is_suspended(service):
-                await self._update_service(service, get_object(original_service(service), "Spec"))
+                await self._update_service(
+                    service, get_object(restore_original_spec(service), "Spec")
+                )
 
     async def remove(self, services: Collection[str]) -> None:
         """Remove services, and wait until their tasks have stopped.

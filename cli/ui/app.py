@@ -19,25 +19,25 @@ from textual.widget import Widget
 from dray.cli.ui.apply_changes import apply_change, preview_change
 from dray.cli.ui.core.effects import (
     ApplyChange,
-    Copy,
+    CopyToClipboard,
     Effect,
+    OpenShell,
     PreviewChange,
     Quit,
-    RunCommand,
-    Save,
-    Shell,
+    RunDrayCommand,
+    SaveToFile,
 )
 from dray.cli.ui.core.frame import render_frame
 from dray.cli.ui.core.spans import TONE_STYLES, Line
 from dray.cli.ui.core.state import Explanation
 from dray.cli.ui.core.usage import SAMPLE_INTERVAL_S
-from dray.cli.ui.sources import Sources, fetch_explanation, load_page
+from dray.cli.ui.sources import PageDataSources, fetch_explanation, load_page
 from dray.clock import Clock, SystemClock
 from dray.errors import DrayError
 from dray.views import ExecStart
 
 if TYPE_CHECKING:
-    from dray.cli.ui.core.changes import Change, Confirmation
+    from dray.cli.ui.core.changes import ClusterChange, Confirmation
     from dray.cli.ui.core.pages import Page
     from dray.cli.ui.core.session import Session
     from dray.client import Client
@@ -48,9 +48,9 @@ __all__ = ["ClusterApp"]
 REFRESH_INTERVAL_S: Final = 0.5  # for cluster changes; keys redraw immediately
 REDRAW_DELAY_S: Final = 0.05
 EXPLANATION_TTL_S: Final = 5.0  # an explanation is cached this long
-WHEEL_ROWS: Final = 3
+MOUSE_WHEEL_ROWS: Final = 3
 SHELL_COMMAND: Final = ("sh", "-c", "command -v bash >/dev/null && exec bash; exec sh")
-EXEC_FAILED_STATUS: Final = 126  # this status or higher: the engine could not run it
+EXEC_FAILED_STATUS_MIN: Final = 126  # this status or higher: the engine could not run it
 
 _STYLE_BY_TONE: Final = {tone: Style.parse(look) for tone, look in TONE_STYLES.items()}
 _SELECTED_ROW_STYLE: Final = Style(reverse=True)
@@ -80,15 +80,15 @@ class Canvas(Widget, can_focus=True):
         """Show a session; `perform` receives the effects of keys and clicks."""
         super().__init__()
         self._session = session
-        self._perform = perform
+        self._perform_effect = perform
         self._clock = clock
         self._styles = _STYLE_BY_TONE if is_color else _COLORLESS_STYLE_BY_TONE
         self.lines: list[Line] = []
-        self._is_waiting = False
+        self._is_redraw_scheduled = False
 
     def draw(self) -> None:
         """Show the session as it is now."""
-        self._is_waiting = False
+        self._is_redraw_scheduled = False
         width, height = self.size
         if not width or not height:
             return
@@ -105,10 +105,10 @@ class Canvas(Widget, can_focus=True):
         if changed:
             self.refresh(*changed)
 
-    def draw_soon(self) -> None:
+    def schedule_redraw(self) -> None:
         """Schedule a redraw, so that a burst of updates is drawn once."""
-        if not self._is_waiting:
-            self._is_waiting = True
+        if not self._is_redraw_scheduled:
+            self._is_redraw_scheduled = True
             self.set_timer(REDRAW_DELAY_S, self.draw)
 
     def render_line(self, y: int) -> Strip:
@@ -119,7 +119,10 @@ class Canvas(Widget, can_focus=True):
         line, styles = self.lines[y], self._styles
         segments = [
             Segment(
-                text, styles[tone] + _SELECTED_ROW_STYLE if at < line.selected else styles[tone]
+                text,
+                styles[tone] + _SELECTED_ROW_STYLE
+                if at < line.highlighted_span_count
+                else styles[tone],
             )
             for at, (text, tone, _) in enumerate(line.spans)
             if text
@@ -132,28 +135,30 @@ class Canvas(Widget, can_focus=True):
         event.prevent_default()
         character = event.character or ""
         is_visible = character.isprintable() and bool(character.strip())
-        self._do(self._session.press(character if is_visible else event.key))
+        self._perform_and_redraw(self._session.handle_key(character if is_visible else event.key))
 
     def on_paste(self, event: events.Paste) -> None:
         """Pass on what is pasted."""
         event.stop()  # the app would give it back to the widget
-        self._session.paste(event.text)
+        self._session.handle_paste(event.text)
         self.draw()
 
     def on_click(self, event: events.Click) -> None:
         """Pass on where the mouse was pressed."""
         if event.y < len(self.lines):
             line = self.lines[event.y]
-            self._do(self._session.click(line, event.x, is_double=event.chain == 2))
+            self._perform_and_redraw(
+                self._session.handle_click(line, event.x, is_double=event.chain == 2)
+            )
 
     def on_mouse_scroll_down(self) -> None:
         """Scroll down."""
-        self._session.page.move(WHEEL_ROWS)
+        self._session.page.scroll(MOUSE_WHEEL_ROWS)
         self.draw()
 
     def on_mouse_scroll_up(self) -> None:
         """Scroll up."""
-        self._session.page.move(-WHEEL_ROWS)
+        self._session.page.scroll(-MOUSE_WHEEL_ROWS)
         self.draw()
 
     def on_resize(self) -> None:
@@ -161,8 +166,8 @@ class Canvas(Widget, can_focus=True):
         self.lines = []
         self.draw()
 
-    def _do(self, effect: Effect | None) -> None:
-        self._perform(effect)
+    def _perform_and_redraw(self, effect: Effect | None) -> None:
+        self._perform_effect(effect)
         self.draw()
 
 
@@ -201,13 +206,13 @@ class ClusterApp(App[None]):
         super().__init__(ansi_color=True)
         self._session = session
         self._client = client
-        self._news = news
-        self._access = access
-        self._begins = begins
+        self._cluster_follower = news
+        self._connection_flags = access
+        self._before_start = begins
         self._clock = clock or SystemClock()
-        self.canvas = Canvas(session, self._perform, is_color=is_color, clock=self._clock)
-        self._drawn = -1  # version of the cluster
-        self._filled: tuple[Page, int] | None = None
+        self.canvas = Canvas(session, self._perform_effect, is_color=is_color, clock=self._clock)
+        self._drawn_cluster_version = -1  # version of the cluster
+        self._loaded_page_and_reload_count: tuple[Page, int] | None = None
 
     def compose(self) -> ComposeResult:
         """Yield the only widget."""
@@ -215,45 +220,45 @@ class ClusterApp(App[None]):
 
     def on_load(self) -> None:
         """Let the splash screen restore the terminal before Textual takes it over."""
-        if self._begins is not None:
-            self._begins()
+        if self._before_start is not None:
+            self._before_start()
 
     def on_mount(self) -> None:
         """Start the refresh and sampling timers."""
         self.canvas.focus()
-        self.set_interval(REFRESH_INTERVAL_S, self.show_updates)
-        self.set_interval(SAMPLE_INTERVAL_S, self._session.sample)
-        self.show_updates()
+        self.set_interval(REFRESH_INTERVAL_S, self.refresh_from_cluster)
+        self.set_interval(SAMPLE_INTERVAL_S, self._session.record_usage_sample)
+        self.refresh_from_cluster()
 
-    def show_updates(self) -> None:
+    def refresh_from_cluster(self) -> None:
         """Redraw with the latest cluster state; ages change even without updates."""
-        if self._news is not None and self._news.done():
+        if self._cluster_follower is not None and self._cluster_follower.done():
             self.exit()
-        version = self._session.cluster.version
-        if version != self._drawn:
-            self._drawn = version
+        version = self._session.cluster.change_counter
+        if version != self._drawn_cluster_version:
+            self._drawn_cluster_version = version
             self._session.refresh()
-        self._fill()
-        self._explain()
+        self._load_page_if_needed()
+        self._fetch_explanation_if_needed()
         self.canvas.draw()
 
-    def _fill(self) -> None:
+    def _load_page_if_needed(self) -> None:
         """Load the content of a page that was just opened or invalidated."""
         page = self._session.page
-        if self._filled == (page, page.reload_count):
+        if self._loaded_page_and_reload_count == (page, page.reload_count):
             return
-        self._filled = (page, page.reload_count)
-        page.problem = ""
-        sources = Sources(self._client, self._session.cluster, self._clock)
-        work = load_page(page, sources, self.canvas.draw_soon)
-        self._begin(work, group="page", page=page)
+        self._loaded_page_and_reload_count = (page, page.reload_count)
+        page.load_error = ""
+        sources = PageDataSources(self._client, self._session.cluster, self._clock)
+        work = load_page(page, sources, self.canvas.schedule_redraw)
+        self._run_in_background(work, group="page", page=page)
 
-    def _explain(self) -> None:
+    def _fetch_explanation_if_needed(self) -> None:
         """Fetch the explanation for the selected service if it is unhealthy."""
         session, now_s = self._session, self._clock.unix_s()
         service, cached = session.service_to_explain(), session.explanation
         if service is None or (
-            cached.service == service and now_s - cached.asked_s < EXPLANATION_TTL_S
+            cached.service == service and now_s - cached.fetched_unix_s < EXPLANATION_TTL_S
         ):
             return
         lines = cached.lines if cached.service == service else ()
@@ -264,30 +269,33 @@ class ClusterApp(App[None]):
                 explanation = await fetch_explanation(service, self._client)
                 session.explanation = Explanation(service, explanation, now_s)
 
-        self._begin(ask(), group="explanation")
+        self._run_in_background(ask(), group="explanation")
 
-    def _perform(self, effect: Effect | None) -> None:
+    def _perform_effect(self, effect: Effect | None) -> None:
         """Perform an effect."""
         match effect:
             case None:
-                self._fill()
+                self._load_page_if_needed()
             case Quit():
                 self.exit()
-            case Copy(text, what):
+            case CopyToClipboard(text, what):
                 self.copy_to_clipboard(text)
-                self._session.tell(f"Copied {what}")
-            case Save(path, text):
-                self._begin(self._save(path, text), group="effect")
+                self._session.show_status(f"Copied {what}")
+            case SaveToFile(path, text):
+                self._run_in_background(self._save_to_file(path, text), group="effect")
             case PreviewChange(change):
-                self._begin(self._ask(change, self._session.presses), group="effect")
+                self._run_in_background(
+                    self._preview_and_confirm(change, self._session.input_event_count),
+                    group="effect",
+                )
             case ApplyChange(question):
-                self._begin(self._carry_out(question), group="change")
-            case Shell(target, name):
-                self._begin(self._shell(target, name), group="effect")
-            case RunCommand(arguments):
-                self._begin(self._run(arguments), group="effect")
+                self._run_in_background(self._apply_confirmed_change(question), group="change")
+            case OpenShell(target, name):
+                self._run_in_background(self._open_container_shell(target, name), group="effect")
+            case RunDrayCommand(arguments):
+                self._run_in_background(self._run_dray_command(arguments), group="effect")
 
-    def _begin(
+    def _run_in_background(
         self, work: Coroutine[Any, Any, None], *, group: str, page: Page | None = None
     ) -> None:
         """Run work in the background; show a failure on `page` if given, else in the footer.
@@ -301,37 +309,37 @@ class ClusterApp(App[None]):
                 await work
             except DrayError as error:
                 if page is not None:
-                    page.problem = str(error)
+                    page.load_error = str(error)
                 else:
-                    self._session.tell(str(error), is_bad=True)
+                    self._session.show_status(str(error), is_bad=True)
             self.canvas.draw()
 
         self.run_worker(run(), group=group, exclusive=group != "change")
 
-    async def _ask(self, change: Change, presses: int) -> None:
+    async def _preview_and_confirm(self, change: ClusterChange, presses: int) -> None:
         session = self._session
-        session.tell("Asking the cluster what would change …")
-        session.ask(
-            await preview_change(change, self._client, session.cluster.shown.services), presses
+        session.show_status("Asking the cluster what would change …")
+        session.show_confirmation(
+            await preview_change(change, self._client, session.cluster.displayed.services), presses
         )
 
-    async def _carry_out(self, question: Confirmation) -> None:
+    async def _apply_confirmed_change(self, question: Confirmation) -> None:
         await apply_change(question.change, self._client)
-        self._session.tell(question.done)
+        self._session.show_status(question.success_message)
         self._session.page.reload_count += 1
-        self._fill()
+        self._load_page_if_needed()
 
-    async def _save(self, path: str, text: str) -> None:
+    async def _save_to_file(self, path: str, text: str) -> None:
         try:
             await asyncio.to_thread(_write_new_file, path, text)
         except OSError as error:
-            self._session.tell(f"{path}: {error.strerror}", is_bad=True)
+            self._session.show_status(f"{path}: {error.strerror}", is_bad=True)
         except RuntimeError as error:  # "~name" of an unknown user
-            self._session.tell(f"{path}: {error}", is_bad=True)
+            self._session.show_status(f"{path}: {error}", is_bad=True)
         else:
-            self._session.tell(f"Wrote {path}")
+            self._session.show_status(f"Wrote {path}")
 
-    async def _shell(self, target: TaskTarget, name: str) -> None:
+    async def _open_container_shell(self, target: TaskTarget, name: str) -> None:
         """Suspend the TUI and run a shell in a container until it exits."""
         from dray.cli.console.terminal import run_attached, terminal_size
 
@@ -343,16 +351,16 @@ class ClusterApp(App[None]):
             except DrayError as error:  # the TUI must resume
                 note = str(error)
             else:
-                note = "" if status < EXEC_FAILED_STATUS else f"{name}: its image has no shell"
+                note = "" if status < EXEC_FAILED_STATUS_MIN else f"{name}: its image has no shell"
         if note:
-            self._session.tell(note, is_bad=True)
+            self._session.show_status(note, is_bad=True)
 
-    async def _run(self, arguments: Sequence[str]) -> None:
+    async def _run_dray_command(self, arguments: Sequence[str]) -> None:
         """Suspend the TUI and run a dray command, until the user has read its output."""
         from dray.cli.console.subcommand import run_in_terminal
 
         with self.suspend(), self.batch_update():
-            await run_in_terminal(arguments, self._access)
+            await run_in_terminal(arguments, self._connection_flags)
         self._session.page.reload_count += 1
 
 

@@ -8,35 +8,35 @@ from itertools import groupby
 from typing import TYPE_CHECKING
 
 from dray.cli.commands.down import remove_services
-from dray.cli.storage.core import PlacedVolume, plan_prune, volume_display_name
+from dray.cli.storage.core import NodeVolume, plan_prune, volume_display_name
 from dray.cli.storage.inventory import fetch_inventory
-from dray.cli.storage.pruning import needed_images, remove_unused
+from dray.cli.storage.pruning import execute_prune_plans, fetch_needed_images
 from dray.cli.ui.core.changes import (
-    Change,
+    ClusterChange,
     Confirmation,
-    Remove,
     RemoveImages,
+    RemoveServices,
     RemoveVolumes,
-    Restart,
-    Revert,
+    RestartServices,
+    RevertService,
     RunJob,
-    Scale,
+    ScaleServices,
     SetAvailability,
-    Start,
-    images_question,
-    node_question,
-    remove_question,
-    restart_question,
-    revert_question,
-    run_question,
-    scale_question,
-    start_question,
-    volumes_question,
+    StartServices,
+    availability_confirmation,
+    remove_images_confirmation,
+    remove_services_confirmation,
+    remove_volumes_confirmation,
+    restart_confirmation,
+    revert_confirmation,
+    run_job_confirmation,
+    scale_confirmation,
+    start_confirmation,
 )
 from dray.cli.ui.core.usage import service_key
 from dray.cli.wait.drained import predict_drain_problems
 from dray.client import Write
-from dray.cluster.revisions import has_served
+from dray.cluster.revisions import may_have_served_traffic
 from dray.errors import FailedPrecondition
 from dray.model import Availability
 from dray.views import StorageRemoval
@@ -53,7 +53,7 @@ _DRY_RUN = Write(dry_run=True)
 
 
 async def preview_change(
-    change: Change, client: Client, services: Mapping[str, Service]
+    change: ClusterChange, client: Client, services: Mapping[str, Service]
 ) -> Confirmation:
     """Dry-run a change, and return the confirmation prompt that describes its effect.
 
@@ -66,24 +66,26 @@ async def preview_change(
         DrayError: It would be refused, for example because the user's role does not allow it.
     """
     match change:
-        case Scale():
+        case ScaleServices():
             scaled = await client.scale_services(
                 change.project, _replicas_by_service(change), _DRY_RUN
             )
-            return scale_question(change, scaled.actions, services)
-        case Restart():
+            return scale_confirmation(change, scaled.actions, services)
+        case RestartServices():
             for project, names in _group_services_by_project(change):
                 await client.restart_services(project, names, _DRY_RUN)
-            return restart_question(change, services)
-        case Revert(service, revision):
+            return restart_confirmation(change, services)
+        case RevertService(service, revision):
             reply = await client.revert_service(
                 service.project, service.service, revision, _DRY_RUN
             )
             kept = (await client.list_revisions(service.project, service.service)).revisions
             is_proven = all(
-                has_served(record, kept) for record in kept if record.revision == revision
+                may_have_served_traffic(record, kept)
+                for record in kept
+                if record.revision == revision
             )
-            return revert_question(change, reply.service, is_proven=is_proven)
+            return revert_confirmation(change, reply.service, is_proven=is_proven)
         case SetAvailability(nodes, wanted):
             actions: list[PlannedAction] = []
             staying: list[str] = []
@@ -91,8 +93,8 @@ async def preview_change(
                 actions += (await client.update_node(node, _DRY_RUN, availability=wanted)).actions
                 if wanted is Availability.DRAIN:
                     staying += await predict_drain_problems(client, node)
-            return node_question(change, actions, [text for text in staying if text])
-        case Start():
+            return availability_confirmation(change, actions, [text for text in staying if text])
+        case StartServices():
             stopped = tuple(
                 name for name in change.services if _is_stopped(change.project, name, services)
             )
@@ -105,50 +107,50 @@ async def preview_change(
             await client.scale_services(
                 change.project, _start_replicas_by_service(resolved), _DRY_RUN
             )
-            return start_question(resolved)
+            return start_confirmation(resolved)
         case RunJob(service):
             await client.run_service(service.project, service.service, write=_DRY_RUN)
-            return run_question(change)
-        case Remove():
+            return run_job_confirmation(change)
+        case RemoveServices():
             await _remove_project_or_services(change, client, _DRY_RUN)
-            return remove_question(change, services)
+            return remove_services_confirmation(change, services)
         case RemoveImages():
-            return images_question(await _resolve_unused_images(change, client))
+            return remove_images_confirmation(await _resolve_unused_images(change, client))
         case RemoveVolumes():
-            return volumes_question(await _check_volumes_unused(change, client))
+            return remove_volumes_confirmation(await _check_volumes_unused(change, client))
 
 
-async def apply_change(change: Change, client: Client) -> None:
+async def apply_change(change: ClusterChange, client: Client) -> None:
     """Apply a change.
 
     Raises:
         DrayError: It was refused; of several nodes or projects the earlier ones are changed.
     """
     match change:
-        case Scale():
+        case ScaleServices():
             await client.scale_services(change.project, _replicas_by_service(change))
-        case Restart():
+        case RestartServices():
             for project, names in _group_services_by_project(change):
                 await client.restart_services(project, names)
-        case Revert(service, revision):
+        case RevertService(service, revision):
             await client.revert_service(service.project, service.service, revision)
         case SetAvailability(nodes, wanted):
             for node in nodes:
                 await client.update_node(node, availability=wanted)
-        case Start():
+        case StartServices():
             await client.scale_services(change.project, _start_replicas_by_service(change))
         case RunJob(service):
             await client.run_service(service.project, service.service)
-        case Remove():
+        case RemoveServices():
             await _remove_project_or_services(change, client, Write())
         case RemoveImages():
-            if problems := await remove_unused(client, change.prunes):
+            if problems := await execute_prune_plans(client, change.prune_plans):
                 raise FailedPrecondition("; ".join(problems))
         case RemoveVolumes():
             await _remove_volumes(change, client)
 
 
-def _replicas_by_service(change: Scale) -> dict[str, int]:
+def _replicas_by_service(change: ScaleServices) -> dict[str, int]:
     return dict.fromkeys(change.services, change.replicas)
 
 
@@ -157,7 +159,7 @@ def _is_stopped(project: str, name: str, services: Mapping[str, Service]) -> boo
     return service is None or service.record.spec.mode.is_off
 
 
-def _start_replicas_by_service(change: Start) -> dict[str, int]:
+def _start_replicas_by_service(change: StartServices) -> dict[str, int]:
     return dict(zip(change.services, change.replicas, strict=True))
 
 
@@ -169,7 +171,7 @@ async def _last_nonzero_replica_count(client: Client, project: str, service: str
     )
 
 
-async def _remove_project_or_services(change: Remove, client: Client, write: Write) -> None:
+async def _remove_project_or_services(change: RemoveServices, client: Client, write: Write) -> None:
     if change.services:
         await remove_services(client, change.project, change.services, write)
     else:
@@ -183,10 +185,10 @@ async def _resolve_unused_images(change: RemoveImages, client: Client) -> Remove
         FailedPrecondition: There are none.
     """
     inventory, needed = await asyncio.gather(
-        fetch_inventory(client, with_sizes=True), needed_images(client)
+        fetch_inventory(client, with_sizes=True), fetch_needed_images(client)
     )
-    prunes = plan_prune(inventory.nodes, needed, is_all=True)
-    if chosen := set(change.images):
+    prunes = plan_prune(inventory.storage_by_node, needed, is_all=True)
+    if chosen := set(change.image_ids):
         prunes = [
             replace(prune, images=images, cache_bytes=0)
             for prune in prunes
@@ -194,9 +196,9 @@ async def _resolve_unused_images(change: RemoveImages, client: Client) -> Remove
         ]
     if not prunes:
         kept = "containers, services or kept revisions need it"
-        raise FailedPrecondition(kept if change.images else "there is nothing to remove")
+        raise FailedPrecondition(kept if change.image_ids else "there is nothing to remove")
     await _check_removal_permitted(client, prunes[0].node)
-    return replace(change, prunes=tuple(prunes))
+    return replace(change, prune_plans=tuple(prunes))
 
 
 async def _check_volumes_unused(change: RemoveVolumes, client: Client) -> RemoveVolumes:
@@ -211,7 +213,7 @@ async def _check_volumes_unused(change: RemoveVolumes, client: Client) -> Remove
     )
     known = {
         (node, volume.name): volume
-        for node, storage in inventory.nodes.items()
+        for node, storage in inventory.storage_by_node.items()
         for volume in storage.volumes
     }
     volumes = []
@@ -224,7 +226,7 @@ async def _check_volumes_unused(change: RemoveVolumes, client: Client) -> Remove
             raise FailedPrecondition(
                 f"{users} uses {volume_display_name(volume)} on {node}: stop it first"
             )
-        volumes.append(PlacedVolume(node, volume))
+        volumes.append(NodeVolume(node, volume))
     return RemoveVolumes(tuple(volumes))
 
 
@@ -253,7 +255,7 @@ async def _remove_volumes(change: RemoveVolumes, client: Client) -> None:
         raise FailedPrecondition("; ".join(problems))
 
 
-def _group_services_by_project(change: Restart) -> list[tuple[str, list[str]]]:
+def _group_services_by_project(change: RestartServices) -> list[tuple[str, list[str]]]:
     keys = sorted(change.services)
     return [
         (project, [service.service for service in services])

@@ -39,6 +39,6 @@ async def follow_cluster(
     async for reply in client.watch(
         kinds, project, with_usage=True, is_patient=True, with_environment=False, on_break=lose
     ):
-        cluster.take(reply, clock.unix_s())
+        cluster.apply_response(reply, clock.unix_s())
         if told is not None:
             told()

@@ -10,12 +10,12 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dray.cli.command_line.arguments import parse_past_time
-from dray.cli.log_stream import log_replies
-from dray.cli.storage.core import images_by_name, volumes_of
+from dray.cli.log_stream import stream_logs_with_resume
+from dray.cli.storage.core import group_images_by_tag, list_node_volumes
 from dray.cli.storage.inventory import StorageInventory, fetch_inventory
 from dray.cli.ui.core.graphs import GraphPage
 from dray.cli.ui.core.lists import (
-    Entry,
+    ListRow,
     image_entries,
     secrets_table,
     task_matches_page,
@@ -28,7 +28,7 @@ from dray.cli.views.changes import DiffView
 from dray.cli.views.details import ExplainView
 from dray.cli.views.ingress import IngressView
 from dray.cli.views.lists import HistoryView
-from dray.cli.views.log_lines import LineDecoder
+from dray.cli.views.log_lines import LogLineDecoder
 from dray.cli.views.tables import Table
 from dray.cli.views.text import format_timestamp
 from dray.errors import (
@@ -48,21 +48,21 @@ if TYPE_CHECKING:
     from dray.model import Event, ProjectSpec, ServiceKey
     from dray.views import UsageHistory
 
-__all__ = ["Sources", "fetch_explanation", "load_page"]
+__all__ = ["PageDataSources", "fetch_explanation", "load_page"]
 
 EVENTS_MAX: Final = 2_000  # the newest
-JOBS_REFRESH_S: Final = 3.0
-ROUTES_REFRESH_S: Final = 5.0
-STORAGE_REFRESH_S: Final = 15.0  # each refresh queries every node
-GRAPHS_REFRESH_S: Final = 10.0
+JOBS_REFRESH_INTERVAL_S: Final = 3.0
+ROUTES_REFRESH_INTERVAL_S: Final = 5.0
+STORAGE_REFRESH_INTERVAL_S: Final = 15.0  # each refresh queries every node
+GRAPHS_REFRESH_INTERVAL_S: Final = 10.0
 CONCURRENT_REQUESTS_MAX: Final = 16  # projects or nodes
-NODES_MAX: Final = 32  # other nodes queried, which may have run it earlier
+EXTRA_NODES_QUERIED_MAX: Final = 32  # other nodes queried, which may have run it earlier
 INITIAL_LOG_LINES: Final = 200  # of each task
-LOG_LINES_EXPLAINED: Final = 20
+LOG_LINES_ON_EXPLAIN_PAGE: Final = 20
 LOG_LINES_IN_DETAILS: Final = 5
 
 
-class Sources(NamedTuple):
+class PageDataSources(NamedTuple):
     """Where pages get their content from: the cluster, what is known of it, and the wall clock."""
 
     client: Client
@@ -70,7 +70,7 @@ class Sources(NamedTuple):
     clock: Clock
 
 
-async def load_page(page: Page, sources: Sources, changed: Callable[[], None]) -> None:
+async def load_page(page: Page, sources: PageDataSources, changed: Callable[[], None]) -> None:
     """Load a page's content, and keep updating it if it can change.
 
     Args:
@@ -81,7 +81,7 @@ async def load_page(page: Page, sources: Sources, changed: Callable[[], None]) -
     Raises:
         DrayError: It was refused, or the cluster is away.
     """
-    location, client = page.place, sources.client
+    location, client = page.location, sources.client
     if isinstance(page, TextPage):
         if location.kind is PageKind.LOGS:
             page.clear()
@@ -89,12 +89,12 @@ async def load_page(page: Page, sources: Sources, changed: Callable[[], None]) -
         elif location.kind is PageKind.EXPLAIN:
             page.clear()
             reply = await client.explain_service(
-                location.project, location.service, LOG_LINES_EXPLAINED
+                location.project, location.service, LOG_LINES_ON_EXPLAIN_PAGE
             )
-            page.add(TextLine(line) for line in ExplainView(reply).lines())
+            page.append_lines(TextLine(line) for line in ExplainView(reply).lines())
     elif isinstance(page, GraphPage):
         await _reload_periodically(
-            lambda: _load_graphs(page, sources), page, changed, GRAPHS_REFRESH_S
+            lambda: _load_graphs(page, sources), page, changed, GRAPHS_REFRESH_INTERVAL_S
         )
     elif isinstance(page, ListPage):
         if location.kind is PageKind.EVENTS:
@@ -105,7 +105,7 @@ async def load_page(page: Page, sources: Sources, changed: Callable[[], None]) -
         elif location.kind is PageKind.VOLUMES:
             await _follow_volumes(page, client, changed)
         elif (table := await _load_table(location, sources)) is not None:
-            page.show_table(table, keys=[row[0] for row in table.rows])
+            page.set_table(table, keys=[row[0] for row in table.rows])
     changed()
 
 
@@ -121,7 +121,7 @@ async def fetch_explanation(service: ServiceKey, client: Client) -> tuple[str, .
     )
 
 
-async def _load_table(location: PageLocation, sources: Sources) -> Table | None:
+async def _load_table(location: PageLocation, sources: PageDataSources) -> Table | None:
     """Return the table of a page that is as a command would print it; None: it is none."""
     project, service, client = location.project, location.service, sources.client
     match location.kind:
@@ -143,7 +143,7 @@ async def _load_table(location: PageLocation, sources: Sources) -> Table | None:
 
 
 async def _follow_events(page: ListPage, client: Client, changed: Callable[[], None]) -> None:
-    location = page.place
+    location = page.location
     events: deque[Event] = deque(maxlen=EVENTS_MAX)
     async for reply in client.watch([WatchKind.EVENT], location.project, is_patient=True):
         if reply.is_reset:
@@ -151,7 +151,9 @@ async def _follow_events(page: ListPage, client: Client, changed: Callable[[], N
         received = [change.event for change in reply.changes if change.event is not None]
         events.extend(event for event in received if _event_matches_page(event, location))
         if received or reply.is_complete:
-            page.show([Entry(str(event.sequence), event.subject, event) for event in events])
+            page.set_entries(
+                [ListRow(str(event.sequence), event.subject, event) for event in events]
+            )
             changed()
 
 
@@ -168,32 +170,32 @@ async def _reload_periodically(
     """
     while True:
         try:
-            page.remark, page.problem = await load(), ""
+            page.notice, page.load_error = await load(), ""
         except DrayError as error:
             if not error.retryable:
                 raise
             if page.is_loading:
-                page.problem = str(error)
+                page.load_error = str(error)
             else:
-                page.remark = str(error)
+                page.notice = str(error)
         changed()
         await asyncio.sleep(interval_s)
 
 
-async def _load_jobs(page: ListPage, sources: Sources) -> str:
-    jobs = (await sources.client.list_jobs(page.place.project)).jobs
+async def _load_jobs(page: ListPage, sources: PageDataSources) -> str:
+    jobs = (await sources.client.list_jobs(page.location.project)).jobs
     names = [f"{job.project}/{job.service}" for job in jobs]
-    page.show([Entry(name, name, job) for name, job in zip(names, jobs, strict=True)])
+    page.set_entries([ListRow(name, name, job) for name, job in zip(names, jobs, strict=True)])
     return ""
 
 
-async def _load_images(page: ListPage, sources: Sources) -> str:
+async def _load_images(page: ListPage, sources: PageDataSources) -> str:
     inventory = await fetch_inventory(sources.client)
-    services = sources.cluster.shown.services.items()
+    services = sources.cluster.displayed.services.items()
     wanted = {key: (service.record.spec.pinned_image.reference,) for key, service in services}
-    if inventory.nodes or page.is_loading:  # else it keeps what it has
-        page.show(image_entries(images_by_name(inventory.nodes, wanted)))
-    return "; ".join(inventory.missing)
+    if inventory.storage_by_node or page.is_loading:  # else it keeps what it has
+        page.set_entries(image_entries(group_images_by_tag(inventory.storage_by_node, wanted)))
+    return "; ".join(inventory.skipped_node_messages)
 
 
 async def _follow_volumes(page: ListPage, client: Client, changed: Callable[[], None]) -> None:
@@ -202,16 +204,16 @@ async def _follow_volumes(page: ListPage, client: Client, changed: Callable[[], 
     is_sized = False
 
     def show(found: StorageInventory) -> None:
-        if not found.nodes and not page.is_loading:
+        if not found.storage_by_node and not page.is_loading:
             return  # it keeps what it has
         placed = []
-        for listed in volumes_of(found.nodes, page.place.project):
+        for listed in list_node_volumes(found.storage_by_node, page.location.project):
             key, size = (listed.node, listed.volume.name), listed.volume.size_bytes
             if size is not None:
                 sizes[key] = size
             volume = replace(listed.volume, size_bytes=sizes.get(key))
             placed.append(replace(listed, volume=volume))
-        page.show(volume_entries(placed))
+        page.set_entries(volume_entries(placed))
         changed()
 
     async def load() -> str:
@@ -221,28 +223,30 @@ async def _follow_volumes(page: ListPage, client: Client, changed: Callable[[], 
         inventory = await fetch_inventory(client, with_sizes=not is_sized)
         is_sized = True
         show(inventory)
-        return "; ".join(inventory.missing)
+        return "; ".join(inventory.skipped_node_messages)
 
-    await _reload_periodically(load, page, changed, STORAGE_REFRESH_S)
+    await _reload_periodically(load, page, changed, STORAGE_REFRESH_INTERVAL_S)
 
 
-async def _load_graphs(page: GraphPage, sources: Sources) -> str:
+async def _load_graphs(page: GraphPage, sources: PageDataSources) -> str:
     """Ask nodes for the last hour: the one that the page is about, or those that may have run it.
 
     Those that run it now come first; of a large cluster not all of the others are asked.
     """
-    location, semaphore = page.place, asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
+    location, semaphore = page.location, asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
     query = UsageQuery(location.project, location.service)
     current_nodes = {
         task.node_name
-        for task in sources.cluster.shown.tasks.values()
+        for task in sources.cluster.displayed.tasks.values()
         if task_matches_page(task, location)
     }
     others = sorted(
-        {node.record.name for node in sources.cluster.shown.nodes.values()} - current_nodes
+        {node.record.name for node in sources.cluster.displayed.nodes.values()} - current_nodes
     )
     names = (
-        [location.node] if location.node else [*sorted(current_nodes - {""}), *others[:NODES_MAX]]
+        [location.node]
+        if location.node
+        else [*sorted(current_nodes - {""}), *others[:EXTRA_NODES_QUERIED_MAX]]
     )
     histories: dict[str, UsageHistory] = {}
     missing: list[str] = []
@@ -259,19 +263,19 @@ async def _load_graphs(page: GraphPage, sources: Sources) -> str:
                 missing.append(error.message)
 
     await asyncio.gather(*map(ask, names))
-    page.learn(histories)
+    page.set_usage_histories(histories)
     return f"incomplete: {'; '.join(sorted(missing))}" if missing else ""
 
 
-async def _load_routes(page: ListPage, sources: Sources) -> str:
-    reply, project = await sources.client.get_ingress(), page.place.project
+async def _load_routes(page: ListPage, sources: PageDataSources) -> str:
+    reply, project = await sources.client.get_ingress(), page.location.project
     routes = tuple(route for route in reply.routes if project in ("", route.service.project))
     table = IngressView(replace(reply, routes=routes), sources.clock.unix_s()).table()
-    page.show_table(table, keys=[row[0] for row in table.rows])
+    page.set_table(table, keys=[row[0] for row in table.rows])
     return "" if reply.is_enabled else "ingress is not enabled: run `dray ingress enable`"
 
 
-async def _load_secrets(page: ListPage, sources: Sources) -> str:
+async def _load_secrets(page: ListPage, sources: PageDataSources) -> str:
     """List the secrets and configs of a project, or of all."""
     semaphore = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
 
@@ -282,19 +286,19 @@ async def _load_secrets(page: ListPage, sources: Sources) -> str:
             except NotFound:  # it was removed meanwhile
                 return None
 
-    project = page.place.project
-    names = [project] if project else sorted(sources.cluster.shown.projects)
+    project = page.location.project
+    names = [project] if project else sorted(sources.cluster.displayed.projects)
     specs = await asyncio.gather(*map(spec_of, names))
     table = secrets_table([spec for spec in specs if spec is not None])
-    page.show_table(table, keys=[" ".join(row[:2]) for row in table.rows])
+    page.set_table(table, keys=[" ".join(row[:2]) for row in table.rows])
     return ""
 
 
 _LOADER_AND_INTERVAL_BY_PAGE: Final = {
-    PageKind.JOBS: (_load_jobs, JOBS_REFRESH_S),
-    PageKind.IMAGES: (_load_images, STORAGE_REFRESH_S),
-    PageKind.ROUTES: (_load_routes, ROUTES_REFRESH_S),
-    PageKind.SECRETS: (_load_secrets, STORAGE_REFRESH_S),
+    PageKind.JOBS: (_load_jobs, JOBS_REFRESH_INTERVAL_S),
+    PageKind.IMAGES: (_load_images, STORAGE_REFRESH_INTERVAL_S),
+    PageKind.ROUTES: (_load_routes, ROUTES_REFRESH_INTERVAL_S),
+    PageKind.SECRETS: (_load_secrets, STORAGE_REFRESH_INTERVAL_S),
 }
 """The loader and the refresh interval for each page kind."""
 
@@ -310,26 +314,26 @@ def _event_matches_page(event: Event, location: PageLocation) -> bool:
 
 
 async def _follow_logs(page: TextPage, client: Client, changed: Callable[[], None]) -> None:
-    location = page.place
+    location = page.location
     query = LogQuery(
         location.project,
         location.services,
         location.slots,
-        tail=None if page.since else INITIAL_LOG_LINES,
-        since_unix_s=_parse_since(page.since),
+        tail=None if page.log_start_text else INITIAL_LOG_LINES,
+        since_unix_s=_parse_since(page.log_start_text),
         follow=True,
     )
-    decoder = LineDecoder()
+    decoder = LogLineDecoder()
     page.is_loading = False  # nothing may ever be written
-    async for reply in log_replies(query, client.stream_logs):
+    async for reply in stream_logs_with_resume(query, client.stream_logs):
         texts = []
         for line in reply.lines:
-            body = decoder.text(line)
+            body = decoder.decode(line)
             slot = line.slot
             head = f"{slot.service}.{slot.slot}" if slot else line.task_id[:8]
             texts.append(TextLine(body, head, format_timestamp(line.unix_ns / 1e9)[11:-1]))
         texts += [TextLine(notice.message, tone=Tone.DIM) for notice in reply.notices]
-        page.add(texts)
+        page.append_lines(texts)
         changed()
 
 

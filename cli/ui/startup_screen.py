@@ -49,10 +49,10 @@ class StartupScreen:
         traceback: TracebackType | None,
     ) -> None:
         if not self._is_terminal_released:
-            self.hand_over()
+            self.release_terminal()
             self._write(LEAVE_ALTERNATE_SCREEN)
 
-    def hand_over(self) -> None:
+    def release_terminal(self) -> None:
         """Restore the terminal's mode for Textual, which saves and restores it itself."""
         self._is_terminal_released = True
         termios.tcsetattr(sys.stdin.fileno(), termios.TCSANOW, self._saved_termios)
@@ -62,7 +62,7 @@ class StartupScreen:
         assert self._stream is not None
         size = os.get_terminal_size(self._stream.fileno())
         cluster, now_s = self._session.cluster, self._clock.unix_s()
-        shown = cluster.version, size, cluster.staleness_warning(now_s)
+        shown = cluster.change_counter, size, cluster.staleness_warning(now_s)
         if self._last_drawn_state == shown or not size.columns:
             return
         self._last_drawn_state = shown

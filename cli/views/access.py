@@ -75,7 +75,7 @@ class TokensView:
             ),
         )
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return one object per token; its keys are stable across versions."""
         return [
             {
@@ -114,7 +114,7 @@ class UsersView:
             ),
         )
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return one object per user; its keys are stable across versions."""
         return [
             {
@@ -136,13 +136,13 @@ class WhoamiView:
         user: The cluster's record of the user.
         cluster_id: The cluster's id.
         context: The current context; empty if none.
-        ends_unix_s: When the certificate expires.
+        cert_expires_unix_s: When the certificate expires.
     """
 
     user: User
     cluster_id: str
     context: str
-    ends_unix_s: float
+    cert_expires_unix_s: float
 
     def table(self) -> Table:
         """Return one row."""
@@ -150,7 +150,7 @@ class WhoamiView:
         row = (user.name, enum_name(user.role), describe_permissions(user), self.context)
         return Table(("USER", "ROLE", "MAY", "CONTEXT"), (row,))
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return an object; its keys are stable across versions."""
         return {
             "user": self.user.name,
@@ -159,7 +159,7 @@ class WhoamiView:
             "quota": _quota_to_json(self.user.quota),
             "cluster": self.cluster_id,
             "context": self.context,
-            "certificate_ends": format_timestamp(self.ends_unix_s),
+            "certificate_ends": format_timestamp(self.cert_expires_unix_s),
         }
 
 
@@ -168,7 +168,7 @@ class ContextsView:
     """Contexts of this host, with the name of the one in use."""
 
     contexts: Sequence[SavedContext]
-    in_use: str
+    current_name: str
     now_s: float
 
     def table(self) -> Table:
@@ -178,7 +178,7 @@ class ContextsView:
             tuple(
                 (
                     context.name,
-                    "*" if context.name == self.in_use else "",
+                    "*" if context.name == self.current_name else "",
                     context.user,
                     context.role,
                     ", ".join(map(str, context.hosts)),
@@ -189,22 +189,22 @@ class ContextsView:
         )
 
     def _format_validity(self, saved: SavedContext) -> str:
-        if saved.ends_unix_s <= self.now_s:
+        if saved.cert_expires_unix_s <= self.now_s:
             return "has expired"
-        return f"for {format_age(self.now_s, saved.ends_unix_s)}"
+        return f"for {format_age(self.now_s, saved.cert_expires_unix_s)}"
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return one object per context; its keys are stable across versions."""
         return [
             {
                 "name": context.name,
-                "in_use": context.name == self.in_use,
+                "in_use": context.name == self.current_name,
                 "hosts": [str(host) for host in context.hosts],
                 "cluster": context.cluster_id,
                 "user": context.user,
                 "role": context.role,
                 "projects": list(context.projects),
-                "certificate_ends": format_timestamp(context.ends_unix_s),
+                "certificate_ends": format_timestamp(context.cert_expires_unix_s),
             }
             for context in self.contexts
         ]

@@ -6,17 +6,17 @@ import json
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from dray.cli.views.log_lines import LineDecoder
-from dray.cli.views.text import bytes_text, format_timestamp
+from dray.cli.views.log_lines import LogLineDecoder
+from dray.cli.views.text import format_size, format_timestamp
 
 if TYPE_CHECKING:
     from dray.names import TaskId
     from dray.views import LogLine, RouteStatus
 
-__all__ = ["AccessPrinter", "closest_route"]
+__all__ = ["AccessLogFormatter", "find_matching_route"]
 
 
-def closest_route(
+def find_matching_route(
     routes: Sequence[RouteStatus], scheme: str, host: str, path: str
 ) -> RouteStatus | None:
     """Return the route that a request took: exact names first, then the longest path."""
@@ -35,7 +35,7 @@ def closest_route(
     )
 
 
-class AccessPrinter:
+class AccessLogFormatter:
     """Formats the requests to the selected routes."""
 
     def __init__(
@@ -44,13 +44,13 @@ class AccessPrinter:
         """Take all routes, and the predicate that selects among them."""
         self._routes = routes
         self._is_route_selected = is_wanted
-        self._decoder = LineDecoder()
+        self._decoder = LogLineDecoder()
         self._partial_lines: dict[TaskId, str] = {}
-        self.has_seen = False  # any request, which shows that logging is on
+        self.has_seen_request = False  # any request, which shows that logging is on
 
-    def text(self, line: LogLine) -> str:
+    def format_line(self, line: LogLine) -> str:
         """Format a request; empty if the line is not a request to a selected route."""
-        text = self._partial_lines.pop(line.task_id, "") + self._decoder.text(line)
+        text = self._partial_lines.pop(line.task_id, "") + self._decoder.decode(line)
         if line.is_partial:
             self._partial_lines[line.task_id] = text
             return ""
@@ -64,8 +64,8 @@ class AccessPrinter:
         scheme = "https" if "tls" in request else "http"
         host, uri = str(request["host"]).lower().partition(":")[0], str(request["uri"])
         status, took_ms = int(record["status"]) or 200, 1000 * float(record["duration"])
-        self.has_seen = True
-        route = closest_route(self._routes, scheme, host, uri.partition("?")[0])
+        self.has_seen_request = True
+        route = find_matching_route(self._routes, scheme, host, uri.partition("?")[0])
         if route is None or not self._is_route_selected(route):
             return ""
         service = f"{route.service.project}/{route.service.service}"
@@ -79,7 +79,7 @@ class AccessPrinter:
             f"{scheme}://{host}{uri}",
             str(status),
             f"{took_ms:.3g} ms" if took_ms < 1000 else f"{took_ms / 1000:.3g} s",
-            bytes_text(int(record["size"])),
+            format_size(int(record["size"])),
             f"{service} {upstream_slot}".rstrip(),
         )
         # Clients control the method and URI, so keep control characters from the terminal.

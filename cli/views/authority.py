@@ -52,7 +52,7 @@ class AuthorityView:
         is_newer = authority.since_unix_s > signing.since_unix_s
         return f"signs in a moment, {since}" if is_newer else f"no longer signs, {since}"
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return an object; its keys are stable across versions."""
         return {
             "authorities": [

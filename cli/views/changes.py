@@ -18,14 +18,14 @@ __all__ = [
     "ChangesView",
     "DiffView",
     "PlanView",
-    "brief_lines",
     "change_lines",
-    "pending_lines",
+    "change_summary_lines",
+    "pending_reason_lines",
     "pending_to_json",
-    "update_lines",
+    "update_batch_lines",
 ]
 
-VALUE_SHOWN_MAX: Final = 60  # characters of one value in a line for people
+VALUE_CHARS_SHOWN_MAX: Final = 60  # characters of one value in a line for people
 
 
 def change_lines(project: str, changes: Sequence[ServiceChange]) -> list[str]:
@@ -38,7 +38,7 @@ def change_lines(project: str, changes: Sequence[ServiceChange]) -> list[str]:
     return lines
 
 
-def brief_lines(project: str, changes: Sequence[ServiceChange]) -> list[str]:
+def change_summary_lines(project: str, changes: Sequence[ServiceChange]) -> list[str]:
     """Return a line that counts the changes by kind, then the services with differences."""
     counts = Counter(enum_name(change.kind) for change in changes)
     summary = ", ".join(f"{count} {kind}" for kind, count in counts.items())
@@ -48,7 +48,7 @@ def brief_lines(project: str, changes: Sequence[ServiceChange]) -> list[str]:
     ]
 
 
-def update_lines(project: ProjectSpec, changes: Sequence[ServiceChange]) -> list[str]:
+def update_batch_lines(project: ProjectSpec, changes: Sequence[ServiceChange]) -> list[str]:
     """Return how many tasks each update replaces in all, as a plan shows only its first step."""
     specs = {service.name: service for service in project.services}
     lines = []
@@ -71,10 +71,10 @@ def _format_difference(change: SpecChange) -> str:
 
 def _truncate_value(text: str) -> str:
     line = " ".join(text.split())
-    return line if len(line) <= VALUE_SHOWN_MAX else f"{line[: VALUE_SHOWN_MAX - 1]}…"
+    return line if len(line) <= VALUE_CHARS_SHOWN_MAX else f"{line[: VALUE_CHARS_SHOWN_MAX - 1]}…"
 
 
-def pending_lines(pending: Sequence[PendingExplanation]) -> list[str]:
+def pending_reason_lines(pending: Sequence[PendingExplanation]) -> list[str]:
     """Return why slots are pending: the summary, nodes by reason, and what would help."""
     lines: list[str] = []
     for explanation in pending:
@@ -143,7 +143,7 @@ class ChangesView:
             ),
         )
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return an object with one entry per service."""
         return {
             "project": self.project,
@@ -182,10 +182,10 @@ class PlanView:
                 )
                 for action in self.actions
             ),
-            has_notes=True,
+            has_notes_column=True,
         )
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return an object with the actions and the slots that cannot be placed."""
         return {
             "actions": [
@@ -227,7 +227,7 @@ class DiffView:
             ),
         )
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return an object with the revisions and the differences."""
         return {
             "from_revision": self.from_revision,

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from dray.names import NodeId
     from dray.views import Node, Task
 
-__all__ = ["CostView", "compute_costs", "price_of"]
+__all__ = ["CostView", "compute_costs", "hourly_price"]
 
 PRICE_LABEL: Final = "price"
 HOURS_PER_MONTH: Final = 730
@@ -31,24 +31,35 @@ class CostView:
     """The hourly cost of each project.
 
     Attributes:
-        projects: By name: the number of nodes that it runs on, and its share of their price.
-        total: The price of all nodes.
-        spare: The nodes that could be removed, with their prices.
+        node_count_and_cost_by_project: By name: the number of nodes that it runs on, and its share
+            of their price.
+        total_hourly_cost: The price of all nodes.
+        price_by_removable_node: The nodes that could be removed, with their prices.
     """
 
-    projects: Mapping[str, tuple[int, float]]
-    total: float
-    spare: Mapping[str, float]
+    node_count_and_cost_by_project: Mapping[str, tuple[int, float]]
+    total_hourly_cost: float
+    price_by_removable_node: Mapping[str, float]
 
     @property
-    def unused(self) -> float:
+    def unallocated_hourly_cost(self) -> float:
         """The part of the price that no project pays for."""
-        return max(0.0, self.total - sum(price for _, price in self.projects.values()))
+        return max(
+            0.0,
+            self.total_hourly_cost
+            - sum(price for _, price in self.node_count_and_cost_by_project.values()),
+        )
 
     def table(self) -> Table:
         """Return one row per project, then what is not used, and all."""
-        rows = [(name, str(count), price) for name, (count, price) in sorted(self.projects.items())]
-        rows += [("(not used)", "", self.unused), ("(all)", "", self.total)]
+        rows = [
+            (name, str(count), price)
+            for name, (count, price) in sorted(self.node_count_and_cost_by_project.items())
+        ]
+        rows += [
+            ("(not used)", "", self.unallocated_hourly_cost),
+            ("(all)", "", self.total_hourly_cost),
+        ]
         return Table(
             ("PROJECT", "NODES", "PER HOUR", "PER MONTH"),
             tuple(
@@ -57,23 +68,24 @@ class CostView:
             ),
         )
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return an object; prices are for an hour."""
         return {
             "projects": [
                 {"project": name, "machines": count, "price": round(price, 6)}
-                for name, (count, price) in sorted(self.projects.items())
+                for name, (count, price) in sorted(self.node_count_and_cost_by_project.items())
             ],
-            "not_used": round(self.unused, 6),
-            "total": round(self.total, 6),
+            "not_used": round(self.unallocated_hourly_cost, 6),
+            "total": round(self.total_hourly_cost, 6),
             "could_go": [
-                {"machine": name, "price": price} for name, price in sorted(self.spare.items())
+                {"machine": name, "price": price}
+                for name, price in sorted(self.price_by_removable_node.items())
             ],
-            "saves": round(sum(self.spare.values()), 6),
+            "saves": round(sum(self.price_by_removable_node.values()), 6),
         }
 
 
-def price_of(node: Node) -> float | None:
+def hourly_price(node: Node) -> float | None:
     """Return a node's hourly price; None if it has none."""
     try:
         price = float(dict(node.record.labels).get(PRICE_LABEL, ""))
@@ -109,11 +121,11 @@ def compute_costs(
     projects: dict[str, tuple[int, float]] = {}
     for node_id, parts in shares.items():
         total_share = max(1.0, sum(parts.values()))  # what is overcommitted is shared
-        price = price_of(nodes_by_id[node_id]) or 0.0
+        price = hourly_price(nodes_by_id[node_id]) or 0.0
         for project, part in parts.items():
             count, cost = projects.get(project, (0, 0.0))
             projects[project] = (count + 1, cost + price * part / total_share)
-    prices = {node.record.name: price_of(node) or 0.0 for node in nodes_by_id.values()}
+    prices = {node.record.name: hourly_price(node) or 0.0 for node in nodes_by_id.values()}
     managers = {node.record.name for node in nodes_by_id.values() if node.record.is_manager}
     spare = {name: prices[name] for name in freed if name in prices and name not in managers}
     return CostView(projects, sum(prices.values()), spare)

@@ -5,19 +5,19 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from dray.cli.views.changes import pending_lines, pending_to_json
+from dray.cli.views.changes import pending_reason_lines, pending_to_json
 from dray.cli.views.jobs import job_lines, job_to_json
 from dray.cli.views.scaling import scaling_lines, scaling_to_json
 from dray.cli.views.tables import Table
 from dray.cli.views.text import (
-    bytes_text,
     enum_name,
     format_age,
+    format_canary_requests,
+    format_ports,
+    format_size,
+    format_slot_counts,
     format_timestamp,
-    ports_text,
-    requests_text,
     rollout_to_json,
-    slots_text,
 )
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ class StatusView:
                 "nodes",
                 ", ".join(f"{count.count} {enum_name(count.condition)}" for count in reply.nodes),
             ),
-            ("slots", slots_text(reply.slots)),
+            ("slots", format_slot_counts(reply.slots)),
             ("last round", self._format_last_round()),
         ]
         if reply.orphans:
@@ -85,7 +85,7 @@ class StatusView:
         since = format_age(latest.unix_s, self.now_s)
         return f"{since} ago in {latest.duration_s * 1000:.0f} ms ({latest.reason}): {numbers}"
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return an object."""
         reply = self.reply
         leader, last_round = reply.leader, reply.last_round
@@ -134,8 +134,8 @@ def _format_etcd_member(server: EtcdStatus) -> str:
     if not server.is_healthy:
         return f"{server.endpoint}: {'; '.join(server.problems) or 'does not respond'}"
     role = ", leader" if server.is_leader else ""
-    size = bytes_text(server.db_size_bytes)
-    quota = f" of {bytes_text(server.db_quota_bytes)}" if server.db_quota_bytes else ""
+    size = format_size(server.db_size_bytes)
+    quota = f" of {format_size(server.db_quota_bytes)}" if server.db_quota_bytes else ""
     problems = f"; {'; '.join(server.problems)}" if server.problems else ""
     return f"{server.endpoint}: {server.version}{role}, {size}{quota}{problems}"
 
@@ -159,7 +159,7 @@ def _canary_lines(rollout: Rollout, name: str) -> list[str]:
         return []
     next_commands = f"`dray promote {name}` continues now, `dray revert {name}` rolls back"
     return [
-        *filter(None, (requests_text(rollout),)),
+        *filter(None, (format_canary_requests(rollout),)),
         *([] if rollout.canary.is_held else [next_commands]),
     ]
 
@@ -175,19 +175,19 @@ class ExplainView:
         service = self.reply.service
         lines: list[str] = []
         if service is not None:
-            counts = slots_text(service.slots)
+            counts = format_slot_counts(service.slots)
             record = service.record
             name = f"{record.project}/{record.spec.name}"
             lines.append(f"{name}: {counts or 'no slots'} of {service.desired}")
             for mode, where in (("INGRESS", "every node"), ("HOST", "the nodes that run it")):
                 if ports := [port for port in record.spec.ports if port.mode.name == mode]:
-                    lines.append(f"published on {where}: {ports_text(ports)}")
+                    lines.append(f"published on {where}: {format_ports(ports)}")
             if service.rollout is not None and service.rollout.message:
                 lines.append(f"rollout: {service.rollout.message}")
                 lines += _canary_lines(service.rollout, name)
             lines += scaling_lines(self.reply.scaling, service.desired)
         pending = self.reply.pending
-        lines += pending_lines(pending)
+        lines += pending_reason_lines(pending)
         for explanation in pending:
             lines += [f"    {node.node}: {'; '.join(node.reasons)}" for node in explanation.nodes]
         for restarting in self.reply.restarting:
@@ -208,7 +208,7 @@ class ExplainView:
         """Return one row per line."""
         return Table(("EXPLANATION",), tuple((line,) for line in self.lines()))
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return an object with what is pending and what is restarting."""
         service = self.reply.service
         slots = service.slots if service else ()
@@ -296,7 +296,7 @@ class DnsView:
             ),
         )
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return an object with the records and the endpoints."""
         answer = self.reply.answer
         if answer is None:

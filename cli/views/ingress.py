@@ -35,7 +35,9 @@ class IngressView:
             for status in self.reply.routes
         )
         return Table(
-            ("URL", "SERVICE", "REQUESTS", "ERRORS", "P95", "CERTIFICATE"), rows, has_notes=True
+            ("URL", "SERVICE", "REQUESTS", "ERRORS", "P95", "CERTIFICATE"),
+            rows,
+            has_notes_column=True,
         )
 
     def _describe_certificate(self, status: RouteStatus) -> str:
@@ -50,7 +52,7 @@ class IngressView:
         validity = f"{days} more days, {by}" if days >= 0 else f"expired, {by}"
         return f"{validity}; renewal fails: {status.problem}" if status.problem else validity
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return an object; its keys are stable across versions."""
         return {
             "enabled": self.reply.is_enabled,

@@ -43,7 +43,7 @@ class CreatedClusterView:
             ),
         )
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return an object with the fields of this class."""
         return asdict(self)
 
@@ -108,10 +108,10 @@ class VersionsView:
             for component in self.components
         )
         if any(row[-1] for row in rows):
-            return Table(columns, rows, has_notes=True)
+            return Table(columns, rows, has_notes_column=True)
         return Table(columns[:-1], tuple(row[:-1] for row in rows))
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return a list of objects with the fields of `ComponentVersion`."""
         return [asdict(component) for component in self.components]
 

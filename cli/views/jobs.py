@@ -18,11 +18,11 @@ __all__ = ["JobsView", "job_lines", "job_to_json"]
 
 @dataclass(frozen=True, slots=True)
 class JobsView:
-    """A list of jobs; without `has_all` the table shows only each job's last run."""
+    """A list of jobs; without `shows_all_runs` the table shows only each job's last run."""
 
     jobs: Sequence[Job]
     now_s: float
-    has_all: bool = False
+    shows_all_runs: bool = False
 
     def table(self) -> Table:
         """Return one row per run; a job that never ran has one too."""
@@ -33,12 +33,12 @@ class JobsView:
                 _format_schedule(job),
                 self._format_next_run(job),
             )
-            shown = job.runs if self.has_all else job.runs[:1]
+            shown = job.runs if self.shows_all_runs else job.runs[:1]
             for run in shown or (None,):
                 rows.append((*head, *self._format_run_cells(run), self._format_note(job, run)))
                 head = ("", "", "")
         columns = ("JOB", "SCHEDULE", "NEXT", "RUN", "STARTED", "TOOK", "EXIT", "NOTE")
-        return Table(columns, tuple(rows), has_notes=True)
+        return Table(columns, tuple(rows), has_notes_column=True)
 
     def _format_next_run(self, job: Job) -> str:
         if job.waits_unix_s:
@@ -64,7 +64,7 @@ class JobsView:
         since = format_age(job.skipped_unix_s, self.now_s)
         return f"did not run {since} ago: {job.skipped_reason}" if since else ""
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return one object per job, with its runs."""
         return [job_to_json(job) for job in self.jobs]
 

@@ -8,20 +8,20 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
 from dray.cli.views.taints import taints_to_json
-from dray.cli.views.tasks import revision_of
+from dray.cli.views.tasks import task_revision
 from dray.cli.views.text import (
     capacity_to_json,
     enum_name,
     format_age,
+    format_ports,
+    format_reserved_cpu_and_memory,
+    format_slot_counts,
     format_timestamp,
     pluralize,
-    ports_text,
     ports_to_json,
-    reserved_texts,
-    slots_text,
 )
-from dray.cluster.revisions import has_served
-from dray.images import short_digests
+from dray.cluster.revisions import may_have_served_traffic
+from dray.images import abbreviate_digests
 
 if TYPE_CHECKING:
     from dray.model import Event, ServiceRecord
@@ -47,7 +47,7 @@ _FAILED_ROLLOUT_TEXTS: Final = {
 
 
 def _format_slot_counts(slots: Sequence[SlotStateCount]) -> str:
-    return slots_text(slots) or "nothing"
+    return format_slot_counts(slots) or "nothing"
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,16 +66,18 @@ class ProjectsView:
                 "being removed" if project.is_removing else _format_slot_counts(project.slots),
                 format_age(project.updated_unix_s, self.now_s),
                 str(sum(count.restarts for count in project.slots)),
-                ports_text(project.ports[:PORTS_SHOWN_MAX])
+                format_ports(project.ports[:PORTS_SHOWN_MAX])
                 + (", …" if len(project.ports) > PORTS_SHOWN_MAX else ""),
             )
             for project in self.projects
         )
         return Table(
-            ("PROJECT", "SERVICES", "SLOTS", "CHANGED", "RESTARTS", "PORTS"), rows, has_notes=True
+            ("PROJECT", "SERVICES", "SLOTS", "CHANGED", "RESTARTS", "PORTS"),
+            rows,
+            has_notes_column=True,
         )
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return one object per project."""
         return [
             {
@@ -108,8 +110,8 @@ class NodesView:
                 *("CPU RESERVED", "MEMORY RESERVED", "FAULTS"),
             ),
             tuple(self._table_row(node) for node in self.nodes),
-            has_notes=True,
-            optional=("ADDRESS", "ROLE"),
+            has_notes_column=True,
+            optional_columns=("ADDRESS", "ROLE"),
         )
 
     def _table_row(self, node: Node) -> tuple[str, ...]:
@@ -121,15 +123,15 @@ class NodesView:
             enum_name(node.record.availability),
             info.advertise_address if info else "",
             str(node.tasks),
-            *reserved_texts(node.reserved, info.capacity if info else None),
+            *format_reserved_cpu_and_memory(node.reserved, info.capacity if info else None),
             ", ".join(enum_name(fault.kind) for fault in node.faults),
         )
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return one object per node; its keys are stable across versions."""
-        return [self._plain(node) for node in self.nodes]
+        return [self._node_to_json(node) for node in self.nodes]
 
-    def _plain(self, node: Node) -> dict[str, object]:
+    def _node_to_json(self, node: Node) -> dict[str, object]:
         info, usage = node.info, node.usage
         used = None
         if usage is not None:
@@ -188,7 +190,7 @@ class MembersView:
             ),
         )
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return one object per member."""
         return [
             {
@@ -232,7 +234,7 @@ class EventsView:
             ),
         )
 
-    def plain(self) -> list[dict[str, object]]:
+    def to_json(self) -> list[dict[str, object]]:
         """Return one object per event."""
         return [
             {
@@ -275,14 +277,14 @@ class HistoryView:
                     str(revision.revision),
                     format_age(revision.created_unix_s, self.now_s),
                     revision.by,
-                    short_digests(revision.spec.pinned_image.reference),
+                    abbreviate_digests(revision.spec.pinned_image.reference),
                     str(revision.spec.mode.replicas),
                     ", ".join(self._revision_notes(revision)),
                 )
                 for revision in self.revisions
             ),
-            has_notes=True,
-            optional=("BY", "IMAGE"),
+            has_notes_column=True,
+            optional_columns=("BY", "IMAGE"),
         )
 
     def _revision_notes(self, record: ServiceRecord) -> list[str]:
@@ -295,7 +297,9 @@ class HistoryView:
             notes.append(f"failed, {failure}")
         elif self._is_failed(record):
             notes.append("failed")
-        elif record is not self.revisions[0] and not has_served(record, self.revisions):
+        elif record is not self.revisions[0] and not may_have_served_traffic(
+            record, self.revisions
+        ):
             notes.append("never served")
         if record.reverted_from:
             notes.append(f"reverted to {record.reverted_from}")
@@ -303,13 +307,14 @@ class HistoryView:
 
     def _task_count(self, record: ServiceRecord) -> int:
         return sum(
-            task.task_id is not None and revision_of(task) == record.revision for task in self.tasks
+            task.task_id is not None and task_revision(task) == record.revision
+            for task in self.tasks
         )
 
     def _traffic_percent(self, record: ServiceRecord) -> int | None:
         """Return the share of the traffic of a revision, during a canary update."""
         shares = [
-            task.traffic_percent for task in self.tasks if revision_of(task) == record.revision
+            task.traffic_percent for task in self.tasks if task_revision(task) == record.revision
         ]
         return shares[0] if shares else None
 
@@ -323,7 +328,7 @@ class HistoryView:
             return ""
         return _FAILED_ROLLOUT_TEXTS.get(rollout.state.name, "")
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return one object per revision."""
         return [
             {
@@ -351,20 +356,21 @@ class HistoryView:
 class OrphansView:
     """Orphan containers, which belong to no assigned task, by node name."""
 
-    found: Sequence[tuple[str, Sequence[Orphan]]]
+    orphans_by_node: Sequence[tuple[str, Sequence[Orphan]]]
 
     def table(self) -> Table:
         """Return one row per container."""
         rows = tuple(
-            (str(row["slot"]), str(row["node"]), str(row["state"])) for row in self._plain()
+            (str(row["slot"]), str(row["node"]), str(row["state"]))
+            for row in self._orphans_to_json()
         )
         return Table(("SLOT", "NODE", "STATE"), rows)
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return one object per container."""
-        return self._plain()
+        return self._orphans_to_json()
 
-    def _plain(self) -> list[dict[str, object]]:
+    def _orphans_to_json(self) -> list[dict[str, object]]:
         return [
             {
                 "slot": f"{slot.project}/{slot.service}.{slot.slot}"
@@ -374,6 +380,6 @@ class OrphansView:
                 "node": node,
                 "state": enum_name(orphan.attempt.state) if orphan.attempt else "",
             }
-            for node, orphans in self.found
+            for node, orphans in self.orphans_by_node
             for orphan in orphans
         ]

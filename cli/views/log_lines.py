@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from dray.names import TaskId
     from dray.views import LogLine, LogStream
 
-__all__ = ["LineDecoder", "LinePrinter"]
+__all__ = ["LogLineDecoder", "LogLineFormatter"]
 
 _LogSource: TypeAlias = "tuple[TaskId, int, LogStream | None]"
 _Utf8Decoder: Final = codecs.getincrementaldecoder("utf-8")
@@ -31,19 +31,19 @@ _PREFIX_ANSI_COLORS: Final = (
 _PREFIX_WIDTH_MIN: Final = 12  # characters: short names line up
 
 
-class LineDecoder:
+class LogLineDecoder:
     """Decodes log lines as UTF-8; Docker splits long lines anywhere, even within a character."""
 
     def __init__(self) -> None:
         """Start without partial lines."""
-        self._partial: dict[_LogSource, codecs.IncrementalDecoder] = {}
+        self._decoders_of_partial_lines: dict[_LogSource, codecs.IncrementalDecoder] = {}
 
-    def text(self, line: LogLine) -> str:
+    def decode(self, line: LogLine) -> str:
         """Return the text of a line, or of one part of it."""
         source = _source_of(line)
-        decoder = self._partial.pop(source, None) or _Utf8Decoder("replace")
+        decoder = self._decoders_of_partial_lines.pop(source, None) or _Utf8Decoder("replace")
         if line.is_partial:
-            self._partial[source] = decoder
+            self._decoders_of_partial_lines[source] = decoder
         return decoder.decode(line.line, not line.is_partial)
 
 
@@ -51,7 +51,7 @@ def _source_of(line: LogLine) -> _LogSource:
     return line.task_id, line.attempt, line.stream
 
 
-class LinePrinter:
+class LogLineFormatter:
     """Formats log lines, each prefixed with its slot in a colour that is stable per slot."""
 
     def __init__(self, *, has_prefix: bool, has_time: bool, is_color: bool) -> None:
@@ -60,22 +60,24 @@ class LinePrinter:
         self._shows_timestamps = has_time
         self._is_color = is_color
         self._prefix_width = _PREFIX_WIDTH_MIN
-        self._partial: _LogSource | None = None  # the source of an unterminated line
-        self._decoder = LineDecoder()
+        self._unterminated_line_source: _LogSource | None = (
+            None  # the source of an unterminated line
+        )
+        self._decoder = LogLineDecoder()
 
-    def text(self, line: LogLine) -> str:
+    def format_line(self, line: LogLine) -> str:
         """Format a line; the parts of one long line are joined.
 
         A process's last output may lack a newline.
         """
-        source, body = _source_of(line), self._decoder.text(line)
+        source, body = _source_of(line), self._decoder.decode(line)
         head = ""
-        if self._partial != source:
-            head = ("\n" if self._partial else "") + self._format_prefix(line)
+        if self._unterminated_line_source != source:
+            head = ("\n" if self._unterminated_line_source else "") + self._format_prefix(line)
         if line.is_partial:
-            self._partial = source
+            self._unterminated_line_source = source
             return head + body
-        self._partial = None
+        self._unterminated_line_source = None
         return f"{head}{body}\n"
 
     def _format_prefix(self, line: LogLine) -> str:

@@ -28,7 +28,7 @@ class RebalanceRunView:
             ((str(self.run.moved), str(self.run.failed), f"{took_s:.0f} s"),),
         )
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return an object."""
         run = self.run
         return {

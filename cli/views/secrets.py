@@ -87,9 +87,9 @@ class SecretsView:
             for secret in self.secrets
         )
         columns = ("PROJECT", "SECRET", "NAME", "AGE", "USED BY")
-        return Table(columns, rows, has_notes=True, optional=("NAME",))
+        return Table(columns, rows, has_notes_column=True, optional_columns=("NAME",))
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return one object per secret; its keys are stable across versions."""
         return [
             {

@@ -36,7 +36,7 @@ class SecretsKeysView:
             return f"{role}; the first key"
         return f"{role}; created {format_age(key.created_unix_s, self.now_s)} ago"
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return an object; its keys are stable across versions."""
         return {
             "keys": [

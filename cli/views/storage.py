@@ -6,19 +6,19 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.storage.core import UNTAGGED_NAME, images_by_name, volume_display_name
+from dray.cli.storage.core import UNTAGGED_NAME, group_images_by_tag, volume_display_name
 from dray.cli.views.tables import Table
-from dray.cli.views.text import bytes_text, format_age, format_timestamp, pluralize
+from dray.cli.views.text import format_age, format_size, format_timestamp, pluralize
 from dray.cluster.anonymous_volumes import parse_anonymous_key
-from dray.images import short_digests
+from dray.images import abbreviate_digests
 
 if TYPE_CHECKING:
-    from dray.cli.storage.core import NodePrunePlan, PlacedVolume
+    from dray.cli.storage.core import NodePrunePlan, NodeVolume
     from dray.views import StorageAnswer, StoredImage, StoredVolume
 
-__all__ = ["DiskView", "ImagesView", "VolumesView", "prune_lines"]
+__all__ = ["DiskUsageView", "ImagesView", "VolumesView", "prune_lines"]
 
-NODES_NAMED_MAX: Final = 3
+NODE_NAMES_SHOWN_MAX: Final = 3
 IMAGES_SHOWN_MAX: Final = 10  # of one node, before they are removed
 SHORT_ID_LENGTH: Final = 12  # characters, as Docker shows
 
@@ -27,7 +27,7 @@ SHORT_ID_LENGTH: Final = 12  # characters, as Docker shows
 class ImagesView:
     """Images by name, with the nodes that have them; `now_s` is the wall clock."""
 
-    nodes: Mapping[str, StorageAnswer]
+    storage_by_node: Mapping[str, StorageAnswer]
     now_s: float
 
     def table(self) -> Table:
@@ -36,20 +36,20 @@ class ImagesView:
             (
                 placed.name if placed.image.tags else _untagged_name(placed.image),
                 placed.image.image_id.removeprefix("sha256:")[:SHORT_ID_LENGTH],
-                bytes_text(placed.image.size_bytes),
+                format_size(placed.image.size_bytes),
                 format_age(placed.image.created_unix_s, self.now_s),
-                _format_node_names(placed.nodes, len(self.nodes)),
+                _format_node_names(placed.nodes, len(self.storage_by_node)),
                 str(placed.containers or ""),
             )
-            for placed in images_by_name(self.nodes)
+            for placed in group_images_by_tag(self.storage_by_node)
         ]
         return Table(
             ("IMAGE", "ID", "SIZE", "BUILT", "NODES", "CONTAINERS"),
             tuple(rows),
-            optional=("BUILT", "ID"),
+            optional_columns=("BUILT", "ID"),
         )
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return one object per image and node."""
         return [
             {
@@ -61,55 +61,55 @@ class ImagesView:
                 "created": format_timestamp(image.created_unix_s),
                 "containers": image.containers,
             }
-            for node, storage in self.nodes.items()
+            for node, storage in self.storage_by_node.items()
             for image in storage.images
         ]
 
 
 def _untagged_name(image: StoredImage) -> str:
     """Return the name of an image that was pulled by its digest, or "<none>"."""
-    return short_digests(image.digests[0]) if image.digests else UNTAGGED_NAME
+    return abbreviate_digests(image.digests[0]) if image.digests else UNTAGGED_NAME
 
 
 def _format_node_names(names: Sequence[str], total: int) -> str:
     if len(names) == total > 1:
         return f"all {total}"
-    return ", ".join(names) if len(names) <= NODES_NAMED_MAX else f"{len(names)} of {total}"
+    return ", ".join(names) if len(names) <= NODE_NAMES_SHOWN_MAX else f"{len(names)} of {total}"
 
 
 @dataclass(frozen=True, slots=True)
 class VolumesView:
     """Volumes, each with its node; `now_s` is the wall clock."""
 
-    found: Sequence[PlacedVolume]
+    volumes: Sequence[NodeVolume]
     now_s: float
 
     def table(self) -> Table:
         """Return one row per volume."""
         nodes_by_mount = {
             mount: placed.node
-            for placed in self.found
+            for placed in self.volumes
             if placed.volume.users and (mount := _anonymous_mount(placed.volume))
         }
         rows = tuple(
             (
                 volume_display_name(placed.volume),
                 placed.node,
-                "" if placed.volume.size_bytes is None else bytes_text(placed.volume.size_bytes),
+                "" if placed.volume.size_bytes is None else format_size(placed.volume.size_bytes),
                 format_age(placed.volume.created_unix_s, self.now_s),
                 placed.volume.driver,
                 _describe_users(placed.volume, nodes_by_mount),
             )
-            for placed in self.found
+            for placed in self.volumes
         )
         return Table(
             ("VOLUME", "NODE", "SIZE", "AGE", "DRIVER", "USED BY"),
             rows,
-            has_notes=True,
-            optional=("DRIVER", "AGE"),
+            has_notes_column=True,
+            optional_columns=("DRIVER", "AGE"),
         )
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return one object per volume."""
         return [
             {
@@ -124,14 +124,14 @@ class VolumesView:
                 "generation": placed.volume.generation,
                 "is_stale": placed.volume.is_stale,
             }
-            for placed in self.found
+            for placed in self.volumes
         ]
 
 
 def _anonymous_mount(volume: StoredVolume) -> tuple[str, str] | None:
     """Return the slot and the container path of an anonymous volume; None for other volumes."""
     key = parse_anonymous_key(volume.key)
-    return (f"{volume.project}/{key.service}.{key.slot}", key.target) if key else None
+    return (f"{volume.project}/{key.service}.{key.slot}", key.container_path) if key else None
 
 
 def _describe_users(volume: StoredVolume, nodes_by_mount: Mapping[tuple[str, str], str]) -> str:
@@ -155,8 +155,8 @@ def prune_lines(prune: NodePrunePlan) -> list[str]:
     """List what would be pruned from a node, for the confirmation prompt."""
     lines = [f"{prune.node}: {pluralize(len(prune.images), 'image')}"]
     if prune.cache_bytes:
-        lines[0] += f", {bytes_text(prune.cache_bytes)} of build cache"
-    names = prune.names
+        lines[0] += f", {format_size(prune.cache_bytes)} of build cache"
+    names = prune.image_references
     lines += [f"    {name}" for name in names[:IMAGES_SHOWN_MAX]]
     if len(names) > IMAGES_SHOWN_MAX:
         lines.append(f"    and {len(names) - IMAGES_SHOWN_MAX} more")
@@ -167,19 +167,21 @@ def prune_lines(prune: NodePrunePlan) -> list[str]:
 
 
 @dataclass(frozen=True, slots=True)
-class DiskView:
+class DiskUsageView:
     """The disk usage of each node."""
 
-    nodes: Mapping[str, StorageAnswer]
+    storage_by_node: Mapping[str, StorageAnswer]
 
     def table(self) -> Table:
         """Return one row per node, and the sum."""
-        rows = [(node, *_disk_usage_cells([storage])) for node, storage in self.nodes.items()]
+        rows = [
+            (node, *_disk_usage_cells([storage])) for node, storage in self.storage_by_node.items()
+        ]
         if len(rows) > 1:
-            rows.append(("all", *_disk_usage_cells(list(self.nodes.values()))))
+            rows.append(("all", *_disk_usage_cells(list(self.storage_by_node.values()))))
         return Table(("NODE", "IMAGES", "UNUSED IMAGES", "VOLUMES", "BUILD CACHE"), tuple(rows))
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return one object per node; sizes are bytes."""
         return [
             {
@@ -191,7 +193,7 @@ class DiskView:
                 "volumes_bytes": sum(volume.size_bytes or 0 for volume in storage.volumes),
                 "build_cache_bytes": storage.build_cache_bytes,
             }
-            for node, storage in self.nodes.items()
+            for node, storage in self.storage_by_node.items()
         ]
 
 
@@ -199,12 +201,12 @@ def _disk_usage_cells(storages: Sequence[StorageAnswer]) -> tuple[str, ...]:
     images = sum(len(storage.images) for storage in storages)
     volumes = sum(len(storage.volumes) for storage in storages)
     sizes = [volume.size_bytes for storage in storages for volume in storage.volumes]
-    size = bytes_text(sum(size_bytes or 0 for size_bytes in sizes))
+    size = format_size(sum(size_bytes or 0 for size_bytes in sizes))
     return (
-        f"{bytes_text(sum(map(_estimate_images_bytes, storages)))} in {images}",
-        bytes_text(sum(map(_unused_image_bytes, storages))),
+        f"{format_size(sum(map(_estimate_images_bytes, storages)))} in {images}",
+        format_size(sum(map(_unused_image_bytes, storages))),
         f"{size if None not in sizes else 'unknown'} in {pluralize(volumes, 'volume')}",
-        bytes_text(sum(storage.build_cache_bytes or 0 for storage in storages)),
+        format_size(sum(storage.build_cache_bytes or 0 for storage in storages)),
     )
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.views.tables import Table
 
 if TYPE_CHECKING:
-    from dray.cli.swarm.core.plan import Plan
+    from dray.cli.swarm.core.plan import MigrationPlan
 
 __all__ = ["SwarmMigratedView", "SwarmPlanView"]
 
@@ -23,7 +23,7 @@ _MIGRATION_MODE_TEXTS: Final = {
 class SwarmPlanView:
     """The services of a Swarm in the order in which they move."""
 
-    plan: Plan
+    plan: MigrationPlan
 
     def table(self) -> Table:
         """Return a row for each service."""
@@ -31,20 +31,20 @@ class SwarmPlanView:
         for number, step in enumerate(self.plan.steps, 1):
             for stack in step:
                 for service in stack.services:
-                    reason = f": {service.reason}" if service.reason else ""
+                    reason = f": {service.strategy_reason}" if service.strategy_reason else ""
                     rows.append(
                         (
                             str(number),
                             f"{stack.project}/{service.name}",
-                            service.count,
-                            ", ".join(service.nodes),
+                            service.replicas,
+                            ", ".join(service.data_nodes),
                             ", ".join(service.ports),
-                            f"{_MIGRATION_MODE_TEXTS[service.move.value]}{reason}",
+                            f"{_MIGRATION_MODE_TEXTS[service.strategy.value]}{reason}",
                         )
                     )
         return Table(("STEP", "SERVICE", "REPLICAS", "DATA ON", "PORTS", "MOVES"), tuple(rows))
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return the plan."""
         return self.plan.plain()
 
@@ -53,15 +53,19 @@ class SwarmPlanView:
 class SwarmMigratedView:
     """Stacks that have moved, step by step, and how long some of their services paused."""
 
-    steps: tuple[tuple[tuple[str, ...], float], ...]
+    projects_and_pause_s_per_step: tuple[tuple[tuple[str, ...], float], ...]
 
     def table(self) -> Table:
         """Return a row for each step."""
-        rows = tuple((", ".join(names), f"{pause_s:.1f} s") for names, pause_s in self.steps)
+        rows = tuple(
+            (", ".join(names), f"{pause_s:.1f} s")
+            for names, pause_s in self.projects_and_pause_s_per_step
+        )
         return Table(("MOVED", "PAUSE"), rows)
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return an object for each step."""
         return [
-            {"projects": list(names), "pause_s": round(pause_s, 3)} for names, pause_s in self.steps
+            {"projects": list(names), "pause_s": round(pause_s, 3)}
+            for names, pause_s in self.projects_and_pause_s_per_step
         ]

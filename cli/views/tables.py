@@ -19,14 +19,15 @@ class Table:
     Attributes:
         columns: Headings, in capitals.
         rows: Texts, one for each column.
-        has_notes: Whether the last column is prose: on a narrow terminal it stands below its row.
-        optional: Columns that a narrow terminal goes without, the least important first.
+        has_notes_column: Whether the last column is prose: on a narrow terminal it stands below its
+            row.
+        optional_columns: Columns that a narrow terminal goes without, the least important first.
     """
 
     columns: tuple[str, ...]
     rows: tuple[tuple[str, ...], ...]
-    has_notes: bool = False
-    optional: tuple[str, ...] = ()
+    has_notes_column: bool = False
+    optional_columns: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         """Check that every row has every column."""
@@ -40,6 +41,6 @@ class View(Protocol):
         """Return the form for people."""
         ...
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return the JSON form: dicts, lists, strings, numbers, booleans and None."""
         ...

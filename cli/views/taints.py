@@ -34,7 +34,7 @@ class TaintsView:
         rows = tuple((taint.key, taint.value, _effect_name(taint)) for taint in self.taints)
         return Table(("KEY", "VALUE", "EFFECT"), rows)
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return one object per taint; its keys are stable across versions."""
         return taints_to_json(self.taints)
 

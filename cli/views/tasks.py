@@ -10,18 +10,24 @@ from dray.cli.views.tables import Table
 from dray.cli.views.text import (
     enum_name,
     format_age,
+    format_ports,
     format_timestamp,
-    ports_text,
     ports_to_json,
-    task_state,
+    task_state_label,
 )
 from dray.cluster.crash_loops import restart_count
-from dray.images import short_digests
+from dray.images import abbreviate_digests
 
 if TYPE_CHECKING:
     from dray.views import Task
 
-__all__ = ["TasksView", "container_ids", "restarts_of", "revision_of", "state_text"]
+__all__ = [
+    "TasksView",
+    "container_ids",
+    "format_state_with_health",
+    "task_restart_count",
+    "task_revision",
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,26 +45,26 @@ class TasksView:
                 *("PORTS", "IMAGE", "ADDRESS", "REASON"),
             ),
             tuple(self._table_row(task) for task in self.tasks),
-            has_notes=True,
-            optional=("ADDRESS", "IMAGE", "PORTS", "REV"),
+            has_notes_column=True,
+            optional_columns=("ADDRESS", "IMAGE", "PORTS", "REV"),
         )
 
     def _table_row(self, task: Task) -> tuple[str, ...]:
         slot, observed = task.slot, task.observed
         return (
             f"{slot.project}/{slot.service}.{slot.slot}",
-            state_text(task),
+            format_state_with_health(task),
             task.node_name,
-            str(revision_of(task) or ""),
+            str(task_revision(task) or ""),
             format_age(observed.since_unix_s, self.now_s) if observed else "",
-            str(restarts_of(task)) if observed else "",
-            ports_text(task.ports),
-            short_digests(task.image),
+            str(task_restart_count(task)) if observed else "",
+            format_ports(task.ports),
+            abbreviate_digests(task.image),
             observed.address if observed and not task.is_replaced else "",
             task.reason or _format_traffic_share(task),
         )
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         """Return one object per slot; its keys are stable across versions."""
         return [self._task_to_json(task) for task in self.tasks]
 
@@ -70,7 +76,7 @@ class TasksView:
             "slot": task.slot.slot,
             "task_id": task.task_id or "",
             "node": task.node_name,
-            "state": task_state(task) if task.is_replaced else enum_name(task.state),
+            "state": task_state_label(task) if task.is_replaced else enum_name(task.state),
             "health": enum_name(observed.health) if observed and _has_current_report(task) else "",
             "image": task.image,
             "address": observed.address if observed else "",
@@ -78,24 +84,24 @@ class TasksView:
             "exit_code": observed.exit_code if observed else None,
             "attempt": observed.attempt if observed else None,
             "reason": task.reason,
-            "revision": revision_of(task),
+            "revision": task_revision(task),
             "ports": ports_to_json(task.ports),
             "traffic_percent": task.traffic_percent,
-            "restarts": restarts_of(task),
+            "restarts": task_restart_count(task),
             "is_crash_looping": task.is_crash_looping,
             "is_replaced": task.is_replaced,
         }
 
 
-def state_text(task: Task) -> str:
+def format_state_with_health(task: Task) -> str:
     """Return the state of a task, and that its health check has not succeeded yet."""
     is_unchecked = task.observed is not None and task.observed.health.name == "STARTING"
     if is_unchecked and _has_current_report(task) and not task.is_crash_looping:
-        return f"{task_state(task)} (starting)"
-    return task_state(task)
+        return f"{task_state_label(task)} (starting)"
+    return task_state_label(task)
 
 
-def restarts_of(task: Task) -> int:
+def task_restart_count(task: Task) -> int:
     """Return how often a task's container ended by itself and was restarted."""
     return restart_count(task.observed) if task.observed else 0
 
@@ -111,7 +117,7 @@ def _format_traffic_share(task: Task) -> str:
     return "" if share is None else f"its revision gets {share} % of the traffic"
 
 
-def revision_of(task: Task) -> int:
+def task_revision(task: Task) -> int:
     """Return the newest revision that a task runs; 0: it has none."""
     return task.runs_revision or task.service_revision
 

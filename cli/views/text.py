@@ -13,24 +13,24 @@ if TYPE_CHECKING:
     from dray.views import Rollout, SlotStateCount, Task
 
 __all__ = [
-    "CRASH_LOOP",
-    "bytes_text",
+    "CRASH_LOOP_LABEL",
     "capacity_to_json",
-    "cpus",
     "enum_name",
     "format_age",
+    "format_canary_requests",
+    "format_cpu_millis",
+    "format_ports",
+    "format_reserved_cpu_and_memory",
+    "format_size",
+    "format_slot_counts",
     "format_timestamp",
     "pluralize",
-    "ports_text",
     "ports_to_json",
-    "requests_text",
-    "reserved_texts",
     "rollout_to_json",
-    "slots_text",
-    "task_state",
+    "task_state_label",
 ]
 
-CRASH_LOOP: Final = "crash-loop"
+CRASH_LOOP_LABEL: Final = "crash-loop"
 _BYTE_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 _AGE_UNITS: Final = ((86_400.0, "d"), (3_600.0, "h"), (60.0, "min"), (1.0, "s"))
 
@@ -40,17 +40,17 @@ def enum_name(value: enum.Enum | None) -> str:
     return "" if value is None else value.name.lower()
 
 
-def task_state(task: Task) -> str:
+def task_state_label(task: Task) -> str:
     """Return the state of a task in one word, for people."""
     if task.is_replaced and task.state.name == "STOPPING":
         return "replaced"
-    return CRASH_LOOP if task.is_crash_looping else enum_name(task.state)
+    return CRASH_LOOP_LABEL if task.is_crash_looping else enum_name(task.state)
 
 
-def slots_text(slots: Sequence[SlotStateCount]) -> str:
+def format_slot_counts(slots: Sequence[SlotStateCount]) -> str:
     """Return slots by state, "2 running, 1 crash-loop"; empty without any."""
     counts = [(slot.count - slot.crash_looping, enum_name(slot.state)) for slot in slots]
-    counts.append((sum(slot.crash_looping for slot in slots), CRASH_LOOP))
+    counts.append((sum(slot.crash_looping for slot in slots), CRASH_LOOP_LABEL))
     return ", ".join(f"{count} {state}" for count, state in counts if count)
 
 
@@ -73,7 +73,7 @@ def format_age(unix_s: float, now_s: float) -> str:
     return "0 s"
 
 
-def bytes_text(size: int) -> str:
+def format_size(size: int) -> str:
     """Return a size with three digits at most: "512 MiB"."""
     value, unit = float(size), 0
     while value >= 1000 and unit < len(_BYTE_UNITS) - 1:
@@ -82,21 +82,23 @@ def bytes_text(size: int) -> str:
     return f"{value:.{digits}f} {_BYTE_UNITS[unit]}"
 
 
-def cpus(millis: int) -> str:
+def format_cpu_millis(millis: int) -> str:
     """Return thousandths of a CPU as CPUs: "0.5"."""
     return f"{millis / 1000:.3f}".rstrip("0").rstrip(".") or "0"
 
 
-def reserved_texts(part: NodeCapacity | None, whole: NodeCapacity | None) -> tuple[str, str]:
+def format_reserved_cpu_and_memory(
+    part: NodeCapacity | None, whole: NodeCapacity | None
+) -> tuple[str, str]:
     """Format the reserved CPU and memory: "1.5 of 4", "2.0 GiB of 8.0 GiB"."""
     if whole is None:
         return "unknown", "unknown"
     cpu_millis, memory_bytes = (part.cpu_millis, part.memory_bytes) if part else (0, 0)
-    memory = f"{bytes_text(memory_bytes)} of {bytes_text(whole.memory_bytes)}"
-    return f"{cpus(cpu_millis)} of {cpus(whole.cpu_millis)}", memory
+    memory = f"{format_size(memory_bytes)} of {format_size(whole.memory_bytes)}"
+    return f"{format_cpu_millis(cpu_millis)} of {format_cpu_millis(whole.cpu_millis)}", memory
 
 
-def requests_text(rollout: Rollout) -> str:
+def format_canary_requests(rollout: Rollout) -> str:
     """Return how many requests to each revision failed, during a canary update."""
     canary = rollout.canary
     if canary is None or not canary.old_requests + canary.new_requests:
@@ -153,7 +155,7 @@ def pluralize(number: int, noun: str) -> str:
     return f"{number} {noun}{'s' * (number != 1)}"
 
 
-def ports_text(ports: Iterable[PublishedPort]) -> str:
+def format_ports(ports: Iterable[PublishedPort]) -> str:
     """Return published ports as Docker shows them: "8080->80/tcp, 9000-9002->9000-9002/udp"."""
     runs: list[list[PublishedPort]] = []
     for port in ports:

@@ -8,7 +8,13 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import bytes_text, cpus, enum_name, format_age, task_state
+from dray.cli.views.text import (
+    enum_name,
+    format_age,
+    format_cpu_millis,
+    format_size,
+    task_state_label,
+)
 from dray.views import SlotState
 
 if TYPE_CHECKING:
@@ -21,7 +27,7 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 NON_TABLE_LINES: Final = 6  # summary, headings and space
-ROWS_MIN: Final = 2  # of each table, however small the terminal
+TABLE_ROWS_MIN: Final = 2  # of each table, however small the terminal
 _BAR_WIDTH: Final = 10
 _HEALTHY_STATES: Final = frozenset({SlotState.RUNNING, SlotState.COMPLETED})
 
@@ -34,7 +40,7 @@ class TopState:
         self._nodes: dict[str, Node] = {}
         self._tasks: dict[tuple[SlotKey, str | None], Task] = {}  # an update may run two of a slot
 
-    def fold(self, changes: Iterable[ObjectChange], *, is_reset: bool = False) -> None:
+    def apply_changes(self, changes: Iterable[ObjectChange], *, is_reset: bool = False) -> None:
         """Apply changes in order."""
         if is_reset:
             self._nodes.clear()
@@ -48,14 +54,14 @@ class TopState:
                 key = (change.task.slot, change.task.task_id)
                 _upsert_or_delete(self._tasks, key, change.task, change.is_deleted)
 
-    def headline(self) -> str:
+    def status_summary_line(self) -> str:
         """Return the cluster in one line."""
         ready = sum(node.condition.name == "READY" for node in self._nodes.values())
-        states = Counter(task_state(task) for task in self._tasks.values())
+        states = Counter(task_state_label(task) for task in self._tasks.values())
         counts = ", ".join(f"{count} {state}" for state, count in sorted(states.items()))
         return f"{ready} of {len(self._nodes)} nodes ready · {counts or 'no tasks'}"
 
-    def use(self) -> str:
+    def usage_summary_line(self) -> str:
         """Return the total usage of all nodes that report it, in one line."""
         reports = [(node.info, node.usage) for node in self._nodes.values()]
         known = [
@@ -70,8 +76,8 @@ class TopState:
             sum(capacity.memory_bytes for capacity, _ in known),
         )
         return (
-            f"CPU {_usage_bar(*cpu)} {cpus(cpu[0])} of {cpus(cpu[1])}   "
-            f"memory {_usage_bar(*memory)} {bytes_text(memory[0])} of {bytes_text(memory[1])}"
+            f"CPU {_usage_bar(*cpu)} {format_cpu_millis(cpu[0])} of {format_cpu_millis(cpu[1])}   "
+            f"memory {_usage_bar(*memory)} {format_size(memory[0])} of {format_size(memory[1])}"
         )
 
     def tables(self, lines: int, now_s: float) -> tuple[Table, Table]:
@@ -82,10 +88,10 @@ class TopState:
             now_s: The wall clock.
         """
         rows = max(0, lines - NON_TABLE_LINES)
-        nodes = self.nodes(max(ROWS_MIN, rows // 3, rows - len(self._tasks)))
-        return nodes, self.tasks(max(ROWS_MIN, rows - len(nodes.rows)), now_s)
+        nodes = self.nodes_table(max(TABLE_ROWS_MIN, rows // 3, rows - len(self._tasks)))
+        return nodes, self.tasks_table(max(TABLE_ROWS_MIN, rows - len(nodes.rows)), now_s)
 
-    def nodes(self, rows_max: int) -> Table:
+    def nodes_table(self, rows_max: int) -> Table:
         """Return at most `rows_max` nodes by name, unhealthy ones first."""
         ordered = sorted(
             self._nodes.values(), key=lambda node: (_is_healthy(node), node.record.name)
@@ -95,7 +101,7 @@ class TopState:
             tuple(_node_row(node) for node in ordered[:rows_max]),
         )
 
-    def tasks(self, rows_max: int, now_s: float) -> Table:
+    def tasks_table(self, rows_max: int, now_s: float) -> Table:
         """Return at most `rows_max` tasks: the unhealthy ones, then the busiest."""
         top_tasks = heapq.nsmallest(rows_max, self._tasks.values(), key=self._task_sort_key)
         columns: tuple[str, ...] = ("SLOT", "STATE", "NODE", "CPU", "MEMORY", "SINCE")
@@ -141,8 +147,8 @@ def _node_row(node: Node) -> tuple[str, ...]:
     return (
         node.record.name,
         condition,
-        f"{_usage_bar(usage.cpu_millis, capacity.cpu_millis)} {cpus(usage.cpu_millis)}",
-        f"{_usage_bar(usage.memory_bytes, capacity.memory_bytes)} {bytes_text(usage.memory_bytes)}",
+        f"{_usage_bar(usage.cpu_millis, capacity.cpu_millis)} {format_cpu_millis(usage.cpu_millis)}",
+        f"{_usage_bar(usage.memory_bytes, capacity.memory_bytes)} {format_size(usage.memory_bytes)}",
         str(node.tasks),
     )
 
@@ -163,9 +169,9 @@ def _task_row(task: Task, now_s: float) -> tuple[str, ...]:
     since = format_age(task.observed.since_unix_s, now_s) if task.observed else ""
     return (
         f"{slot.project}/{slot.service}.{slot.slot}",
-        task_state(task),
+        task_state_label(task),
         task.node_name,
         f"{usage.cpu_millis / 10:.1f} %" if usage else "",
-        bytes_text(usage.memory_bytes) if usage else "",
+        format_size(usage.memory_bytes) if usage else "",
         since,
     )

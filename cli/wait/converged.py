@@ -9,9 +9,9 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from dray.cli.exit_status import ExitCode
-from dray.cli.rollout.progress import Outcome, Progress
+from dray.cli.rollout.progress import RolloutTracker, WaitOutcome
 from dray.cli.settings import OutputFormat
-from dray.cli.views.changes import ChangesView, brief_lines, change_lines
+from dray.cli.views.changes import ChangesView, change_lines, change_summary_lines
 from dray.errors import Unavailable
 from dray.views import (
     ChangeKind,
@@ -22,10 +22,10 @@ if TYPE_CHECKING:
     from dray.cli.context import Context
     from dray.client import Client
 
-__all__ = ["finish", "wait_for", "wait_for_outcome"]
+__all__ = ["report_changes_and_wait", "wait_and_report_outcome", "wait_for_outcome"]
 
 
-async def finish(
+async def report_changes_and_wait(
     client: Client,
     context: Context,
     args: argparse.Namespace,
@@ -48,11 +48,11 @@ async def finish(
     """
     is_plain = context.settings.output_format not in (None, OutputFormat.TABLE)
     if is_plain:
-        context.show(view)
+        context.print_result(view)
     else:
         # On a terminal a block follows with every service.
         is_shown = context.out.isatty() and context.err.isatty() and not args.detach
-        lines = brief_lines if is_shown else change_lines
+        lines = change_summary_lines if is_shown else change_lines
         context.out.writelines(f"{line}\n" for line in lines(project, view.changes))
         context.out.flush()
     wanted = {
@@ -62,18 +62,18 @@ async def finish(
     }
     if args.detach or not wanted:
         return ExitCode.CONVERGED
-    progress = Progress(wanted, is_promotion=is_promotion, is_scaling=is_scaling)
-    return await wait_for(client, context, project, progress, args.timeout)
+    progress = RolloutTracker(wanted, is_promotion=is_promotion, is_scaling=is_scaling)
+    return await wait_and_report_outcome(client, context, project, progress, args.timeout)
 
 
-async def wait_for(
-    client: Client, context: Context, project: str, progress: Progress, timeout_s: float
+async def wait_and_report_outcome(
+    client: Client, context: Context, project: str, progress: RolloutTracker, timeout_s: float
 ) -> ExitCode:
     """Show the progress of services until they converge, fail or time out."""
     from dray.cli.console.progress import progress_display
     from dray.cli.wait.log_tails import fetch_log_tails
 
-    outcome = Outcome.PENDING
+    outcome = WaitOutcome.PENDING
     try:
         with contextlib.suppress(TimeoutError):
             started_s = asyncio.get_running_loop().time()
@@ -82,17 +82,19 @@ async def wait_for(
 
                     def on_progress(lines: list[str]) -> None:
                         show(lines)
-                        limit.reschedule(started_s + timeout_s + progress.pauses_s())
+                        limit.reschedule(started_s + timeout_s + progress.total_canary_pause_s())
 
                     outcome = await wait_for_outcome(client, project, progress, on_progress)
-        if outcome is Outcome.CONVERGED:
-            for line in progress.warnings():
+        if outcome is WaitOutcome.CONVERGED:
+            for line in progress.warning_lines():
                 context.warn(f"warning: {line}")
             return ExitCode.CONVERGED
-        blocked = progress.blocked()
+        blocked = progress.unconverged_services()
         if not context.err.isatty():  # a terminal's progress block shows them
-            is_rollout = outcome in (Outcome.ROLLED_BACK, Outcome.PAUSED)
-            for line in progress.failures() if is_rollout else progress.problems():
+            is_rollout = outcome in (WaitOutcome.ROLLED_BACK, WaitOutcome.PAUSED)
+            for line in (
+                progress.rollout_failure_messages() if is_rollout else progress.problem_lines()
+            ):
                 context.warn(line)
         lines = await fetch_log_tails(client, project, blocked)
         context.err.writelines(f"{line}\n" for line in lines)
@@ -110,8 +112,8 @@ async def wait_for(
 
 
 async def wait_for_outcome(
-    client: Client, project: str, progress: Progress, show: Callable[[list[str]], None]
-) -> Outcome:
+    client: Client, project: str, progress: RolloutTracker, show: Callable[[list[str]], None]
+) -> WaitOutcome:
     """Watch a project until the awaited services have converged or failed."""
     # Tasks are far more numerous than services, so they are watched only when needed.
     for kinds in ([WatchKind.SERVICE], [WatchKind.SERVICE, WatchKind.TASK]):
@@ -119,9 +121,9 @@ async def wait_for_outcome(
         async with contextlib.aclosing(replies):
             async for reply in replies:
                 if reply.is_reset:
-                    progress.forget()
-                show(progress.fold(reply.changes, asyncio.get_running_loop().time()))
-                if (outcome := progress.outcome()) is not Outcome.PENDING:
+                    progress.clear_state()
+                show(progress.apply_changes(reply.changes, asyncio.get_running_loop().time()))
+                if (outcome := progress.outcome()) is not WaitOutcome.PENDING:
                     return outcome
                 if WatchKind.TASK not in kinds and progress.needs_task_states():
                     break
@@ -131,7 +133,7 @@ async def wait_for_outcome(
 
 
 def _describe_failure(
-    outcome: Outcome, service: str, timeout_s: float
+    outcome: WaitOutcome, service: str, timeout_s: float
 ) -> tuple[ExitCode, str, Mapping[str, str]]:
     """Return the exit status, a message and next commands for an outcome other than success.
 
@@ -145,23 +147,23 @@ def _describe_failure(
     """
     retry = {"dray up": "once the cause is fixed"}
     match outcome:
-        case Outcome.FAILED:
+        case WaitOutcome.FAILED:
             text = f"{service} has failed and is not restarted"
             return (
                 ExitCode.REFUSED,
                 text,
                 {**retry, f"dray restart {service}": ("starts it again unchanged")},
             )
-        case Outcome.CRASH_LOOP:
+        case WaitOutcome.CRASH_LOOP:
             text = f"{service} is in a crash loop; the cluster keeps restarting it"
             return ExitCode.REFUSED, text, {f"dray explain {service}": "says why", **retry}
-        case Outcome.ROLLED_BACK:
+        case WaitOutcome.ROLLED_BACK:
             text = (
                 f"rolled back: the new revision of {service} failed, and the previous one runs "
                 "again"
             )
             return ExitCode.ROLLED_BACK, text, {**retry, f"dray history {service}": "lists both"}
-        case Outcome.PAUSED:
+        case WaitOutcome.PAUSED:
             text = f"the update of {service} has stopped after failures"
             return ExitCode.REFUSED, text, {**retry, f"dray revert {service}": "rolls it back"}
         case _:

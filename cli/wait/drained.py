@@ -24,8 +24,8 @@ _NAMES_SHOWN_MAX: Final = 3
 class DrainProblems(NamedTuple):
     """Sentences about the tasks that stay, and about those that lose data; empty: there is none."""
 
-    staying: str = ""
-    data_left_behind: str = ""
+    unmovable_tasks_warning: str = ""
+    data_left_behind_warning: str = ""
 
 
 async def predict_drain_problems(client: Client, node: str) -> DrainProblems:

@@ -14,9 +14,9 @@ if TYPE_CHECKING:
 
 __all__ = ["fetch_log_tails"]
 
-SERVICES_MAX: Final = 3  # they fit a terminal, and the first is usually the cause
-LINES_MAX: Final = 5
-TIMEOUT_S: Final = 5.0  # short: the user has already waited out the command's timeout
+SERVICES_SHOWN_MAX: Final = 3  # they fit a terminal, and the first is usually the cause
+LOG_TAIL_LINES: Final = 5
+FETCH_TIMEOUT_S: Final = 5.0  # short: the user has already waited out the command's timeout
 
 
 async def fetch_log_tails(client: Client, project: str, services: Sequence[str]) -> list[str]:
@@ -27,9 +27,11 @@ async def fetch_log_tails(client: Client, project: str, services: Sequence[str])
         project: Their project.
         services: Those that are not as they should be, the most important first.
     """
-    fetches = (_fetch_service_tail(client, project, service) for service in services[:SERVICES_MAX])
+    fetches = (
+        _fetch_service_tail(client, project, service) for service in services[:SERVICES_SHOWN_MAX]
+    )
     try:
-        async with asyncio.timeout(TIMEOUT_S):
+        async with asyncio.timeout(FETCH_TIMEOUT_S):
             return [line for lines in await asyncio.gather(*fetches) for line in lines]
     except TimeoutError:
         return []
@@ -37,7 +39,7 @@ async def fetch_log_tails(client: Client, project: str, services: Sequence[str])
 
 async def _fetch_service_tail(client: Client, project: str, service: str) -> list[str]:
     try:
-        reply = await client.explain_service(project, service, LINES_MAX)
+        reply = await client.explain_service(project, service, LOG_TAIL_LINES)
     except DrayError:
         return []  # the failure itself was reported; this is only extra
     return next(

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from dray.cli.context import Context
     from dray.client import Client
 
-__all__ = ["warn_about_overwritten", "was_replaced"]
+__all__ = ["warn_about_overwritten_changes", "warn_if_changed_by_others"]
 
 SERVICES_CHECKED_MAX: Final = 50  # each takes a call, and nobody reads more
 _MODIFYING_CHANGE_KINDS: Final = (ChangeKind.REPLACED, ChangeKind.UPDATED)
@@ -27,7 +27,7 @@ _NOT_APPLIED_CHANGE_KINDS: Final = (ChangeKind.REMOVED, ChangeKind.KEPT)
 _RESTART_DIFF_PATH: Final = "x-dray restart"  # the same file, with new tasks
 
 
-async def warn_about_overwritten(
+async def warn_about_overwritten_changes(
     client: Client,
     context: Context,
     project: str,
@@ -63,7 +63,7 @@ async def warn_about_overwritten(
                 context.warn(line)
 
 
-async def was_replaced(
+async def warn_if_changed_by_others(
     client: Client, context: Context, project: str, changes: Sequence[ServiceChange]
 ) -> bool:
     """Return whether others have changed the applied services since, and warn if so.

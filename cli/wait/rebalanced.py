@@ -16,12 +16,14 @@ if TYPE_CHECKING:
     from dray.names import RequestId
     from dray.views import RebalanceRun
 
-__all__ = ["finish"]
+__all__ = ["wait_for_rebalancing"]
 
 POLL_INTERVAL_S: Final = 0.5
 
 
-async def finish(client: Client, context: Context, run_id: RequestId, timeout_s: float) -> ExitCode:
+async def wait_for_rebalancing(
+    client: Client, context: Context, run_id: RequestId, timeout_s: float
+) -> ExitCode:
     """Show a rebalancing run's progress until it ends, then its result.
 
     Args:
@@ -43,7 +45,7 @@ async def finish(client: Client, context: Context, run_id: RequestId, timeout_s:
     if run is None:
         context.warn("another rebalancing was started meanwhile: see `dray events`")
         return ExitCode.REFUSED
-    context.show(RebalanceRunView(run))
+    context.print_result(RebalanceRunView(run))
     return ExitCode.ROLLED_BACK if run.failed else ExitCode.CONVERGED
 
 

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import Node, Task
 
-__all__ = ["confirm_stopped", "list_tasks_to_stop"]
+__all__ = ["check_tasks_stopped", "list_tasks_to_stop"]
 
 NAMES_SHOWN_MAX: Final = 5  # tasks of one node
 
@@ -50,7 +50,7 @@ async def list_tasks_to_stop(
     ]
 
 
-async def confirm_stopped(client: Client, context: Context, tasks: Sequence[Task]) -> ExitCode:
+async def check_tasks_stopped(client: Client, context: Context, tasks: Sequence[Task]) -> ExitCode:
     """Warn of those of `tasks` that may still run on a node that is down; return the status."""
     status = ExitCode.CONVERGED
     for node in (await client.list_nodes()).nodes if tasks else ():

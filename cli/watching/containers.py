@@ -42,26 +42,28 @@ class ContainerSync:
         self._synced_attempts: set[tuple[TaskId, int]] = set()  # up to date
         self._failed_attempts: set[tuple[TaskId, int]] = set()  # their failure was reported
 
-    def forget(self, service: str) -> None:
+    def clear_service_changes(self, service: str) -> None:
         """Forget the files of a service: its new image has them."""
         self._changes_since_build.pop(service, None)
 
     @property
-    def is_empty(self) -> bool:
+    def has_no_changes(self) -> bool:
         """Whether a new container needs nothing."""
         return not self._changes_since_build
 
-    def take(self, works: Mapping[str, WatchActions]) -> None:
+    def record_changes(self, works: Mapping[str, WatchActions]) -> None:
         """Add changes to those that new containers get."""
         for service, actions in works.items():
             total = self._changes_since_build.setdefault(service, WatchActions())
-            total.removals = (total.removals - actions.copies.keys()) | actions.removals
-            total.copies |= actions.copies
-            total.commands |= actions.commands
-            for path in actions.removals:
-                total.copies.pop(path, None)
+            total.paths_to_remove = (
+                total.paths_to_remove - actions.files_to_copy.keys()
+            ) | actions.paths_to_remove
+            total.files_to_copy |= actions.files_to_copy
+            total.user_by_command |= actions.user_by_command
+            for path in actions.paths_to_remove:
+                total.files_to_copy.pop(path, None)
 
-    async def bring(self, client: Client, works: Mapping[str, WatchActions]) -> None:
+    async def sync_containers(self, client: Client, works: Mapping[str, WatchActions]) -> None:
         """Sync the given changes to running containers, and all changes so far to new ones.
 
         Raises:
@@ -91,13 +93,13 @@ class ContainerSync:
         target = TaskTarget(task.task_id, task.slot.project)
         self._synced_attempts.discard(key)
         try:
-            obstacles, removals = _split_removals(actions)
+            obstacles, removals = _split_removals_around_copy(actions)
             await _remove_in_container(client, target, obstacles)
-            if actions.copies:
-                await _copy_into_container(client, target, actions.copies)
+            if actions.files_to_copy:
+                await _copy_into_container(client, target, actions.files_to_copy)
             await _remove_in_container(client, target, removals)
             self._synced_attempts.add(key)
-            for command, user in actions.commands.items():
+            for command, user in actions.user_by_command.items():
                 await _exec_in_container(client, target, command, user)
         except DrayError as error:
             if (
@@ -109,13 +111,16 @@ class ContainerSync:
                 self._synced_attempts.add(key)
             return
         self._failed_attempts.discard(key)
-        names = [os.path.basename(path) for path in (*actions.copies.values(), *actions.removals)]
+        names = [
+            os.path.basename(path)
+            for path in (*actions.files_to_copy.values(), *actions.paths_to_remove)
+        ]
         if names:
             what = names[0] if len(names) == 1 else f"{len(names)} files"
             self._report(f"{where}: {what} updated")
 
 
-def _split_removals(actions: WatchActions) -> tuple[set[str], set[str]]:
+def _split_removals_around_copy(actions: WatchActions) -> tuple[set[str], set[str]]:
     """Return the paths to remove before the copy, and those to remove after it.
 
     A copy never replaces a directory with a file or the reverse, so what changed its kind on this
@@ -125,10 +130,10 @@ def _split_removals(actions: WatchActions) -> tuple[set[str], set[str]]:
     def parents(paths: Iterable[str]) -> set[str]:
         return {str(parent) for path in paths for parent in PurePosixPath(path).parents}
 
-    obstacles = (parents(actions.removals) & set(actions.copies)) | (
-        parents(actions.copies) & actions.removals
+    obstacles = (parents(actions.paths_to_remove) & set(actions.files_to_copy)) | (
+        parents(actions.files_to_copy) & actions.paths_to_remove
     )
-    return obstacles, actions.removals - obstacles
+    return obstacles, actions.paths_to_remove - obstacles
 
 
 async def _remove_in_container(client: Client, target: TaskTarget, paths: set[str]) -> None:

@@ -22,10 +22,10 @@ class WatchRule:
         target: The destination in the container.
         ignore: Patterns in `.dockerignore` syntax, relative to `path`.
         include: If not empty, only paths that match these patterns count.
-        is_first: `initial_sync`: all files are also copied at the start.
-        command: Runs in the container after a sync; empty for none.
+        initial_sync: `initial_sync`: all files are also copied at the start.
+        post_sync_command: Runs in the container after a sync; empty for none.
         user: The user that runs it; empty for the container's.
-        mounts: The targets of the service's volumes and other mounts.
+        mount_targets: The targets of the service's volumes and other mounts.
     """
 
     service: str
@@ -34,12 +34,12 @@ class WatchRule:
     target: str = ""
     ignore: tuple[str, ...] = ()
     include: tuple[str, ...] = ()
-    is_first: bool = False
-    command: tuple[str, ...] = ()
+    initial_sync: bool = False
+    post_sync_command: tuple[str, ...] = ()
     user: str = ""
-    mounts: tuple[str, ...] = ()
+    mount_targets: tuple[str, ...] = ()
 
-    def takes(self, path: str) -> bool:
+    def applies_to(self, path: str) -> bool:
         """Return whether the rule applies to a path."""
         if path != self.path and not path.startswith(f"{self.path.rstrip('/')}/"):
             return False
@@ -47,19 +47,19 @@ class WatchRule:
         is_wanted = not self.include or inner == "." or _matches_patterns(inner, self.include)
         return is_wanted and not _matches_patterns(inner, self.ignore)
 
-    def place(self, path: str) -> str:
+    def container_path(self, path: str) -> str:
         """Return where a path goes in the container."""
         return posixpath.normpath(posixpath.join(self.target, posixpath.relpath(path, self.path)))
 
-    def may_remove(self, path: str) -> bool:
+    def may_remove_in_container(self, path: str) -> bool:
         """Return whether deleting a local path should delete its copy in the container.
 
         Not if the watched path itself is gone, and never an entire volume, whose data is not a
         copy.
         """
-        destination = f"{self.place(path)}/"
+        destination = f"{self.container_path(path)}/"
         return path != self.path and not any(
-            f"{mount}/".startswith(destination) for mount in self.mounts
+            f"{mount}/".startswith(destination) for mount in self.mount_targets
         )
 
 
@@ -68,20 +68,20 @@ class WatchActions:
     """The actions for one service; the first field that is set supersedes those below it.
 
     Attributes:
-        is_built: Rebuild its image.
-        is_deployed: Replace its tasks, with the files present from the start.
-        is_restarted: Replace its tasks.
-        copies: The files to copy: local paths by container path.
-        removals: The container paths to delete.
-        commands: The commands to run afterwards, each with its user.
+        needs_rebuild: Rebuild its image.
+        needs_redeploy: Replace its tasks, with the files present from the start.
+        needs_restart: Replace its tasks.
+        files_to_copy: The files to copy: local paths by container path.
+        paths_to_remove: The container paths to delete.
+        user_by_command: The commands to run afterwards, each with its user.
     """
 
-    is_built: bool = False
-    is_deployed: bool = False
-    is_restarted: bool = False
-    copies: dict[str, str] = field(default_factory=dict)
-    removals: set[str] = field(default_factory=set)
-    commands: dict[tuple[str, ...], str] = field(default_factory=dict)
+    needs_rebuild: bool = False
+    needs_redeploy: bool = False
+    needs_restart: bool = False
+    files_to_copy: dict[str, str] = field(default_factory=dict)
+    paths_to_remove: set[str] = field(default_factory=set)
+    user_by_command: dict[tuple[str, ...], str] = field(default_factory=dict)
 
 
 def parse_watch_rules(
@@ -126,24 +126,24 @@ def plan_actions(
     by_service: dict[str, WatchActions] = {}
     for path, exists in sorted(changes.items()):
         for rule in rules:
-            if not rule.takes(path):
+            if not rule.applies_to(path):
                 continue
             work = by_service.setdefault(rule.service, WatchActions())
             match rule.action:
                 case "rebuild":
-                    work.is_built = True
+                    work.needs_rebuild = True
                 case "restart":
-                    work.is_restarted = True
+                    work.needs_restart = True
                 case "sync+restart":
-                    work.is_deployed = True
+                    work.needs_redeploy = True
                 case _ if exists:
-                    work.copies[rule.place(path)] = path
-                case _ if rule.may_remove(path):
-                    work.removals.add(rule.place(path))
+                    work.files_to_copy[rule.container_path(path)] = path
+                case _ if rule.may_remove_in_container(path):
+                    work.paths_to_remove.add(rule.container_path(path))
                 case _:
                     continue
-            if rule.command:
-                work.commands[rule.command] = rule.user
+            if rule.post_sync_command:
+                work.user_by_command[rule.post_sync_command] = rule.user
     return by_service
 
 

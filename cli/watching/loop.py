@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.connection import connected
+from dray.cli.connection import open_client
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.cli.watching.containers import ContainerSync
 from dray.cli.watching.core import WatchActions, WatchRule, plan_actions
@@ -17,22 +17,22 @@ from dray.errors import DrayError
 if TYPE_CHECKING:
     from dray.cli.context import Context
 
-__all__ = ["watch"]
+__all__ = ["watch_files"]
 
 POLL_INTERVAL_MS: Final = 3_000  # to notice new containers
 DEBOUNCE_MS: Final = 300  # an editor, or a branch that is checked out, writes many files
 SERVICES_SHOWN_MAX: Final = 5
 IGNORED_DIRECTORIES: Final = (".git",)
 
-Deploy = Callable[[argparse.Namespace, "Context"], int]
+DeployFunction = Callable[[argparse.Namespace, "Context"], int]
 
 
-def watch(
+def watch_files(
     args: argparse.Namespace,
     context: Context,
     project: str,
     rules: tuple[WatchRule, ...],
-    deploy: Deploy,
+    deploy: DeployFunction,
 ) -> ExitCode:
     """Keep services in sync with their local files.
 
@@ -62,9 +62,9 @@ def watch(
 
     containers = ContainerSync(project, say)
     initial_files = {
-        path: True for rule in rules if rule.is_first for path in _walk_files(rule.path)
+        path: True for rule in rules if rule.initial_sync for path in _walk_files(rule.path)
     }
-    initial_rules = [rule for rule in rules if rule.is_first]
+    initial_rules = [rule for rule in rules if rule.initial_sync]
     say(f"watching the files of {shown}; Ctrl-C stops watching, and the services keep running")
     _apply_actions(
         args, context, deploy, containers, plan_actions(initial_files, initial_rules), say
@@ -98,7 +98,7 @@ def _walk_files(path: str) -> Iterator[str]:
 def _apply_actions(
     args: argparse.Namespace,
     context: Context,
-    deploy: Deploy,
+    deploy: DeployFunction,
     containers: ContainerSync,
     actions_by_service: Mapping[str, WatchActions],
     report: Callable[[str], None],
@@ -107,24 +107,24 @@ def _apply_actions(
     copied = {
         name: actions
         for name, actions in actions_by_service.items()
-        if not actions.is_built and (actions.copies or actions.removals)
+        if not actions.needs_rebuild and (actions.files_to_copy or actions.paths_to_remove)
     }
-    containers.take(copied)
+    containers.record_changes(copied)
     for service, actions in actions_by_service.items():
-        if not (actions.is_built or actions.is_deployed or actions.is_restarted):
+        if not (actions.needs_rebuild or actions.needs_redeploy or actions.needs_restart):
             continue
         flags = argparse.Namespace(**vars(args))
         flags.services, flags.no_deps, flags.remove_orphans = [service], True, False
         flags.scales = [scale for scale in args.scales if scale[0] == service]
-        flags.build, flags.no_build = actions.is_built, not actions.is_built
-        flags.force_recreate = actions.is_restarted
-        report(f"{service}: {'rebuilding it' if actions.is_built else 'restarting it'}")
+        flags.build, flags.no_build = actions.needs_rebuild, not actions.needs_rebuild
+        flags.force_recreate = actions.needs_restart
+        report(f"{service}: {'rebuilding it' if actions.needs_rebuild else 'restarting it'}")
         try:
-            if deploy(flags, context) == ExitCode.CONVERGED and actions.is_built:
-                containers.forget(service)
+            if deploy(flags, context) == ExitCode.CONVERGED and actions.needs_rebuild:
+                containers.clear_service_changes(service)
         except DrayError as error:
             context.warn(str(error))
-    if not containers.is_empty:
+    if not containers.has_no_changes:
         try:
             asyncio.run(_sync_containers(context, containers, copied))
         except DrayError as error:
@@ -134,5 +134,5 @@ def _apply_actions(
 async def _sync_containers(
     context: Context, containers: ContainerSync, works: Mapping[str, WatchActions]
 ) -> None:
-    async with connected(context) as client:
-        await containers.bring(client, works)
+    async with open_client(context) as client:
+        await containers.sync_containers(client, works)

@@ -10,8 +10,12 @@ import os.path
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from dray.cli.compose.local_files import list_copyable_files, read_source
-from dray.cli.compose.local_mounts import DIRECTORY_FILES_MAX, LocalFiles, with_copies
+from dray.cli.compose.local_files import list_copyable_files, read_mount_source
+from dray.cli.compose.local_mounts import (
+    COPIED_DIRECTORY_FILES_MAX,
+    LocalMountSources,
+    replace_mounts_with_copies,
+)
 from dray.errors import FailedPrecondition
 from dray.model import Mount, MountKind
 
@@ -38,7 +42,7 @@ def with_sync_restart_files(
     restart_rules = [rule for rule in rules if rule.action == "sync+restart"]
     if not restart_rules:
         return project
-    files = LocalFiles(directory, read_source)
+    files = LocalMountSources(directory, read_mount_source)
 
     def bare(service: ServiceSpec) -> ServiceSpec:
         taken = {mount.target for mount in service.task.container.mounts}
@@ -57,7 +61,9 @@ def with_sync_restart_files(
         for service in only_these
         for mount in service.task.container.mounts
     }
-    converted = with_copies(dataclasses.replace(project, services=only_these), files, copied)
+    converted = replace_mounts_with_copies(
+        dataclasses.replace(project, services=only_these), files, copied
+    )
     services = (
         _with_mounts(new, old.task.container.mounts)
         for new, old in zip(converted.services, project.services, strict=True)
@@ -65,28 +71,30 @@ def with_sync_restart_files(
     return dataclasses.replace(converted, services=tuple(services))
 
 
-def _bind_mounts_for_rule(rule: WatchRule, files: LocalFiles) -> list[Mount]:
+def _bind_mounts_for_rule(rule: WatchRule, files: LocalMountSources) -> list[Mount]:
     if os.path.isfile(rule.path):
         names: Sequence[str] | None = ("",)
     else:
         names = list_copyable_files(rule.path)
-    if names is None or not files.holds(rule.path):
+    if names is None or not files.is_in_project_directory(rule.path):
         raise FailedPrecondition(
             f"services.{rule.service}.develop.watch: {rule.path} cannot be copied at the start of "
             "a container",
-            hint=f"it must be a file, or a directory with up to {DIRECTORY_FILES_MAX} files, "
+            hint=f"it must be a file, or a directory with up to {COPIED_DIRECTORY_FILES_MAX} files, "
             "beside the Compose file; use `action: rebuild` for anything else",
         )
     paths = [os.path.join(rule.path, name) if name else rule.path for name in names]
-    paths = [path for path in paths if rule.takes(path)]
+    paths = [path for path in paths if rule.applies_to(path)]
     for path in paths:
-        if obstacle := files.read(path).obstacle:
+        if obstacle := files.read_source(path).not_copyable_reason:
             raise FailedPrecondition(
                 f"services.{rule.service}.develop.watch: {path} {obstacle}, so it cannot be copied "
                 "at the start of a container",
                 hint="list it under `ignore`, or use `action: rebuild`",
             )
-    return [Mount(MountKind.BIND, path, rule.place(path), read_only=True) for path in paths]
+    return [
+        Mount(MountKind.BIND, path, rule.container_path(path), read_only=True) for path in paths
+    ]
 
 
 def _with_mounts(service: ServiceSpec, mounts: tuple[Mount, ...]) -> ServiceSpec:

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from dray.docker_api.core.names import IMAGE_LABEL, NO_STACK, STACK_LABEL
+from dray.docker_api.core.names import IMAGE_LABEL, STACK_LABEL, STANDALONE_SERVICES_PROJECT
 from dray.docker_api.core.requests import (
     get_object,
     get_objects,
@@ -33,12 +33,12 @@ from dray.model import (
 __all__ = [
     "NodeChange",
     "ProjectKey",
-    "credentials",
-    "node_change",
     "parse_config",
     "parse_network",
+    "parse_node_update",
+    "parse_project_key",
+    "parse_registry_auth_header",
     "parse_secret",
-    "project_key_of",
 ]
 
 _TOKEN_FIELDS: Final = ("identitytoken", "registrytoken")
@@ -52,10 +52,10 @@ class ProjectKey:
     key: str
 
 
-def project_key_of(asked: Json) -> ProjectKey:
+def parse_project_key(asked: Json) -> ProjectKey:
     """Derive an object's project and key from its name and stack label."""
     name = get_string(asked, "Name")
-    project = get_string_map(asked, "Labels").get(STACK_LABEL) or NO_STACK
+    project = get_string_map(asked, "Labels").get(STACK_LABEL) or STANDALONE_SERVICES_PROJECT
     return ProjectKey(project, name.removeprefix(f"{project}_"))
 
 
@@ -69,7 +69,7 @@ def _parse_user_labels(spec: Json) -> StringMap:
 
 def parse_network(asked: Json) -> tuple[str, NetworkSpec]:
     """Return the project of a new network, and the network."""
-    project_key = project_key_of(asked)
+    project_key = parse_project_key(asked)
     pools = get_objects(get_object(asked, "IPAM"), "Config")
     return project_key.project, NetworkSpec(
         project_key.key,
@@ -114,7 +114,7 @@ def _parse_secret_or_config(request: Json) -> tuple[ProjectKey, dict[str, Any]]:
         "labels": _parse_user_labels(request),
         "template_driver": get_string(get_object(request, "Templating"), "Name"),
     }
-    return project_key_of(request), fields
+    return parse_project_key(request), fields
 
 
 # --- nodes ---
@@ -129,7 +129,7 @@ class NodeChange:
     availability: Availability
 
 
-def node_change(node: NodeRecord, role: str, asked: Json) -> NodeChange:
+def parse_node_update(node: NodeRecord, role: str, asked: Json) -> NodeChange:
     """Compute a node update from a requested `NodeSpec`.
 
     Args:
@@ -163,7 +163,7 @@ def node_change(node: NodeRecord, role: str, asked: Json) -> NodeChange:
 # --- registries ---
 
 
-def credentials(header: str, image: str) -> dict[str, bytes]:
+def parse_registry_auth_header(header: str, image: str) -> dict[str, bytes]:
     """Return an image's registry credentials, from the header of `--with-registry-auth`.
 
     Raises:

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
-from dray.docker_api.core.names import IMAGE_LABEL, STACK_LABEL, ProjectNames
+from dray.docker_api.core.names import IMAGE_LABEL, STACK_LABEL, ProjectResources
 from dray.docker_api.core.requests import (
     CaseInsensitiveFields,
     get_integer,
@@ -22,7 +22,7 @@ from dray.docker_api.core.requests import (
 from dray.docker_api.core.values import Json
 from dray.errors import InvalidRequest, NotFound
 
-__all__ = ["ComposeFileBuilder", "KnownNames", "job_counts"]
+__all__ = ["ComposeFileBuilder", "ResourceNamesBySection", "get_job_concurrency_and_completions"]
 
 _NANOS_PER_CPU: Final = 1_000_000_000
 _QUOTED_INPUT_LENGTH_MAX: Final = 100
@@ -33,7 +33,7 @@ _RECURSIVE_MODE_BY_BIND_OPTION: Final = {
 }
 _JOB_MODES: Final = ("ReplicatedJob", "GlobalJob")
 _PREDEFINED_NETWORKS: Final = frozenset({"host", "none"})
-KnownNames: TypeAlias = Mapping[str, Mapping[str, str]]
+ResourceNamesBySection: TypeAlias = Mapping[str, Mapping[str, str]]
 """Full names of what the cluster has, by id and by name, for "networks", "configs", "secrets"."""
 
 
@@ -42,16 +42,17 @@ class ComposeFileBuilder:
     """Builds the Compose file for one service.
 
     Attributes:
-        names: The resources of the service's project.
-        known: The resources of the whole cluster.
-        sections: The file's other top-level sections, filled as the service refers to them.
+        project_names: The resources of the service's project.
+        cluster_resource_names: The resources of the whole cluster.
+        top_level_sections: The file's other top-level sections, filled as the service refers to
+            them.
     """
 
-    names: ProjectNames
-    known: KnownNames
-    sections: dict[str, dict[str, Json]] = field(default_factory=dict)
+    project_names: ProjectResources
+    cluster_resource_names: ResourceNamesBySection
+    top_level_sections: dict[str, dict[str, Json]] = field(default_factory=dict)
 
-    def file(self, service: str, spec: Json) -> Json:
+    def build_file(self, service: str, spec: Json) -> Json:
         """Return the file.
 
         Args:
@@ -92,7 +93,11 @@ class ComposeFileBuilder:
                 **_convert_swap_limits(get_object(task, "Resources")),
             }
         )
-        return {"name": self.names.project, "services": {service: definition}, **self.sections}
+        return {
+            "name": self.project_names.project,
+            "services": {service: definition},
+            **self.top_level_sections,
+        }
 
     def _convert_networks(self, service: str, spec: Json, task: Json) -> Json:
         # Before API 1.44 they may be at the top level of the spec.
@@ -119,12 +124,12 @@ class ComposeFileBuilder:
 
     def _declare_external(self, section: str, term: str) -> str:
         """Resolve an id or name, declare it as external in the file, and return its key."""
-        name = self.known[section].get(term)
+        name = self.cluster_resource_names[section].get(term)
         if name is None:
             raise NotFound(f"{section[:-1]} {term[:_QUOTED_INPUT_LENGTH_MAX]} not found")
-        declared: Mapping[str, Any] = getattr(self.names, section)
+        declared: Mapping[str, Any] = getattr(self.project_names, section)
         key = next((key for key, entry in declared.items() if entry.name == name), name)
-        self.sections.setdefault(section, {})[key] = {"external": True, "name": name}
+        self.top_level_sections.setdefault(section, {})[key] = {"external": True, "name": name}
         return key
 
     def _convert_file_reference(self, section: str, reference: Json) -> Json:
@@ -139,7 +144,8 @@ class ComposeFileBuilder:
         return _drop_empty(
             {
                 "source": self._declare_external(
-                    section, reference_id if reference_id in self.known[section] else name
+                    section,
+                    reference_id if reference_id in self.cluster_resource_names[section] else name,
                 ),
                 "target": file.get("Name"),
                 "uid": _omit_root_id(file.get("UID")),
@@ -188,14 +194,14 @@ class ComposeFileBuilder:
 
     def _declare_volume(self, name: str, options: Json) -> str:
         """Declare a volume and return its key; Docker creates volumes that do not exist."""
-        declared = self.names.volumes
-        prefix = f"{self.names.project}_"
+        declared = self.project_names.volumes
+        prefix = f"{self.project_names.project}_"
         key = next(
             (key for key, volume in declared.items() if volume.name == name),
             name.removeprefix(prefix),
         )
         driver = get_object(options, "DriverConfig")
-        self.sections.setdefault("volumes", {})[key] = _drop_empty(
+        self.top_level_sections.setdefault("volumes", {})[key] = _drop_empty(
             {
                 "name": name,
                 "driver": driver.get("Name"),
@@ -337,12 +343,12 @@ def _convert_mode(mode: Json) -> Json:
     if mode.get("GlobalJob") is not None:
         return {"mode": "global-job"}
     if mode.get("ReplicatedJob") is not None:
-        return {"mode": "replicated-job", "replicas": job_counts(mode)[1]}
+        return {"mode": "replicated-job", "replicas": get_job_concurrency_and_completions(mode)[1]}
     replicas = get_object(mode, "Replicated").get("Replicas")
     return {"mode": "replicated", "replicas": 1 if replicas is None else replicas}
 
 
-def job_counts(mode: Json) -> tuple[int, int]:
+def get_job_concurrency_and_completions(mode: Json) -> tuple[int, int]:
     """Return how many tasks of a job run at once, and how many are to complete."""
     job = get_object(mode, "ReplicatedJob")
     at_once, completions = get_integer(job, "MaxConcurrent"), get_integer(job, "TotalCompletions")

@@ -13,9 +13,9 @@ from urllib.parse import parse_qsl, urlencode
 
 from dray.docker_api.core.entries import parse_filters
 from dray.errors import InvalidRequest
-from dray.templates.swarm import NO_STACK
+from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 
-__all__ = ["with_task_names"]
+__all__ = ["add_dray_name_filters"]
 
 _CONTAINER_LIST_PATH: Final = re.compile(r"(?:/v[0-9.]+)?/containers/json")
 _SIMPLE_NAME_FILTER: Final = re.compile(r"(?P<start>\^?/?)(?P<name>(?:[A-Za-z0-9_.-]|\\\.){1,255})")
@@ -23,7 +23,7 @@ _NAME_SEPARATOR: Final = re.compile(r"\\\.|[_.]")
 _TASK_NAME_SUFFIX_PATTERN: Final = "-[0-9]+-[a-z2-7]{10}-[0-9]+$"
 
 
-def with_task_names(uri: str) -> str:
+def add_dray_name_filters(uri: str) -> str:
     """Add dray's name patterns to a container list request; return other URIs unchanged."""
     path, _, text = uri.partition("?")
     if not _CONTAINER_LIST_PATH.fullmatch(path):
@@ -55,5 +55,5 @@ def _translate_name_filter(name_filter: str) -> str:
         name, end = name.removesuffix("\\."), _TASK_NAME_SUFFIX_PATTERN
     pattern = _NAME_SEPARATOR.sub("[-_]", name) + end
     if matched["start"]:
-        return f"^/?dray-({NO_STACK}-)?{pattern}"
+        return f"^/?dray-({STANDALONE_SERVICES_PROJECT}-)?{pattern}"
     return "" if pattern == name_filter else f"^/?dray-.*{pattern}"

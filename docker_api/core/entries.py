@@ -10,7 +10,7 @@ from dray.docker_api.core.requests import parse_json
 from dray.docker_api.core.values import Json
 from dray.errors import InvalidRequest, NotFound
 
-__all__ = ["Entry", "Filters", "find", "parse_filters", "select"]
+__all__ = ["Entry", "Filters", "filter_entries", "find_entry", "parse_filters"]
 
 Filters: TypeAlias = Mapping[str, frozenset[str]]
 """The values of each filter; an object matches one if it matches any of its values."""
@@ -26,13 +26,13 @@ class Entry:
         id: Its id.
         name: Its name.
         json: The object.
-        traits: What else it can be found by, by the name of the filter: a text, or labels.
+        filter_values: What else it can be found by, by the name of the filter: a text, or labels.
     """
 
     id: str
     name: str
     json: Json
-    traits: Mapping[str, str | Mapping[str, str]] = field(default_factory=dict)
+    filter_values: Mapping[str, str | Mapping[str, str]] = field(default_factory=dict)
 
 
 _FilterMatcher: TypeAlias = Callable[[Entry, str, frozenset[str]], bool]
@@ -44,7 +44,7 @@ def _match_prefix(entry: Entry, key: str, values: frozenset[str]) -> bool:
 
 
 def _match_exact(entry: Entry, key: str, values: frozenset[str]) -> bool:
-    return entry.traits.get(key) in values
+    return entry.filter_values.get(key) in values
 
 
 def _match_name(entry: Entry, _: str, values: frozenset[str]) -> bool:
@@ -53,7 +53,7 @@ def _match_name(entry: Entry, _: str, values: frozenset[str]) -> bool:
 
 def _match_labels(entry: Entry, key: str, values: frozenset[str]) -> bool:
     """Return whether all labels are there; one without a value may have any."""
-    labels = entry.traits.get(key)
+    labels = entry.filter_values.get(key)
     assert isinstance(labels, Mapping)
     for value in values:
         name, equals, wanted = value.partition("=")
@@ -127,7 +127,7 @@ def _is_string_collection(values: Any) -> bool:
     return isinstance(values, list | dict) and all(isinstance(value, str) for value in values)
 
 
-def select(kind: str, entries: Iterable[Entry], filters: Filters) -> list[Entry]:
+def filter_entries(kind: str, entries: Iterable[Entry], filters: Filters) -> list[Entry]:
     """Return the entries that match all filters.
 
     Args:
@@ -158,7 +158,7 @@ def select(kind: str, entries: Iterable[Entry], filters: Filters) -> list[Entry]
     ]
 
 
-def find(kind: str, entries: Sequence[Entry], term: str) -> Entry:
+def find_entry(kind: str, entries: Sequence[Entry], term: str) -> Entry:
     """Return the entry of an id or name, or the only one whose id begins so.
 
     Raises:

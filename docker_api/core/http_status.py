@@ -6,7 +6,7 @@ from typing import Final
 
 from dray.errors import DrayError, ErrorCode
 
-__all__ = ["status_of"]
+__all__ = ["get_http_status"]
 
 _HTTP_STATUS_BY_ERROR_CODE: Final = {
     ErrorCode.INVALID_ARGUMENT: 400,
@@ -24,6 +24,6 @@ _HTTP_STATUS_BY_ERROR_CODE: Final = {
 }
 
 
-def status_of(error: DrayError) -> int:
+def get_http_status(error: DrayError) -> int:
     """Return the HTTP status that carries a failure."""
     return _HTTP_STATUS_BY_ERROR_CODE.get(error.code, 500)

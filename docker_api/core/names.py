@@ -10,19 +10,19 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
-from dray.docker_api.core.values import object_id
+from dray.docker_api.core.values import derive_object_id
 from dray.model import ConfigSpec, NetworkSpec, ProjectSpec, SecretSpec, StringMap, VolumeSpec
-from dray.templates.swarm import NO_STACK, service_id, service_name
+from dray.templates.swarm import STANDALONE_SERVICES_PROJECT, swarm_service_id, swarm_service_name
 
 __all__ = [
     "IMAGE_LABEL",
-    "NO_STACK",
     "STACK_LABEL",
-    "ProjectNames",
-    "known_names",
-    "service_id",
-    "service_name",
-    "stack_labels",
+    "STANDALONE_SERVICES_PROJECT",
+    "ProjectResources",
+    "add_stack_label",
+    "index_resource_names",
+    "swarm_service_id",
+    "swarm_service_name",
 ]
 
 STACK_LABEL: Final = "com.docker.stack.namespace"
@@ -32,13 +32,13 @@ IMAGE_LABEL: Final = "com.docker.stack.image"
 _ResourceT = TypeVar("_ResourceT", NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)
 
 
-def stack_labels(project: str, labels: StringMap) -> dict[str, str]:
+def add_stack_label(project: str, labels: StringMap) -> dict[str, str]:
     """Return an object's labels plus the stack label of its project."""
-    return dict(labels) | ({} if project == NO_STACK else {STACK_LABEL: project})
+    return dict(labels) | ({} if project == STANDALONE_SERVICES_PROJECT else {STACK_LABEL: project})
 
 
 @dataclass(frozen=True, slots=True)
-class ProjectNames:
+class ProjectResources:
     """A project's networks, volumes, configs and secrets, by Compose key.
 
     Attributes:
@@ -56,7 +56,7 @@ class ProjectNames:
     secrets: Mapping[str, SecretSpec]
 
     @classmethod
-    def of(cls, spec: ProjectSpec) -> ProjectNames:
+    def from_spec(cls, spec: ProjectSpec) -> ProjectResources:
         """Index the resources of a project."""
         return cls(
             spec.name,
@@ -66,35 +66,37 @@ class ProjectNames:
             _index_by_key(spec.secrets),
         )
 
-    def network(self, key: str) -> str:
+    def get_network_name(self, key: str) -> str:
         """Return the full name of a network."""
         spec = self.networks.get(key)
         return spec.name if spec else f"{self.project}_{key}"
 
-    def volume(self, key: str) -> str:
+    def get_volume_name(self, key: str) -> str:
         """Return the name of a Docker volume."""
         spec = self.volumes.get(key)
         return spec.name if spec else f"{self.project}_{key}"
 
-    def config(self, key: str) -> str:
+    def get_config_name(self, key: str) -> str:
         """Return the full name of a config."""
         spec = self.configs.get(key)
         return spec.name if spec else f"{self.project}_{key}"
 
-    def secret(self, key: str) -> str:
+    def get_secret_name(self, key: str) -> str:
         """Return the full name of a secret."""
         spec = self.secrets.get(key)
         return spec.name if spec else f"{self.project}_{key}"
 
 
-def known_names(projects: Iterable[ProjectSpec]) -> dict[str, dict[str, str]]:
+def index_resource_names(projects: Iterable[ProjectSpec]) -> dict[str, dict[str, str]]:
     """Return the full names of what projects have made, by id and by name, for each section."""
     by_section: dict[str, dict[str, str]] = {"networks": {}, "configs": {}, "secrets": {}}
     for project in projects:
         for section, names in by_section.items():
             for entry in getattr(project, section):
                 if not entry.external:
-                    names[entry.name] = names[object_id(section[:-1], entry.name)] = entry.name
+                    names[entry.name] = names[derive_object_id(section[:-1], entry.name)] = (
+                        entry.name
+                    )
     return by_section
 
 

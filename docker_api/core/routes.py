@@ -12,10 +12,10 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 from dray.errors import InvalidRequest
 
-__all__ = ["Call", "Route", "route_request"]
+__all__ = ["ClusterEndpoint", "Route", "route_request"]
 
 
-class Call(enum.Enum):
+class ClusterEndpoint(enum.Enum):
     """An endpoint that the cluster serves, alone or together with the engine."""
 
     PING = "ping"
@@ -55,48 +55,48 @@ class Call(enum.Enum):
 
 # Method, path, and the call; or, for an unsupported endpoint, a hint on what to use instead. The
 # first matching row wins, and unmatched requests go to the engine.
-_ROUTES: Final[tuple[tuple[str, str, Call | str], ...]] = (
-    ("GET", "/_ping", Call.PING),
-    ("HEAD", "/_ping", Call.PING),
-    ("GET", "/version", Call.VERSION),
-    ("GET", "/info", Call.INFO),
-    ("GET", "/events", Call.EVENTS),
-    ("GET", "/swarm", Call.SWARM),
+_ROUTES: Final[tuple[tuple[str, str, ClusterEndpoint | str], ...]] = (
+    ("GET", "/_ping", ClusterEndpoint.PING),
+    ("HEAD", "/_ping", ClusterEndpoint.PING),
+    ("GET", "/version", ClusterEndpoint.VERSION),
+    ("GET", "/info", ClusterEndpoint.INFO),
+    ("GET", "/events", ClusterEndpoint.EVENTS),
+    ("GET", "/swarm", ClusterEndpoint.SWARM),
     ("POST", "/swarm/init", "`dray init` creates a cluster"),
     ("POST", "/swarm/join", "`dray join` adds a host to a cluster"),
     ("POST", "/swarm/leave", "`dray leave` removes a node from its cluster"),
     ("POST", "/swarm/update", "see `dray init --help`, `dray token` and `dray authority`"),
     ("GET", "/swarm/unlockkey", "dray clusters are never locked"),
     ("POST", "/swarm/unlock", "dray clusters are never locked"),
-    ("GET", "/nodes", Call.NODES),
-    ("GET", "/nodes/{}", Call.NODE),
-    ("POST", "/nodes/{}/update", Call.NODE_UPDATE),
-    ("DELETE", "/nodes/{}", Call.NODE_REMOVE),
-    ("GET", "/services", Call.SERVICES),
-    ("POST", "/services/create", Call.SERVICE_CREATE),
-    ("GET", "/services/{}", Call.SERVICE),
-    ("GET", "/services/{}/logs", Call.SERVICE_LOGS),
-    ("POST", "/services/{}/update", Call.SERVICE_UPDATE),
-    ("DELETE", "/services/{}", Call.SERVICE_REMOVE),
-    ("GET", "/tasks", Call.TASKS),
-    ("GET", "/tasks/{}", Call.TASK),
-    ("GET", "/tasks/{}/logs", Call.TASK_LOGS),
-    ("GET", "/networks", Call.NETWORKS),
-    ("POST", "/networks/create", Call.NETWORK_CREATE),
-    ("GET", "/networks/{}", Call.NETWORK),
-    ("DELETE", "/networks/{}", Call.NETWORK_REMOVE),
-    ("POST", "/networks/{}/connect", Call.NETWORK_CONNECT),
-    ("POST", "/networks/{}/disconnect", Call.NETWORK_CONNECT),
-    ("GET", "/secrets", Call.SECRETS),
-    ("POST", "/secrets/create", Call.SECRET_CREATE),
-    ("GET", "/secrets/{}", Call.SECRET),
-    ("POST", "/secrets/{}/update", Call.SECRET_UPDATE),
-    ("DELETE", "/secrets/{}", Call.SECRET_REMOVE),
-    ("GET", "/configs", Call.CONFIGS),
-    ("POST", "/configs/create", Call.CONFIG_CREATE),
-    ("GET", "/configs/{}", Call.CONFIG),
-    ("POST", "/configs/{}/update", Call.CONFIG_UPDATE),
-    ("DELETE", "/configs/{}", Call.CONFIG_REMOVE),
+    ("GET", "/nodes", ClusterEndpoint.NODES),
+    ("GET", "/nodes/{}", ClusterEndpoint.NODE),
+    ("POST", "/nodes/{}/update", ClusterEndpoint.NODE_UPDATE),
+    ("DELETE", "/nodes/{}", ClusterEndpoint.NODE_REMOVE),
+    ("GET", "/services", ClusterEndpoint.SERVICES),
+    ("POST", "/services/create", ClusterEndpoint.SERVICE_CREATE),
+    ("GET", "/services/{}", ClusterEndpoint.SERVICE),
+    ("GET", "/services/{}/logs", ClusterEndpoint.SERVICE_LOGS),
+    ("POST", "/services/{}/update", ClusterEndpoint.SERVICE_UPDATE),
+    ("DELETE", "/services/{}", ClusterEndpoint.SERVICE_REMOVE),
+    ("GET", "/tasks", ClusterEndpoint.TASKS),
+    ("GET", "/tasks/{}", ClusterEndpoint.TASK),
+    ("GET", "/tasks/{}/logs", ClusterEndpoint.TASK_LOGS),
+    ("GET", "/networks", ClusterEndpoint.NETWORKS),
+    ("POST", "/networks/create", ClusterEndpoint.NETWORK_CREATE),
+    ("GET", "/networks/{}", ClusterEndpoint.NETWORK),
+    ("DELETE", "/networks/{}", ClusterEndpoint.NETWORK_REMOVE),
+    ("POST", "/networks/{}/connect", ClusterEndpoint.NETWORK_CONNECT),
+    ("POST", "/networks/{}/disconnect", ClusterEndpoint.NETWORK_CONNECT),
+    ("GET", "/secrets", ClusterEndpoint.SECRETS),
+    ("POST", "/secrets/create", ClusterEndpoint.SECRET_CREATE),
+    ("GET", "/secrets/{}", ClusterEndpoint.SECRET),
+    ("POST", "/secrets/{}/update", ClusterEndpoint.SECRET_UPDATE),
+    ("DELETE", "/secrets/{}", ClusterEndpoint.SECRET_REMOVE),
+    ("GET", "/configs", ClusterEndpoint.CONFIGS),
+    ("POST", "/configs/create", ClusterEndpoint.CONFIG_CREATE),
+    ("GET", "/configs/{}", ClusterEndpoint.CONFIG),
+    ("POST", "/configs/{}/update", ClusterEndpoint.CONFIG_UPDATE),
+    ("DELETE", "/configs/{}", ClusterEndpoint.CONFIG_REMOVE),
 )
 _API_VERSION_PREFIX: Final = re.compile(r"/v([0-9]{1,3})\.([0-9]{1,3})(?=/)")
 _LATEST_API_VERSION: Final = (1, 999)  # without a version the newest one is meant
@@ -107,36 +107,36 @@ class Route:
     """The result of routing a request.
 
     Attributes:
-        call: The cluster's endpoint; None if the cluster does not serve it.
-        instead: The hint for an unsupported endpoint; empty if the engine serves it.
-        name: The object named in the path; empty if none.
-        version: The requested API version.
+        endpoint: The cluster's endpoint; None if the cluster does not serve it.
+        unsupported_hint: The hint for an unsupported endpoint; empty if the engine serves it.
+        object_name: The object named in the path; empty if none.
+        api_version: The requested API version.
         query: The query parameters; the last of repeated ones wins.
         uri: The path and query as sent.
     """
 
-    call: Call | None = None
-    instead: str = ""
-    name: str = ""
-    version: tuple[int, int] = _LATEST_API_VERSION
+    endpoint: ClusterEndpoint | None = None
+    unsupported_hint: str = ""
+    object_name: str = ""
+    api_version: tuple[int, int] = _LATEST_API_VERSION
     query: Mapping[str, str] = field(default_factory=dict)
     uri: str = ""
 
-    def is_set(self, name: str) -> bool:
+    def get_query_flag(self, name: str) -> bool:
         """Return whether a boolean query parameter is true, by Docker's rules."""
-        return self.value(name).lower() not in ("", "0", "no", "false", "none")
+        return self.get_query_value(name).lower() not in ("", "0", "no", "false", "none")
 
-    def value(self, name: str) -> str:
+    def get_query_value(self, name: str) -> str:
         """Return a value of the query; empty: it has none."""
         return self.query.get(name, "")
 
-    def unix_s(self, name: str) -> float | None:
+    def get_query_unix_s(self, name: str) -> float | None:
         """Return a time of the query, in seconds; None: it has none.
 
         Raises:
             InvalidRequest: It is not a number.
         """
-        text = self.value(name)
+        text = self.get_query_value(name)
         try:
             seconds = float(text or "0")
         except ValueError:
@@ -165,9 +165,11 @@ def route_request(method: str, uri: str) -> Route:
             and (name := _match_path(pattern.split("/"), segments)) is not None
         ):
             query = dict(parse_qsl(parts.query, keep_blank_values=True))
-            call, instead = (handler, "") if isinstance(handler, Call) else (None, handler)
+            call, instead = (
+                (handler, "") if isinstance(handler, ClusterEndpoint) else (None, handler)
+            )
             return Route(call, instead, unquote(name), version, query, uri)
-    return Route(version=version, uri=uri)
+    return Route(api_version=version, uri=uri)
 
 
 def _match_path(pattern: list[str], segments: list[str]) -> str | None:

@@ -8,12 +8,16 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 from dray.compose import Loaded, LoadRequest, Problem, load
-from dray.docker_api.core.answers.cluster_objects import IMAGE_ARCHITECTURES
-from dray.docker_api.core.answers.service_specs import service_spec
-from dray.docker_api.core.compose_conversion import ComposeFileBuilder, KnownNames, job_counts
-from dray.docker_api.core.names import NO_STACK, ProjectNames
+from dray.docker_api.core.answers.cluster_objects import IMAGE_ARCHITECTURE_BY_ENGINE_NAME
+from dray.docker_api.core.answers.service_specs import service_spec_to_json
+from dray.docker_api.core.compose_conversion import (
+    ComposeFileBuilder,
+    ResourceNamesBySection,
+    get_job_concurrency_and_completions,
+)
+from dray.docker_api.core.names import STANDALONE_SERVICES_PROJECT, ProjectResources
+from dray.docker_api.core.original_format import ORIGINAL_FORMAT_LABEL, record_original_format
 from dray.docker_api.core.requests import get_integer, get_object, get_objects, get_string
-from dray.docker_api.core.spelling import SPELLING_LABEL, record_spelling
 from dray.docker_api.core.values import Json
 from dray.errors import InvalidRequest
 from dray.model import (
@@ -25,7 +29,7 @@ from dray.model import (
     string_map,
 )
 
-__all__ = ["ServiceRequest", "apply_service_changes", "new_service"]
+__all__ = ["ServiceRequest", "apply_service_changes", "parse_service_request"]
 
 _GENERATED_FILE_PATH: Final = "/request.yaml"
 _REPORTED_PROBLEMS_MAX: Final = 5
@@ -69,7 +73,9 @@ class _OneFileFileSystem:
         return path == _GENERATED_FILE_PATH
 
 
-def new_service(service: str, spec: Json, names: ProjectNames, known: KnownNames) -> ServiceRequest:
+def parse_service_request(
+    service: str, spec: Json, names: ProjectResources, known: ResourceNamesBySection
+) -> ServiceRequest:
     """Return a new service.
 
     Args:
@@ -81,7 +87,7 @@ def new_service(service: str, spec: Json, names: ProjectNames, known: KnownNames
     Raises:
         DrayError: It is malformed, or asks for what there is not or cannot be done.
     """
-    file = ComposeFileBuilder(names, known).file(service, spec)
+    file = ComposeFileBuilder(names, known).build_file(service, spec)
     request = LoadRequest((_GENERATED_FILE_PATH,), names.project, allow_ignored=True)
     loaded = load(
         request, _OneFileFileSystem(json.dumps(_escape_dollars(file), ensure_ascii=False))
@@ -109,7 +115,7 @@ def _escape_dollars(value: Any) -> Any:
             return value
 
 
-def _to_partial_project(project: ProjectSpec, spec: Json, names: ProjectNames) -> ProjectSpec:
+def _to_partial_project(project: ProjectSpec, spec: Json, names: ProjectResources) -> ProjectSpec:
     """Set the fields that Compose cannot express, and drop resources that are already stored."""
     (service,) = project.services
     task = service.task
@@ -123,16 +129,18 @@ def _to_partial_project(project: ProjectSpec, spec: Json, names: ProjectNames) -
         placement = dataclasses.replace(service.placement, platforms=platforms)
         service = dataclasses.replace(service, placement=placement)
     if service.mode.kind is ServiceModeKind.REPLICATED_JOB:
-        at_once, completions = job_counts(get_object(spec, "Mode"))
+        at_once, completions = get_job_concurrency_and_completions(get_object(spec, "Mode"))
         parallel_max = at_once if at_once < completions else 0
         mode = dataclasses.replace(service.mode, parallel_max=parallel_max)
         service = dataclasses.replace(service, mode=mode)
     if force := get_integer(template, "ForceUpdate"):
         service = dataclasses.replace(service, task=dataclasses.replace(service.task, force=force))
-    if names.project == NO_STACK and (
-        note := record_spelling(spec, service_spec(service, names, with_defaults=True))
+    if names.project == STANDALONE_SERVICES_PROJECT and (
+        note := record_original_format(
+            spec, service_spec_to_json(service, names, with_defaults=True)
+        )
     ):
-        labels = string_map({**dict(service.labels), SPELLING_LABEL: note})
+        labels = string_map({**dict(service.labels), ORIGINAL_FORMAT_LABEL: note})
         service = dataclasses.replace(service, labels=labels)
     used = {network.network for network in service.task.networks}
     return dataclasses.replace(
@@ -156,24 +164,26 @@ def _parse_platforms(placement: Json) -> tuple[str, ...]:
         (get_string(platform, "OS"), get_string(platform, "Architecture")) for platform in platforms
     )
     return tuple(
-        f"{system}/{IMAGE_ARCHITECTURES.get(processor, processor)}"
+        f"{system}/{IMAGE_ARCHITECTURE_BY_ENGINE_NAME.get(processor, processor)}"
         for system, processor in names
         if system not in _UNKNOWN_PLATFORM_VALUES and processor not in _UNKNOWN_PLATFORM_VALUES
     )
 
 
 def apply_service_changes(
-    current: ServiceSpec, spec: Json, names: ProjectNames, known: KnownNames
+    current: ServiceSpec, spec: Json, names: ProjectResources, known: ResourceNamesBySection
 ) -> ServiceRequest:
     """Return the current service with the changes between its API form and the requested spec.
 
     Settings that Docker's API cannot express are thus preserved.
 
     Raises:
-        DrayError: As `new_service`.
+        DrayError: As `parse_service_request`.
     """
-    wanted = new_service(current.name, spec, names, known)
-    reported = new_service(current.name, service_spec(current, names), names, known)
+    wanted = parse_service_request(current.name, spec, names, known)
+    reported = parse_service_request(
+        current.name, service_spec_to_json(current, names), names, known
+    )
     service = _merge_changes(current, reported.service, wanted.service)
     project = dataclasses.replace(wanted.project, services=(service,))
     return dataclasses.replace(wanted, project=project)

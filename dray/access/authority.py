@@ -2,7 +2,7 @@
 
 All keys are ECDSA P-256: every TLS library supports it, and a public key fits in a join token. A
 CA's subject name is derived from its key's digest, so a client that has only the key (from a token)
-can build a trust anchor (`trust_anchor`).
+can build a trust anchor (`create_trust_anchor`).
 
 Certificates are backdated by one day, for hosts whose clocks are behind.
 """
@@ -23,18 +23,18 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from dray.access.certificate_info import (
-    BACKDATED_S,
+    NOT_BEFORE_BACKDATE_S,
     SERVER_RENEWAL_INTERVAL_S,
     Validity,
-    authority_ids,
     common_name,
-    signer_id,
+    read_ca_ids,
+    read_issuer_id,
+    read_validity,
     valid_until_unix_s,
-    validity_of,
 )
 from dray.access.identity import (
-    AUTHORITY_ORGANIZATION,
-    SERVER_NAME,
+    CA_ORGANIZATION_NAME,
+    SCHEDULER_TLS_SERVER_NAME,
     Identity,
     IdentityKind,
 )
@@ -45,22 +45,22 @@ __all__ = [
     "CA_VALIDITY_S",
     "CERTIFICATE_VALIDITY_S",
     "SERVER_RENEWAL_INTERVAL_S",
-    "Authority",
+    "CertificateAuthority",
     "PrivateKey",
     "PublicKey",
     "Validity",
     "VerifiedCertificate",
-    "authority_ids",
-    "authority_name",
-    "certificate_request",
-    "compressed_point",
-    "is_issued_for",
-    "key_pem",
-    "new_key",
-    "signer_id",
-    "trust_anchor",
+    "create_csr",
+    "create_trust_anchor",
+    "encode_compressed_public_key",
+    "generate_private_key",
+    "get_ca_subject_name",
+    "is_issued_for_key",
+    "private_key_to_pem",
+    "read_ca_ids",
+    "read_issuer_id",
+    "read_validity",
     "valid_until_unix_s",
-    "validity_of",
     "verify_issuer",
 ]
 
@@ -69,16 +69,16 @@ PublicKey = ec.EllipticCurvePublicKey
 
 CERTIFICATE_VALIDITY_S: Final = 90 * 86_400.0
 CA_VALIDITY_S: Final = 10 * 365 * 86_400.0
-REQUEST_BYTES_MAX: Final = 4_096
+CSR_BYTES_MAX: Final = 4_096
 _CA_ID_HEX_DIGITS: Final = 16
 
 
-def new_key() -> PrivateKey:
+def generate_private_key() -> PrivateKey:
     """Generate a P-256 private key."""
     return ec.generate_private_key(ec.SECP256R1())
 
 
-def key_pem(key: PrivateKey) -> bytes:
+def private_key_to_pem(key: PrivateKey) -> bytes:
     """Return a private key as PEM, not encrypted."""
     return key.private_bytes(
         serialization.Encoding.PEM,
@@ -87,57 +87,59 @@ def key_pem(key: PrivateKey) -> bytes:
     )
 
 
-def compressed_point(key: PublicKey) -> bytes:
+def encode_compressed_public_key(key: PublicKey) -> bytes:
     """Return a public key as a compressed curve point, 33 bytes."""
     return key.public_bytes(serialization.Encoding.X962, serialization.PublicFormat.CompressedPoint)
 
 
-def certificate_request(key: PrivateKey) -> bytes:
+def create_csr(key: PrivateKey) -> bytes:
     """Return a CSR (PKCS #10, DER) with an empty subject; it only proves possession of the key."""
     builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
     return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.DER)
 
 
-def authority_name(key: PublicKey) -> x509.Name:
+def get_ca_subject_name(key: PublicKey) -> x509.Name:
     """Return the subject name of the CA with this key."""
-    digest = hashlib.sha256(compressed_point(key)).hexdigest()[:_CA_ID_HEX_DIGITS]
+    digest = hashlib.sha256(encode_compressed_public_key(key)).hexdigest()[:_CA_ID_HEX_DIGITS]
     return x509.Name(
         [
-            x509.NameAttribute(NameOID.ORGANIZATION_NAME, AUTHORITY_ORGANIZATION),
+            x509.NameAttribute(NameOID.ORGANIZATION_NAME, CA_ORGANIZATION_NAME),
             x509.NameAttribute(NameOID.COMMON_NAME, digest),
         ]
     )
 
 
-def trust_anchor(key: PublicKey, now_unix_s: float) -> bytes:
+def create_trust_anchor(key: PublicKey, now_unix_s: float) -> bytes:
     """Return a trust anchor (PEM) for the CA with this key.
 
     The CA's real certificate is not needed: TLS uses an anchor's name and key, and does not verify
     its signature.
     """
-    name = authority_name(key)
+    name = get_ca_subject_name(key)
     builder = _new_certificate_builder(name, name, key, now_unix_s, CA_VALIDITY_S)
-    return _certificate_to_pem(_add_ca_extensions(builder, key).sign(new_key(), hashes.SHA256()))
+    return _certificate_to_pem(
+        _add_ca_extensions(builder, key).sign(generate_private_key(), hashes.SHA256())
+    )
 
 
 @dataclass(frozen=True, slots=True)
-class Authority:
+class CertificateAuthority:
     """A CA: a signing key and its self-signed certificate."""
 
     certificate: x509.Certificate
     key: PrivateKey
 
     @classmethod
-    def new(cls, now_unix_s: float, *, key: PrivateKey | None = None) -> Authority:
+    def new(cls, now_unix_s: float, *, key: PrivateKey | None = None) -> CertificateAuthority:
         """Create a CA that is valid for ten years; generate a key unless one is given."""
-        key = key or new_key()
-        name = authority_name(key.public_key())
+        key = key or generate_private_key()
+        name = get_ca_subject_name(key.public_key())
         builder = _new_certificate_builder(name, name, key.public_key(), now_unix_s, CA_VALIDITY_S)
         certificate = _add_ca_extensions(builder, key.public_key()).sign(key, hashes.SHA256())
         return cls(certificate, key)
 
     @classmethod
-    def from_pem(cls, certificate: bytes, key: bytes) -> Authority:
+    def from_pem(cls, certificate: bytes, key: bytes) -> CertificateAuthority:
         """Load a CA from its PEM certificate and key.
 
         Raises:
@@ -157,23 +159,29 @@ class Authority:
         """The CA certificate as PEM."""
         return _certificate_to_pem(self.certificate)
 
-    def extended(self, now_unix_s: float) -> Authority:
+    def with_extended_validity(self, now_unix_s: float) -> CertificateAuthority:
         """Return this CA with a validity that also covers the ten years from now.
 
         It never shrinks, so a wrong clock does no harm.
         """
-        validity, key, name = validity_of(self.pem), self.key.public_key(), self.certificate.subject
-        made_unix_s = min(validity.made_unix_s, now_unix_s)
-        ends_unix_s = max(validity.ends_unix_s, now_unix_s + CA_VALIDITY_S)
+        validity, key, name = (
+            read_validity(self.pem),
+            self.key.public_key(),
+            self.certificate.subject,
+        )
+        made_unix_s = min(validity.issued_unix_s, now_unix_s)
+        ends_unix_s = max(validity.expires_unix_s, now_unix_s + CA_VALIDITY_S)
         builder = _new_certificate_builder(name, name, key, made_unix_s, ends_unix_s - made_unix_s)
-        return Authority(_add_ca_extensions(builder, key).sign(self.key, hashes.SHA256()), self.key)
+        return CertificateAuthority(
+            _add_ca_extensions(builder, key).sign(self.key, hashes.SHA256()), self.key
+        )
 
-    def endorse(self, newer: PublicKey, now_unix_s: float) -> bytes:
+    def cross_sign(self, newer: PublicKey, now_unix_s: float) -> bytes:
         """Cross-sign a newer CA, so that clients that trust this one trust it too (PEM).
 
         A server sends the result in its certificate chain.
         """
-        subject, issuer = authority_name(newer), self.certificate.subject
+        subject, issuer = get_ca_subject_name(newer), self.certificate.subject
         builder = _new_certificate_builder(subject, issuer, newer, now_unix_s, CA_VALIDITY_S)
         builder = builder.add_extension(
             _make_authority_key_identifier(self.key.public_key()), critical=False
@@ -182,7 +190,7 @@ class Authority:
             _add_ca_extensions(builder, newer).sign(self.key, hashes.SHA256())
         )
 
-    def sign(
+    def sign_csr(
         self,
         request: bytes,
         identity: Identity,
@@ -204,11 +212,11 @@ class Authority:
             InvalidRequest: The CSR is malformed, has a bad signature, or has an unsupported key
                 type.
         """
-        return self.certify(
+        return self.issue_certificate(
             _parse_csr_key(request), identity, now_unix_s, valid_s=valid_s, hosts=hosts
         )
 
-    def certify(
+    def issue_certificate(
         self,
         key: PublicKey,
         identity: Identity,
@@ -223,7 +231,7 @@ class Authority:
         names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(identity.uri())]
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH]
         if is_server:
-            names += [_subject_alt_name(host) for host in (SERVER_NAME, *hosts)]
+            names += [_subject_alt_name(host) for host in (SCHEDULER_TLS_SERVER_NAME, *hosts)]
             usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
         builder = (
             _new_certificate_builder(name, self.certificate.subject, key, now_unix_s, valid_s)
@@ -234,7 +242,7 @@ class Authority:
         )
         return _certificate_to_pem(builder.sign(self.key, hashes.SHA256()))
 
-    def certify_host(
+    def issue_host_certificate(
         self,
         key: PublicKey,
         host: str,
@@ -259,18 +267,18 @@ class VerifiedCertificate:
     """The issuer and contents of a certificate whose signature has been verified.
 
     Attributes:
-        authority: Index of the issuer in the list of CAs that was passed.
+        issuer_index: Index of the issuer in the list of CAs that was passed.
         identity: Its subject; None if this version does not recognize it.
         common_name: Its common name, for display.
-        made_unix_s: When it was issued.
-        ends_unix_s: When it expires.
+        issued_unix_s: When it was issued.
+        expires_unix_s: When it expires.
     """
 
-    authority: int
+    issuer_index: int
     identity: Identity | None
     common_name: str
-    made_unix_s: float
-    ends_unix_s: float
+    issued_unix_s: float
+    expires_unix_s: float
 
 
 def verify_issuer(certificate: bytes, authorities: Sequence[bytes]) -> VerifiedCertificate | None:
@@ -289,14 +297,14 @@ def verify_issuer(certificate: bytes, authorities: Sequence[bytes]) -> VerifiedC
             parsed.verify_directly_issued_by(x509.load_pem_x509_certificate(pem))
         except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
             continue
-        issued_s = parsed.not_valid_before_utc.timestamp() + BACKDATED_S
+        issued_s = parsed.not_valid_before_utc.timestamp() + NOT_BEFORE_BACKDATE_S
         ends_s = parsed.not_valid_after_utc.timestamp()
         name = common_name(parsed.subject)
         return VerifiedCertificate(position, _parse_identity(parsed), name, issued_s, ends_s)
     return None
 
 
-def is_issued_for(certificate: bytes, key: PrivateKey, authorities: bytes) -> bool:
+def is_issued_for_key(certificate: bytes, key: PrivateKey, authorities: bytes) -> bool:
     """Return whether a certificate matches a key and was issued by one of the given CAs.
 
     Args:
@@ -324,8 +332,8 @@ def _parse_identity(certificate: x509.Certificate) -> Identity | None:
 
 
 def _parse_csr_key(request: bytes) -> PublicKey:
-    if len(request) > REQUEST_BYTES_MAX:
-        raise InvalidRequest(f"the certificate request is larger than {REQUEST_BYTES_MAX} bytes")
+    if len(request) > CSR_BYTES_MAX:
+        raise InvalidRequest(f"the certificate request is larger than {CSR_BYTES_MAX} bytes")
     try:
         parsed = x509.load_der_x509_csr(request)
         key, is_signed = parsed.public_key(), parsed.is_signature_valid
@@ -348,7 +356,7 @@ def _new_certificate_builder(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - datetime.timedelta(seconds=BACKDATED_S))
+        .not_valid_before(now - datetime.timedelta(seconds=NOT_BEFORE_BACKDATE_S))
         .not_valid_after(now + datetime.timedelta(seconds=valid_s))
     )
 

@@ -27,11 +27,17 @@ from typing import Final
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from dray.access.authority import Authority, authority_ids
+from dray.access.authority import CertificateAuthority, read_ca_ids
 from dray.errors import InvalidRequest
 from dray.utils.atomic_files import write_file
 
-__all__ = ["CaBundle", "EtcdStartRecord", "cross_signed_chain", "endorsements", "trusted_ids"]
+__all__ = [
+    "CaBundle",
+    "EtcdStartRecord",
+    "build_cross_signed_chain",
+    "cross_sign_successors",
+    "get_trusted_ca_ids",
+]
 
 _CROSS_SIGNED_CHAIN_LENGTH_MAX: Final = 8  # CA rotations that a server may have missed
 
@@ -41,18 +47,20 @@ class CaBundle:
     """The signing CA, plus the certificates needed while older CAs are still trusted.
 
     Attributes:
-        authority: The signing CA.
-        others: Certificates (PEM) of the older CAs, then the cross-signed certificates.
+        signing_ca: The signing CA.
+        other_certificates: Certificates (PEM) of the older CAs, then the cross-signed certificates.
     """
 
-    authority: Authority
-    others: bytes = b""
+    signing_ca: CertificateAuthority
+    other_certificates: bytes = b""
 
     @classmethod
-    def of(cls, authorities: Sequence[Authority], now_unix_s: float) -> CaBundle:
+    def from_authorities(
+        cls, authorities: Sequence[CertificateAuthority], now_unix_s: float
+    ) -> CaBundle:
         """Build the bundle from a list of CAs, newest first."""
         older = b"".join(authority.pem for authority in authorities[1:])
-        return cls(authorities[0], older + endorsements(authorities, now_unix_s))
+        return cls(authorities[0], older + cross_sign_successors(authorities, now_unix_s))
 
     @classmethod
     def from_pem(cls, certificates: bytes, key: bytes) -> CaBundle:
@@ -61,22 +69,22 @@ class CaBundle:
         Raises:
             InvalidRequest: It is malformed, or the key does not match.
         """
-        authority = Authority.from_pem(certificates, key)
+        authority = CertificateAuthority.from_pem(certificates, key)
         return cls(authority, _certificates_to_pem(_parse_bundle(certificates)[1:]))
 
     @property
     def pem(self) -> bytes:
         """All certificates, the signing CA's first."""
-        return self.authority.pem + self.others
+        return self.signing_ca.pem + self.other_certificates
 
     @property
-    def endorsements(self) -> bytes:
+    def cross_signed_certificates(self) -> bytes:
         """The cross-signed certificates (PEM) that a server sends in its chain."""
-        certificates = _parse_bundle(self.others) if self.others else []
+        certificates = _parse_bundle(self.other_certificates) if self.other_certificates else []
         return _certificates_to_pem([cert for cert in certificates if not _is_self_signed(cert)])
 
 
-def endorsements(authorities: Sequence[Authority], now_unix_s: float) -> bytes:
+def cross_sign_successors(authorities: Sequence[CertificateAuthority], now_unix_s: float) -> bytes:
     """Return certificates (PEM) in which each CA cross-signs its successor.
 
     Args:
@@ -84,12 +92,12 @@ def endorsements(authorities: Sequence[Authority], now_unix_s: float) -> bytes:
         now_unix_s: Wall clock.
     """
     return b"".join(
-        older.endorse(newer.key.public_key(), now_unix_s)
+        older.cross_sign(newer.key.public_key(), now_unix_s)
         for newer, older in itertools.pairwise(authorities)
     )
 
 
-def cross_signed_chain(authority: Authority, certificates: bytes) -> bytes:
+def build_cross_signed_chain(authority: CertificateAuthority, certificates: bytes) -> bytes:
     """Return the chain of cross-signed certificates (PEM) from older CAs to this one, newest first.
 
     A server keeps sending them after the older CAs are dropped, because a peer that has not
@@ -118,7 +126,7 @@ def cross_signed_chain(authority: Authority, certificates: bytes) -> bytes:
     return _certificates_to_pem(chain)
 
 
-def trusted_ids(certificates: bytes) -> tuple[str, ...]:
+def get_trusted_ca_ids(certificates: bytes) -> tuple[str, ...]:
     """Return the ids of the root CAs in a `CaBundle.pem` bundle, the signing CA first.
 
     Raises:
@@ -127,7 +135,7 @@ def trusted_ids(certificates: bytes) -> tuple[str, ...]:
     roots = _certificates_to_pem(
         [cert for cert in _parse_bundle(certificates) if _is_self_signed(cert)]
     )
-    return authority_ids(roots)
+    return read_ca_ids(roots)
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,7 +160,7 @@ class EtcdStartRecord:
             return None
 
     @staticmethod
-    def note(authorities: Path) -> None:
+    def write_for_this_process(authorities: Path) -> None:
         """Write the record for this process, which is about to exec etcd.
 
         Raises:
@@ -160,7 +168,7 @@ class EtcdStartRecord:
             DrayError: The disk is full or broken.
             OSError: The file cannot be read.
         """
-        record = {"pid": os.getpid(), "trusted": trusted_ids(authorities.read_bytes())}
+        record = {"pid": os.getpid(), "trusted": get_trusted_ca_ids(authorities.read_bytes())}
         write_file(authorities.with_suffix(".started"), json.dumps(record).encode())
 
 

@@ -9,25 +9,25 @@ import functools
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dray.access.identity import AUTHORITY_ORGANIZATION
+from dray.access.identity import CA_ORGANIZATION_NAME
 from dray.errors import InvalidRequest
 
 if TYPE_CHECKING:  # lazy: most commands read no certificate
     from cryptography import x509
 
 __all__ = [
-    "BACKDATED_S",
+    "NOT_BEFORE_BACKDATE_S",
     "SERVER_RENEWAL_INTERVAL_S",
     "Validity",
-    "authority_ids",
     "common_name",
-    "should_use_previous",
-    "signer_id",
+    "read_ca_ids",
+    "read_issuer_id",
+    "read_validity",
+    "should_use_previous_certificate",
     "valid_until_unix_s",
-    "validity_of",
 ]
 
-BACKDATED_S: Final = 86_400.0
+NOT_BEFORE_BACKDATE_S: Final = 86_400.0
 """How far certificates are backdated, for hosts whose clocks are behind."""
 SERVER_RENEWAL_INTERVAL_S: Final = 86_400.0
 """How often a scheduler renews its certificate, so that the issue date shows the current day."""
@@ -39,27 +39,27 @@ class Validity:
     """The validity period of a certificate.
 
     Attributes:
-        begins_unix_s: Start of validity (notBefore).
-        made_unix_s: When it was issued; equals `begins_unix_s` for an external CA.
-        ends_unix_s: Expiry (notAfter).
+        not_before_unix_s: Start of validity (notBefore).
+        issued_unix_s: When it was issued; equals `not_before_unix_s` for an external CA.
+        expires_unix_s: Expiry (notAfter).
     """
 
-    begins_unix_s: float
-    made_unix_s: float
-    ends_unix_s: float
+    not_before_unix_s: float
+    issued_unix_s: float
+    expires_unix_s: float
 
     @property
-    def length_s(self) -> float:
+    def lifetime_s(self) -> float:
         """Time from issue to expiry."""
-        return self.ends_unix_s - self.made_unix_s
+        return self.expires_unix_s - self.issued_unix_s
 
-    def covers(self, unix_s: float) -> bool:
+    def is_valid_at(self, unix_s: float) -> bool:
         """Return whether the certificate is valid at a time."""
-        return self.begins_unix_s <= unix_s <= self.ends_unix_s
+        return self.not_before_unix_s <= unix_s <= self.expires_unix_s
 
 
 @functools.lru_cache(_CACHE_SIZE)
-def validity_of(certificate: bytes) -> Validity:
+def read_validity(certificate: bytes) -> Validity:
     """Return the validity period of a certificate (PEM).
 
     Raises:
@@ -75,8 +75,8 @@ def validity_of(certificate: bytes) -> Validity:
         organizations = parsed.issuer.get_attributes_for_oid(NameOID.ORGANIZATION_NAME)
     except ValueError as error:
         raise InvalidRequest("the certificate cannot be read") from error
-    is_ours = any(organization.value == AUTHORITY_ORGANIZATION for organization in organizations)
-    return Validity(begins_s, begins_s + BACKDATED_S if is_ours else begins_s, ends_s)
+    is_ours = any(organization.value == CA_ORGANIZATION_NAME for organization in organizations)
+    return Validity(begins_s, begins_s + NOT_BEFORE_BACKDATE_S if is_ours else begins_s, ends_s)
 
 
 def valid_until_unix_s(certificate: bytes) -> float:
@@ -85,11 +85,11 @@ def valid_until_unix_s(certificate: bytes) -> float:
     Raises:
         InvalidRequest: It is malformed.
     """
-    return validity_of(certificate).ends_unix_s
+    return read_validity(certificate).expires_unix_s
 
 
 @functools.lru_cache(_CACHE_SIZE)
-def authority_ids(certificates: bytes) -> tuple[str, ...]:
+def read_ca_ids(certificates: bytes) -> tuple[str, ...]:
     """Return the ids of CAs: their common names, which are 16 digits of the key's digest.
 
     Args:
@@ -108,7 +108,7 @@ def authority_ids(certificates: bytes) -> tuple[str, ...]:
 
 
 @functools.lru_cache(_CACHE_SIZE)
-def signer_id(certificate: bytes) -> str:
+def read_issuer_id(certificate: bytes) -> str:
     """Return the id of a certificate's issuer, without verifying the signature.
 
     Raises:
@@ -130,7 +130,7 @@ def common_name(name: x509.Name) -> str:
     return str(attributes[0].value) if attributes else ""
 
 
-def should_use_previous(
+def should_use_previous_certificate(
     previous: bytes, current: bytes, authorities: bytes, now_unix_s: float
 ) -> bool:
     """Return whether the certificate from before the last renewal should be used again.
@@ -147,9 +147,11 @@ def should_use_previous(
     from cryptography import x509
 
     try:
-        if validity_of(current).covers(now_unix_s) or not validity_of(previous).covers(now_unix_s):
+        if read_validity(current).is_valid_at(now_unix_s) or not read_validity(
+            previous
+        ).is_valid_at(now_unix_s):
             return False
         old, new = map(x509.load_pem_x509_certificate, (previous, current))
-        return old.subject == new.subject and signer_id(previous) in authority_ids(authorities)
+        return old.subject == new.subject and read_issuer_id(previous) in read_ca_ids(authorities)
     except InvalidRequest:
         return False

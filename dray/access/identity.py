@@ -1,7 +1,7 @@
 """Defines the identity (node, scheduler, user or token) that a certificate carries.
 
 Each certificate that a cluster issues has one URI, such as `dray://node/ID`, and no address,
-because a node's address may change. Servers are verified by `SERVER_NAME`.
+because a node's address may change. Servers are verified by `SCHEDULER_TLS_SERVER_NAME`.
 """
 
 from __future__ import annotations
@@ -11,12 +11,18 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import quote, unquote
 
-__all__ = ["AUTHORITY_ORGANIZATION", "SERVER_NAME", "Identity", "IdentityKind", "user_of"]
+__all__ = [
+    "CA_ORGANIZATION_NAME",
+    "SCHEDULER_TLS_SERVER_NAME",
+    "Identity",
+    "IdentityKind",
+    "parse_user_name",
+]
 
-SERVER_NAME: Final = "scheduler.dray.internal"
+SCHEDULER_TLS_SERVER_NAME: Final = "scheduler.dray.internal"
 """Host name in every scheduler certificate; clients verify it whatever address they dial."""
 
-AUTHORITY_ORGANIZATION: Final = "dray cluster authority"
+CA_ORGANIZATION_NAME: Final = "dray cluster authority"
 """Organization in the subject of every CA that a dray cluster generates."""
 
 _URI_SCHEME: Final = "dray://"
@@ -56,7 +62,7 @@ class Identity:
         return cls(known[kind], unquote(name))
 
 
-def user_of(uri: str) -> str:
+def parse_user_name(uri: str) -> str:
     """Return the user name in an identity URI, or "" if it does not name a user."""
     identity = Identity.parse(uri)
     return identity.name if identity and identity.kind is IdentityKind.USER else ""

@@ -18,7 +18,7 @@ from typing import Any, Final, TypeAlias
 from dray.errors import FailedPrecondition
 from dray.images import DOCKER_HUB
 
-__all__ = ["credentials_of"]
+__all__ = ["read_registry_credentials"]
 
 CONFIG_BYTES_MAX: Final = 1_048_576
 AUTH_CONFIG_VARIABLE: Final = "DOCKER_AUTH_CONFIG"
@@ -30,7 +30,7 @@ _AuthEntry: TypeAlias = dict[str, str]
 _WarnCallback: TypeAlias = Callable[[str], None]
 
 
-def credentials_of(
+def read_registry_credentials(
     registries: Iterable[str], environment: Mapping[str, str], warn: _WarnCallback = lambda _: None
 ) -> dict[str, bytes]:
     """Return the credentials that `docker login` stored on this host for some registries.

@@ -13,7 +13,7 @@ import ssl
 import tempfile
 from typing import Final
 
-from dray.access.identity import AUTHORITY_ORGANIZATION
+from dray.access.identity import CA_ORGANIZATION_NAME
 from dray.addresses import HostPort
 from dray.clock import SystemClock
 from dray.errors import DrayError, FailedPrecondition, Unavailable
@@ -30,11 +30,11 @@ _HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
 class ProbeResult(enum.Enum):
     """The kind of server that a probe found."""
 
-    OURS = "ours"
+    ACCEPTED = "ours"
     """A scheduler of the expected cluster that accepts the client certificate."""
-    REFUSES = "refuses"
+    CERTIFICATE_REJECTED = "refuses"
     """A scheduler of that cluster, which does not accept the certificate."""
-    OTHERS = "others"
+    OTHER_CLUSTER = "others"
     """A scheduler of another cluster."""
 
 
@@ -63,8 +63,8 @@ def probe_scheduler(address: HostPort, tls: Tls) -> ProbeResult:
         except ssl.SSLCertVerificationError as error:
             if error.verify_code in _VALIDITY_ERROR_CODES:
                 raise _make_wrong_clock_error(address) from error
-            if AUTHORITY_ORGANIZATION.encode() in _fetch_server_certificate(address):
-                return ProbeResult.OTHERS
+            if CA_ORGANIZATION_NAME.encode() in _fetch_server_certificate(address):
+                return ProbeResult.OTHER_CLUSTER
             raise _make_not_scheduler_error(address) from error
         except OSError as error:
             if getattr(error, "reason", "") == "WRONG_VERSION_NUMBER":
@@ -78,11 +78,11 @@ def _send_preface(connection: ssl.SSLSocket) -> ProbeResult:
     """Send the HTTP/2 preface; a server rejects a client certificate only after data is sent."""
     try:
         connection.sendall(_HTTP2_PREFACE)
-        return ProbeResult.OURS if connection.recv(1) else ProbeResult.REFUSES
+        return ProbeResult.ACCEPTED if connection.recv(1) else ProbeResult.CERTIFICATE_REJECTED
     except TimeoutError:
-        return ProbeResult.OURS  # it is busy
+        return ProbeResult.ACCEPTED  # it is busy
     except OSError:
-        return ProbeResult.REFUSES
+        return ProbeResult.CERTIFICATE_REJECTED
 
 
 def _connect(address: HostPort) -> socket.socket:

@@ -19,18 +19,18 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from dray.access.authority import (
-    Authority,
+    CertificateAuthority,
     PublicKey,
-    compressed_point,
-    key_pem,
-    new_key,
-    trust_anchor,
+    create_trust_anchor,
+    encode_compressed_public_key,
+    generate_private_key,
+    private_key_to_pem,
 )
-from dray.access.identity import SERVER_NAME, Identity, IdentityKind
+from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
 from dray.errors import InvalidRequest
 from dray.tls import Tls
 
-__all__ = ["Token", "token_id_of"]
+__all__ = ["Token", "compute_token_id"]
 
 _TEXT_PREFIX: Final = "DRAY-1-"
 _PUBLIC_KEY_BYTES: Final = 33
@@ -47,11 +47,11 @@ class Token:
     """A join token: the CA to trust, and a secret.
 
     Attributes:
-        authority: Public key of the cluster's CA.
+        ca_public_key: Public key of the cluster's CA.
         secret: 16 random bytes.
     """
 
-    authority: PublicKey
+    ca_public_key: PublicKey
     secret: bytes = field(repr=False)
 
     @classmethod
@@ -88,30 +88,37 @@ class Token:
     @property
     def text(self) -> str:
         """The form that users copy."""
-        body = compressed_point(self.authority) + self.secret
+        body = encode_compressed_public_key(self.ca_public_key) + self.secret
         encoded = base64.b32encode(body + _checksum(body)).decode().rstrip("=")
         return _TEXT_PREFIX + encoded
 
-    def derive_ca(self, now_unix_s: float) -> Authority:
+    def derive_ca(self, now_unix_s: float) -> CertificateAuthority:
         """Derive the per-token CA, whose certificate the cluster stores."""
         digest = hashlib.sha512(b"dray token" + self.secret).digest()
         number = int.from_bytes(digest, "big") % (_CURVE_ORDER - 1) + 1
-        return Authority.new(now_unix_s, key=ec.derive_private_key(number, ec.SECP256R1()))
+        return CertificateAuthority.new(
+            now_unix_s, key=ec.derive_private_key(number, ec.SECP256R1())
+        )
 
-    def tls(self, now_unix_s: float) -> Tls:
+    def create_tls_credentials(self, now_unix_s: float) -> Tls:
         """Return the client certificate and trust anchor for joining with this token."""
-        token_ca, key = self.derive_ca(now_unix_s), new_key()
-        identity = Identity(IdentityKind.TOKEN, token_id_of(token_ca.key.public_key()))
+        token_ca, key = self.derive_ca(now_unix_s), generate_private_key()
+        identity = Identity(IdentityKind.TOKEN, compute_token_id(token_ca.key.public_key()))
         begins_s = now_unix_s - _CLOCK_SKEW_MAX_S
-        certificate = token_ca.certify(
+        certificate = token_ca.issue_certificate(
             key.public_key(), identity, begins_s, valid_s=2 * _CLOCK_SKEW_MAX_S
         )
-        return Tls(certificate, key_pem(key), trust_anchor(self.authority, now_unix_s), SERVER_NAME)
+        return Tls(
+            certificate,
+            private_key_to_pem(key),
+            create_trust_anchor(self.ca_public_key, now_unix_s),
+            SCHEDULER_TLS_SERVER_NAME,
+        )
 
 
-def token_id_of(key: PublicKey) -> str:
+def compute_token_id(key: PublicKey) -> str:
     """Return the id of the token whose per-token CA has this key."""
-    return hashlib.sha256(compressed_point(key)).hexdigest()[:_TOKEN_ID_HEX_DIGITS]
+    return hashlib.sha256(encode_compressed_public_key(key)).hexdigest()[:_TOKEN_ID_HEX_DIGITS]
 
 
 def _checksum(body: bytes) -> bytes:

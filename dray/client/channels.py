@@ -26,7 +26,7 @@ from dray.tls import Tls, client_channel
 
 __all__ = ["DEFAULT_LIMITS", "Channels", "ClientLimits", "to_dray_error"]
 
-A = TypeVar("A", bound=Message)
+ReplyT = TypeVar("ReplyT", bound=Message)
 
 _RPC_PATH_PREFIX: Final = "/dray.api.v1.ClusterService/"
 _RETRY_BACKOFF: Final = Backoff(first_s=0.05, max_s=1.0)
@@ -93,8 +93,8 @@ class Channels:
         return self._hosts[self._current_index]
 
     async def unary(
-        self, method: str, request: Message, reply_type: type[A], *, is_write: bool
-    ) -> A:
+        self, method: str, request: Message, reply_type: type[ReplyT], *, is_write: bool
+    ) -> ReplyT:
         """Make a unary call, retrying on other schedulers as needed.
 
         Args:
@@ -111,7 +111,7 @@ class Channels:
         started_s = self._clock.monotonic_s()
         tried: set[int] = set()
 
-        async def attempt(left_s: float) -> A:
+        async def attempt(left_s: float) -> ReplyT:
             nonlocal last_error
             tried.add(self._current_index)
             timeout_s = min(left_s, attempt_s)
@@ -145,8 +145,8 @@ class Channels:
         return is_late and not self._has_any_responded and len(tried) == len(self._channels)
 
     async def _call_once(
-        self, method: str, request: Message, reply_type: type[A], timeout_s: float
-    ) -> A:
+        self, method: str, request: Message, reply_type: type[ReplyT], timeout_s: float
+    ) -> ReplyT:
         if self._is_closed:
             raise Unavailable("the client is closed", retryable=False)
         index = self._current_index
@@ -191,7 +191,7 @@ class Channels:
             if not is_silent or (task is not None and task.cancelling()):
                 raise
             if index == self._current_index:
-                self.give_up()
+                self.fail_over()
             raise _timeout_error(self._hosts[index]) from None
         finally:
             timer.cancel()
@@ -203,12 +203,16 @@ class Channels:
         if _error_detail(failure) is not None or not is_silent:
             self._has_any_responded = True
         if error.retryable and index == self._current_index:
-            self.give_up()
+            self.fail_over()
         return error
 
     async def stream(
-        self, method: str, request: Message, reply_type: type[A], timeout_s: float | None = None
-    ) -> AsyncIterator[A]:
+        self,
+        method: str,
+        request: Message,
+        reply_type: type[ReplyT],
+        timeout_s: float | None = None,
+    ) -> AsyncIterator[ReplyT]:
         """Yield the replies of a server-streaming call to one scheduler, without retries.
 
         Raises:
@@ -230,9 +234,9 @@ class Channels:
         finally:
             call.cancel()
 
-    async def exchange(
-        self, method: str, requests: Sequence[Message], reply_type: type[A], size_s: float
-    ) -> list[A]:
+    async def call_bidirectional(
+        self, method: str, requests: Sequence[Message], reply_type: type[ReplyT], size_s: float
+    ) -> list[ReplyT]:
         """Send all requests on a stream and return all replies, with retries and failover.
 
         Args:
@@ -246,7 +250,7 @@ class Channels:
         """
         duration_s = self._limits.call_s + size_s
 
-        async def attempt(left_s: float) -> list[A]:
+        async def attempt(left_s: float) -> list[ReplyT]:
             if self._is_closed:
                 raise Unavailable("the client is closed", retryable=False)
             index = self._current_index
@@ -255,7 +259,7 @@ class Channels:
                 async with asyncio.timeout(left_s):
                     return await _send_and_collect(call, requests)
             except TimeoutError:
-                self.give_up()
+                self.fail_over()
                 raise _timeout_error(self._hosts[index]) from None
             except grpc.aio.AioRpcError as failure:
                 error = self._handle_failure(failure, index)
@@ -275,7 +279,7 @@ class Channels:
         except (Unavailable, DeadlineExceeded) as error:
             raise self._error_after_retries(error) from error
 
-    def open(self, method: str, reply_type: type[A], *, is_reply_stream: bool) -> Any:
+    def open(self, method: str, reply_type: type[ReplyT], *, is_reply_stream: bool) -> Any:
         """Open a client-streaming call to the current scheduler."""
         channel = self._channels[self._current_index]
         open_call: Callable[..., Any] = (
@@ -288,7 +292,7 @@ class Channels:
         )
         return call()
 
-    def give_up(self) -> None:
+    def fail_over(self) -> None:
         """Fail over to the next scheduler."""
         self._current_index = (self._current_index + 1) % len(self._channels)
 

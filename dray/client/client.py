@@ -20,7 +20,7 @@ from google.protobuf.message import Message
 
 from dray import views
 from dray.api.v1 import cluster_pb2, node_pb2, state_pb2, types_pb2
-from dray.client.large import LargeCalls, apply_requests
+from dray.client.large import ChunkedProjectCalls, split_into_apply_requests
 from dray.client.streams import StreamCalls
 from dray.convert import PAGE_ITEMS_MAX, from_proto, to_proto
 from dray.errors import DrayError, ErrorCode, ResourceExhausted
@@ -57,7 +57,7 @@ class Write:
 _DEFAULT_WRITE: Final = Write()
 
 
-class Client(StreamCalls, LargeCalls):
+class Client(StreamCalls, ChunkedProjectCalls):
     """A client of one cluster.
 
     Use it from one event loop. Close it with `close`, or use it as a context manager.
@@ -67,7 +67,9 @@ class Client(StreamCalls, LargeCalls):
 
     async def get_cluster_info(self) -> views.GetClusterInfoResponse:
         """Return the cluster's id, address ranges, limits and versions."""
-        return await self._ask(cluster_pb2.GetClusterInfoRequest(), views.GetClusterInfoResponse)
+        return await self._call_and_decode(
+            cluster_pb2.GetClusterInfoRequest(), views.GetClusterInfoResponse
+        )
 
     async def update_cluster(
         self, write: Write = _DEFAULT_WRITE, *, failover_delay_s: float | None = None
@@ -80,18 +82,18 @@ class Client(StreamCalls, LargeCalls):
                 unchanged.
         """
         request = cluster_pb2.UpdateClusterRequest(failover_delay_s=failover_delay_s)
-        return await self._write(request, write, views.UpdateClusterResponse)
+        return await self._call_write(request, write, views.UpdateClusterResponse)
 
     async def get_status(self) -> views.GetStatusResponse:
         """Return the status of the leader, etcd, the nodes and the last scheduling round."""
-        return await self._ask(cluster_pb2.GetStatusRequest(), views.GetStatusResponse)
+        return await self._call_and_decode(cluster_pb2.GetStatusRequest(), views.GetStatusResponse)
 
     async def rotate_gossip_key(
         self, write: Write = _DEFAULT_WRITE
     ) -> views.RotateGossipKeyResponse:
         """Replace the primary gossip encryption key."""
         request = cluster_pb2.RotateGossipKeyRequest()
-        return await self._write(request, write, views.RotateGossipKeyResponse)
+        return await self._call_write(request, write, views.RotateGossipKeyResponse)
 
     # --- access control ---
 
@@ -116,12 +118,12 @@ class Client(StreamCalls, LargeCalls):
             node_id=id_bytes(node_id) if node_id else b"",
             node_name=node_name,
         )
-        return await self._write(request, write, views.JoinResponse)
+        return await self._call_write(request, write, views.JoinResponse)
 
     async def renew_certificate(self, certificate_request: bytes) -> views.RenewCertificateResponse:
         """Return a new certificate for the client's current identity."""
         request = cluster_pb2.RenewCertificateRequest(certificate_request=certificate_request)
-        return await self._ask(request, views.RenewCertificateResponse)
+        return await self._call_and_decode(request, views.RenewCertificateResponse)
 
     async def create_token(
         self,
@@ -150,76 +152,84 @@ class Client(StreamCalls, LargeCalls):
             ttl_s=ttl_s,
             uses_max=uses_max,
         )
-        return await self._write(request, write, views.CreateTokenResponse)
+        return await self._call_write(request, write, views.CreateTokenResponse)
 
     async def list_tokens(self) -> views.ListTokensResponse:
         """Return the join tokens that are still valid."""
-        return await self._ask(cluster_pb2.ListTokensRequest(), views.ListTokensResponse)
+        return await self._call_and_decode(
+            cluster_pb2.ListTokensRequest(), views.ListTokensResponse
+        )
 
     async def remove_token(
         self, token_id: str, write: Write = _DEFAULT_WRITE
     ) -> views.RemoveTokenResponse:
         """Revoke a join token."""
         request = cluster_pb2.RemoveTokenRequest(token_id=token_id)
-        return await self._write(request, write, views.RemoveTokenResponse)
+        return await self._call_write(request, write, views.RemoveTokenResponse)
 
     async def set_user(
         self, user: views.User, write: Write = _DEFAULT_WRITE
     ) -> views.SetUserResponse:
         """Add a user, or change a user's permissions."""
         request = cluster_pb2.SetUserRequest(user=to_proto(user, cluster_pb2.User))
-        return await self._write(request, write, views.SetUserResponse)
+        return await self._call_write(request, write, views.SetUserResponse)
 
     async def list_users(self) -> views.ListUsersResponse:
         """Return the users, sorted by name; a non-admin sees only their own entry."""
-        return await self._ask(cluster_pb2.ListUsersRequest(), views.ListUsersResponse)
+        return await self._call_and_decode(cluster_pb2.ListUsersRequest(), views.ListUsersResponse)
 
     async def remove_user(
         self, user: str, write: Write = _DEFAULT_WRITE
     ) -> views.RemoveUserResponse:
         """Remove a user, whose certificates are refused from then on."""
         request = cluster_pb2.RemoveUserRequest(user=user)
-        return await self._write(request, write, views.RemoveUserResponse)
+        return await self._call_write(request, write, views.RemoveUserResponse)
 
     async def get_authority(self) -> views.GetAuthorityResponse:
         """Return the CAs that the cluster trusts, and who still depends on an older one."""
-        return await self._ask(cluster_pb2.GetAuthorityRequest(), views.GetAuthorityResponse)
+        return await self._call_and_decode(
+            cluster_pb2.GetAuthorityRequest(), views.GetAuthorityResponse
+        )
 
     async def replace_authority(
         self, write: Write = _DEFAULT_WRITE
     ) -> views.ReplaceAuthorityResponse:
         """Start signing certificates with a new CA; the older ones stay trusted."""
         request = cluster_pb2.ReplaceAuthorityRequest()
-        return await self._write(request, write, views.ReplaceAuthorityResponse)
+        return await self._call_write(request, write, views.ReplaceAuthorityResponse)
 
     async def retire_authorities(
         self, write: Write = _DEFAULT_WRITE, *, force: bool = False
     ) -> views.RetireAuthoritiesResponse:
         """Stop trusting the older CAs; with `force`, even if nodes still need them."""
         request = cluster_pb2.RetireAuthoritiesRequest(force=force)
-        return await self._write(request, write, views.RetireAuthoritiesResponse)
+        return await self._call_write(request, write, views.RetireAuthoritiesResponse)
 
     async def get_secrets_keys(self) -> views.GetSecretsKeysResponse:
         """Return the keys that encrypt stored secrets, and the progress of their rotation."""
-        return await self._ask(cluster_pb2.GetSecretsKeysRequest(), views.GetSecretsKeysResponse)
+        return await self._call_and_decode(
+            cluster_pb2.GetSecretsKeysRequest(), views.GetSecretsKeysResponse
+        )
 
     async def rotate_secrets_key(
         self, write: Write = _DEFAULT_WRITE
     ) -> views.RotateSecretsKeyResponse:
         """Create a new encryption key and re-encrypt all stored secrets with it."""
         request = cluster_pb2.RotateSecretsKeyRequest()
-        return await self._write(request, write, views.RotateSecretsKeyResponse)
+        return await self._call_write(request, write, views.RotateSecretsKeyResponse)
 
     async def retire_secrets_keys(
         self, write: Write = _DEFAULT_WRITE
     ) -> views.RetireSecretsKeysResponse:
         """Delete all encryption keys of secrets except the current one."""
         request = cluster_pb2.RetireSecretsKeysRequest()
-        return await self._write(request, write, views.RetireSecretsKeysResponse)
+        return await self._call_write(request, write, views.RetireSecretsKeysResponse)
 
     async def get_ingress(self) -> views.GetIngressResponse:
         """Return the ingress routes and the state of their certificates."""
-        return await self._ask(cluster_pb2.GetIngressRequest(), views.GetIngressResponse)
+        return await self._call_and_decode(
+            cluster_pb2.GetIngressRequest(), views.GetIngressResponse
+        )
 
     # --- projects ---
 
@@ -248,15 +258,15 @@ class Client(StreamCalls, LargeCalls):
                 `wire_minor` 4 of the cluster on.
             removed: With `is_partial`: what is removed, such as "services.web" or "secrets.pw".
         """
-        requests = apply_requests(project, registry_credentials or {})
+        requests = split_into_apply_requests(project, registry_credentials or {})
         requests[0].remove_absent_services = remove_absent_services
         requests[0].force_replace = force_replace
         requests[0].is_partial = is_partial
         requests[0].removed.extend(removed)
         if len(requests) == 1:
-            return await self._write(requests[0], write, views.ApplyProjectResponse)
-        requests[0].write.CopyFrom(self._options(write))
-        return await self._apply_in_parts(requests)
+            return await self._call_write(requests[0], write, views.ApplyProjectResponse)
+        requests[0].write.CopyFrom(self._encode_write_options(write))
+        return await self._apply_project_in_chunks(requests)
 
     async def get_project(
         self, project: str, *, with_environment: bool = True, with_secret_times: bool = False
@@ -276,26 +286,26 @@ class Client(StreamCalls, LargeCalls):
             with_secret_times=with_secret_times,
         )
         try:
-            return await self._ask(request, views.GetProjectResponse)
+            return await self._call_and_decode(request, views.GetProjectResponse)
         except ResourceExhausted:  # too large for one message
-            return await self._get_in_parts(project, with_environment=with_environment)
+            return await self._get_project_in_chunks(project, with_environment=with_environment)
 
     async def get_config(self, project: str, config: str) -> views.GetConfigResponse:
         """Return the content of a config, by its key in the project that defines it."""
         request = cluster_pb2.GetConfigRequest(project=project, config=config)
-        return await self._ask(request, views.GetConfigResponse)
+        return await self._call_and_decode(request, views.GetConfigResponse)
 
     async def list_projects(self) -> views.ListProjectsResponse:
         """Return all projects by name."""
         request = cluster_pb2.ListProjectsRequest()
-        return await self._list(request, views.ListProjectsResponse, "projects")
+        return await self._list_with_retries(request, views.ListProjectsResponse, "projects")
 
     async def remove_project(
         self, project: str, write: Write = _DEFAULT_WRITE, *, remove_volumes: bool = False
     ) -> views.RemoveProjectResponse:
         """Stop and remove a project; with `remove_volumes`, its data too."""
         request = cluster_pb2.RemoveProjectRequest(project=project, remove_volumes=remove_volumes)
-        return await self._write(request, write, views.RemoveProjectResponse)
+        return await self._call_write(request, write, views.RemoveProjectResponse)
 
     # --- services ---
 
@@ -304,12 +314,12 @@ class Client(StreamCalls, LargeCalls):
     ) -> views.GetServiceResponse:
         """Return one service with its newest revision, or an older one."""
         request = cluster_pb2.GetServiceRequest(project=project, service=service, revision=revision)
-        return await self._ask(request, views.GetServiceResponse)
+        return await self._call_and_decode(request, views.GetServiceResponse)
 
     async def list_services(self, project: str = "") -> views.ListServicesResponse:
         """Return services by project and name; empty: of all projects."""
         request = cluster_pb2.ListServicesRequest(project=project)
-        return await self._list(request, views.ListServicesResponse, "services")
+        return await self._list_with_retries(request, views.ListServicesResponse, "services")
 
     async def scale_services(
         self, project: str, replicas: Mapping[str, int], write: Write = _DEFAULT_WRITE
@@ -318,14 +328,14 @@ class Client(StreamCalls, LargeCalls):
         request = cluster_pb2.ScaleServicesRequest(project=project)
         for service, number in sorted(replicas.items()):
             request.scales.add(service=service, replicas=number)
-        return await self._write(request, write, views.ScaleServicesResponse)
+        return await self._call_write(request, write, views.ScaleServicesResponse)
 
     async def restart_services(
         self, project: str, services: Sequence[str] = (), write: Write = _DEFAULT_WRITE
     ) -> views.RestartServicesResponse:
         """Replace the tasks of the named services, or of all, without changing their spec."""
         request = cluster_pb2.RestartServicesRequest(project=project, services=services)
-        return await self._write(request, write, views.RestartServicesResponse)
+        return await self._call_write(request, write, views.RestartServicesResponse)
 
     async def run_service(
         self,
@@ -340,26 +350,26 @@ class Client(StreamCalls, LargeCalls):
             service=service,
             options=to_proto(options or views.RunOptions(), cluster_pb2.RunOptions),
         )
-        return await self._write(request, write, views.RunServiceResponse)
+        return await self._call_write(request, write, views.RunServiceResponse)
 
     async def stop_run(
         self, project: str, run: str, write: Write = _DEFAULT_WRITE
     ) -> views.StopRunResponse:
         """Stop a run; `run` is its name, such as "backup-run-17"."""
         request = cluster_pb2.StopRunRequest(project=project, run=run)
-        return await self._write(request, write, views.StopRunResponse)
+        return await self._call_write(request, write, views.StopRunResponse)
 
     async def list_jobs(
         self, project: str = "", services: Sequence[str] = ()
     ) -> views.ListJobsResponse:
         """Return jobs with their next and last runs; empty filters mean all."""
         request = cluster_pb2.ListJobsRequest(project=project, services=services)
-        return await self._list(request, views.ListJobsResponse, "jobs")
+        return await self._list_with_retries(request, views.ListJobsResponse, "jobs")
 
     async def list_revisions(self, project: str, service: str) -> views.ListRevisionsResponse:
         """Return the revision history of a service, newest first."""
         request = cluster_pb2.ListRevisionsRequest(project=project, service=service)
-        return await self._list(request, views.ListRevisionsResponse, "revisions")
+        return await self._list_with_retries(request, views.ListRevisionsResponse, "revisions")
 
     async def diff_revisions(
         self,
@@ -375,7 +385,7 @@ class Client(StreamCalls, LargeCalls):
             from_revision=from_revision,
             to_revision=to_revision,
         )
-        return await self._ask(request, views.DiffRevisionsResponse)
+        return await self._call_and_decode(request, views.DiffRevisionsResponse)
 
     async def revert_service(
         self,
@@ -392,14 +402,14 @@ class Client(StreamCalls, LargeCalls):
         request = cluster_pb2.RevertServiceRequest(
             project=project, service=service, to_revision=to_revision
         )
-        return await self._write(request, write, views.RevertServiceResponse)
+        return await self._call_write(request, write, views.RevertServiceResponse)
 
     async def revert_project(
         self, project: str, write: Write = _DEFAULT_WRITE
     ) -> views.RevertProjectResponse:
         """Undo the last apply of a project in one write; secrets keep their current values."""
         request = cluster_pb2.RevertProjectRequest(project=project)
-        return await self._write(request, write, views.RevertProjectResponse)
+        return await self._call_write(request, write, views.RevertProjectResponse)
 
     async def promote_service(
         self, project: str, service: str, write: Write = _DEFAULT_WRITE
@@ -409,7 +419,7 @@ class Client(StreamCalls, LargeCalls):
         `write.if_revision` is the service's revision number.
         """
         request = cluster_pb2.PromoteServiceRequest(project=project, service=service)
-        return await self._write(request, write, views.PromoteServiceResponse)
+        return await self._call_write(request, write, views.PromoteServiceResponse)
 
     async def explain_service(
         self, project: str, service: str, log_lines_max: int | None = None
@@ -418,14 +428,14 @@ class Client(StreamCalls, LargeCalls):
         request = cluster_pb2.ExplainServiceRequest(
             project=project, service=service, log_lines_max=log_lines_max
         )
-        return await self._ask(request, views.ExplainServiceResponse)
+        return await self._call_and_decode(request, views.ExplainServiceResponse)
 
     # --- tasks ---
 
     async def get_task(self, task_id: TaskId) -> views.GetTaskResponse:
         """Return one task."""
         request = cluster_pb2.GetTaskRequest(task_id=id_bytes(task_id))
-        return await self._ask(request, views.GetTaskResponse)
+        return await self._call_and_decode(request, views.GetTaskResponse)
 
     async def list_tasks(
         self,
@@ -449,18 +459,20 @@ class Client(StreamCalls, LargeCalls):
             with_usage=with_usage,
             with_history=with_history,
         )
-        return await self._list(request, views.ListTasksResponse, "tasks")
+        return await self._list_with_retries(request, views.ListTasksResponse, "tasks")
 
     # --- nodes ---
 
     async def get_node(self, node: str) -> views.GetNodeResponse:
         """Return one node, by its name or id."""
-        return await self._ask(cluster_pb2.GetNodeRequest(node=node), views.GetNodeResponse)
+        return await self._call_and_decode(
+            cluster_pb2.GetNodeRequest(node=node), views.GetNodeResponse
+        )
 
     async def list_nodes(self) -> views.ListNodesResponse:
         """Return all nodes by name."""
         request = cluster_pb2.ListNodesRequest()
-        return await self._list(request, views.ListNodesResponse, "nodes")
+        return await self._list_with_retries(request, views.ListNodesResponse, "nodes")
 
     async def update_node(
         self,
@@ -484,28 +496,28 @@ class Client(StreamCalls, LargeCalls):
             request.labels.add(key=key, value=value)
         if availability is not None:
             request.availability = state_pb2.Availability.ValueType(availability.value)
-        return await self._write(request, write, views.UpdateNodeResponse)
+        return await self._call_write(request, write, views.UpdateNodeResponse)
 
     async def move_volume(
         self, project: str, volume: str, node: str, write: Write = _DEFAULT_WRITE
     ) -> views.MoveVolumeResponse:
         """Record that a volume, by its Docker name, is now on another node."""
         request = cluster_pb2.MoveVolumeRequest(project=project, volume=volume, node=node)
-        return await self._write(request, write, views.MoveVolumeResponse)
+        return await self._call_write(request, write, views.MoveVolumeResponse)
 
     async def recover_volume(
         self, project: str, volume: str, write: Write = _DEFAULT_WRITE, *, node: str = ""
     ) -> views.RecoverVolumeResponse:
         """Give up the lost copy of a volume, or make the copy on `node` the current one."""
         request = cluster_pb2.RecoverVolumeRequest(project=project, volume=volume, node=node)
-        return await self._write(request, write, views.RecoverVolumeResponse)
+        return await self._call_write(request, write, views.RecoverVolumeResponse)
 
     async def remove_node(
         self, node: str, write: Write = _DEFAULT_WRITE, *, force: bool = False
     ) -> views.RemoveNodeResponse:
         """Remove a node permanently; with `force`, even if it is ready or has tasks."""
         request = cluster_pb2.RemoveNodeRequest(node=node, force=force)
-        return await self._write(request, write, views.RemoveNodeResponse)
+        return await self._call_write(request, write, views.RemoveNodeResponse)
 
     async def remove_orphans(
         self, node: str = "", task_ids: Sequence[TaskId] = (), write: Write = _DEFAULT_WRITE
@@ -513,12 +525,12 @@ class Client(StreamCalls, LargeCalls):
         """Remove orphaned containers, which belong to no assignment."""
         ids = [id_bytes(task_id) for task_id in task_ids]
         request = cluster_pb2.RemoveOrphansRequest(node=node, task_ids=ids)
-        return await self._write(request, write, views.RemoveOrphansResponse)
+        return await self._call_write(request, write, views.RemoveOrphansResponse)
 
     async def list_members(self, node: str) -> views.ListMembersResponse:
         """Return the gossip members as one node sees them."""
         request = cluster_pb2.ListMembersRequest(node=node)
-        return await self._ask(request, views.ListMembersResponse)
+        return await self._call_and_decode(request, views.ListMembersResponse)
 
     async def plan_rebalance(
         self, goal: views.RebalanceGoal, moves_max: int | None = None
@@ -527,11 +539,13 @@ class Client(StreamCalls, LargeCalls):
         request = cluster_pb2.PlanRebalanceRequest(
             goal=cluster_pb2.RebalanceGoal.ValueType(goal.value), moves_max=moves_max
         )
-        return await self._ask(request, views.PlanRebalanceResponse)
+        return await self._call_and_decode(request, views.PlanRebalanceResponse)
 
     async def get_rebalancing(self) -> views.GetRebalancingResponse:
         """Return the automatic rebalancing settings and the progress of the last moves."""
-        return await self._ask(cluster_pb2.GetRebalancingRequest(), views.GetRebalancingResponse)
+        return await self._call_and_decode(
+            cluster_pb2.GetRebalancingRequest(), views.GetRebalancingResponse
+        )
 
     async def update_rebalancing(
         self,
@@ -556,7 +570,7 @@ class Client(StreamCalls, LargeCalls):
             request.settings.CopyFrom(to_proto(settings, cluster_pb2.RebalanceSettings))
         if start is not None:
             request.start = cluster_pb2.RebalanceGoal.ValueType(start.value)
-        return await self._write(request, write, views.UpdateRebalancingResponse)
+        return await self._call_write(request, write, views.UpdateRebalancingResponse)
 
     # --- events, usage and DNS ---
 
@@ -592,7 +606,7 @@ class Client(StreamCalls, LargeCalls):
         )
         if level_min is not None:
             request.level_min = state_pb2.EventLevel.ValueType(level_min.value)
-        return await self._ask(request, views.ListEventsResponse)
+        return await self._call_and_decode(request, views.ListEventsResponse)
 
     async def get_usage_history(
         self, node: str, query: views.UsageQuery | None = None
@@ -605,21 +619,23 @@ class Client(StreamCalls, LargeCalls):
         request = cluster_pb2.GetUsageHistoryRequest(
             node=node, query=to_proto(query or views.UsageQuery(), node_pb2.UsageQuery)
         )
-        return await self._ask(request, views.GetUsageHistoryResponse)
+        return await self._call_and_decode(request, views.GetUsageHistoryResponse)
 
     async def explain_dns(self, query: views.DnsQuery, node: str = "") -> views.ExplainDnsResponse:
         """Return what a node's DNS answers for a name, and why; empty: any ready node."""
         request = cluster_pb2.ExplainDnsRequest(node=node)
         request.query.CopyFrom(to_proto(query, node_pb2.DnsQuery))
-        return await self._ask(request, views.ExplainDnsResponse)
+        return await self._call_and_decode(request, views.ExplainDnsResponse)
 
     # --- internals ---
 
-    async def _ask(self, request: Any, reply_class: type[_V], *, is_write: bool = False) -> _V:
+    async def _call_and_decode(
+        self, request: Any, reply_class: type[_V], *, is_write: bool = False
+    ) -> _V:
         """Make the RPC named after the request's type, and convert the reply."""
-        return from_proto(await self._message(request, is_write=is_write), reply_class)
+        return from_proto(await self._call_raw(request, is_write=is_write), reply_class)
 
-    async def _message(self, request: Any, *, is_write: bool = False) -> Any:
+    async def _call_raw(self, request: Any, *, is_write: bool = False) -> Any:
         """Make one RPC and return the raw reply, after checking its header."""
         request.header.CopyFrom(self.header())
         method = request.DESCRIPTOR.name.removesuffix("Request")
@@ -629,32 +645,32 @@ class Client(StreamCalls, LargeCalls):
             self.note(from_proto(message.header, views.ResponseHeader))
         return message
 
-    async def _write(self, request: Any, write: Write, reply_class: type[_V]) -> _V:
-        request.write.CopyFrom(self._options(write))
-        return await self._ask(request, reply_class, is_write=True)
+    async def _call_write(self, request: Any, write: Write, reply_class: type[_V]) -> _V:
+        request.write.CopyFrom(self._encode_write_options(write))
+        return await self._call_and_decode(request, reply_class, is_write=True)
 
-    def _options(self, write: Write) -> types_pb2.WriteOptions:
+    def _encode_write_options(self, write: Write) -> types_pb2.WriteOptions:
         return types_pb2.WriteOptions(
             request_id=id_bytes(write.request_id or self.ids.new()),
             if_revision=write.if_revision,
             dry_run=write.dry_run,
         )
 
-    async def _list(self, request: Any, reply_class: type[_V], items: str) -> _V:
+    async def _list_with_retries(self, request: Any, reply_class: type[_V], items: str) -> _V:
         """Return all pages of a list as one reply; start over if its revision is compacted."""
         for _ in range(_LIST_ATTEMPTS_MAX - 1):
             try:
-                return await self._pages(request, reply_class, items)
+                return await self._fetch_all_pages(request, reply_class, items)
             except DrayError as error:
                 if error.code is not ErrorCode.OUT_OF_RANGE:
                     raise
-        return await self._pages(request, reply_class, items)
+        return await self._fetch_all_pages(request, reply_class, items)
 
-    async def _pages(self, request: Any, reply_class: type[_V], items: str) -> _V:
+    async def _fetch_all_pages(self, request: Any, reply_class: type[_V], items: str) -> _V:
         """Return all pages as one reply, prefetching the next page while decoding one."""
         collected: list[Any] = []
         request.page.Clear()
-        message = await self._message(request)
+        message = await self._call_raw(request)
         while True:
             request.page.page_token = message.next_page_token
             async with self._prefetch(request if message.next_page_token else None) as next_page:
@@ -677,7 +693,7 @@ class Client(StreamCalls, LargeCalls):
         if request is None:
             yield None
             return
-        call = asyncio.create_task(self._message(request), name="next page")
+        call = asyncio.create_task(self._call_raw(request), name="next page")
         try:
             await asyncio.sleep(_PREFETCH_SEND_DELAY_S)
             yield call

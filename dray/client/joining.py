@@ -10,7 +10,7 @@ import asyncio
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dray.access.authority import certificate_request, key_pem, new_key
+from dray.access.authority import create_csr, generate_private_key, private_key_to_pem
 from dray.access.tls_probe import ProbeResult, probe_scheduler
 from dray.access.token import Token
 from dray.addresses import HostPort
@@ -37,27 +37,34 @@ class JoinResult:
     Attributes:
         reply: The cluster's response.
         private_key: The locally generated key, PEM. It never leaves this host.
-        ahead_s: How far the local clock is ahead of the cluster's.
+        clock_ahead_s: How far the local clock is ahead of the cluster's.
     """
 
     reply: JoinResponse
     private_key: bytes
-    ahead_s: float = 0.0
+    clock_ahead_s: float = 0.0
 
     @property
     def tls(self) -> Tls:
         """The TLS credentials for later connections to schedulers."""
-        from dray.access.identity import SERVER_NAME
+        from dray.access.identity import SCHEDULER_TLS_SERVER_NAME
 
-        return Tls(self.reply.certificate, self.private_key, self.reply.authorities, SERVER_NAME)
+        return Tls(
+            self.reply.certificate,
+            self.private_key,
+            self.reply.authorities,
+            SCHEDULER_TLS_SERVER_NAME,
+        )
 
     @property
-    def clock_problem(self) -> str:
+    def clock_skew_message(self) -> str:
         """A message about excessive clock skew; empty if there is none."""
-        if abs(self.ahead_s) <= CLOCK_SKEW_MAX_S:
+        if abs(self.clock_ahead_s) <= CLOCK_SKEW_MAX_S:
             return ""
-        side = "ahead of" if self.ahead_s > 0 else "behind"
-        return f"this host's clock is {_format_duration(abs(self.ahead_s))} {side} the cluster's"
+        side = "ahead of" if self.clock_ahead_s > 0 else "behind"
+        return (
+            f"this host's clock is {_format_duration(abs(self.clock_ahead_s))} {side} the cluster's"
+        )
 
 
 async def join_with_token(
@@ -81,9 +88,9 @@ async def join_with_token(
             then.
         DrayError: The cluster refused the request.
     """
-    token, key, clock = Token.parse(text), new_key(), SystemClock()
-    tls = token.tls(clock.unix_s())
-    if await asyncio.to_thread(probe_scheduler, address, tls) is ProbeResult.OTHERS:
+    token, key, clock = Token.parse(text), generate_private_key(), SystemClock()
+    tls = token.create_tls_credentials(clock.unix_s())
+    if await asyncio.to_thread(probe_scheduler, address, tls) is ProbeResult.OTHER_CLUSTER:
         raise FailedPrecondition(
             f"{address} belongs to another cluster than this token",
             hint="copy the address and the token from the same `dray token` output",
@@ -92,20 +99,21 @@ async def join_with_token(
         # Try even if the probe was rejected: a new token takes a moment to reach every scheduler.
         async with Client([address], tls=tls, limits=_JOIN_TIMEOUTS) as client:
             client.cluster_id = ClusterId(cluster_id) if cluster_id else None
-            reply = await client.join(
-                certificate_request(key), node_id=node_id, node_name=node_name
-            )
+            reply = await client.join(create_csr(key), node_id=node_id, node_name=node_name)
     except Unavailable as error:
-        if await asyncio.to_thread(probe_scheduler, address, tls) is not ProbeResult.REFUSES:
+        if (
+            await asyncio.to_thread(probe_scheduler, address, tls)
+            is not ProbeResult.CERTIFICATE_REJECTED
+        ):
             raise
         raise FailedPrecondition(
             f"{address} does not accept this token: it has expired, was used up or was revoked",
             hint="get a new one: `dray token` for a node, `dray token --user NAME` for a user",
         ) from error
-    result = JoinResult(reply, key_pem(key), clock.unix_s() - reply.now_unix_s)
-    if node_id and result.clock_problem:
+    result = JoinResult(reply, private_key_to_pem(key), clock.unix_s() - reply.now_unix_s)
+    if node_id and result.clock_skew_message:
         raise FailedPrecondition(
-            result.clock_problem,
+            result.clock_skew_message,
             hint="set the clock (`timedatectl set-ntp true`), then run the command again",
         )
     return result
@@ -122,8 +130,10 @@ async def wait_for_scheduler(address: HostPort, text: str, limit_s: float) -> No
     while True:
         remaining_s = limit_s - (clock.monotonic_s() - started_s)
         try:
-            probe = await asyncio.to_thread(probe_scheduler, address, token.tls(clock.unix_s()))
-            if probe is ProbeResult.OURS or remaining_s <= 0:
+            probe = await asyncio.to_thread(
+                probe_scheduler, address, token.create_tls_credentials(clock.unix_s())
+            )
+            if probe is ProbeResult.ACCEPTED or remaining_s <= 0:
                 return  # on timeout, `join_with_token` reports the error
         except DrayError:
             if remaining_s <= 0:

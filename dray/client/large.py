@@ -10,13 +10,13 @@ from dray import views
 from dray.api.v1 import cluster_pb2, spec_pb2
 from dray.client.base import ClientCore
 from dray.convert import MESSAGE_BYTES_MAX, SERVICE_SPEC_BYTES_MAX, from_proto, to_proto
-from dray.convert.wire import PART_BYTES, PROJECT_BYTES_MAX, service_too_large_error
+from dray.convert.wire import PROJECT_BYTES_MAX, PROJECT_CHUNK_BYTES, service_too_large_error
 from dray.errors import ResourceExhausted
 
 if TYPE_CHECKING:
     from dray.model import ProjectSpec, ServiceSpec
 
-__all__ = ["LargeCalls", "apply_requests"]
+__all__ = ["ChunkedProjectCalls", "split_into_apply_requests"]
 
 _REQUEST_OVERHEAD_BYTES: Final = 65_536  # reserved for the request's other fields
 _ASSUMED_THROUGHPUT_BYTES_PER_S: Final = (
@@ -25,7 +25,9 @@ _ASSUMED_THROUGHPUT_BYTES_PER_S: Final = (
 _PROJECT_LIST_FIELDS: Final = ("services", "networks", "volumes", "configs", "secrets")
 
 
-def apply_requests(project: ProjectSpec, registry_credentials: Mapping[str, bytes]) -> list[Any]:
+def split_into_apply_requests(
+    project: ProjectSpec, registry_credentials: Mapping[str, bytes]
+) -> list[Any]:
     """Split a project into an `ApplyProjectRequest` and the chunks that do not fit in it.
 
     Args:
@@ -52,7 +54,7 @@ def apply_requests(project: ProjectSpec, registry_credentials: Mapping[str, byte
         left_bytes -= size_bytes
         if left_bytes < 0:
             parts.append(spec_pb2.ProjectSpec())
-            left_bytes = PART_BYTES
+            left_bytes = PROJECT_CHUNK_BYTES
         getattr(parts[-1], name).append(item)
     if total_bytes > PROJECT_BYTES_MAX:
         raise ResourceExhausted(
@@ -80,17 +82,17 @@ def _environment_bytes(service: ServiceSpec) -> int:
     return sum(len(variable.name) + len(variable.value or "") for variable in variables)
 
 
-class LargeCalls(ClientCore):
+class ChunkedProjectCalls(ClientCore):
     """The client calls that transfer a project in chunks."""
 
-    async def _apply_in_parts(self, requests: list[Any]) -> views.ApplyProjectResponse:
-        """Apply a project in chunks; `requests` come from `apply_requests`."""
+    async def _apply_project_in_chunks(self, requests: list[Any]) -> views.ApplyProjectResponse:
+        """Apply a project in chunks; `requests` come from `split_into_apply_requests`."""
         first, *more = requests
         first.header.CopyFrom(self.header())
         request_type = cluster_pb2.ApplyLargeProjectRequest
         messages = [request_type(open=first), *(request_type(more=part) for part in more)]
         size_bytes = sum(message.ByteSize() for message in messages)
-        replies = await self.channels.exchange(
+        replies = await self.channels.call_bidirectional(
             "ApplyLargeProject",
             messages,
             cluster_pb2.ApplyLargeProjectResponse,
@@ -103,7 +105,7 @@ class LargeCalls(ClientCore):
         self.note(response.header)
         return response
 
-    async def _get_in_parts(
+    async def _get_project_in_chunks(
         self, project: str, *, with_environment: bool
     ) -> views.GetProjectResponse:
         """Fetch a project in chunks."""

@@ -103,7 +103,7 @@ class StreamCalls(ClientCore):
         request = cluster_pb2.StreamLogsRequest(
             header=self.header(), query=to_proto(query, stream_pb2.LogQuery)
         )
-        await self._find()
+        await self._select_reachable_scheduler()
         replies = self.channels.stream("StreamLogs", request, cluster_pb2.StreamLogsResponse)
         async for message in replies:
             reply = from_proto(message, views.StreamLogsResponse)
@@ -176,7 +176,7 @@ class StreamCalls(ClientCore):
         Raises:
             DrayError: The scheduler could not be reached. A refusal comes from the session.
         """
-        await self._find()
+        await self._select_reachable_scheduler()
         call = self.channels.open("Exec", cluster_pb2.ExecResponse, is_reply_stream=True)
         try:
             opened = cluster_pb2.ExecOpen(
@@ -199,7 +199,7 @@ class StreamCalls(ClientCore):
         Raises:
             DrayError: Nothing listens there, the call was refused, or the connection was lost.
         """
-        await self._find()
+        await self._select_reachable_scheduler()
         call = self.channels.open(
             "ForwardPort", cluster_pb2.ForwardPortResponse, is_reply_stream=True
         )
@@ -264,7 +264,7 @@ class StreamCalls(ClientCore):
 
         The server sends its response headers early when it needs no more data.
         """
-        await self._find()
+        await self._select_reachable_scheduler()
         opened.header.CopyFrom(self.header())
         message = getattr(cluster_pb2, f"{method}Request")
         reply = getattr(cluster_pb2, f"{method}Response")
@@ -313,7 +313,7 @@ class StreamCalls(ClientCore):
             image=to_proto(image, stream_pb2.ImageFetch),
             project=project,
         )
-        await self._find()
+        await self._select_reachable_scheduler()
         replies = self.channels.stream("FetchImage", request, cluster_pb2.FetchImageResponse)
         async for message in replies:
             yield from_proto(message, views.FetchImageResponse)
@@ -338,7 +338,7 @@ class StreamCalls(ClientCore):
             query=to_proto(query, stream_pb2.ImageQuery),
             project=project,
         )
-        await self._find()
+        await self._select_reachable_scheduler()
         replies = self.channels.stream("InspectImages", request, cluster_pb2.InspectImagesResponse)
         async for message in replies:
             yield from_proto(message, views.InspectImagesResponse).image
@@ -353,7 +353,7 @@ class StreamCalls(ClientCore):
         request = cluster_pb2.ListStorageRequest(
             header=self.header(), node=node, query=node_pb2.StorageQuery(with_sizes=with_sizes)
         )
-        await self._find()
+        await self._select_reachable_scheduler()
         images: list[views.StoredImage] = []
         volumes: list[views.StoredVolume] = []
         cache_bytes = None
@@ -378,7 +378,7 @@ class StreamCalls(ClientCore):
         request = cluster_pb2.RemoveStorageRequest(
             header=self.header(), node=node, removal=to_proto(removal, node_pb2.StorageRemoval)
         )
-        await self._find()
+        await self._select_reachable_scheduler()
         replies = self.channels.stream("RemoveStorage", request, cluster_pb2.RemoveStorageResponse)
         async for message in replies:
             removed = from_proto(message, views.RemoveStorageResponse).removed
@@ -394,13 +394,13 @@ class StreamCalls(ClientCore):
         request = cluster_pb2.CopyFromTaskRequest(
             header=self.header(), options=to_proto(options, stream_pb2.CopyOptions)
         )
-        await self._find()
+        await self._select_reachable_scheduler()
         replies = self.channels.stream("CopyFromTask", request, cluster_pb2.CopyFromTaskResponse)
         async for reply in replies:
             if reply.archive:
                 yield reply.archive
 
-    async def _find(self) -> None:
+    async def _select_reachable_scheduler(self) -> None:
         """Select a reachable scheduler, using a call that is safe to retry.
 
         Raises:

@@ -94,15 +94,15 @@ class SyncExecSession:
 
     def __init__(self, session: ExecSession, owner: SyncClient) -> None:
         self._session = session
-        self._owner = owner
+        self._sync_client = owner
 
     def send(self, message: views.ExecInput) -> None:
         """Send input, EOF, a terminal size or a signal; blocks under backpressure."""
-        self._owner.thread.wait(self._session.send(message))
+        self._sync_client.thread.wait(self._session.send(message))
 
     def output(self) -> Iterator[views.ExecOutput]:
         """Yield the command's output; the last item carries its exit code."""
-        return self._owner.iterate(self._session.output())
+        return self._sync_client.iterate(self._session.output())
 
 
 class SyncClient:

@@ -9,34 +9,34 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["TASK_ID_LENGTH", "AnonymousKey", "parse_anonymous_key"]
+__all__ = ["TASK_ID_PREFIX_LENGTH", "AnonymousVolumeKey", "parse_anonymous_key"]
 
-TASK_ID_LENGTH: Final = 6  # characters; enough to tell the volumes of one slot apart
+TASK_ID_PREFIX_LENGTH: Final = 6  # characters; enough to tell the volumes of one slot apart
 _KEY_PATTERN: Final = re.compile(r"([^@]+)\.([0-9]+)\.([^.@]+)@(/.*)", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
-class AnonymousKey:
+class AnonymousVolumeKey:
     """Written as `db.1.x7k2mq@/var/lib/postgresql/data`.
 
     Attributes:
         service: Name of the service.
         slot: Number of the slot.
-        task: Start of the id of the first task that used the volume.
-        target: Path in the container.
+        task_id_prefix: Start of the id of the first task that used the volume.
+        container_path: Path in the container.
     """
 
     service: str
     slot: int
-    task: str
-    target: str
+    task_id_prefix: str
+    container_path: str
 
     def __str__(self) -> str:
         """Return the key as it is stored and shown."""
-        return f"{self.service}.{self.slot}.{self.task}@{self.target}"
+        return f"{self.service}.{self.slot}.{self.task_id_prefix}@{self.container_path}"
 
 
-def parse_anonymous_key(key: str) -> AnonymousKey | None:
+def parse_anonymous_key(key: str) -> AnonymousVolumeKey | None:
     """Return the parts of a volume's key; None: it is not that of an anonymous volume."""
     match = _KEY_PATTERN.fullmatch(key)
-    return AnonymousKey(match[1], int(match[2]), match[3], match[4]) if match else None
+    return AnonymousVolumeKey(match[1], int(match[2]), match[3], match[4]) if match else None

@@ -2,7 +2,7 @@
 
 A node records the durations of a task's consecutive short runs (`short_runs_s`), which ended in an
 exit, an OOM kill or a failed health check. The task is stable again once its container has clearly
-outlasted those runs. Until then it is in a crash loop if there were `CRASH_LOOP_RUNS` of them.
+outlasted those runs. Until then it is in a crash loop if there were `CRASH_LOOP_MIN_RUNS` of them.
 """
 
 from __future__ import annotations
@@ -11,31 +11,41 @@ from typing import Final
 
 from dray.model import AttemptReport, AttemptState
 
-__all__ = ["CRASH_LOOP_RUNS", "is_looping", "record_run", "restart_count", "stable_after_s"]
+__all__ = [
+    "CRASH_LOOP_MIN_RUNS",
+    "is_looping",
+    "required_stable_uptime_s",
+    "restart_count",
+    "update_short_runs",
+]
 
-CRASH_LOOP_RUNS: Final = 3
+CRASH_LOOP_MIN_RUNS: Final = 3
 SHORT_RUN_MAX_S: Final = 600.0  # Kubernetes resets its backoff after the same time
 # Workers exit with 0 on purpose after some minutes of work, to free their memory.
-SHORT_SUCCESS_MAX_S: Final = 60.0
-STARTUP_CRASH_MAX_S: Final = 30.0  # a single crash after a longer run is not watched
-STREAK_MIN_S: Final = 60.0  # a shorter run never ends a streak
-WATCH_MIN_S: Final = 10.0
-WATCH_FACTOR: Final = 1.5
-WATCH_MARGIN_S: Final = 3.0
+SHORT_SUCCESSFUL_RUN_MAX_S: Final = 60.0
+STARTUP_CRASH_MAX_UPTIME_S: Final = 30.0  # a single crash after a longer run is not watched
+STREAK_RESET_MIN_UPTIME_S: Final = 60.0  # a shorter run never ends a streak
+STABLE_UPTIME_MIN_S: Final = 10.0
+STABLE_UPTIME_FACTOR: Final = 1.5
+STABLE_UPTIME_MARGIN_S: Final = 3.0
 
 
-def record_run(runs_s: tuple[float, ...], ran_s: float, *, is_success: bool) -> tuple[float, ...]:
+def update_short_runs(
+    runs_s: tuple[float, ...], ran_s: float, *, is_success: bool
+) -> tuple[float, ...]:
     """Return a task's short runs after its container has ended by itself."""
-    if ran_s >= (SHORT_SUCCESS_MAX_S if is_success else SHORT_RUN_MAX_S):
+    if ran_s >= (SHORT_SUCCESSFUL_RUN_MAX_S if is_success else SHORT_RUN_MAX_S):
         return ()
-    if ran_s > max(STREAK_MIN_S, _stable_uptime_after_crash_s(max(runs_s, default=0.0))):
+    if ran_s > max(
+        STREAK_RESET_MIN_UPTIME_S, _stable_uptime_after_crash_s(max(runs_s, default=0.0))
+    ):
         runs_s = ()  # it had recovered
-    return (*runs_s, max(0.0, ran_s))[-CRASH_LOOP_RUNS:]
+    return (*runs_s, max(0.0, ran_s))[-CRASH_LOOP_MIN_RUNS:]
 
 
-def stable_after_s(runs_s: tuple[float, ...]) -> float:
+def required_stable_uptime_s(runs_s: tuple[float, ...]) -> float:
     """Return how long a container has to run after these short runs; 0: it is not watched."""
-    if not runs_s or (len(runs_s) == 1 and runs_s[0] > STARTUP_CRASH_MAX_S):
+    if not runs_s or (len(runs_s) == 1 and runs_s[0] > STARTUP_CRASH_MAX_UPTIME_S):
         return 0.0
     # The first run of a streak may be long, when a dependency has just failed.
     return _stable_uptime_after_crash_s(max(runs_s[1:] or runs_s))
@@ -43,11 +53,11 @@ def stable_after_s(runs_s: tuple[float, ...]) -> float:
 
 def is_looping(report: AttemptReport, now_unix_s: float) -> bool:
     """Return whether a task is in a crash loop; one that is not restarted any more is not."""
-    if len(report.short_runs_s) < CRASH_LOOP_RUNS:
+    if len(report.short_runs_s) < CRASH_LOOP_MIN_RUNS:
         return False
     if report.state > AttemptState.STOPPING:
         return report.next_attempt_unix_s > 0
-    stable_unix_s = report.started_unix_s + stable_after_s(report.short_runs_s)
+    stable_unix_s = report.started_unix_s + required_stable_uptime_s(report.short_runs_s)
     return not report.started_unix_s or now_unix_s < stable_unix_s
 
 
@@ -57,4 +67,4 @@ def restart_count(report: AttemptReport) -> int:
 
 
 def _stable_uptime_after_crash_s(ran_s: float) -> float:
-    return max(WATCH_MIN_S, WATCH_FACTOR * ran_s + WATCH_MARGIN_S)
+    return max(STABLE_UPTIME_MIN_S, STABLE_UPTIME_FACTOR * ran_s + STABLE_UPTIME_MARGIN_S)

@@ -245,7 +245,8 @@ class OrphanReport:
 class NodeVolume:
     """A named volume on the node; `key` is its key under `volumes:`, `name` is Docker's.
 
-    An anonymous volume has an `AnonymousKey`, and `used_unix_s`: the last start or exit with it.
+    An anonymous volume has an `AnonymousVolumeKey`, and `used_unix_s`: the last start or exit with
+    it.
     """
 
     project: str

@@ -7,10 +7,15 @@ from dataclasses import replace
 
 from dray.model import RevisionOutcome, ServiceRecord, ServiceSpec, VolumeLoss
 
-__all__ = ["has_served", "last_served", "revert_target", "rollback_spec"]
+__all__ = [
+    "build_rollback_spec",
+    "choose_rollback_revision",
+    "last_working_revision",
+    "may_have_served_traffic",
+]
 
 
-def rollback_spec(older: ServiceSpec, newest: ServiceSpec) -> ServiceSpec:
+def build_rollback_spec(older: ServiceSpec, newest: ServiceSpec) -> ServiceSpec:
     """Return an older specification as a revert deploys it.
 
     The restart counter never decreases, or no task would be replaced. `volume_loss: accept` is not
@@ -25,7 +30,7 @@ def rollback_spec(older: ServiceSpec, newest: ServiceSpec) -> ServiceSpec:
     return replace(older, task=replace(older.task, force=newest.task.force), dray=extensions)
 
 
-def has_served(record: ServiceRecord, kept: Sequence[ServiceRecord]) -> bool:
+def may_have_served_traffic(record: ServiceRecord, kept: Sequence[ServiceRecord]) -> bool:
     """Return whether a revision served, or may have.
 
     One that was replaced early, by scaling for example, has if its tasks served under another
@@ -37,23 +42,23 @@ def has_served(record: ServiceRecord, kept: Sequence[ServiceRecord]) -> bool:
     return record.outcome is not RevisionOutcome.FAILED
 
 
-def last_served(kept: Sequence[ServiceRecord]) -> ServiceRecord | None:
+def last_working_revision(kept: Sequence[ServiceRecord]) -> ServiceRecord | None:
     """Return the last revision that served and differs from the newest, which is `kept[0]`."""
-    older = (record for record in kept[1:] if has_served(record, kept))
+    older = (record for record in kept[1:] if may_have_served_traffic(record, kept))
     return next((record for record in older if _is_rollback_candidate(record, kept[0])), None)
 
 
-def revert_target(kept: Sequence[ServiceRecord]) -> ServiceRecord | None:
+def choose_rollback_revision(kept: Sequence[ServiceRecord]) -> ServiceRecord | None:
     """Return the revision that a revert without a number deploys; None: there is none.
 
     Args:
         kept: The revisions of a service with their outcomes, newest first.
     """
-    if (served := last_served(kept)) is not None:
+    if (served := last_working_revision(kept)) is not None:
         return served
     alternatives = [record for record in kept[1:] if _is_rollback_candidate(record, kept[0])]
     if not alternatives:
-        return next((record for record in kept[1:] if has_served(record, kept)), None)
+        return next((record for record in kept[1:] if may_have_served_traffic(record, kept)), None)
     if any(record.outcome is RevisionOutcome.SERVED for record in kept):
         return None
     # Nothing has served yet, so there is nothing to lose.
@@ -63,4 +68,6 @@ def revert_target(kept: Sequence[ServiceRecord]) -> ServiceRecord | None:
 
 def _is_rollback_candidate(record: ServiceRecord, newest: ServiceRecord) -> bool:
     """Return whether a revision has other content, and was not just stopped for a while."""
-    return not record.spec.is_stopped and rollback_spec(record.spec, newest.spec) != newest.spec
+    return (
+        not record.spec.is_stopped and build_rollback_spec(record.spec, newest.spec) != newest.spec
+    )

@@ -44,11 +44,11 @@ from dray.model import (
 )
 from dray.units import format_bytes, format_cpus, format_duration
 
-__all__ = ["HIDDEN", "export_project", "hide_values"]
+__all__ = ["HIDDEN_VALUE_PLACEHOLDER", "export_project", "hide_sensitive_values"]
 
 _Config: TypeAlias = dict[str, Any]
 
-HIDDEN: Final = "${HIDDEN:?print it with --show-values}"
+HIDDEN_VALUE_PLACEHOLDER: Final = "${HIDDEN:?print it with --show-values}"
 """Stands for a hidden value. As a required variable, it makes `dray up` refuse the file."""
 
 _DEPENDS_ON_CONDITION_NAMES: Final = {
@@ -101,7 +101,7 @@ def export_project(project: ProjectSpec) -> _Config:
     return {"name": project.name, "services": services, **_drop_empty(sections)}
 
 
-def hide_values(config: _Config) -> int:
+def hide_sensitive_values(config: _Config) -> int:
     """Replace environment values and the password hashes of routes in place; return how many."""
     count = 0
     for service in config["services"].values():
@@ -111,7 +111,7 @@ def hide_values(config: _Config) -> int:
             *(owner.get("environment", {}) for owner in owners),
             *(route.get("users", {}) for route in routes),
         ):
-            hidden = {name: HIDDEN for name, value in values.items() if value}
+            hidden = {name: HIDDEN_VALUE_PLACEHOLDER for name, value in values.items() if value}
             values.update(hidden)
             count += len(hidden)
     return count

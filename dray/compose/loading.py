@@ -6,10 +6,10 @@ from dataclasses import replace
 from typing import Final
 
 from dray.compose.canonical.config import ReadResult, read_project
-from dray.compose.project import Projected, to_project
+from dray.compose.project import ConversionResult, to_project
 from dray.compose.types import FileSystem, Loaded, LoadRequest, Position, Problem, Rejected
 
-__all__ = ["load", "problems_of", "project_of", "refusals_of"]
+__all__ = ["collect_deploy_errors", "collect_load_errors", "convert_to_project", "load"]
 
 _NO_POSITION: Final = Position("", 0, 0)
 
@@ -27,56 +27,60 @@ def load(request: LoadRequest, files: FileSystem) -> Loaded | Rejected:
     canonical = read_result.canonical
     if canonical is None or (read_result.problems and not request.interpolate):
         return Rejected(read_result.sorted_problems())
-    converted = project_of(read_result, request)
-    if problems := problems_of(read_result, converted):
+    converted = convert_to_project(read_result, request)
+    if problems := collect_load_errors(read_result, converted):
         return Rejected(problems)
     return Loaded(
         converted.project,
         canonical.config,
         builds=converted.builds,
-        refusals=refusals_of(converted),
-        ignored=converted.ignored,
+        refusals=collect_deploy_errors(converted),
+        ignored=converted.ignored_keys,
         warnings=canonical.warnings,
         used_files=canonical.used_files,
         local_sources=canonical.local_sources,
     )
 
 
-def project_of(read_result: ReadResult, request: LoadRequest) -> Projected:
+def convert_to_project(read_result: ReadResult, request: LoadRequest) -> ConversionResult:
     """Convert the canonical config to a project, for both `load` and `dray config`."""
     canonical, redact = read_result.canonical, read_result.redactor.redact
     assert canonical is not None
     converted = to_project(
         canonical,
         allow_ignored=request.allow_ignored,
-        awaited=canonical.awaited,
+        awaited=canonical.jobs_awaited_by_disabled,
         is_stack=canonical.is_stack,
     )
     return replace(
         converted,
-        refusals=redact(converted.refusals),
-        faults=redact(converted.faults),
-        ignored=redact(converted.ignored),
-        problems=redact(converted.problems),
+        unsupported_keys=redact(converted.unsupported_keys),
+        deploy_errors=redact(converted.deploy_errors),
+        ignored_keys=redact(converted.ignored_keys),
+        load_errors=redact(converted.load_errors),
     )
 
 
-def problems_of(read_result: ReadResult, converted: Projected) -> tuple[Problem, ...]:
+def collect_load_errors(
+    read_result: ReadResult, converted: ConversionResult
+) -> tuple[Problem, ...]:
     """Return all problems of files that are rejected; empty if they are accepted.
 
     Faults are reported along with them, unless they are only consequences. Unsupported keys do not
     count as problems.
     """
     problems = read_result.problems
-    if not problems and not converted.problems:
+    if not problems and not converted.load_errors:
         return ()
-    problems.add_after_pruning((*converted.problems, *converted.faults))
+    problems.add_after_pruning((*converted.load_errors, *converted.deploy_errors))
     return read_result.sorted_problems()
 
 
-def refusals_of(converted: Projected) -> tuple[Problem, ...]:
+def collect_deploy_errors(converted: ConversionResult) -> tuple[Problem, ...]:
     """Return the faults and unsupported settings, sorted by position."""
-    return tuple(sorted((*converted.faults, *converted.refusals), key=_position_sort_key))
+    return tuple(
+        sorted((*converted.deploy_errors, *converted.unsupported_keys), key=_position_sort_key)
+    )
 
 
 def _position_sort_key(problem: Problem) -> tuple[bool, Position, str]:

@@ -8,11 +8,30 @@ from collections import UserDict
 from collections.abc import Mapping, MutableMapping
 from typing import Final
 
-from dray.compose.parse.dotenv import ENV_BYTES_MAX, BadEnvFile, EnvReport, parse_env, parse_raw_env
-from dray.compose.parse.interpolate import Lookup, interpolate_tree
+from dray.compose.parse.dotenv import (
+    ENV_FILE_BYTES_MAX,
+    EnvFileError,
+    EnvParseReport,
+    parse_env,
+    parse_raw_env,
+)
+from dray.compose.parse.interpolate import VariableLookup, interpolate_tree
 from dray.compose.parse.redaction import Redactor
-from dray.compose.parse.tree import Keys, Map, Mark, Problems, Refused, UnreadableFile
-from dray.compose.parse.yaml_text import TOO_MANY, TOO_MANY_HINT, Budget, Document, read_documents
+from dray.compose.parse.tree import (
+    KeyPath,
+    LoadAborted,
+    MarkedDict,
+    ProblemCollector,
+    SourceMark,
+    UnreadableFile,
+)
+from dray.compose.parse.yaml_text import (
+    TOO_LARGE_HINT,
+    TOO_LARGE_MESSAGE,
+    Document,
+    SizeBudget,
+    read_documents,
+)
 from dray.compose.types import (
     COMPOSE_BYTES_MAX,
     PROBLEMS_MAX,
@@ -23,31 +42,32 @@ from dray.compose.types import (
 )
 from dray.errors import DrayError
 
-__all__ = ["FILES_MAX", "MalformedEnvFallback", "Session"]
+__all__ = ["FILES_MAX", "LoadSession", "MalformedEnvFallback"]
 
 # What "~" means without a HOME variable: Debian's home of users that have none. Never a directory
 # named "~" in the project.
 FALLBACK_HOME: Final = "/nonexistent"
 FILES_MAX: Final = 10_000  # files of one project; with an env file a service it is soon thousands
 # Bytes of all files, each as often as it is named: more than a cluster takes of one project.
-READ_BYTES_MAX: Final = 536_870_912
+TOTAL_READ_BYTES_MAX: Final = 536_870_912
 _ENV_PARSERS_BY_FORMAT: Final = {"": parse_env, ".env": parse_env, "raw": parse_raw_env}
 
 
-class Session:
+class LoadSession:
     """The state of one load, through which all files are read.
 
     Attributes:
         request: What was asked for.
         problems: What is wrong so far.
         budget: What may still be read.
-        unset: Variables that were unset, and where each was first used.
+        unset_variables: Variables that were unset, and where each was first used.
         used_files: Every file that was read, in order.
-        contents: Contents of configs and secrets that come from a variable, by (section, name).
+        contents_from_variables: Contents of configs and secrets that come from a variable, by
+            (section, name).
         home: The user's home directory.
-        without_env_file: The environment if the project's `.env` is malformed.
+        malformed_env_fallback: The environment if the project's `.env` is malformed.
         project_name: The project's name, once it is known.
-        jobs: Names of the services that files have under `jobs:`.
+        job_names: Names of the services that files have under `jobs:`.
         env_warnings: Values of env files that refer to variables which are not set.
         redactor: Knows where confidential values were used.
         local_sources: Bind mount sources that were written relative to this host.
@@ -56,15 +76,15 @@ class Session:
     def __init__(self, request: LoadRequest, files: FileSystem) -> None:
         """Start with nothing read."""
         self.request = request
-        self.problems = Problems()
-        self.budget = Budget()
-        self.unset: dict[str, Mark | None] = {}
+        self.problems = ProblemCollector()
+        self.budget = SizeBudget()
+        self.unset_variables: dict[str, SourceMark | None] = {}
         self.used_files: dict[str, None] = {}
-        self.contents: dict[Keys, bytes] = {}
+        self.contents_from_variables: dict[KeyPath, bytes] = {}
         self.home = dict(request.environment).get("HOME") or FALLBACK_HOME
         self.project_name = ""
-        self.jobs: set[str] = set()
-        self.without_env_file: MalformedEnvFallback | None = None
+        self.job_names: set[str] = set()
+        self.malformed_env_fallback: MalformedEnvFallback | None = None
         self.local_sources: set[str] = set()
         self._user_directories: set[str] = set()  # values of $HOME and $PWD, once they are used
         self.env_warnings: dict[Problem, None] = {}
@@ -82,12 +102,14 @@ class Session:
         """Return whether something other than a directory is there: `.env` may be a virtualenv."""
         return self.exists(path) and not self.exists(f"{path}/.")
 
-    def read(self, path: str, bytes_max: int, mark: Mark | None, where: Keys | str) -> bytes | None:
+    def read(
+        self, path: str, bytes_max: int, mark: SourceMark | None, where: KeyPath | str
+    ) -> bytes | None:
         """Return a file's content, or None after recording why it cannot be read."""
         if path not in self.used_files:
             if len(self.used_files) >= FILES_MAX:
                 self.problems.add(mark, where, f"the project has more than {FILES_MAX:,} files")
-                raise Refused
+                raise LoadAborted
             self.used_files[path] = None
         if not _is_valid_path(path):
             self.problems.add(mark, where, f"{path[:80]!r} is not a valid file path")
@@ -105,14 +127,16 @@ class Session:
         self._count_bytes_read(len(content or b""), mark, where)
         return content
 
-    def _count_bytes_read(self, size_bytes: int, mark: Mark | None, where: Keys | str) -> None:
+    def _count_bytes_read(
+        self, size_bytes: int, mark: SourceMark | None, where: KeyPath | str
+    ) -> None:
         self._total_bytes_read += size_bytes
-        if self._total_bytes_read > READ_BYTES_MAX:
-            message = f"the project's files have more than {READ_BYTES_MAX:,} bytes in total"
-            self.problems.add(mark, where, message, TOO_MANY_HINT)
-            raise Refused
+        if self._total_bytes_read > TOTAL_READ_BYTES_MAX:
+            message = f"the project's files have more than {TOTAL_READ_BYTES_MAX:,} bytes in total"
+            self.problems.add(mark, where, message, TOO_LARGE_HINT)
+            raise LoadAborted
 
-    def measure(self, path: str, bytes_max: int) -> tuple[int, int]:
+    def count_lines_and_bytes(self, path: str, bytes_max: int) -> tuple[int, int]:
         """Return the lines and bytes of a file that is read later; zeros if it cannot be read."""
         try:
             content = (
@@ -122,11 +146,11 @@ class Session:
             return 0, 0
         return max(content.count(b"\n"), content.count(b"\r")), len(content)
 
-    def peek(self, path: str, bytes_max: int) -> bytes | None:
+    def read_optional(self, path: str, bytes_max: int) -> bytes | None:
         """Return a file's content, or None if it is not there, not readable or too large.
 
         Raises:
-            Refused: The project has read too much.
+            LoadAborted: The project has read too much.
         """
         if not _is_valid_path(path) or len(self.used_files) >= FILES_MAX:
             return None
@@ -142,23 +166,27 @@ class Session:
         self.used_files[path] = None
         return content
 
-    def documents(self, path: str, mark: Mark | None, where: Keys | str) -> list[Document]:
+    def take_documents(
+        self, path: str, mark: SourceMark | None, where: KeyPath | str
+    ) -> list[Document]:
         """Return a Compose file's documents; the caller may modify them.
 
         Raises:
             UnreadableFile: It cannot be read.
-            Refused: It cannot be parsed.
+            LoadAborted: It cannot be parsed.
         """
         documents = self.peek_documents(path, mark, where)
         del self._documents_by_path[path]
         return documents
 
-    def peek_documents(self, path: str, mark: Mark | None, where: Keys | str) -> list[Document]:
+    def peek_documents(
+        self, path: str, mark: SourceMark | None, where: KeyPath | str
+    ) -> list[Document]:
         """Return a Compose file's documents from the cache; they must not be modified.
 
         Raises:
             UnreadableFile: It cannot be read.
-            Refused: It cannot be parsed.
+            LoadAborted: It cannot be parsed.
         """
         if path not in self._documents_by_path:
             content = self.read(path, COMPOSE_BYTES_MAX, mark, where)
@@ -169,44 +197,46 @@ class Session:
             )
         return self._documents_by_path[path]
 
-    def interpolate(self, tree: Map, environment: Mapping[str, str]) -> None:
+    def interpolate(self, tree: MarkedDict, environment: Mapping[str, str]) -> None:
         """Replace the variables of a document, in place.
 
         Raises:
-            Refused: Their values make the project too large.
+            LoadAborted: Their values make the project too large.
         """
 
-        def lookup(name: str, mark: Mark | None, path: Keys) -> str | None:
+        def lookup(name: str, mark: SourceMark | None, path: KeyPath) -> str | None:
             value = environment.get(name)
-            self.redactor.note_variable(mark, name, value or "")
-            self.spend(0, mark, path, len(value or ""))
+            self.redactor.record_substitution(mark, name, value or "")
+            self.charge_size_budget(0, mark, path, len(value or ""))
             if name in ("HOME", "PWD") and value and value.strip("/"):
                 self._user_directories.add(value.rstrip("/") + "/")
             return value
 
-        interpolate_tree(tree, lookup, self.problems, self.unset)
+        interpolate_tree(tree, lookup, self.problems, self.unset_variables)
 
     def is_below_user_directory(self, path: str) -> bool:
         """Return whether a path begins with `$HOME` or `$PWD`, if the files use that variable."""
         return f"{path}/".startswith(tuple(self._user_directories))
 
-    def spend(self, values: int, mark: Mark | None, where: Keys | str, characters: int = 0) -> None:
+    def charge_size_budget(
+        self, values: int, mark: SourceMark | None, where: KeyPath | str, characters: int = 0
+    ) -> None:
         """Charge the size budget for what `extends`, a variable or a range adds.
 
         Raises:
-            Refused: There are too many.
+            LoadAborted: There are too many.
         """
-        if not self.budget.spend(values, characters):
-            self.problems.add(mark, where, TOO_MANY, TOO_MANY_HINT)
-            raise Refused
+        if not self.budget.try_spend(values, characters):
+            self.problems.add(mark, where, TOO_LARGE_MESSAGE, TOO_LARGE_HINT)
+            raise LoadAborted
 
-    def env_file(
+    def load_env_file(
         self,
         path: str,
         variables: MutableMapping[str, str],
-        lookup: Lookup,
-        mark: Mark | None = None,
-        where: Keys | str = "",
+        lookup: VariableLookup,
+        mark: SourceMark | None = None,
+        where: KeyPath | str = "",
         file_format: str = "",
     ) -> bool:
         """Add the variables of an env file, or record a problem; return whether it was read."""
@@ -215,20 +245,22 @@ class Session:
             message = f"{file_format!r} is not an env file format"
             self.problems.add(mark, where, message, "remove it, or write raw")
             return False
-        content = self.read(path, ENV_BYTES_MAX, mark, where)
+        content = self.read(path, ENV_FILE_BYTES_MAX, mark, where)
         if content is None:
             return False
         try:
             report = parse(content, variables, lookup)
-        except BadEnvFile as error:
+        except EnvFileError as error:
             self.problems.add((path, error.line, 1), "", error.message)
             return False
         self._record_env_report(path, report)
         return True
 
-    def _record_env_report(self, path: str, report: EnvReport) -> None:
-        self.spend(0, (path, 1, 1), "", report.growth)
-        for line, key, name in report.unset[: max(PROBLEMS_MAX - len(self.env_warnings), 0)]:
+    def _record_env_report(self, path: str, report: EnvParseReport) -> None:
+        self.charge_size_budget(0, (path, 1, 1), "", report.added_characters)
+        for line, key, name in report.unset_references[
+            : max(PROBLEMS_MAX - len(self.env_warnings), 0)
+        ]:
             variable = f"the variable {name}" if name else "the variable after a $ in its value"
             warning = Problem(
                 Position(path, line, 1),
@@ -246,21 +278,27 @@ class Session:
         Raises:
             UnreadableFile: It cannot be read.
         """
-        content = self.read(path, ENV_BYTES_MAX, None, "env file")
+        content = self.read(path, ENV_FILE_BYTES_MAX, None, "env file")
         if content is None:
             raise UnreadableFile
         added: dict[str, str] = {}
         try:
             report = parse_env(content, added, environment.get)
-        except BadEnvFile as error:
+        except EnvFileError as error:
             mark = path, error.line, 1
-            self.without_env_file = MalformedEnvFallback(environment, mark, error.message, content)
-            return self.without_env_file
+            self.malformed_env_fallback = MalformedEnvFallback(
+                environment, mark, error.message, content
+            )
+            return self.malformed_env_fallback
         self._record_env_report(path, report)
         return added | dict(environment)
 
     def with_env_files(
-        self, environment: Mapping[str, str], paths: list[str], mark: Mark | None, where: Keys | str
+        self,
+        environment: Mapping[str, str],
+        paths: list[str],
+        mark: SourceMark | None,
+        where: KeyPath | str,
     ) -> dict[str, str]:
         """Return an environment plus some env files; existing variables win.
 
@@ -268,9 +306,9 @@ class Session:
             UnreadableFile: One cannot be read: variables that it sets would be missing.
         """
         if isinstance(environment, MalformedEnvFallback):
-            environment.is_needed = True  # Docker Swarm knows no `include`
+            environment.was_env_file_needed = True  # Docker Swarm knows no `include`
         added: dict[str, str] = {}
-        is_read = [self.env_file(path, added, environment.get, mark, where) for path in paths]
+        is_read = [self.load_env_file(path, added, environment.get, mark, where) for path in paths]
         if not all(is_read):
             raise UnreadableFile
         return added | dict(environment)
@@ -284,21 +322,23 @@ class MalformedEnvFallback(UserDict[str, str]):
     Attributes:
         mark: The malformed line.
         message: What is wrong with it.
-        is_needed: Whether a missing variable was looked up that the file mentions.
+        was_env_file_needed: Whether a missing variable was looked up that the file mentions.
     """
 
-    def __init__(self, given: Mapping[str, str], mark: Mark, message: str, content: bytes) -> None:
+    def __init__(
+        self, given: Mapping[str, str], mark: SourceMark, message: str, content: bytes
+    ) -> None:
         """Wrap the process environment; no lookup has needed the file yet."""
         super().__init__(given)
         self.mark = mark
         self.message = message
-        self.is_needed = False
+        self.was_env_file_needed = False
         self._words_in_env_file = frozenset(re.findall(r"\w+", content.decode(errors="replace")))
 
     def __contains__(self, name: object) -> bool:
         """Return whether there is a variable."""
         is_set = super().__contains__(name)
-        self.is_needed |= not is_set and name in self._words_in_env_file
+        self.was_env_file_needed |= not is_set and name in self._words_in_env_file
         return is_set
 
     def __missing__(self, name: str) -> str:

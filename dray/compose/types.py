@@ -9,9 +9,9 @@ from typing import Final, Protocol
 from dray.model import ProjectSpec, StringMap
 
 __all__ = [
-    "COMPLETED",
     "COMPOSE_BYTES_MAX",
     "PROBLEMS_MAX",
+    "SERVICE_COMPLETED_CONDITION",
     "Build",
     "FileSystem",
     "LoadRequest",
@@ -21,7 +21,7 @@ __all__ = [
     "Rejected",
 ]
 
-COMPLETED: Final = "service_completed_successfully"
+SERVICE_COMPLETED_CONDITION: Final = "service_completed_successfully"
 """The condition of `depends_on` that makes the other service a job."""
 
 COMPOSE_BYTES_MAX: Final = 16_777_216

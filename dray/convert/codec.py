@@ -36,8 +36,8 @@ from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId
 
 __all__ = [
     "CONVERTED",
-    "VIEWED",
-    "Oneof",
+    "VIEW_DESCRIPTORS",
+    "OneofConverter",
     "from_bytes",
     "from_proto",
     "parse",
@@ -63,7 +63,7 @@ _API_DESCRIPTORS: Final[dict[str, Descriptor]] = {
     "GossipMember": node_pb2.Member.DESCRIPTOR,
 }
 # The messages that mirror a class of `dray.views`, by its name.
-VIEWED: Final[dict[str, Descriptor]] = {
+VIEW_DESCRIPTORS: Final[dict[str, Descriptor]] = {
     name: _API_DESCRIPTORS[name] for name in dir(views) if name in _API_DESCRIPTORS
 }
 # Those of other packages, by the name of their class.
@@ -169,7 +169,7 @@ def parse(data: bytes, message_type: type[MessageT]) -> MessageT:
         raise InvalidRequest(f"{len(data)} bytes are not a valid {name}") from error
 
 
-class Oneof(Generic[ModelT, MessageT]):
+class OneofConverter(Generic[ModelT, MessageT]):
     """Converts messages that hold one of several others in the oneof `message`."""
 
     def __init__(self, message_type: type[MessageT], classes: Iterable[type[Any]]) -> None:
@@ -241,7 +241,7 @@ class _FieldCodec:
     """How one field is converted: its name, its converter, and whether zero is sent."""
 
     name: str
-    kind: FieldConverter
+    converter: FieldConverter
     has_presence: bool
 
 
@@ -252,30 +252,30 @@ class _Codec:
     Attributes:
         cls: The class.
         descriptor: Its message.
-        rows: Its fields.
-        readers: Name and `decode` of each field, by its descriptor; `decode` is None when the value
-            needs no conversion.
-        zeros: Values of absent fields that have no default.
-        required: Fields that may not be absent.
+        field_codecs: Its fields.
+        decoders_by_field: Name and `decode` of each field, by its descriptor; `decode` is None when
+            the value needs no conversion.
+        zero_values: Values of absent fields that have no default.
+        required_fields: Fields that may not be absent.
     """
 
     cls: type[Any]
     descriptor: Descriptor
-    rows: tuple[_FieldCodec, ...]
-    readers: dict[FieldDescriptor, tuple[str, Callable[[Any], Any] | None]]
-    zeros: dict[str, Any]
-    required: tuple[str, ...]
+    field_codecs: tuple[_FieldCodec, ...]
+    decoders_by_field: dict[FieldDescriptor, tuple[str, Callable[[Any], Any] | None]]
+    zero_values: dict[str, Any]
+    required_fields: tuple[str, ...]
 
     def encode(self, value: Any) -> dict[str, Any]:
         """Return the arguments of the message's constructor."""
         arguments: dict[str, Any] = {}
-        for field_codec in self.rows:
+        for field_codec in self.field_codecs:
             name = field_codec.name
             item = getattr(value, name)
             if item is None or (not item and not field_codec.has_presence):
                 continue
             try:
-                arguments[name] = field_codec.kind.encode(item)
+                arguments[name] = field_codec.converter.encode(item)
             except ConversionError as problem:
                 problem.path.append(name)
                 raise
@@ -283,8 +283,8 @@ class _Codec:
 
     def decode(self, message: Message) -> Any:
         """Return the class's instance."""
-        arguments = self.zeros.copy()
-        readers = self.readers
+        arguments = self.zero_values.copy()
+        readers = self.decoders_by_field
         for descriptor, item in message.ListFields():
             name, decode = readers[descriptor]
             try:
@@ -292,7 +292,7 @@ class _Codec:
             except ConversionError as problem:
                 problem.path.append(name)
                 raise
-        for name in self.required:
+        for name in self.required_fields:
             if name not in arguments:
                 raise ConversionError("is missing", name)
         return self.cls(**arguments)
@@ -305,11 +305,11 @@ def _get_codec(cls: type[Any]) -> _Codec:
     """Return the codec of a class, built on its first use."""
     codec = _CODECS_BY_CLASS.get(cls)
     if codec is None:
-        codec = _CODECS_BY_CLASS[cls] = _build(cls)
+        codec = _CODECS_BY_CLASS[cls] = _build_codec(cls)
     return codec
 
 
-def _build(cls: type[Any]) -> _Codec:
+def _build_codec(cls: type[Any]) -> _Codec:
     """Build the codec of a class. An assertion fails when model and contract do not agree."""
     descriptor = _find_descriptor(cls)
     hints = typing.get_type_hints(cls)
@@ -332,7 +332,9 @@ def _build(cls: type[Any]) -> _Codec:
     readers = {
         proto: (
             field_codec.name,
-            None if field_codec.kind.decode in _PASSTHROUGH_TYPES else field_codec.kind.decode,
+            None
+            if field_codec.converter.decode in _PASSTHROUGH_TYPES
+            else field_codec.converter.decode,
         )
         for proto, field_codec in zip(descriptor.fields, rows, strict=True)
     }
@@ -344,7 +346,7 @@ def _find_descriptor(cls: type[Any]) -> Descriptor:
     if cls is HostPort:
         return types_pb2.Address.DESCRIPTOR
     if _is_view(cls):
-        return VIEWED[cls.__name__]
+        return VIEW_DESCRIPTORS[cls.__name__]
     return CONVERTED.get(cls.__name__) or _REGISTERED_DESCRIPTORS[cls.__name__]
 
 
@@ -358,7 +360,7 @@ def _build_field_codec(
     """Return how one field is converted, after checking that both sides mean the same."""
     kind = _field_converter(cls, hint, is_optional, proto)
     assert kind.proto_type == proto.type, (cls, proto.full_name)
-    is_list = get_origin(hint) is tuple and kind is not fields.STRING_LIST
+    is_list = get_origin(hint) is tuple and kind is not fields.OPTIONAL_STRING_LIST
     assert is_list == proto.is_repeated, (cls, proto.full_name)
     assert proto.has_presence or not is_optional or _can_zero_mean_none(hint), (
         cls,
@@ -373,7 +375,7 @@ def _field_converter(
 ) -> FieldConverter:
     if hint == StringMap:
         return (
-            fields.PAIRS
+            fields.ORDERED_STRING_PAIRS
             if (cls.__name__, proto.name) in _ORDERED_PAIR_FIELDS
             else fields.STRING_MAP
         )
@@ -382,8 +384,8 @@ def _field_converter(
         assert ellipsis is ...
         if is_optional:
             assert item is str, (cls, proto.full_name)
-            return fields.STRING_LIST
-        return fields.list_kind(_item_converter(item, proto))
+            return fields.OPTIONAL_STRING_LIST
+        return fields.make_list_converter(_item_converter(item, proto))
     return _item_converter(hint, proto)
 
 
@@ -399,10 +401,10 @@ def _item_converter(hint: Any, proto: FieldDescriptor) -> FieldConverter:
     if hint in _SCALAR_CONVERTERS:
         return _SCALAR_CONVERTERS[hint]
     if hint is int:
-        return fields.int_kind(proto.type)
+        return fields.make_int_converter(proto.type)
     if issubclass(hint, enum.Enum):
         _assert_enum_matches_proto(hint, proto)
-        return fields.enum_kind(hint)
+        return fields.make_enum_converter(hint)
     nested = _get_codec(hint)
     assert nested.descriptor is proto.message_type, (hint, proto.full_name)
     return FieldConverter(nested.encode, nested.decode, FieldDescriptor.TYPE_MESSAGE)
@@ -475,5 +477,5 @@ def _to_invalid_request(problem: ConversionError, name: str, *, hint: str = "") 
     path = name
     for part in reversed(problem.path):
         path += part if part.startswith("[") or not path else f".{part}"
-    text = f"{path}: {problem.text}" if path else problem.text
+    text = f"{path}: {problem.reason}" if path else problem.reason
     return InvalidRequest(text, hint=hint, context={"field": path})

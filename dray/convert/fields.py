@@ -26,15 +26,15 @@ __all__ = [
     "FLOAT",
     "ID",
     "LIST_ITEMS_MAX",
-    "PAIRS",
+    "OPTIONAL_STRING_LIST",
+    "ORDERED_STRING_PAIRS",
     "STRING",
-    "STRING_LIST",
     "STRING_MAP",
     "ConversionError",
     "FieldConverter",
-    "enum_kind",
-    "int_kind",
-    "list_kind",
+    "make_enum_converter",
+    "make_int_converter",
+    "make_list_converter",
 ]
 
 LIST_ITEMS_MAX: Final = 10_000  # items of one list: above every documented limit of the contract
@@ -47,14 +47,14 @@ class ConversionError(Exception):
     """A value cannot be converted.
 
     Attributes:
-        text: What is wrong with it, to follow the field's path.
+        reason: What is wrong with it, to follow the field's path.
         path: The field path, innermost first: field names and "[index]".
     """
 
     def __init__(self, text: str, *path: str) -> None:
         """Record the problem; callers extend the path as the exception propagates."""
         super().__init__(text)
-        self.text = text
+        self.reason = text
         self.path: list[str] = list(path)
 
 
@@ -73,7 +73,7 @@ class FieldConverter:
     proto_type: int
 
 
-def int_kind(proto_type: int) -> FieldConverter:
+def make_int_converter(proto_type: int) -> FieldConverter:
     """Return the converter of integers that fit into the given protobuf type."""
     assert proto_type in _INT_BITS, proto_type
     bits = _INT_BITS[proto_type]
@@ -87,7 +87,7 @@ def int_kind(proto_type: int) -> FieldConverter:
     return FieldConverter(encode, int, proto_type)
 
 
-def enum_kind(members: type[enum.Enum]) -> FieldConverter:
+def make_enum_converter(members: type[enum.Enum]) -> FieldConverter:
     """Return the converter of an enumeration; the model's values are the numbers on the wire."""
     by_number = {member.value: member for member in members}
 
@@ -102,7 +102,7 @@ def enum_kind(members: type[enum.Enum]) -> FieldConverter:
     return FieldConverter(encode, decode, FieldDescriptor.TYPE_ENUM)
 
 
-def list_kind(item: FieldConverter) -> FieldConverter:
+def make_list_converter(item: FieldConverter) -> FieldConverter:
     """Return the converter of a tuple of items of one type."""
 
     def convert_each(convert: Callable[[Any], Any], values: Any) -> list[Any]:
@@ -176,7 +176,7 @@ def _decode_map(pairs: Any) -> tuple[tuple[str, str], ...]:
 
 
 def _encode_string_list(items: tuple[str, ...]) -> dict[str, list[str]]:
-    return {"items": list_kind(STRING).encode(items)}
+    return {"items": make_list_converter(STRING).encode(items)}
 
 
 def _decode_string_list(message: Any) -> tuple[str, ...]:
@@ -195,9 +195,11 @@ BYTES: Final = FieldConverter(bytes, bytes, FieldDescriptor.TYPE_BYTES)
 FLOAT: Final = FieldConverter(_encode_float, _encode_float, FieldDescriptor.TYPE_DOUBLE)
 ID: Final = FieldConverter(_encode_id, _decode_id, FieldDescriptor.TYPE_BYTES)
 # Ordered pairs whose keys may repeat; and maps, sorted by key.
-PAIRS: Final = FieldConverter(_encode_pairs, _decode_pairs, FieldDescriptor.TYPE_MESSAGE)
+ORDERED_STRING_PAIRS: Final = FieldConverter(
+    _encode_pairs, _decode_pairs, FieldDescriptor.TYPE_MESSAGE
+)
 STRING_MAP: Final = FieldConverter(_encode_pairs, _decode_map, FieldDescriptor.TYPE_MESSAGE)
 # A list that may be absent, which is not the same as an empty one.
-STRING_LIST: Final = FieldConverter(
+OPTIONAL_STRING_LIST: Final = FieldConverter(
     _encode_string_list, _decode_string_list, FieldDescriptor.TYPE_MESSAGE
 )

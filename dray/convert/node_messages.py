@@ -11,16 +11,27 @@ from typing import Final, get_args
 
 from dray.api.v1 import node_pb2
 from dray.cluster.node_messages import Down, Up
-from dray.convert.codec import Oneof, from_bytes, from_proto, parse, register, to_bytes
+from dray.convert.codec import OneofConverter, from_bytes, from_proto, parse, register, to_bytes
 from dray.convert.fields import LIST_ITEMS_MAX
 from dray.views import LogLine, LogLines
 
-__all__ = ["DOWN", "UP", "from_bytes", "log_lines_from_bytes", "log_lines_to_bytes", "to_bytes"]
+__all__ = [
+    "LEADER_TO_NODE_CONVERTER",
+    "NODE_TO_LEADER_CONVERTER",
+    "from_bytes",
+    "log_lines_from_bytes",
+    "log_lines_to_bytes",
+    "to_bytes",
+]
 
 register(node_pb2.DESCRIPTOR)
 
-UP: Final = Oneof[Up, node_pb2.SessionRequest](node_pb2.SessionRequest, get_args(Up))
-DOWN: Final = Oneof[Down, node_pb2.SessionResponse](node_pb2.SessionResponse, get_args(Down))
+NODE_TO_LEADER_CONVERTER: Final = OneofConverter[Up, node_pb2.SessionRequest](
+    node_pb2.SessionRequest, get_args(Up)
+)
+LEADER_TO_NODE_CONVERTER: Final = OneofConverter[Down, node_pb2.SessionResponse](
+    node_pb2.SessionResponse, get_args(Down)
+)
 
 
 def log_lines_to_bytes(lines: Sequence[LogLine]) -> bytes:

@@ -14,8 +14,8 @@ __all__ = [
     "CONTENT_BYTES_MAX",
     "MESSAGE_BYTES_MAX",
     "PAGE_ITEMS_MAX",
-    "PART_BYTES",
     "PROJECT_BYTES_MAX",
+    "PROJECT_CHUNK_BYTES",
     "SERVICE_SPEC_BYTES_MAX",
     "WIRE_MINOR",
     "service_too_large_error",
@@ -27,7 +27,9 @@ PAGE_ITEMS_MAX: Final = 1_000  # items of one page: about 1 MiB of tasks, well b
 CHUNK_BYTES_MAX: Final = 65_536  # a chunk of output, logs or an archive; small for flow control
 CONTENT_BYTES_MAX: Final = 500_000  # a config or secret, as Docker limits them
 SERVICE_SPEC_BYTES_MAX: Final = 262_144  # a service: 15 of the largest share one message
-PART_BYTES: Final = 1_048_576  # of a chunked transfer; a chunk ends with the item that exceeds it
+PROJECT_CHUNK_BYTES: Final = (
+    1_048_576  # of a chunked transfer; a chunk ends with the item that exceeds it
+)
 PROJECT_BYTES_MAX: Final = 536_870_912  # a project: a quarter of what etcd holds by default
 
 

@@ -8,7 +8,7 @@ from typing import Final
 
 __all__ = ["limit_heaps", "trim_heaps"]
 
-M_ARENA_MAX: Final = -8  # of glibc's malloc.h
+MALLOPT_ARENA_MAX_OPTION: Final = -8  # of glibc's malloc.h
 MALLOC_ARENAS_MAX: Final = 2
 
 
@@ -19,7 +19,7 @@ def limit_heaps() -> None:
     another C library nothing happens.
     """
     with contextlib.suppress(OSError, AttributeError):
-        ctypes.CDLL(None).mallopt(M_ARENA_MAX, MALLOC_ARENAS_MAX)
+        ctypes.CDLL(None).mallopt(MALLOPT_ARENA_MAX_OPTION, MALLOC_ARENAS_MAX)
 
 
 def trim_heaps() -> None:

@@ -26,14 +26,14 @@ if TYPE_CHECKING:
 
 __all__ = [
     "FIELDS",
-    "CanonicalLine",
     "LogFormat",
     "LogLevel",
     "Logger",
-    "bound",
-    "canonical_line",
-    "configure",
+    "SummaryLogLine",
+    "bind_log_fields",
+    "configure_logging",
     "get_logger",
+    "log_summary_line",
     "redact",
 ]
 
@@ -112,7 +112,7 @@ class LogLevel(enum.Enum):
     ERROR = "error"
 
     @property
-    def number(self) -> int:
+    def stdlib_level(self) -> int:
         """The level as the standard library counts it."""
         return {"debug": 10, "info": 20, "warning": 30, "error": 40}[self.value]
 
@@ -137,7 +137,7 @@ class Logger(Protocol):
         ...
 
 
-def configure(
+def configure_logging(
     *,
     level: LogLevel = LogLevel.INFO,
     log_format: LogFormat = LogFormat.AUTO,
@@ -159,7 +159,7 @@ def configure(
     renderer = _create_renderers(is_pretty)
     structlog.configure(
         processors=[*shared, *renderer],
-        wrapper_class=structlog.make_filtering_bound_logger(level.number),
+        wrapper_class=structlog.make_filtering_bound_logger(level.stdlib_level),
         logger_factory=structlog.WriteLoggerFactory(output),
         cache_logger_on_first_use=False,
     )
@@ -233,14 +233,14 @@ def get_logger(component: str) -> Logger:
     return cast("Logger", structlog.get_logger(component=component))
 
 
-def bound(**fields: object) -> AbstractContextManager[None]:
+def bind_log_fields(**fields: object) -> AbstractContextManager[None]:
     """Add fields to every line logged inside the `with` block, also by tasks started there."""
     import structlog
 
     return structlog.contextvars.bound_contextvars(**fields)
 
 
-class CanonicalLine:
+class SummaryLogLine:
     """The single summary log line of a unit of work, while its fields are collected."""
 
     def __init__(self, fields: dict[str, object]) -> None:
@@ -253,15 +253,15 @@ class CanonicalLine:
 
 
 @contextmanager
-def canonical_line(
+def log_summary_line(
     log: Logger, event: str, clock: Clock, **fields: object
-) -> Iterator[CanonicalLine]:
+) -> Iterator[SummaryLogLine]:
     """Log one line when the block ends: what was gathered, the outcome and the duration.
 
     A `DrayError` makes it a warning with its code, any other exception an error. Both go on to the
     caller; so does a cancellation, which is logged as such.
     """
-    line = CanonicalLine(dict(fields))
+    line = SummaryLogLine(dict(fields))
     start_s = clock.monotonic_s()
     is_ok = False
     try:
@@ -274,7 +274,7 @@ def canonical_line(
 
 
 def _classify_outcome(
-    log: Logger, line: CanonicalLine, error: BaseException | None
+    log: Logger, line: SummaryLogLine, error: BaseException | None
 ) -> tuple[Callable[..., object], str]:
     """Return the log method and outcome for an error (or None); add its fields to the line."""
     match error:

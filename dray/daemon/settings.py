@@ -53,7 +53,7 @@ from dray.units import format_bytes, format_duration, parse_bytes, parse_duratio
 from dray.utils.toml_text import parse_toml
 
 __all__ = [
-    "CONFIG_BYTES_MAX",
+    "CONFIG_FILE_BYTES_MAX",
     "Address",
     "AddressAndPort",
     "AddressesAndPorts",
@@ -61,20 +61,20 @@ __all__ = [
     "DurationS",
     "EffectiveSetting",
     "FilePath",
-    "Flag",
+    "FlagOptions",
     "Labels",
+    "ServiceUrls",
     "SizeBytes",
-    "Urls",
-    "relation_error",
+    "conflicting_settings_error",
 ]
 
-CONFIG_BYTES_MAX: Final = 1_048_576
+CONFIG_FILE_BYTES_MAX: Final = 1_048_576
 LABELS_MAX: Final = 100  # labels of one node
 _REDACTED_TEXT: Final = "<hidden>"
 
 
 @dataclass(frozen=True, slots=True)
-class Flag:
+class FlagOptions:
     """Overrides how a setting appears on the command line.
 
     Attributes:
@@ -105,7 +105,7 @@ class EffectiveSetting:
     doc: str
 
 
-def relation_error(fields: Iterable[str], text: str) -> PydanticCustomError:
+def conflicting_settings_error(fields: Iterable[str], text: str) -> PydanticCustomError:
     """Return the error that a validator raises when settings contradict each other.
 
     Args:
@@ -191,21 +191,23 @@ Address = Annotated[str, BeforeValidator(_as_validator(lambda value: parse_host(
 """An IP address or host name."""
 
 AddressAndPort = Annotated[
-    HostPort, PlainValidator(_as_validator(_parse_address_and_port)), Flag(metavar="ADDR:PORT")
+    HostPort,
+    PlainValidator(_as_validator(_parse_address_and_port)),
+    FlagOptions(metavar="ADDR:PORT"),
 ]
 """An address with its port."""
 
 AddressesAndPorts = Annotated[
     tuple[HostPort, ...],
     PlainValidator(_as_validator(lambda value: parse_host_ports(_join_with_commas(value)))),
-    Flag(metavar="ADDR:PORT[,…]"),
+    FlagOptions(metavar="ADDR:PORT[,…]"),
 ]
 """A list of addresses with their ports."""
 
-Urls = Annotated[
+ServiceUrls = Annotated[
     tuple[ServiceUrl, ...],
     PlainValidator(_as_validator(lambda value: parse_service_urls(_join_with_commas(value)))),
-    Flag(metavar="URL[,URL…]"),
+    FlagOptions(metavar="URL[,URL…]"),
 ]
 """A list of http or https URLs of one service."""
 
@@ -213,20 +215,22 @@ DurationS = Annotated[
     float,
     BeforeValidator(_as_validator(_parse_duration_s)),
     Field(allow_inf_nan=False),
-    Flag(metavar="TIME"),
+    FlagOptions(metavar="TIME"),
 ]
 """Seconds; text may have a unit: "500ms"."""
 
-SizeBytes = Annotated[int, BeforeValidator(_as_validator(_parse_size_bytes)), Flag(metavar="SIZE")]
+SizeBytes = Annotated[
+    int, BeforeValidator(_as_validator(_parse_size_bytes)), FlagOptions(metavar="SIZE")
+]
 """Bytes; text may have a unit: "64m"."""
 
-FilePath = Annotated[Path, PlainValidator(_as_validator(_parse_path)), Flag(metavar="PATH")]
+FilePath = Annotated[Path, PlainValidator(_as_validator(_parse_path)), FlagOptions(metavar="PATH")]
 """A file or directory; a relative one is taken from the working directory at the start."""
 
 Labels = Annotated[
     StringMap,
     PlainValidator(_as_validator(_parse_labels)),
-    Flag("--label", "K=V", is_repeated=True),
+    FlagOptions("--label", "K=V", is_repeated=True),
 ]
 """Keys and values."""
 
@@ -272,7 +276,7 @@ class DaemonSettings(BaseSettings):
         fields = ("tls_cert", "tls_key", "tls_ca")
         given = [getattr(self, field) is not None for field in fields]
         if any(given) and not all(given):
-            raise relation_error(fields, "TLS needs all three: certificate, key and CA")
+            raise conflicting_settings_error(fields, "TLS needs all three: certificate, key and CA")
         return self
 
     @property
@@ -377,11 +381,11 @@ class DaemonSettings(BaseSettings):
     def _read_file(cls, path: Path) -> dict[str, Any]:
         try:
             with path.open("rb") as file:
-                content = file.read(CONFIG_BYTES_MAX + 1)
+                content = file.read(CONFIG_FILE_BYTES_MAX + 1)
         except OSError as error:
             raise InvalidRequest(f"cannot read {path}: {error.strerror}") from error
-        if len(content) > CONFIG_BYTES_MAX:
-            raise InvalidRequest(f"{path} is larger than {CONFIG_BYTES_MAX} bytes")
+        if len(content) > CONFIG_FILE_BYTES_MAX:
+            raise InvalidRequest(f"{path} is larger than {CONFIG_FILE_BYTES_MAX} bytes")
         try:
             values = parse_toml(content)
         except ValueError as error:
@@ -391,7 +395,7 @@ class DaemonSettings(BaseSettings):
 
     @classmethod
     def _parser(cls) -> argparse.ArgumentParser:
-        parser = _Parser(
+        parser = _RaisingArgumentParser(
             prog=f"dray {cls.program} run",
             description=(cls.__doc__ or "").partition("\n")[0],
             epilog=(
@@ -411,7 +415,7 @@ class DaemonSettings(BaseSettings):
         return parser
 
 
-class _Parser(argparse.ArgumentParser):
+class _RaisingArgumentParser(argparse.ArgumentParser):
     """An argument parser that raises errors instead of exiting."""
 
     def error(self, message: str) -> NoReturn:
@@ -434,12 +438,12 @@ def _add_flag(parser: argparse.ArgumentParser, flag: str, name: str, field: Fiel
     parser.add_argument(flag, dest=name, action=action, metavar=metavar, help=text)
 
 
-def _merge_flag_options(field: FieldInfo) -> Flag:
-    """Return the field's own `Flag`, else the one of its type."""
-    flags = [item for item in field.metadata if isinstance(item, Flag)]
-    merged = Flag()
+def _merge_flag_options(field: FieldInfo) -> FlagOptions:
+    """Return the field's own `FlagOptions`, else the one of its type."""
+    flags = [item for item in field.metadata if isinstance(item, FlagOptions)]
+    merged = FlagOptions()
     for flag in flags:  # the type's comes first
-        merged = Flag(
+        merged = FlagOptions(
             flag.name or merged.name,
             flag.metavar or merged.metavar,
             flag.is_repeated or merged.is_repeated,

@@ -22,26 +22,26 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from dray.clock import Clock
-from dray.daemon.log import Logger, bound
+from dray.daemon.log import Logger, bind_log_fields
 from dray.errors import DrayError, InternalError, Unavailable
 from dray.retry import Backoff
 
 __all__ = [
-    "HEALTHY_AFTER_S",
+    "BACKOFF_RESET_AFTER_S",
     "LOOPS_MAX",
     "RESTART_BACKOFF",
-    "STOP_GRACE_S",
+    "SHUTDOWN_GRACE_PERIOD_S",
     "LoopStatus",
-    "Supervisor",
-    "fail_if_abandoned",
-    "first_of",
+    "LoopSupervisor",
+    "convert_foreign_cancellation",
     "run_until_signal",
+    "wait_for_first",
 ]
 
 LOOPS_MAX: Final = 64  # per daemon; loops are few and named, not one per object
 RESTART_BACKOFF: Final = Backoff(first_s=0.2, max_s=30.0)
-HEALTHY_AFTER_S: Final = 60.0  # a loop that ran this long resets its backoff
-STOP_GRACE_S: Final = 30.0  # from the signal until a graceful shutdown is abandoned
+BACKOFF_RESET_AFTER_S: Final = 60.0  # a loop that ran this long resets its backoff
+SHUTDOWN_GRACE_PERIOD_S: Final = 30.0  # from the signal until a graceful shutdown is abandoned
 
 
 class _RunResult(enum.Enum):
@@ -58,13 +58,13 @@ class LoopStatus:
     Attributes:
         name: The loop.
         is_running: Whether it runs now; False in its backoff and after its end.
-        restarts: How often it was started again since the daemon began.
+        restart_count: How often it was started again since the daemon began.
         last_error: Why it last failed; empty: it never did.
     """
 
     name: str
     is_running: bool = False
-    restarts: int = 0
+    restart_count: int = 0
     last_error: str = ""
 
 
@@ -73,10 +73,10 @@ class _SupervisedLoop:
     name: str
     run: Callable[[], Awaitable[None]]
     status: LoopStatus
-    failures: int = 0
+    consecutive_failures: int = 0
 
 
-class Supervisor:
+class LoopSupervisor:
     """Runs a daemon's loops until they finish, one fails fatally, or it is cancelled."""
 
     def __init__(
@@ -134,29 +134,29 @@ class Supervisor:
             raise _first_leaf_exception(errors) from None
 
     async def _keep_running(self, loop: _SupervisedLoop) -> None:
-        with bound(component=loop.name):
+        with bind_log_fields(component=loop.name):
             while await self._run_once(loop) is _RunResult.FAILED:
-                delay_s = self._backoff.delay_s(loop.failures, self._rng)
+                delay_s = self._backoff.delay_s(loop.consecutive_failures, self._rng)
                 await self._clock.sleep(delay_s)
                 loop.status = LoopStatus(
-                    loop.name, False, loop.status.restarts + 1, loop.status.last_error
+                    loop.name, False, loop.status.restart_count + 1, loop.status.last_error
                 )
 
     async def _run_once(self, loop: _SupervisedLoop) -> _RunResult:
         """Run a loop from its start to its end; the one place that catches every exception."""
         start_s = self._clock.monotonic_s()
         loop.status = LoopStatus(
-            loop.name, True, loop.status.restarts, last_error=loop.status.last_error
+            loop.name, True, loop.status.restart_count, last_error=loop.status.last_error
         )
         last_error = loop.status.last_error
         try:
-            with fail_if_abandoned():
+            with convert_foreign_cancellation():
                 await loop.run()
         except Exception as error:  # broad on purpose: nowhere else in a daemon
             last_error = str(error) or type(error).__name__
-            if self._clock.monotonic_s() - start_s >= HEALTHY_AFTER_S:
-                loop.failures = 0
-            loop.failures += 1
+            if self._clock.monotonic_s() - start_s >= BACKOFF_RESET_AFTER_S:
+                loop.consecutive_failures = 0
+            loop.consecutive_failures += 1
             self._log_loop_failure(loop, error)
             if _is_fatal(error):
                 raise
@@ -165,10 +165,10 @@ class Supervisor:
             self._log.info("loop done")
             return _RunResult.DONE
         finally:
-            loop.status = LoopStatus(loop.name, False, loop.status.restarts, last_error)
+            loop.status = LoopStatus(loop.name, False, loop.status.restart_count, last_error)
 
     def _log_loop_failure(self, loop: _SupervisedLoop, error: Exception) -> None:
-        fields = {"error": str(error), "restarts": loop.status.restarts}
+        fields = {"error": str(error), "restarts": loop.status.restart_count}
         if isinstance(error, DrayError) and not isinstance(error, InternalError):
             write = self._log.error if _is_fatal(error) else self._log.warning
             write("loop failed", error_code=error.code.name, **fields)
@@ -191,7 +191,7 @@ def _first_leaf_exception(errors: BaseExceptionGroup[BaseException]) -> BaseExce
 
 
 @contextlib.contextmanager
-def fail_if_abandoned() -> Iterator[None]:
+def convert_foreign_cancellation() -> Iterator[None]:
     """Turn the cancellation of an awaited call into an error, unless this task was cancelled.
 
     Closing a gRPC channel raises `CancelledError` in every caller. A task that ends with it looks
@@ -209,7 +209,7 @@ def fail_if_abandoned() -> Iterator[None]:
         raise Unavailable("the connection was closed during a call") from error
 
 
-async def first_of(*waits: Awaitable[Any]) -> dict[int, Any]:
+async def wait_for_first(*waits: Awaitable[Any]) -> dict[int, Any]:
     """Wait for the first awaitable to finish, then cancel and await the others.
 
     Returns:
@@ -232,7 +232,7 @@ async def run_until_signal(
     main: Coroutine[Any, Any, None],
     *,
     log: Logger,
-    grace_s: float | Callable[[], float] = STOP_GRACE_S,
+    grace_s: float | Callable[[], float] = SHUTDOWN_GRACE_PERIOD_S,
     signals: tuple[signal.Signals, ...] = (signal.SIGTERM, signal.SIGINT),
 ) -> signal.Signals | None:
     """Run a daemon until it ends by itself or is told to stop.

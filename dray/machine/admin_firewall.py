@@ -8,7 +8,7 @@ from dray.errors import DrayError
 from dray.machine.core.firewall_rules import FIREWALL_TOOLS
 from dray.machine.tools import run_tool
 
-__all__ = ["active_tools", "read_open_ports"]
+__all__ = ["list_active_firewalls", "read_open_ports"]
 
 _STATUS_COMMANDS: Final = {
     "ufw": (("ufw", "status"), "Status: active"),
@@ -16,7 +16,7 @@ _STATUS_COMMANDS: Final = {
 }
 
 
-def active_tools() -> tuple[str, ...]:
+def list_active_firewalls() -> tuple[str, ...]:
     """Return those of `FIREWALL_TOOLS` that are active on this host; blocks."""
     return tuple(tool for tool in FIREWALL_TOOLS if _is_active(tool))
 

@@ -9,10 +9,10 @@ from typing import Final
 
 __all__ = ["free_bytes_min"]
 
-FREE_SHARE_MIN: Final = 0.05
-FREE_BYTES_MIN: Final = 2 * 1024**3  # enough on a large disk, where 5 % is much more
+REQUIRED_FREE_FRACTION: Final = 0.05
+REQUIRED_FREE_BYTES_CAP: Final = 2 * 1024**3  # enough on a large disk, where 5 % is much more
 
 
 def free_bytes_min(total_bytes: int) -> int:
     """Return how much of a disk of this size has to be free."""
-    return min(int(total_bytes * FREE_SHARE_MIN), FREE_BYTES_MIN)
+    return min(int(total_bytes * REQUIRED_FREE_FRACTION), REQUIRED_FREE_BYTES_CAP)

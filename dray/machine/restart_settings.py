@@ -9,9 +9,9 @@ from typing import Final
 
 __all__ = [
     "SYSCTL_DIRECTORIES",
-    "has_engine_settings",
-    "is_forwarding_persistent",
-    "restart_problems",
+    "find_restart_risks",
+    "has_daemon_json",
+    "is_ip_forwarding_persistent",
 ]
 
 SYSCTL_DIRECTORIES: Final = (
@@ -25,7 +25,7 @@ _LIVE_RESTORE_JSON: Final = '{"live-restore": true}'
 _PERSIST_FORWARDING_COMMAND: Final = "echo net.ipv4.ip_forward=1 >/etc/sysctl.d/90-dray.conf"
 
 
-def restart_problems(
+def find_restart_risks(
     info: Mapping[str, object], *, keeps_forwarding: bool, has_settings: bool = True
 ) -> Iterator[tuple[str, str]]:
     """Yield each problem with the command that fixes it.
@@ -58,12 +58,12 @@ def restart_problems(
         )
 
 
-def has_engine_settings() -> bool:
+def has_daemon_json() -> bool:
     """Return whether Docker's daemon.json exists."""
     return _DAEMON_JSON_PATH.exists()
 
 
-def is_forwarding_persistent(
+def is_ip_forwarding_persistent(
     folders: Iterable[str] = SYSCTL_DIRECTORIES, file: Path = Path("/etc/sysctl.conf")
 ) -> bool:
     """Return whether a sysctl file enables IP forwarding at boot."""

@@ -14,22 +14,22 @@ from dray.addresses import HostPort, parse_host_port
 from dray.errors import InvalidRequest
 from dray.utils.atomic_files import write_file
 
-__all__ = ["Superseded", "mark_superseded", "read_superseded"]
+__all__ = ["StaleEtcdMarker", "mark_etcd_data_stale", "read_stale_etcd_marker"]
 
 _MARKER_FILE_NAME: Final = "superseded"
 
 
 @dataclass(frozen=True, slots=True)
-class Superseded:
+class StaleEtcdMarker:
     """A marker: its file, and a scheduler of the cluster that continued, if that can be read."""
 
     path: Path
-    successor: HostPort | None
+    new_cluster_scheduler: HostPort | None
 
     @property
-    def problem(self) -> str:
+    def error_message(self) -> str:
         """Why the manager is stopped."""
-        where = f" at {self.successor.host}" if self.successor else ""
+        where = f" at {self.new_cluster_scheduler.host}" if self.new_cluster_scheduler else ""
         return (
             f"the cluster was recovered{where} without this manager, whose etcd and scheduler "
             "stay stopped so that they form no second cluster"
@@ -38,14 +38,14 @@ class Superseded:
     @property
     def hint(self) -> str:
         """What the operator can do."""
-        host = self.successor.host if self.successor else "ADDRESS"
+        host = self.new_cluster_scheduler.host if self.new_cluster_scheduler else "ADDRESS"
         return (
             f"to rejoin: `dray readdress {host}`; if this node was removed: `dray leave --force`, "
             f"then `dray join`. Only if that cluster is lost for good, delete {self.path}"
         )
 
 
-def mark_superseded(etcd_data: Path, successor: HostPort) -> None:
+def mark_etcd_data_stale(etcd_data: Path, successor: HostPort) -> None:
     """Write the marker. Blocks on the disk.
 
     Raises:
@@ -54,12 +54,12 @@ def mark_superseded(etcd_data: Path, successor: HostPort) -> None:
     write_file(etcd_data / _MARKER_FILE_NAME, f"{successor}\n".encode())
 
 
-def read_superseded(etcd_data: Path) -> Superseded | None:
+def read_stale_etcd_marker(etcd_data: Path) -> StaleEtcdMarker | None:
     """Return the marker of an etcd data directory; None: it has none. Blocks on the disk."""
     path = etcd_data / _MARKER_FILE_NAME
     try:
-        return Superseded(path, parse_host_port(path.read_text("ascii", "replace").strip()))
+        return StaleEtcdMarker(path, parse_host_port(path.read_text("ascii", "replace").strip()))
     except OSError:
         return None
     except InvalidRequest:
-        return Superseded(path, None)
+        return StaleEtcdMarker(path, None)

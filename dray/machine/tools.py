@@ -6,13 +6,13 @@ import subprocess
 from typing import Final
 
 from dray.errors import DeadlineExceeded, DrayError, ErrorCode, FailedPrecondition
-from dray.machine.core.packages import PACKAGES
+from dray.machine.core.packages import DEBIAN_PACKAGES_BY_PROGRAM
 
-__all__ = ["TOOL_PATH", "TOOL_TIMEOUT_S", "CommandFailed", "run_tool"]
+__all__ = ["TOOL_SEARCH_PATH", "TOOL_TIMEOUT_S", "CommandFailed", "run_tool"]
 
-TOOL_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+TOOL_SEARCH_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 TOOL_TIMEOUT_S: Final = 30.0  # the largest table takes a second
-OUTPUT_CHARACTERS_MAX: Final = 500
+ERROR_OUTPUT_CHARS_MAX: Final = 500
 
 
 class CommandFailed(DrayError):
@@ -44,18 +44,18 @@ def run_tool(*argv: str, text: str = "") -> str:
             check=False,
             timeout=TOOL_TIMEOUT_S,
             env={
-                "PATH": TOOL_PATH,
+                "PATH": TOOL_SEARCH_PATH,
                 "LC_ALL": "C",
             },
         )
     except FileNotFoundError as error:
         raise FailedPrecondition(
             f"the program {argv[0]} is not installed",
-            hint=f"install the package {PACKAGES.get(argv[0], argv[0])}",
+            hint=f"install the package {DEBIAN_PACKAGES_BY_PROGRAM.get(argv[0], argv[0])}",
         ) from error
     except subprocess.TimeoutExpired as error:
         raise DeadlineExceeded(f"{argv[0]} timed out after {TOOL_TIMEOUT_S:g} s") from error
     if result.returncode:
-        output = " ".join((result.stderr or result.stdout).split())[:OUTPUT_CHARACTERS_MAX]
+        output = " ".join((result.stderr or result.stdout).split())[:ERROR_OUTPUT_CHARS_MAX]
         raise CommandFailed(f"{' '.join(argv)}: {output or f'exit status {result.returncode}'}")
     return result.stdout

@@ -13,10 +13,18 @@ from urllib.parse import quote_plus
 
 from dray.templates.syntax import TemplateError
 
-__all__ = ["FUNCTIONS", "LENGTH_MAX", "Function", "Group", "Value", "format_value", "is_true"]
+__all__ = [
+    "BUILTIN_FUNCTIONS",
+    "OUTPUT_LENGTH_MAX",
+    "Function",
+    "StructValue",
+    "Value",
+    "format_value",
+    "is_true",
+]
 
-LENGTH_MAX: Final = 1_048_576  # characters of a result, and of each value on the way to it
-WIDTH_MAX: Final = 100  # characters that printf pads to
+OUTPUT_LENGTH_MAX: Final = 1_048_576  # characters of a result, and of each value on the way to it
+PRINTF_WIDTH_MAX: Final = 100  # characters that printf pads to
 
 _PRINTF_VERB_PATTERN: Final = re.compile(r"%([-+# 0]*)([0-9]*)(?:\.([0-9]*))?(.?)", re.DOTALL)
 _INTEGER_FORMATS_BY_VERB: Final = {"d": "d", "x": "x", "X": "X", "o": "o", "b": "b"}
@@ -29,7 +37,7 @@ _HTML_ESCAPE_TABLE: Final = str.maketrans(
 )
 
 
-class Group:
+class StructValue:
     """A struct value with named fields, such as `.Node`."""
 
     __slots__ = ("_fields",)
@@ -38,7 +46,7 @@ class Group:
         """Hold fields by name."""
         self._fields = fields
 
-    def field(self, name: str, path: str) -> Value:
+    def get_field(self, name: str, path: str) -> Value:
         """Return a field.
 
         Args:
@@ -57,7 +65,7 @@ class Group:
         raise TemplateError(f"there is no {path}.{name}", hint)
 
 
-Value: TypeAlias = "str | int | Group | Mapping[str, str] | None"
+Value: TypeAlias = "str | int | StructValue | Mapping[str, str] | None"
 """A template value; booleans are `bool`."""
 
 Function: TypeAlias = Callable[..., Value]
@@ -65,7 +73,7 @@ Function: TypeAlias = Callable[..., Value]
 
 def is_true(value: Value) -> bool:
     """Return whether a value counts as true: neither empty, nor zero, nor nil."""
-    return isinstance(value, Group) or bool(value)
+    return isinstance(value, StructValue) or bool(value)
 
 
 def format_value(value: Value) -> str:
@@ -80,7 +88,7 @@ def format_value(value: Value) -> str:
         return "true" if value else "false"
     if value is None:
         return "<no value>"
-    if isinstance(value, Group):
+    if isinstance(value, StructValue):
         raise TemplateError("is a struct, not a value", "select one of its fields")
     if isinstance(value, Mapping):
         return f"map[{' '.join(f'{key}:{text}' for key, text in sorted(value.items()))}]"
@@ -107,7 +115,7 @@ def _builtin_eq(*values: Value) -> bool:
         raise TemplateError("needs two values")
     first = values[0]
     for other in values[1:]:
-        if isinstance(first, Group | Mapping) or isinstance(other, Group | Mapping):
+        if isinstance(first, StructValue | Mapping) or isinstance(other, StructValue | Mapping):
             raise TemplateError("structs and maps cannot be compared")
         if None not in (first, other) and _type_name(first) != _type_name(other):
             text = next(operand for operand in (first, other) if not isinstance(operand, str))
@@ -221,8 +229,8 @@ def _builtin_printf(*values: Value) -> str:
             raise TemplateError(f"a value for {found[0]} is missing")
         text = _format_verb(arguments.pop(0), verb, flags, precision, found[0])
         size = int(width[:9] or 0)
-        if size > WIDTH_MAX:
-            raise TemplateError(f"{found[0]} is wider than {WIDTH_MAX}")
+        if size > PRINTF_WIDTH_MAX:
+            raise TemplateError(f"{found[0]} is wider than {PRINTF_WIDTH_MAX}")
         if "-" in flags:
             return text.ljust(size)
         return text.zfill(size) if "0" in flags else text.rjust(size)
@@ -271,12 +279,12 @@ def _builtin_join(*values: Value) -> str:
     texts = [value for value in values if isinstance(value, str)]
     if not texts or len(texts) < len(values):
         raise TemplateError("needs strings, with the separator first")
-    if len(texts[0]) * len(texts) > LENGTH_MAX:
-        raise TemplateError(f"the result has more than {LENGTH_MAX} characters")
+    if len(texts[0]) * len(texts) > OUTPUT_LENGTH_MAX:
+        raise TemplateError(f"the result has more than {OUTPUT_LENGTH_MAX} characters")
     return texts[0].join(texts[1:])
 
 
-FUNCTIONS: Final[Mapping[str, Function]] = {
+BUILTIN_FUNCTIONS: Final[Mapping[str, Function]] = {
     "and": lambda *values: None,  # `execute` evaluates both itself, to short-circuit
     "or": lambda *values: None,
     "not": _builtin_not,

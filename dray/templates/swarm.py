@@ -24,34 +24,34 @@ from typing import Final, NamedTuple, TypeAlias
 
 from dray.model import ContainerSpec, EnvVar, Mount, StringMap, VolumeSpec, string_map
 from dray.names import ID_BYTES, id_text
-from dray.templates.execute import run
-from dray.templates.functions import FUNCTIONS, Group, Value
+from dray.templates.execute import render_template
+from dray.templates.functions import BUILTIN_FUNCTIONS, StructValue, Value
 from dray.templates.syntax import Template, TemplateError, parse
 
 __all__ = [
-    "CONTENT_FUNCTIONS",
+    "FILE_TEMPLATE_FUNCTIONS",
     "HOSTNAME_BYTES_MAX",
-    "NO_STACK",
     "REPLICA_VOLUME_SUFFIX",
+    "STANDALONE_SERVICES_PROJECT",
     "Path",
-    "Placeholders",
+    "PlaceholderValues",
     "TemplateProblem",
     "TemplateProblems",
     "ValueScope",
+    "called_file_functions",
+    "container_has_placeholders",
     "could_expand_to",
-    "fill",
-    "fill_container",
-    "fill_content",
-    "fill_volume",
-    "functions_of",
+    "expand_container",
+    "expand_file_content",
+    "expand_placeholders",
+    "expand_volume",
     "has_placeholders",
-    "is_template",
-    "service_id",
-    "service_name",
+    "swarm_service_id",
+    "swarm_service_name",
     "value_scope",
 ]
 
-NO_STACK: Final = "no-stack"
+STANDALONE_SERVICES_PROJECT: Final = "no-stack"
 """The project of services from `docker service create` and the like, which have no stack."""
 
 REPLICA_VOLUME_SUFFIX: Final = '{{if ne .Task.Slot "1"}}-{{.Task.Slot}}{{end}}'
@@ -59,7 +59,7 @@ REPLICA_VOLUME_SUFFIX: Final = '{{if ne .Task.Slot "1"}}-{{.Task.Slot}}{{end}}'
 
 HOSTNAME_BYTES_MAX: Final = 64  # Linux' HOST_NAME_MAX
 VOLUME_NAME_BYTES_MAX: Final = 255  # Docker makes a directory of that name
-CONTENT_FUNCTIONS: Final = ("env", "secret", "config")
+FILE_TEMPLATE_FUNCTIONS: Final = ("env", "secret", "config")
 
 _VOLUME_NAME_PATTERN: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
 _SWARM_FIELD_PATTERN: Final = re.compile(r"\.(Node|Service|Task)\b")
@@ -85,7 +85,7 @@ TemplateProblems: TypeAlias = dict[Path, TemplateProblem]
 
 
 @dataclass(frozen=True, slots=True)
-class Placeholders:
+class PlaceholderValues:
     """The values of the placeholders for one task.
 
     Attributes:
@@ -97,7 +97,7 @@ class Placeholders:
         node_id: Its node.
         node_name: Name of the node.
         os: Its operating system, "linux".
-        machine: Its processor as the kernel and Swarm call it, "x86_64".
+        architecture: Its processor as the kernel and Swarm call it, "x86_64".
     """
 
     project: str
@@ -108,36 +108,38 @@ class Placeholders:
     node_id: str = ""
     node_name: str = ""
     os: str = "linux"
-    machine: str = ""
+    architecture: str = ""
 
     @property
-    def given(self) -> Group:
+    def root_value(self) -> StructValue:
         """The template's root value, `.`.
 
         A service is called `shop_web`, as Swarm calls it: that name is unique in the cluster, and
         dashboards and scripts that came from Swarm look for it.
         """
-        name = service_name(self.project, self.service)
+        name = swarm_service_name(self.project, self.service)
         slot_name = str(self.slot) if self.slot else self.node_id
-        platform = Group(OS=self.os, Architecture=self.machine)
-        return Group(
-            Service=Group(
-                ID=service_id(self.project, self.service), Name=name, Labels=dict(self.labels)
+        platform = StructValue(OS=self.os, Architecture=self.architecture)
+        return StructValue(
+            Service=StructValue(
+                ID=swarm_service_id(self.project, self.service), Name=name, Labels=dict(self.labels)
             ),
-            Node=Group(ID=self.node_id, Hostname=self.node_name, Platform=platform),
-            Task=Group(ID=self.task_id, Name=f"{name}.{slot_name}.{self.task_id}", Slot=slot_name),
+            Node=StructValue(ID=self.node_id, Hostname=self.node_name, Platform=platform),
+            Task=StructValue(
+                ID=self.task_id, Name=f"{name}.{slot_name}.{self.task_id}", Slot=slot_name
+            ),
         )
 
 
-_DUMMY_PLACEHOLDERS: Final = Placeholders("project", "service", slot=1)
+_DUMMY_PLACEHOLDERS: Final = PlaceholderValues("project", "service", slot=1)
 
 
-def service_name(project: str, service: str) -> str:
+def swarm_service_name(project: str, service: str) -> str:
     """Return what Swarm calls a service."""
-    return service if project == NO_STACK else f"{project}_{service}"
+    return service if project == STANDALONE_SERVICES_PROJECT else f"{project}_{service}"
 
 
-def service_id(project: str, service: str) -> str:
+def swarm_service_id(project: str, service: str) -> str:
     """Return an id that a service keeps as long as its name."""
     return id_text(hashlib.sha256(f"{project}/{service}".encode()).digest()[:ID_BYTES])
 
@@ -147,8 +149,8 @@ def has_placeholders(text: str | None) -> bool:
     return text is not None and "{{" in text
 
 
-def fill(
-    text: str, root: Group, functions: Mapping[str, Callable[..., Value]] | None = None
+def expand_placeholders(
+    text: str, root: StructValue, functions: Mapping[str, Callable[..., Value]] | None = None
 ) -> str | TemplateProblem:
     """Return a string with its placeholders filled in.
 
@@ -162,34 +164,34 @@ def fill(
     try:
         template = _parse_template(text, tuple(functions or ()))
         _check_fields_exist(template, root)
-        return run(template, root, functions)
+        return render_template(template, root, functions)
     except TemplateError as fault:
-        return TemplateProblem(f"{_error_prefix(text, fault.at)}{fault.message}", fault.hint)
+        return TemplateProblem(f"{_error_prefix(text, fault.offset)}{fault.message}", fault.hint)
 
 
 def _parse_template(text: str, functions: tuple[str, ...] = ()) -> Template:
     if (
         functions or len(text) > _CACHEABLE_LENGTH_MAX
     ):  # file content, possibly secret, or a rare long one
-        return parse(text, (*FUNCTIONS, *functions))
+        return parse(text, (*BUILTIN_FUNCTIONS, *functions))
     return _parse_cached(text)
 
 
 @lru_cache(maxsize=256)
 def _parse_cached(text: str) -> Template:
-    return parse(text, FUNCTIONS)
+    return parse(text, BUILTIN_FUNCTIONS)
 
 
-def _check_fields_exist(template: Template, root: Group) -> None:
+def _check_fields_exist(template: Template, root: StructValue) -> None:
     """Refuse unknown fields also where this task does not need them."""
-    for path, at in template.fields.items():
+    for path, at in template.offsets_by_field_path.items():
         value: Value = root
         shown = ""
         for name in path:
-            if not isinstance(value, Group):
+            if not isinstance(value, StructValue):
                 break
             try:
-                value = value.field(name, shown)
+                value = value.get_field(name, shown)
             except TemplateError as fault:
                 raise TemplateError(fault.message, fault.hint, at) from None
             shown = f"{shown}.{name}"
@@ -223,7 +225,7 @@ def value_scope(text: str) -> ValueScope:
     if not has_placeholders(text):
         return ValueScope.SERVICE
     try:
-        fields = _parse_template(text).fields
+        fields = _parse_template(text).offsets_by_field_path
     except TemplateError:
         return ValueScope.TASK
     varying = {path for path in fields if path[:1] != ("Service",)}
@@ -263,7 +265,7 @@ def could_expand_to(template: str, text: str) -> bool:
 # ---- what a task runs ----------------------------------------------------------------------------
 
 
-def is_template(container: ContainerSpec, volumes: Iterable[VolumeSpec]) -> bool:
+def container_has_placeholders(container: ContainerSpec, volumes: Iterable[VolumeSpec]) -> bool:
     """Return whether a container has placeholders, apart from those in configs and secrets.
 
     Args:
@@ -281,11 +283,13 @@ def is_template(container: ContainerSpec, volumes: Iterable[VolumeSpec]) -> bool
 def _is_env_value_template(text: str | None) -> bool:
     if text is None or not has_placeholders(text):
         return False
-    return _uses_swarm_fields(text) or isinstance(fill(text, _DUMMY_PLACEHOLDERS.given), str)
+    return _uses_swarm_fields(text) or isinstance(
+        expand_placeholders(text, _DUMMY_PLACEHOLDERS.root_value), str
+    )
 
 
-def fill_container(
-    container: ContainerSpec, values: Placeholders, errors: TemplateProblems
+def expand_container(
+    container: ContainerSpec, values: PlaceholderValues, errors: TemplateProblems
 ) -> ContainerSpec:
     """Return a container with its placeholders expanded; invalid ones are left unchanged.
 
@@ -296,7 +300,7 @@ def fill_container(
     """
     if not container.placeholders:
         return container
-    root = values.given
+    root = values.root_value
     hostname = container.hostname
     if hostname is not None and has_placeholders(hostname):
         hostname = _expand_or_record_error(hostname, root, ("hostname",), errors)
@@ -323,19 +327,21 @@ def _is_mount_template(mount: Mount) -> bool:
     return any(map(has_placeholders, texts))
 
 
-def _expand_or_record_error(text: str, root: Group, path: Path, errors: TemplateProblems) -> str:
-    result = fill(text, root)
+def _expand_or_record_error(
+    text: str, root: StructValue, path: Path, errors: TemplateProblems
+) -> str:
+    result = expand_placeholders(text, root)
     if isinstance(result, TemplateProblem):
         errors[path] = result
         return text
     return result
 
 
-def _expand_env_variable(variable: EnvVar, root: Group, errors: TemplateProblems) -> EnvVar:
+def _expand_env_variable(variable: EnvVar, root: StructValue, errors: TemplateProblems) -> EnvVar:
     text = variable.value
     if text is None or not has_placeholders(text):
         return variable
-    result = fill(text, root)
+    result = expand_placeholders(text, root)
     if isinstance(result, TemplateProblem):
         if _uses_swarm_fields(text):  # else it is meant for the program
             errors["environment", variable.name] = result
@@ -349,7 +355,7 @@ def _uses_swarm_fields(text: str) -> bool:
     return any(_SWARM_FIELD_PATTERN.search(action) for action in actions)
 
 
-def _expand_mount(mount: Mount, root: Group, path: Path, errors: TemplateProblems) -> Mount:
+def _expand_mount(mount: Mount, root: StructValue, path: Path, errors: TemplateProblems) -> Mount:
     if not _is_mount_template(mount):
         return mount
     options = mount.volume and replace(
@@ -365,7 +371,7 @@ def _expand_mount(mount: Mount, root: Group, path: Path, errors: TemplateProblem
 
 
 def _expand_map_values(
-    values: StringMap, root: Group, path: Path, errors: TemplateProblems
+    values: StringMap, root: StructValue, path: Path, errors: TemplateProblems
 ) -> StringMap:
     return string_map(
         {key: _expand_or_record_error(text, root, (*path, key), errors) for key, text in values}
@@ -377,7 +383,9 @@ def _is_volume_template(volume: VolumeSpec) -> bool:
     return any(map(has_placeholders, texts))
 
 
-def fill_volume(volume: VolumeSpec, values: Placeholders, errors: TemplateProblems) -> VolumeSpec:
+def expand_volume(
+    volume: VolumeSpec, values: PlaceholderValues, errors: TemplateProblems
+) -> VolumeSpec:
     """Return a volume with its placeholders expanded; invalid ones are left unchanged.
 
     Args:
@@ -387,7 +395,7 @@ def fill_volume(volume: VolumeSpec, values: Placeholders, errors: TemplateProble
     """
     if not _is_volume_template(volume):
         return volume
-    root = values.given
+    root = values.root_value
     name = _expand_or_record_error(volume.name, root, ("name",), errors)
     if name != volume.name:
         is_name = _VOLUME_NAME_PATTERN.fullmatch(name) or volume.driver not in ("", "local")
@@ -406,17 +414,17 @@ def fill_volume(volume: VolumeSpec, values: Placeholders, errors: TemplateProble
 # ---- configs and secrets -------------------------------------------------------------------------
 
 
-def functions_of(content: bytes) -> frozenset[str]:
-    """Return which of `CONTENT_FUNCTIONS` a template of a config or secret calls."""
+def called_file_functions(content: bytes) -> frozenset[str]:
+    """Return which of `FILE_TEMPLATE_FUNCTIONS` a template of a config or secret calls."""
     try:
-        called = _parse_template(_decode(content), CONTENT_FUNCTIONS).functions
+        called = _parse_template(_decode(content), FILE_TEMPLATE_FUNCTIONS).called_functions
     except TemplateError:
         return frozenset()
-    return called & frozenset(CONTENT_FUNCTIONS)
+    return called & frozenset(FILE_TEMPLATE_FUNCTIONS)
 
 
-def fill_content(
-    values: Placeholders,
+def expand_file_content(
+    values: PlaceholderValues,
     container: ContainerSpec,
     content: bytes,
     secrets: Mapping[str, bytes],
@@ -452,8 +460,8 @@ def fill_content(
         }
         return _decode(_mounted_content(_single_name_argument(names), "config", sources, configs))
 
-    functions = dict(zip(CONTENT_FUNCTIONS, (env, secret, config), strict=True))
-    filled = fill(_decode(content), values.given, functions)
+    functions = dict(zip(FILE_TEMPLATE_FUNCTIONS, (env, secret, config), strict=True))
+    filled = expand_placeholders(_decode(content), values.root_value, functions)
     return (
         filled if isinstance(filled, TemplateProblem) else filled.encode(errors="surrogateescape")
     )

@@ -14,12 +14,12 @@ from typing import Final, NamedTuple, NoReturn, TypeAlias
 __all__ = [
     "Block",
     "Call",
-    "Dot",
-    "Jump",
+    "DotField",
     "Literal",
-    "Nested",
+    "LoopControl",
     "Node",
     "Operand",
+    "ParenthesizedPipeline",
     "Pipeline",
     "Template",
     "TemplateError",
@@ -27,7 +27,7 @@ __all__ = [
     "parse",
 ]
 
-DEPTH_MAX: Final = 50  # blocks in blocks, and parentheses in parentheses
+NESTING_DEPTH_MAX: Final = 50  # blocks in blocks, and parentheses in parentheses
 VARIABLES_MAX: Final = 100  # at a time
 
 _WHITESPACE: Final = " \t\r\n"
@@ -62,7 +62,7 @@ class TemplateError(Exception):
     Attributes:
         message: What is wrong.
         hint: What to do, or nothing.
-        at: Character offset in the text; -1: the caller fills it in.
+        offset: Character offset in the text; -1: the caller fills it in.
     """
 
     def __init__(self, message: str, hint: str = "", at: int = -1) -> None:
@@ -70,7 +70,7 @@ class TemplateError(Exception):
         super().__init__(message)
         self.message = message
         self.hint = hint
-        self.at = at
+        self.offset = at
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +81,7 @@ class Literal:
 
 
 @dataclass(frozen=True, slots=True)
-class Dot:
+class DotField:
     """A field of `.`, or `.` itself if the path is empty."""
 
     path: tuple[str, ...]
@@ -96,7 +96,7 @@ class Variable:
 
 
 @dataclass(frozen=True, slots=True)
-class Nested:
+class ParenthesizedPipeline:
     """A pipeline in parentheses, or a field of its result."""
 
     pipeline: Pipeline
@@ -108,10 +108,10 @@ class Call:
     """A function call with its arguments."""
 
     name: str
-    values: tuple[Operand, ...] = ()
+    arguments: tuple[Operand, ...] = ()
 
 
-Operand: TypeAlias = Literal | Dot | Variable | Nested | Call
+Operand: TypeAlias = Literal | DotField | Variable | ParenthesizedPipeline | Call
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,34 +121,34 @@ class Pipeline:
     Attributes:
         stages: The first may be anything, the others are calls.
         variables: Names that the result is given to.
-        is_new: They are declared here (`:=`), not assigned (`=`).
-        at: Where its action begins in the text.
+        is_declaration: They are declared here (`:=`), not assigned (`=`).
+        offset: Where its action begins in the text.
     """
 
     stages: tuple[Operand, ...]
     variables: tuple[str, ...]
-    is_new: bool
-    at: int
+    is_declaration: bool
+    offset: int
 
 
 @dataclass(frozen=True, slots=True)
-class Jump:
+class LoopControl:
     """`break` or `continue`."""
 
-    word: str
+    keyword: str
 
 
 @dataclass(slots=True)
 class Block:
     """An `if`, `with` or `range` block, with its `else` branch."""
 
-    word: str
+    keyword: str
     pipeline: Pipeline
-    then: list[Node] = field(default_factory=list)
-    otherwise: list[Node] = field(default_factory=list)
+    body: list[Node] = field(default_factory=list)
+    else_body: list[Node] = field(default_factory=list)
 
 
-Node: TypeAlias = "str | Pipeline | Block | Jump"
+Node: TypeAlias = "str | Pipeline | Block | LoopControl"
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,16 +157,16 @@ class Template:
 
     Attributes:
         nodes: What it writes, in order.
-        fields: The root paths that it reads, such as `("Task", "Slot")` or `()` for the root
-            itself, each with the offset of the first action that reads it.
-        functions: Names of the functions that it calls.
-        length: Characters of its text.
+        offsets_by_field_path: The root paths that it reads, such as `("Task", "Slot")` or `()` for
+            the root itself, each with the offset of the first action that reads it.
+        called_functions: Names of the functions that it calls.
+        source_length: Characters of its text.
     """
 
     nodes: tuple[Node, ...]
-    fields: Mapping[tuple[str, ...], int]
-    functions: frozenset[str]
-    length: int
+    offsets_by_field_path: Mapping[tuple[str, ...], int]
+    called_functions: frozenset[str]
+    source_length: int
 
 
 def parse(text: str, functions: Collection[str]) -> Template:
@@ -179,7 +179,7 @@ def parse(text: str, functions: Collection[str]) -> Template:
     Raises:
         TemplateError: It is malformed.
     """
-    return _Parser(functions).template(text)
+    return _Parser(functions).parse_template(text)
 
 
 class _Token(NamedTuple):
@@ -198,9 +198,9 @@ class _OpenBlock:
 
     block: Block
     nodes: list[Node]
-    variables: int
-    is_root: bool
-    is_chained: bool = False
+    outer_variable_count: int
+    was_dot_root: bool
+    is_else_if: bool = False
     has_else: bool = False
 
 
@@ -213,14 +213,14 @@ class _Parser:
         self._open_blocks: list[_OpenBlock] = []
         self._variables = ["$"]
         self._is_dot_root = True  # whether `.` is what the template was given
-        self._fields: dict[tuple[str, ...], int] = {}
+        self._offsets_by_field_path: dict[tuple[str, ...], int] = {}
         self._called_functions: set[str] = set()
         self._tokens: list[_Token] = []
-        self._at = 0
+        self._action_offset = 0
 
-    def template(self, text: str) -> Template:
+    def parse_template(self, text: str) -> Template:
         for at, piece in _split_actions(text):
-            self._at = at
+            self._action_offset = at
             if isinstance(piece, str):
                 if piece:
                     self._current_node_list.append(piece)
@@ -232,9 +232,14 @@ class _Parser:
                 raise TemplateError(fault.message, fault.hint, at) from None
         if self._open_blocks:
             block = self._open_blocks[-1].block
-            raise TemplateError(f"{block.word} is not closed", "add {{end}}", block.pipeline.at)
+            raise TemplateError(
+                f"{block.keyword} is not closed", "add {{end}}", block.pipeline.offset
+            )
         return Template(
-            tuple(self._nodes), self._fields, frozenset(self._called_functions), len(text)
+            tuple(self._nodes),
+            self._offsets_by_field_path,
+            frozenset(self._called_functions),
+            len(text),
         )
 
     @property
@@ -267,20 +272,20 @@ class _Parser:
             case "else":
                 self._parse_else()
             case "break" | "continue":
-                if not any(open_block.block.word == "range" for open_block in self._open_blocks):
+                if not any(open_block.block.keyword == "range" for open_block in self._open_blocks):
                     raise TemplateError(f"{word} is outside of a range")
-                self._current_node_list.append(Jump(word))
+                self._current_node_list.append(LoopControl(word))
             case _:
                 self._begin_block(word)
 
     def _begin_block(self, word: str, *, is_chained: bool = False) -> None:
-        if len(self._open_blocks) >= DEPTH_MAX:
-            raise TemplateError(f"blocks are nested more than {DEPTH_MAX} deep")
+        if len(self._open_blocks) >= NESTING_DEPTH_MAX:
+            raise TemplateError(f"blocks are nested more than {NESTING_DEPTH_MAX} deep")
         variables = len(self._variables)
         block = Block(word, self._parse_pipeline(variables_max=2 if word == "range" else 1))
         self._current_node_list.append(block)
         self._open_blocks.append(
-            _OpenBlock(block, block.then, variables, self._is_dot_root, is_chained)
+            _OpenBlock(block, block.body, variables, self._is_dot_root, is_chained)
         )
         self._is_dot_root = self._is_dot_root and word == "if"
 
@@ -288,8 +293,8 @@ class _Parser:
         if not self._open_blocks or self._open_blocks[-1].has_else:
             raise TemplateError("else has no matching if, with or range")
         open_block = self._open_blocks[-1]
-        open_block.nodes, open_block.has_else = open_block.block.otherwise, True
-        self._is_dot_root = open_block.is_root
+        open_block.nodes, open_block.has_else = open_block.block.else_body, True
+        self._is_dot_root = open_block.was_dot_root
         if self._next_token.text in ("if", "with"):
             self._begin_block(self._tokens.pop().text, is_chained=True)
 
@@ -298,17 +303,17 @@ class _Parser:
             raise TemplateError("end has no matching if, with or range")
         while True:
             open_block = self._open_blocks.pop()
-            del self._variables[open_block.variables :]
-            self._is_dot_root = open_block.is_root
-            if not open_block.is_chained:
+            del self._variables[open_block.outer_variable_count :]
+            self._is_dot_root = open_block.was_dot_root
+            if not open_block.is_else_if:
                 return
 
     # ---- values --------------------------------------------------------------------------------
 
     def _parse_pipeline(self, variables_max: int = 1, depth: int = 0) -> Pipeline:
         """Read up to the end of the action, or up to a closing parenthesis, which stays."""
-        if depth > DEPTH_MAX:
-            raise TemplateError(f"parentheses are nested more than {DEPTH_MAX} deep")
+        if depth > NESTING_DEPTH_MAX:
+            raise TemplateError(f"parentheses are nested more than {NESTING_DEPTH_MAX} deep")
         names, is_new = self._parse_declaration(variables_max)
         stages: list[Operand] = []
         while not stages or self._next_token == _PIPE_TOKEN:
@@ -319,7 +324,7 @@ class _Parser:
             self._variables += names
             if len(self._variables) > VARIABLES_MAX:
                 raise TemplateError(f"there are more than {VARIABLES_MAX} variables")
-        return Pipeline(tuple(stages), names, is_new, self._at)
+        return Pipeline(tuple(stages), names, is_new, self._action_offset)
 
     def _parse_declaration(self, variables_max: int) -> tuple[tuple[str, ...], bool]:
         """Read `$x :=`, `$x =` or `$k, $v :=`."""
@@ -378,7 +383,7 @@ class _Parser:
                 name, *path = text.split(".")
                 self._check_variable_declared(name)
                 if name == "$":
-                    self._fields.setdefault(tuple(path), self._at)
+                    self._offsets_by_field_path.setdefault(tuple(path), self._action_offset)
                 return Variable(name, tuple(path))
             case "word":
                 return self._parse_identifier(text)
@@ -390,12 +395,12 @@ class _Parser:
         pipeline = self._parse_pipeline(depth=depth + 1)
         if not self._tokens:
             raise TemplateError("a parenthesis is not closed")
-        return Nested(pipeline, tuple(self._tokens.pop().text.split(".")[1:]))
+        return ParenthesizedPipeline(pipeline, tuple(self._tokens.pop().text.split(".")[1:]))
 
-    def _parse_dot_field(self, path: tuple[str, ...]) -> Dot:
+    def _parse_dot_field(self, path: tuple[str, ...]) -> DotField:
         if self._is_dot_root:
-            self._fields.setdefault(path, self._at)
-        return Dot(path)
+            self._offsets_by_field_path.setdefault(path, self._action_offset)
+        return DotField(path)
 
     def _parse_identifier(self, word: str) -> Operand:
         if word in _CONSTANTS:
@@ -421,7 +426,7 @@ def _describe_operand(operand: Operand) -> str:
     match operand:
         case Literal(value=value):
             return f'"{value}"' if isinstance(value, str) else str(value)
-        case Dot(path=path):
+        case DotField(path=path):
             return "." + ".".join(path)
         case Variable(name=name, path=path):
             return ".".join((name, *path))

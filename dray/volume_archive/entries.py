@@ -16,11 +16,11 @@ from typing import Final, TypeAlias
 
 __all__ = [
     "MANIFEST_HEADER",
-    "Chunk",
-    "Entry",
-    "Kind",
-    "compare_entries",
-    "compare_manifests",
+    "FileChunk",
+    "FileEntry",
+    "FileKind",
+    "describe_entry_difference",
+    "describe_manifest_difference",
     "digest_content",
     "display_path",
 ]
@@ -29,11 +29,11 @@ MANIFEST_HEADER: Final = b"dray-manifest 1\n"
 _DIGEST_BLOCK_BYTES: Final = 65_536  # part of the manifest's format: digests depend on it
 _DISPLAYED_PATH_CHARS_MAX: Final = 300  # in a message
 
-Chunk: TypeAlias = tuple[int, bytes]
+FileChunk: TypeAlias = tuple[int, bytes]
 """Bytes of a file and their offset. Chunks come in order; what lies between them is a hole."""
 
 
-class Kind(enum.StrEnum):
+class FileKind(enum.StrEnum):
     """The type of a file. Of several names of one file, all but the first are hard links."""
 
     FILE = "file"
@@ -47,7 +47,7 @@ class Kind(enum.StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class FileEntry:
     """A file of a volume. Names are decoded as UTF-8 with `surrogateescape`.
 
     Attributes:
@@ -67,7 +67,7 @@ class Entry:
     """
 
     path: str
-    kind: Kind
+    kind: FileKind
     link: str = ""
     mode: int = 0
     uid: int = 0
@@ -85,11 +85,11 @@ class Entry:
         return json.dumps([getattr(self, name) for name in _ENTRY_FIELD_NAMES]).encode() + b"\n"
 
     @classmethod
-    def decode(cls, line: bytes) -> Entry:
+    def decode(cls, line: bytes) -> FileEntry:
         """Return the entry of a manifest's line; fields of later releases are skipped."""
         fields = dict(zip(_ENTRY_FIELD_NAMES, json.loads(line), strict=False))
         fields.update(
-            kind=Kind(fields["kind"]),
+            kind=FileKind(fields["kind"]),
             device=tuple(fields["device"]),
             xattrs=tuple(map(tuple, fields["xattrs"])),
             flags=tuple(fields["flags"]),
@@ -97,7 +97,7 @@ class Entry:
         return cls(**fields)
 
 
-_ENTRY_FIELD_NAMES: Final = tuple(field.name for field in dataclasses.fields(Entry))
+_ENTRY_FIELD_NAMES: Final = tuple(field.name for field in dataclasses.fields(FileEntry))
 _COMPARED_FIELD_LABELS: Final = {
     "kind": "type",
     "link": "link target",
@@ -113,7 +113,7 @@ _COMPARED_FIELD_LABELS: Final = {
 }
 
 
-def digest_content(chunks: Iterable[Chunk]) -> str:
+def digest_content(chunks: Iterable[FileChunk]) -> str:
     """Return a SHA-256 digest of a file's bytes in which holes and zeros are alike.
 
     File systems place holes differently, and reading a terabyte of them would take hours. So the
@@ -150,7 +150,7 @@ def display_path(path: str) -> str:
     )
 
 
-def compare_entries(expected: Entry, actual: Entry) -> str:
+def describe_entry_difference(expected: FileEntry, actual: FileEntry) -> str:
     """Return how two entries of one path differ; empty: they do not."""
     names = [
         name
@@ -160,13 +160,13 @@ def compare_entries(expected: Entry, actual: Entry) -> str:
     return f"{display_path(expected.path)} differs in {', '.join(names)}" if names else ""
 
 
-def compare_manifests(expected: Iterable[Entry], actual: Iterable[Entry]) -> str:
+def describe_manifest_difference(expected: Iterable[FileEntry], actual: Iterable[FileEntry]) -> str:
     """Return the first difference between two manifests; empty: there is none."""
     for left, right in itertools.zip_longest(expected, actual):
         if right is None or (left is not None and left.path.split("/") < right.path.split("/")):
             return f"{display_path(left.path)} is missing"
         if left is None or left.path != right.path:
             return f"{display_path(right.path)} is not in the original"
-        if difference := compare_entries(left, right):
+        if difference := describe_entry_difference(left, right):
             return difference
     return ""

@@ -11,24 +11,26 @@ from collections.abc import Iterator
 from typing import IO, Final
 
 from dray.errors import InvalidRequest
-from dray.volume_archive.entries import Chunk, Entry, Kind, display_path
+from dray.volume_archive.entries import FileChunk, FileEntry, FileKind, display_path
 from dray.volume_archive.layout import (
-    BLOCK_BYTES,
-    EXACT_COMMENT,
-    EXTENTS_MAX,
-    TYPE_FLAGS,
+    DRAY_ARCHIVE_PAX_COMMENT,
+    SPARSE_EXTENTS_MAX,
+    TAR_BLOCK_BYTES,
+    TAR_TYPE_FLAGS_BY_KIND,
     XATTR_PREFIX,
     checksum_block,
 )
 
 __all__ = ["ArchiveReader"]
 
-CHUNK_BYTES: Final = 1_048_576
-EXTENSION_BYTES_MAX: Final = 16_777_216  # the names and extended attributes of one file
-_KINDS_BY_TYPE_FLAG: Final = {flag: kind for kind, flag in TYPE_FLAGS.items()} | {b"\0": Kind.FILE}
+READ_CHUNK_BYTES: Final = 1_048_576
+EXTENDED_HEADER_BYTES_MAX: Final = 16_777_216  # the names and extended attributes of one file
+_KINDS_BY_TYPE_FLAG: Final = {flag: kind for kind, flag in TAR_TYPE_FLAGS_BY_KIND.items()} | {
+    b"\0": FileKind.FILE
+}
 _PAX_KEYS_BY_GNU_FLAG: Final = {b"L": "path", b"K": "linkpath"}  # GNU tar's headers, as PAX records
-_DEVICE_KINDS: Final = (Kind.CHARACTER_DEVICE, Kind.BLOCK_DEVICE)
-_ZERO_BLOCK: Final = bytes(BLOCK_BYTES)
+_DEVICE_KINDS: Final = (FileKind.CHARACTER_DEVICE, FileKind.BLOCK_DEVICE)
+_ZERO_BLOCK: Final = bytes(TAR_BLOCK_BYTES)
 
 _PaxRecords = dict[str, bytes]
 
@@ -37,13 +39,13 @@ class ArchiveReader:
     """Reads an archive once, from its first byte to its last.
 
     Attributes:
-        is_exact: A node wrote it from the file system. Known after the first entry.
+        is_written_by_dray: A node wrote it from the file system. Known after the first entry.
         has_checksum: It ends with a checksum, which matches. Known after the last entry.
     """
 
     def __init__(self, file: IO[bytes]) -> None:
         """Read nothing yet from a buffered stream."""
-        self.is_exact = False
+        self.is_written_by_dray = False
         self.has_checksum = False
         self._file = file
         self._sha256 = hashlib.sha256()
@@ -54,7 +56,7 @@ class ArchiveReader:
         """The digest of all that was read, without the checksum."""
         return self._sha256.hexdigest()
 
-    def entries(self) -> Iterator[tuple[Entry, Iterator[Chunk]]]:
+    def entries(self) -> Iterator[tuple[FileEntry, Iterator[FileChunk]]]:
         """Yield each entry with its content, which can be read until the next one is requested.
 
         Raises:
@@ -64,14 +66,16 @@ class ArchiveReader:
         try:
             while (headers := self._read_headers()) is not None:
                 header, records = headers
-                self.is_exact |= records.get("comment") == EXACT_COMMENT.encode()
+                self.is_written_by_dray |= (
+                    records.get("comment") == DRAY_ARCHIVE_PAX_COMMENT.encode()
+                )
                 stored_bytes = _parse_unsigned_field(records, "size", header[124:136])
                 entry = _parse_entry(header, records, stored_bytes)
                 chunks = self._read_content(self._read_extents(entry, records, stored_bytes))
                 yield entry, chunks
                 for _ in chunks:
                     continue
-                self._read_exactly(-self._offset % BLOCK_BYTES)
+                self._read_exactly(-self._offset % TAR_BLOCK_BYTES)
                 count += 1
         except ValueError as error:
             raise self._corrupt_archive_error() from error
@@ -88,7 +92,7 @@ class ArchiveReader:
         return data
 
     def _corrupt_archive_error(self) -> InvalidRequest:
-        if self._offset <= BLOCK_BYTES:
+        if self._offset <= TAR_BLOCK_BYTES:
             return InvalidRequest("the file is damaged, compressed or not a tar archive")
         return InvalidRequest(f"the archive is damaged before byte {self._offset}")
 
@@ -96,7 +100,7 @@ class ArchiveReader:
         """Return the next entry's header and the records that extend it; None at the end."""
         records: _PaxRecords = {}
         extension_bytes = 0
-        while (header := self._read_exactly(BLOCK_BYTES)) != _ZERO_BLOCK:
+        while (header := self._read_exactly(TAR_BLOCK_BYTES)) != _ZERO_BLOCK:
             if _parse_header_number(header[148:156]) != sum(header[:148] + b" " * 8 + header[156:]):
                 raise self._corrupt_archive_error()
             flag = header[156:157]
@@ -104,9 +108,9 @@ class ArchiveReader:
                 return header, records
             size_bytes = _parse_unsigned_field({}, "size", header[124:136])
             extension_bytes += size_bytes
-            if extension_bytes > EXTENSION_BYTES_MAX:
+            if extension_bytes > EXTENDED_HEADER_BYTES_MAX:
                 raise self._corrupt_archive_error()
-            data = self._read_exactly(size_bytes + -size_bytes % BLOCK_BYTES)[:size_bytes]
+            data = self._read_exactly(size_bytes + -size_bytes % TAR_BLOCK_BYTES)[:size_bytes]
             if flag == b"x":
                 records |= _parse_pax_records(data)
             elif flag in _PAX_KEYS_BY_GNU_FLAG:
@@ -116,10 +120,10 @@ class ArchiveReader:
         return None
 
     def _read_extents(
-        self, entry: Entry, records: _PaxRecords, stored_bytes: int
+        self, entry: FileEntry, records: _PaxRecords, stored_bytes: int
     ) -> list[tuple[int, int]]:
         """Return offset and length of the stored parts of a file; a sparse one lists them first."""
-        if entry.kind is not Kind.FILE:
+        if entry.kind is not FileKind.FILE:
             if stored_bytes:
                 raise self._corrupt_archive_error()
             return []
@@ -128,10 +132,10 @@ class ArchiveReader:
         numbers: list[int] = []
         rest = b""
         while not numbers or len(numbers) <= 2 * numbers[0]:
-            *lines, rest = (rest + self._read_exactly(BLOCK_BYTES)).split(b"\n")
+            *lines, rest = (rest + self._read_exactly(TAR_BLOCK_BYTES)).split(b"\n")
             numbers += map(int, lines)
-            stored_bytes -= BLOCK_BYTES
-            if not numbers or numbers[0] > EXTENTS_MAX + 1 or len(rest) > BLOCK_BYTES:
+            stored_bytes -= TAR_BLOCK_BYTES
+            if not numbers or numbers[0] > SPARSE_EXTENTS_MAX + 1 or len(rest) > TAR_BLOCK_BYTES:
                 raise self._corrupt_archive_error()
         extents = list(zip(numbers[1::2], numbers[2::2], strict=True))
         end = 0
@@ -143,25 +147,25 @@ class ArchiveReader:
             raise self._corrupt_archive_error()
         return extents
 
-    def _read_content(self, extents: list[tuple[int, int]]) -> Iterator[Chunk]:
+    def _read_content(self, extents: list[tuple[int, int]]) -> Iterator[FileChunk]:
         for offset, length in extents:
-            for start in range(offset, offset + length, CHUNK_BYTES):
-                yield start, self._read_exactly(min(CHUNK_BYTES, offset + length - start))
+            for start in range(offset, offset + length, READ_CHUNK_BYTES):
+                yield start, self._read_exactly(min(READ_CHUNK_BYTES, offset + length - start))
 
     def _read_trailer(self) -> None:
         """Read what follows the first empty block: more of them, and perhaps the checksum."""
-        if self._read_exactly(BLOCK_BYTES) != _ZERO_BLOCK:
+        if self._read_exactly(TAR_BLOCK_BYTES) != _ZERO_BLOCK:
             raise self._corrupt_archive_error()
-        while (block := self._file.read(BLOCK_BYTES)) == _ZERO_BLOCK:
+        while (block := self._file.read(TAR_BLOCK_BYTES)) == _ZERO_BLOCK:
             self._sha256.update(block)
-        if not block and self.is_exact:
+        if not block and self.is_written_by_dray:
             raise InvalidRequest("the archive is truncated: its checksum is missing")
         if block and (block != checksum_block(self.sha256) or self._file.read(1)):
             raise InvalidRequest("the archive is damaged: its checksum does not match")
         self.has_checksum = bool(block)
 
 
-def _parse_entry(header: bytes, records: _PaxRecords, stored_bytes: int) -> Entry:
+def _parse_entry(header: bytes, records: _PaxRecords, stored_bytes: int) -> FileEntry:
     """Return the entry of a header.
 
     Raises:
@@ -173,28 +177,28 @@ def _parse_entry(header: bytes, records: _PaxRecords, stored_bytes: int) -> Entr
         name = prefix + b"/" + name
     path = _safe_relative_path(records.get("GNU.sparse.name") or records.get("path") or name)
     kind = _KINDS_BY_TYPE_FLAG.get(header[156:157])
-    if kind is None or "GNU.sparse.size" in records or not (path or kind is Kind.DIRECTORY):
+    if kind is None or "GNU.sparse.size" in records or not (path or kind is FileKind.DIRECTORY):
         raise InvalidRequest(f"the tar entry of {display_path(path)} has an unsupported type")
     link = records.get("linkpath") or _strip_at_nul(header[157:257])
-    if kind is Kind.HARD_LINK:
-        return Entry(path, kind, _safe_relative_path(link))
+    if kind is FileKind.HARD_LINK:
+        return FileEntry(path, kind, _safe_relative_path(link))
     if records.get("SCHILY.filetype") == b"socket":
-        kind = Kind.SOCKET
+        kind = FileKind.SOCKET
     mtime_ns = (
         _parse_pax_time_ns(records["mtime"])
         if "mtime" in records
         else _parse_header_number(header[136:148]) * 10**9
     )
     size_bytes = int(records.get("GNU.sparse.realsize", stored_bytes))
-    return Entry(
+    return FileEntry(
         path,
         kind,
-        link=_decode_name(link) if kind is Kind.SYMLINK else "",
-        mode=0 if kind is Kind.SYMLINK else _parse_header_number(header[100:108]) & 0o7777,
+        link=_decode_name(link) if kind is FileKind.SYMLINK else "",
+        mode=0 if kind is FileKind.SYMLINK else _parse_header_number(header[100:108]) & 0o7777,
         uid=_parse_unsigned_field(records, "uid", header[108:116]),
         gid=_parse_unsigned_field(records, "gid", header[116:124]),
         mtime_ns=mtime_ns,
-        size_bytes=size_bytes if kind is Kind.FILE else 0,
+        size_bytes=size_bytes if kind is FileKind.FILE else 0,
         device=(_parse_header_number(header[329:337]), _parse_header_number(header[337:345]))
         if kind in _DEVICE_KINDS
         else (0, 0),

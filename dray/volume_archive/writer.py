@@ -9,11 +9,11 @@ import hashlib
 from collections.abc import Iterable, Sequence
 from typing import IO, Final
 
-from dray.volume_archive.entries import Chunk, Entry, Kind
+from dray.volume_archive.entries import FileChunk, FileEntry, FileKind
 from dray.volume_archive.layout import (
-    BLOCK_BYTES,
-    EXACT_COMMENT,
-    TYPE_FLAGS,
+    DRAY_ARCHIVE_PAX_COMMENT,
+    TAR_BLOCK_BYTES,
+    TAR_TYPE_FLAGS_BY_KIND,
     XATTR_PREFIX,
     checksum_block,
 )
@@ -32,7 +32,10 @@ class ArchiveWriter:
         self._sha256 = hashlib.sha256()
 
     def add(
-        self, entry: Entry, extents: Sequence[tuple[int, int]] = (), chunks: Iterable[Chunk] = ()
+        self,
+        entry: FileEntry,
+        extents: Sequence[tuple[int, int]] = (),
+        chunks: Iterable[FileChunk] = (),
     ) -> None:
         """Write an entry.
 
@@ -42,7 +45,7 @@ class ArchiveWriter:
             chunks: Exactly the bytes of those parts.
         """
         name = _encode_name(f"./{entry.path}")
-        link = _encode_name(f"./{entry.link}" if entry.kind is Kind.HARD_LINK else entry.link)
+        link = _encode_name(f"./{entry.link}" if entry.kind is FileKind.HARD_LINK else entry.link)
         records = _build_pax_records(entry)
         stored_bytes = sum(length for _, length in extents)
         sparse_map = b""
@@ -57,35 +60,38 @@ class ArchiveWriter:
         if len(link) > _HEADER_NAME_BYTES:
             records["linkpath"] = link
         extension = b"".join(_encode_pax_record(key, value) for key, value in records.items())
-        self._write(_encode_header(Entry("", Kind.FILE), b"x", b"./PaxHeader", b"", len(extension)))
-        self._write(_pad_to_block(extension))
+        self._write_and_hash(
+            _encode_header(FileEntry("", FileKind.FILE), b"x", b"./PaxHeader", b"", len(extension))
+        )
+        self._write_and_hash(_pad_to_block(extension))
         size_bytes = len(sparse_map) + stored_bytes
-        self._write(
-            _encode_header(entry, TYPE_FLAGS[entry.kind], name, link, size_bytes) + sparse_map
+        self._write_and_hash(
+            _encode_header(entry, TAR_TYPE_FLAGS_BY_KIND[entry.kind], name, link, size_bytes)
+            + sparse_map
         )
         written_bytes = 0
         for _, data in chunks:
-            self._write(data)
+            self._write_and_hash(data)
             written_bytes += len(data)
         assert written_bytes == stored_bytes
-        self._write(bytes(-stored_bytes % BLOCK_BYTES))
+        self._write_and_hash(bytes(-stored_bytes % TAR_BLOCK_BYTES))
 
     def finish(self) -> None:
         """Write the end of the archive and its checksum."""
-        self._write(bytes(2 * BLOCK_BYTES))
+        self._write_and_hash(bytes(2 * TAR_BLOCK_BYTES))
         self._file.write(checksum_block(self._sha256.hexdigest()))
 
-    def _write(self, data: bytes) -> None:
+    def _write_and_hash(self, data: bytes) -> None:
         self._sha256.update(data)
         self._file.write(data)
 
 
-def _build_pax_records(entry: Entry) -> dict[str, bytes]:
+def _build_pax_records(entry: FileEntry) -> dict[str, bytes]:
     """Return the PAX records for what a tar header cannot hold."""
     records = {"mtime": _format_pax_time(entry.mtime_ns), "atime": _format_pax_time(entry.atime_ns)}
     if not entry.path:
-        records["comment"] = EXACT_COMMENT.encode()
-    if entry.kind is Kind.SOCKET:
+        records["comment"] = DRAY_ARCHIVE_PAX_COMMENT.encode()
+    if entry.kind is FileKind.SOCKET:
         records["SCHILY.filetype"] = b"socket"
     if entry.flags:
         records["SCHILY.fflags"] = ",".join(entry.flags).encode()
@@ -112,7 +118,7 @@ def _encode_sparse_map(extents: Sequence[tuple[int, int]], size_bytes: int) -> b
 
 
 def _encode_header(
-    entry: Entry, type_flag: bytes, name: bytes, link: bytes, size_bytes: int
+    entry: FileEntry, type_flag: bytes, name: bytes, link: bytes, size_bytes: int
 ) -> bytes:
     before = b"".join(
         (
@@ -142,7 +148,7 @@ def _encode_header_number(value: int, width: int) -> bytes:
 
 
 def _pad_to_block(data: bytes) -> bytes:
-    return data + bytes(-len(data) % BLOCK_BYTES)
+    return data + bytes(-len(data) % TAR_BLOCK_BYTES)
 
 
 def _encode_name(text: str) -> bytes:

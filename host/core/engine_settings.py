@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 from typing import Any, Final
 
-__all__ = ["is_unedited_since", "live_restore_obstacle", "with_live_restore"]
+__all__ = ["explain_live_restore_conflict", "has_only_live_restore_edit", "with_live_restore"]
 
-KEY: Final = "live-restore"
+LIVE_RESTORE_KEY: Final = "live-restore"
 
 
-def live_restore_obstacle(text: str) -> str:
+def explain_live_restore_conflict(text: str) -> str:
     """Return why `live-restore` cannot be added to a daemon.json; empty: it can.
 
     Args:
@@ -19,8 +19,8 @@ def live_restore_obstacle(text: str) -> str:
     settings = _parse_daemon_json(text)
     if settings is None:
         return "is not a JSON object"
-    if settings.get(KEY, True) is not True:
-        return f"switches {KEY} off"
+    if settings.get(LIVE_RESTORE_KEY, True) is not True:
+        return f"switches {LIVE_RESTORE_KEY} off"
     return ""
 
 
@@ -28,11 +28,11 @@ def with_live_restore(text: str, is_on: bool = True) -> str:
     """Return a daemon.json with `live-restore`; the same text if it says so already."""
     settings = _parse_daemon_json(text)
     assert settings is not None, text
-    wanted = {**settings, KEY: is_on}
+    wanted = {**settings, LIVE_RESTORE_KEY: is_on}
     return text if settings == wanted else json.dumps(wanted, indent=2) + "\n"
 
 
-def is_unedited_since(before: str, now: str) -> bool:
+def has_only_live_restore_edit(before: str, now: str) -> bool:
     """Return whether a daemon.json is still what `with_live_restore` made of an earlier one."""
     return any(
         _parse_daemon_json(with_live_restore(before, is_on)) == _parse_daemon_json(now)

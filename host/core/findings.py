@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from dray.machine.core.packages import Distribution
 
-__all__ = ["Finding", "MissingPackage", "report"]
+__all__ = ["MissingPackage", "PreflightFinding", "report"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,51 +17,60 @@ class MissingPackage:
     Attributes:
         distribution: The Linux distribution, which determines the install command.
         package: The package's name in that distribution.
-        then: A command to run after installing it; empty if none.
+        post_install_command: A command to run after installing it; empty if none.
     """
 
     distribution: Distribution
     package: str
-    then: str = ""
+    post_install_command: str = ""
 
     def __str__(self) -> str:
         """Return the command that installs it alone."""
-        return " && ".join(filter(None, (f"{self.distribution.install} {self.package}", self.then)))
+        return " && ".join(
+            filter(
+                None,
+                (f"{self.distribution.install_command} {self.package}", self.post_install_command),
+            )
+        )
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class PreflightFinding:
     """A problem or warning about this host.
 
     Attributes:
         text: The description: "the program nft is missing".
-        remedy: The command that fixes it; empty if there is none.
+        fix_command: The command that fixes it; empty if there is none.
         is_fatal: Whether it blocks the setup; otherwise it is a warning.
-        install: The package that `remedy` installs, if any.
+        missing_package: The package that `fix_command` installs, if any.
     """
 
     text: str
-    remedy: str = ""
+    fix_command: str = ""
     is_fatal: bool = True
-    install: MissingPackage | None = None
+    missing_package: MissingPackage | None = None
 
 
-def report(findings: Iterable[Finding]) -> str:
+def report(findings: Iterable[PreflightFinding]) -> str:
     """Return a line for each finding, and one command that installs everything that is missing."""
     ordered = sorted(findings, key=lambda finding: not finding.is_fatal)
     lines = [
         f"{'problem' if finding.is_fatal else 'warning'}  {finding.text}"
-        + (f": {finding.remedy}" if finding.remedy and not finding.install else "")
+        + (
+            f": {finding.fix_command}"
+            if finding.fix_command and not finding.missing_package
+            else ""
+        )
         for finding in ordered
     ]
-    installs = [finding.install for finding in ordered if finding.install]
+    installs = [finding.missing_package for finding in ordered if finding.missing_package]
     if installs:
         distribution = installs[0].distribution
         packages = " ".join(dict.fromkeys(install.package for install in installs))
         steps = (
-            distribution.refresh,
-            f"{distribution.install} {packages}",
-            *dict.fromkeys(install.then for install in installs),
+            distribution.index_update_command,
+            f"{distribution.install_command} {packages}",
+            *dict.fromkeys(install.post_install_command for install in installs),
         )
         lines += ["install what is missing:", f"  {' && '.join(filter(None, steps))}"]
     return "\n".join(lines)

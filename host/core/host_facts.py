@@ -26,10 +26,10 @@ class InitSystem(enum.Enum):
 class EngineState(enum.Enum):
     """The result of querying the Docker Engine."""
 
-    ANSWERS = enum.auto()
-    AWAY = enum.auto()
-    SILENT = enum.auto()  # accepts connections but times out
-    UNFIT = enum.auto()  # responds, but is too old or not Docker
+    RESPONDING = enum.auto()
+    UNREACHABLE = enum.auto()
+    TIMED_OUT = enum.auto()  # accepts connections but times out
+    INCOMPATIBLE = enum.auto()  # responds, but is too old or not Docker
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,14 +39,14 @@ class EngineFacts:
     Attributes:
         state: Whether it responds.
         problem: What is wrong if it does not, as a sentence.
-        info: Its `docker info`.
-        later: Problems that an engine restart or a reboot would cause, each with its fix.
+        docker_info: Its `docker info`.
+        restart_risks: Problems that an engine restart or a reboot would cause, each with its fix.
     """
 
     state: EngineState
     problem: str = ""
-    info: Mapping[str, object] = field(default_factory=lambda: MappingProxyType({}))
-    later: tuple[tuple[str, str], ...] = ()
+    docker_info: Mapping[str, object] = field(default_factory=lambda: MappingProxyType({}))
+    restart_risks: tuple[tuple[str, str], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,15 +55,17 @@ class KernelFacts:
 
     Attributes:
         release: The output of `uname -r`.
-        lacks: Missing features, each with the error message: "VXLAN (Unknown device type)".
-        refusal: Why this process could not run the tests; empty if it could.
-        is_replaced: Whether the running kernel's modules are gone from disk, as after an upgrade.
+        missing_features: Missing features, each with the error message: "VXLAN (Unknown device
+            type)".
+        probe_error: Why this process could not run the tests; empty if it could.
+        has_missing_module_directory: Whether the running kernel's modules are gone from disk, as
+            after an upgrade.
     """
 
     release: str = ""
-    lacks: tuple[str, ...] = ()
-    refusal: str = ""
-    is_replaced: bool = False
+    missing_features: tuple[str, ...] = ()
+    probe_error: str = ""
+    has_missing_module_directory: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,21 +119,22 @@ class SetupPlan:
     """The intended setup of the host.
 
     Attributes:
-        advertise: The address at which other nodes reach it.
-        programs: The programs that must be installed.
-        ports: The ports that it will listen on: "7401/udp".
-        ranges: The cluster's container and service ranges, CIDR; empty if not known yet.
+        advertise_address: The address at which other nodes reach it.
+        required_programs: The programs that must be installed.
+        required_ports: The ports that it will listen on: "7401/udp".
+        cluster_cidrs: The cluster's container and service ranges, CIDR; empty if not known yet.
         is_new_cluster: Whether the cluster is created here, so that its ranges can still change.
-        is_resumed: Whether an earlier attempt is resumed, so that its files and daemons may exist.
-        own_interfaces: The names of the interfaces that the node creates.
-        data: dray's data directory.
+        is_resuming_setup: Whether an earlier attempt is resumed, so that its files and daemons may
+            exist.
+        dray_interface_names: The names of the interfaces that the node creates.
+        data_directory: dray's data directory.
     """
 
-    advertise: str
-    programs: tuple[str, ...] = ()
-    ports: tuple[str, ...] = ()
-    ranges: tuple[str, ...] = ()
+    advertise_address: str
+    required_programs: tuple[str, ...] = ()
+    required_ports: tuple[str, ...] = ()
+    cluster_cidrs: tuple[str, ...] = ()
     is_new_cluster: bool = True
-    is_resumed: bool = False
-    own_interfaces: frozenset[str] = frozenset()
-    data: str = "/var/lib/dray"
+    is_resuming_setup: bool = False
+    dray_interface_names: frozenset[str] = frozenset()
+    data_directory: str = "/var/lib/dray"

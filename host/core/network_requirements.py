@@ -7,12 +7,12 @@ import itertools
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from dray.host.core.findings import Finding
+from dray.host.core.findings import PreflightFinding
 from dray.host.core.host_facts import HostFacts, SetupPlan
 from dray.machine.core.firewall_rules import open_ports_command
-from dray.machine.core.ranges import collisions
+from dray.machine.core.ranges import find_overlapping_routes
 
-__all__ = ["check_network", "free_range"]
+__all__ = ["check_network", "find_unused_private_cidr"]
 
 _RANGE_FLAGS: Final = (
     "--range",
@@ -23,42 +23,42 @@ _CANDIDATE_RANGES_MAX: Final = 4_096
 _ITEMS_PER_MESSAGE_MAX: Final = 3
 
 
-def check_network(facts: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
+def check_network(facts: HostFacts, plan: SetupPlan) -> Iterator[PreflightFinding]:
     """Yield what is wrong with ports, the address, the ranges and the firewall."""
     yield from _check_ports(facts, plan)
     yield from _check_advertise_address(facts, plan)
     yield from _check_cidr_overlaps(facts, plan)
     for tool, ports in facts.closed.items():
         if ports:
-            yield Finding(
+            yield PreflightFinding(
                 f"{tool} is active, and the cluster's other nodes must reach these ports",
                 open_ports_command(ports, (tool,)),
                 is_fatal=False,
             )
 
 
-def _check_ports(facts: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
-    is_dray_expected = plan.is_resumed or bool(facts.cluster_files)  # reported separately
-    for port in plan.ports:
+def _check_ports(facts: HostFacts, plan: SetupPlan) -> Iterator[PreflightFinding]:
+    is_dray_expected = plan.is_resuming_setup or bool(facts.cluster_files)  # reported separately
+    for port in plan.required_ports:
         if port in facts.holders and not (is_dray_expected and port in facts.own_ports):
             unknown_owner = (
                 "the kernel, as for another tunnel" if facts.is_root else "another program"
             )
             holder = facts.holders[port] or unknown_owner
-            yield Finding(f"port {port} is in use by {holder}, and dray needs it")
+            yield PreflightFinding(f"port {port} is in use by {holder}, and dray needs it")
 
 
-def _check_advertise_address(facts: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
-    if not plan.advertise:
-        yield Finding(
+def _check_advertise_address(facts: HostFacts, plan: SetupPlan) -> Iterator[PreflightFinding]:
+    if not plan.advertise_address:
+        yield PreflightFinding(
             "this host has no default route, so its address is unknown: use --advertise to set "
             "one that other nodes can reach"
         )
         return
     try:
-        address = ipaddress.ip_address(plan.advertise)
+        address = ipaddress.ip_address(plan.advertise_address)
     except ValueError:
-        yield Finding(f"--advertise {plan.advertise}: not an IP address")
+        yield PreflightFinding(f"--advertise {plan.advertise_address}: not an IP address")
         return
     usable = [
         candidate
@@ -66,26 +66,26 @@ def _check_advertise_address(facts: HostFacts, plan: SetupPlan) -> Iterator[Find
         if not ipaddress.ip_address(candidate).is_loopback
     ]
     if address.version != 4:
-        yield Finding(f"the address {address} is IPv6; nodes are connected over IPv4")
+        yield PreflightFinding(f"the address {address} is IPv6; nodes are connected over IPv4")
     elif address.is_loopback:
-        yield Finding(
+        yield PreflightFinding(
             f"{address} can only be reached from this host itself, so no other node could join",
             is_fatal=not plan.is_new_cluster,
         )
     elif usable and str(address) not in usable:
-        yield Finding(
+        yield PreflightFinding(
             f"{address} is not an address of this host: choose one of its own with "
             f"--advertise ({', '.join(usable[:_ITEMS_PER_MESSAGE_MAX])})"
         )
 
 
-def _check_cidr_overlaps(facts: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
+def _check_cidr_overlaps(facts: HostFacts, plan: SetupPlan) -> Iterator[PreflightFinding]:
     """Yield one finding for all cluster ranges that overlap the host's networks."""
-    for text in plan.ranges:
+    for text in plan.cluster_cidrs:
         if not _is_ipv4_cidr(text):
-            yield Finding(f"{text!r} is not an IPv4 range such as 10.192.0.0/11")
+            yield PreflightFinding(f"{text!r} is not an IPv4 range such as 10.192.0.0/11")
             return
-    reasons = {text: _describe_overlap(text, facts, plan) for text in plan.ranges}
+    reasons = {text: _describe_overlap(text, facts, plan) for text in plan.cluster_cidrs}
     conflicting = [text for text, reason in reasons.items() if reason]
     if not conflicting:
         return
@@ -94,19 +94,19 @@ def _check_cidr_overlaps(facts: HostFacts, plan: SetupPlan) -> Iterator[Finding]
         for cidr in conflicting
     )
     if not plan.is_new_cluster:
-        yield Finding(f"{text}: change that, or create the cluster with another range")
+        yield PreflightFinding(f"{text}: change that, or create the cluster with another range")
         return
-    kept = [text for text in plan.ranges if text not in conflicting]
+    kept = [text for text in plan.cluster_cidrs if text not in conflicting]
     options = []
-    for option, wanted in zip(_RANGE_FLAGS, plan.ranges, strict=False):
+    for option, wanted in zip(_RANGE_FLAGS, plan.cluster_cidrs, strict=False):
         if wanted in conflicting:
-            free = free_range(wanted, kept, facts, plan)
+            free = find_unused_private_cidr(wanted, kept, facts, plan)
             if not free:
-                yield Finding(f"{text}, and no range of private addresses is free")
+                yield PreflightFinding(f"{text}, and no range of private addresses is free")
                 return
             kept.append(free)
             options.append(f"{option} {free}")
-    yield Finding(text, f"dray init {' '.join(options)}")
+    yield PreflightFinding(text, f"dray init {' '.join(options)}")
 
 
 def _is_ipv4_cidr(text: str) -> bool:
@@ -121,10 +121,12 @@ def _describe_overlap(text: str, facts: HostFacts, plan: SetupPlan) -> str:
     """Describe the host's routes or address that overlap a range; empty if none do."""
     overlaps = [
         f"{route.destination} ({route.device})"
-        for route, _ in collisions([text], facts.routes, own_devices=plan.own_interfaces)
+        for route, _ in find_overlapping_routes(
+            [text], facts.routes, own_devices=plan.dray_interface_names
+        )
     ]
-    if not overlaps and _contains_address(text, plan.advertise):
-        return f"its address {plan.advertise}"
+    if not overlaps and _contains_address(text, plan.advertise_address):
+        return f"its address {plan.advertise_address}"
     more = (
         f" and {len(overlaps) - _ITEMS_PER_MESSAGE_MAX} more"
         if len(overlaps) > _ITEMS_PER_MESSAGE_MAX
@@ -140,7 +142,9 @@ def _contains_address(text: str, address: str) -> bool:
         return False
 
 
-def free_range(wanted: str, others: Sequence[str], facts: HostFacts, plan: SetupPlan) -> str:
+def find_unused_private_cidr(
+    wanted: str, others: Sequence[str], facts: HostFacts, plan: SetupPlan
+) -> str:
     """Return a private range of the same size that is unused on this host; empty if none is.
 
     The search starts at the top, because offices and clouds use the low ranges.

@@ -15,11 +15,11 @@ from dray.machine.core.ranges import HostRoute
 
 __all__ = [
     "BoundPort",
-    "bound_ports",
     "default_interface",
-    "local_addresses",
-    "program_name",
-    "routes",
+    "parse_bound_ports",
+    "parse_local_addresses",
+    "parse_routes",
+    "process_display_name",
 ]
 
 _TCP_STATE_LISTEN: Final = "0A"
@@ -50,7 +50,7 @@ class BoundPort:
     inode: int
 
 
-def bound_ports(text: str, protocol: str) -> tuple[BoundPort, ...]:
+def parse_bound_ports(text: str, protocol: str) -> tuple[BoundPort, ...]:
     """Return the ports that are taken.
 
     Args:
@@ -64,7 +64,7 @@ def bound_ports(text: str, protocol: str) -> tuple[BoundPort, ...]:
     )
 
 
-def routes(text: str) -> tuple[HostRoute, ...]:
+def parse_routes(text: str) -> tuple[HostRoute, ...]:
     """Return the routes of /proc/net/route, those of the lowest metric first."""
     by_metric = []
     for device, destination, flags, metric, mask in _ROUTE_LINE_PATTERN.findall(text):
@@ -97,7 +97,7 @@ def _parse_hex_ipv4(text: str) -> str:
     return str(ipaddress.IPv4Address(int.from_bytes(bytes.fromhex(text), "little")))
 
 
-def local_addresses(text: str) -> tuple[str, ...]:
+def parse_local_addresses(text: str) -> tuple[str, ...]:
     """Return the host's own IPv4 addresses from /proc/net/fib_trie, sorted."""
     addresses, address = set(), ""
     for line in text.splitlines():
@@ -109,7 +109,7 @@ def local_addresses(text: str) -> tuple[str, ...]:
     return tuple(sorted(addresses, key=ipaddress.IPv4Address))
 
 
-def program_name(argv: Sequence[str]) -> str:
+def process_display_name(argv: Sequence[str]) -> str:
     """Return a process's display name: "nginx", or "dray node run" for one of dray's own."""
     for index, word in enumerate(argv):
         if word.rpartition("/")[2] == "dray" or word.startswith("dray."):

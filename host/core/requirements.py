@@ -7,16 +7,16 @@ import shlex
 from collections.abc import Iterator
 from typing import Final
 
-from dray.host.core.findings import Finding, MissingPackage
+from dray.host.core.findings import MissingPackage, PreflightFinding
 from dray.host.core.host_facts import EngineState, HostFacts, InitSystem, SetupPlan
 from dray.host.core.network_requirements import check_network
-from dray.machine.core.packages import distribution
+from dray.machine.core.packages import find_distribution
 
 __all__ = ["check_requirements"]
 
 ETCD_VERSION_MIN: Final = (3, 4)
-FREE_BYTES_MIN: Final = 10**9
-FREE_BYTES_RECOMMENDED: Final = 5 * 10**9
+FREE_DISK_BYTES_MIN: Final = 10**9
+FREE_DISK_BYTES_RECOMMENDED: Final = 5 * 10**9
 _DOWNLOAD_URLS: Final = {
     "dockerd": "https://docs.docker.com/engine/install/",
     "etcd": "https://github.com/etcd-io/etcd/releases",
@@ -27,7 +27,7 @@ _SERVICE_NAMES_BY_PROGRAM: Final = {
 }  # to be started once installed
 
 
-def check_requirements(facts: HostFacts, plan: SetupPlan) -> tuple[Finding, ...]:
+def check_requirements(facts: HostFacts, plan: SetupPlan) -> tuple[PreflightFinding, ...]:
     """Return everything that is missing or wrong."""
     return (
         *_check_membership_and_root(facts, plan),
@@ -40,29 +40,31 @@ def check_requirements(facts: HostFacts, plan: SetupPlan) -> tuple[Finding, ...]
     )
 
 
-def _check_membership_and_root(facts: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
-    if facts.cluster_files and not plan.is_resumed:
-        yield Finding(
+def _check_membership_and_root(facts: HostFacts, plan: SetupPlan) -> Iterator[PreflightFinding]:
+    if facts.cluster_files and not plan.is_resuming_setup:
+        yield PreflightFinding(
             f"this host belongs to a cluster already ({facts.cluster_files[0]} exists)",
             "dray leave",
         )
     if not facts.is_root:
-        yield Finding("this needs root; without it not everything can be checked: use sudo")
+        yield PreflightFinding(
+            "this needs root; without it not everything can be checked: use sudo"
+        )
 
 
-def _check_required_programs(facts: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
-    for program in plan.programs:
+def _check_required_programs(facts: HostFacts, plan: SetupPlan) -> Iterator[PreflightFinding]:
+    for program in plan.required_programs:
         if program not in facts.programs:
             yield _missing_program_finding(facts, program, f"the program {program} is missing")
     version = re.match(r"(\d+)\.(\d+)", facts.etcd_version)
     if version and tuple(map(int, version.groups())) < ETCD_VERSION_MIN:
         oldest = ".".join(map(str, ETCD_VERSION_MIN))
-        yield Finding(
+        yield PreflightFinding(
             f"etcd {facts.etcd_version} is too old: dray needs {oldest} or later, such as one of "
             f"{_DOWNLOAD_URLS['etcd']}"
         )
     if facts.missing_requirements:
-        yield Finding(
+        yield PreflightFinding(
             "this installation of dray lacks Python packages that its daemons need",
             shlex.join((facts.python, "-m", "pip", "install", *facts.missing_requirements)),
         )
@@ -70,91 +72,97 @@ def _check_required_programs(facts: HostFacts, plan: SetupPlan) -> Iterator[Find
 
 def _missing_program_finding(
     facts: HostFacts, program: str, text: str, *, is_fatal: bool = True
-) -> Finding:
+) -> PreflightFinding:
     """Return the finding that a program is missing, with the way to install it here."""
-    family = distribution(facts.os_ids)
-    package = family.packages.get(program, "") if family else ""
+    family = find_distribution(facts.os_ids)
+    package = family.packages_by_program.get(program, "") if family else ""
     if family is None or not package:
         where = f" ({_DOWNLOAD_URLS[program]})" if program in _DOWNLOAD_URLS else ""
-        return Finding(f"{text}{where}", is_fatal=is_fatal)
+        return PreflightFinding(f"{text}{where}", is_fatal=is_fatal)
     post_install_command = ""
-    if not family.starts_services and program in _SERVICE_NAMES_BY_PROGRAM:
+    if not family.starts_services_on_install and program in _SERVICE_NAMES_BY_PROGRAM:
         post_install_command = facts.services.value.format(_SERVICE_NAMES_BY_PROGRAM[program])
-    elif family.starts_services and program == "etcd" and facts.services is InitSystem.SYSTEMD:
+    elif (
+        family.starts_services_on_install
+        and program == "etcd"
+        and facts.services is InitSystem.SYSTEMD
+    ):
         post_install_command = (
             "systemctl disable --now etcd"  # the package's own instance, unused by dray
         )
     install = MissingPackage(family, package, post_install_command)
-    return Finding(text, str(install), is_fatal, install)
+    return PreflightFinding(text, str(install), is_fatal, install)
 
 
-def _check_engine(facts: HostFacts) -> Iterator[Finding]:
+def _check_engine(facts: HostFacts) -> Iterator[PreflightFinding]:
     engine = facts.engine
     if engine is None:
         return
     match engine.state:
-        case EngineState.AWAY if "dockerd" not in facts.programs:
+        case EngineState.UNREACHABLE if "dockerd" not in facts.programs:
             yield _missing_program_finding(facts, "dockerd", "the Docker Engine is not installed")
-        case EngineState.AWAY:
-            yield Finding(engine.problem, facts.services.value.format("docker"))
-        case EngineState.SILENT:
+        case EngineState.UNREACHABLE:
+            yield PreflightFinding(engine.problem, facts.services.value.format("docker"))
+        case EngineState.TIMED_OUT:
             is_systemd = facts.services is InitSystem.SYSTEMD
-            yield Finding(engine.problem, "systemctl restart docker" if is_systemd else "")
-        case EngineState.UNFIT:
-            yield Finding(engine.problem)
-        case EngineState.ANSWERS:
-            if "BuildahVersion" in engine.info:
-                yield Finding("Podman responds instead of the Docker Engine, which dray needs")
-            elif "name=rootless" in str(engine.info.get("SecurityOptions")):
-                yield Finding(
+            yield PreflightFinding(engine.problem, "systemctl restart docker" if is_systemd else "")
+        case EngineState.INCOMPATIBLE:
+            yield PreflightFinding(engine.problem)
+        case EngineState.RESPONDING:
+            if "BuildahVersion" in engine.docker_info:
+                yield PreflightFinding(
+                    "Podman responds instead of the Docker Engine, which dray needs"
+                )
+            elif "name=rootless" in str(engine.docker_info.get("SecurityOptions")):
+                yield PreflightFinding(
                     "the Docker Engine runs rootless, and cannot connect nodes: install the "
                     "rootful engine"
                 )
-            for text, repair in engine.later:
-                yield Finding(text, repair, is_fatal=False)
+            for text, repair in engine.restart_risks:
+                yield PreflightFinding(text, repair, is_fatal=False)
 
 
-def _check_kernel(facts: HostFacts) -> Iterator[Finding]:
+def _check_kernel(facts: HostFacts) -> Iterator[PreflightFinding]:
     kernel = facts.kernel
-    if kernel.refusal:
-        yield Finding(
+    if kernel.probe_error:
+        yield PreflightFinding(
             "root cannot set up networks on this host, as in an unprivileged container: "
-            f"{kernel.refusal}"
+            f"{kernel.probe_error}"
         )
-    if not kernel.lacks:
+    if not kernel.missing_features:
         return
-    text = f"the kernel {kernel.release} lacks {', '.join(kernel.lacks)}"
-    family = distribution(facts.os_ids)
-    if kernel.is_replaced:
-        yield Finding(
+    text = f"the kernel {kernel.release} lacks {', '.join(kernel.missing_features)}"
+    family = find_distribution(facts.os_ids)
+    if kernel.has_missing_module_directory:
+        yield PreflightFinding(
             f"{text}: its modules are no longer on the disk, as after an upgrade of the kernel",
             "reboot",
         )
     elif family and facts.os_ids[:1] == ("ubuntu",):
         install = MissingPackage(family, f"linux-modules-extra-{kernel.release}")
-        yield Finding(text, str(install), install=install)
+        yield PreflightFinding(text, str(install), missing_package=install)
     else:
-        yield Finding(text)
+        yield PreflightFinding(text)
 
 
-def _check_free_disk_space(facts: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
+def _check_free_disk_space(facts: HostFacts, plan: SetupPlan) -> Iterator[PreflightFinding]:
     free = facts.free_bytes
-    if free is not None and free < FREE_BYTES_RECOMMENDED:
-        yield Finding(
-            f"{plan.data} has {free / 10**9:.1f} GB of free disk space: dray needs "
-            f"{FREE_BYTES_MIN / 10**9:.0f} GB to start, and "
-            f"{FREE_BYTES_RECOMMENDED / 10**9:.0f} GB for longer use",
-            is_fatal=free < FREE_BYTES_MIN,
+    if free is not None and free < FREE_DISK_BYTES_RECOMMENDED:
+        yield PreflightFinding(
+            f"{plan.data_directory} has {free / 10**9:.1f} GB of free disk space: dray needs "
+            f"{FREE_DISK_BYTES_MIN / 10**9:.0f} GB to start, and "
+            f"{FREE_DISK_BYTES_RECOMMENDED / 10**9:.0f} GB for longer use",
+            is_fatal=free < FREE_DISK_BYTES_MIN,
         )
 
 
-def _check_clock_sync(facts: HostFacts) -> Iterator[Finding]:
+def _check_clock_sync(facts: HostFacts) -> Iterator[PreflightFinding]:
     if facts.is_clock_synchronized is not False:
         return
     text = "the clock is not synchronised; certificates fail when the clocks of nodes disagree"
     if facts.services is InitSystem.OTHER:  # probably a container, whose host sets the clock
-        yield Finding(text, is_fatal=False)
+        yield PreflightFinding(text, is_fatal=False)
     elif facts.has_time_service:
-        yield Finding(text, "timedatectl set-ntp true", is_fatal=False)
+        yield PreflightFinding(text, "timedatectl set-ntp true", is_fatal=False)
     else:
         yield _missing_program_finding(facts, "chronyd", text, is_fatal=False)

@@ -7,16 +7,22 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-__all__ = ["STABLE_AFTER_S", "STATE_PROPERTIES", "is_stable", "is_unit_running", "unit_text"]
+__all__ = [
+    "STABLE_UPTIME_S",
+    "UNIT_STATE_PROPERTIES",
+    "is_process_stable",
+    "is_unit_running",
+    "render_unit_file",
+]
 
-STABLE_AFTER_S: Final = 10.0  # a restarted process counts as running after this long
-STATE_PROPERTIES: Final = ("ActiveState", "NRestarts", "ActiveEnterTimestampMonotonic")
+STABLE_UPTIME_S: Final = 10.0  # a restarted process counts as running after this long
+UNIT_STATE_PROPERTIES: Final = ("ActiveState", "NRestarts", "ActiveEnterTimestampMonotonic")
 # The packaged scheduler unit explains why this line is removed.
 _DYNAMIC_USER_LINE: Final = "DynamicUser=yes"
 _SAFE_ARGUMENT_PATTERN: Final = re.compile(r"[\w@%+=:,./-]+")
 
 
-def unit_text(packaged: str, command: Sequence[str]) -> str:
+def render_unit_file(packaged: str, command: Sequence[str]) -> str:
     """Return a packaged unit for a cluster that `dray init` has made.
 
     Args:
@@ -38,25 +44,25 @@ def _quote_systemd_argument(word: str) -> str:
     return word if _SAFE_ARGUMENT_PATTERN.fullmatch(word) else json.dumps(word, ensure_ascii=False)
 
 
-def is_stable(restarts: int, up_s: float) -> bool:
+def is_process_stable(restarts: int, up_s: float) -> bool:
     """Return whether a live process is stable rather than crash-looping.
 
     Args:
         restarts: Its automatic restarts since it was last started explicitly.
         up_s: The time since the last start.
     """
-    return restarts == 0 or up_s >= STABLE_AFTER_S
+    return restarts == 0 or up_s >= STABLE_UPTIME_S
 
 
 def is_unit_running(properties: str, now_s: float) -> bool:
     """Return whether a unit runs.
 
     Args:
-        properties: Its `STATE_PROPERTIES`, each with its value on a line.
+        properties: Its `UNIT_STATE_PROPERTIES`, each with its value on a line.
         now_s: Monotonic.
     """
     values = dict(line.split("=", 1) for line in properties.splitlines() if "=" in line)
     if values.get("ActiveState") != "active":
         return False
     since_s = int(values.get("ActiveEnterTimestampMonotonic") or 0) / 1e6
-    return is_stable(int(values.get("NRestarts") or 0), now_s - since_s)
+    return is_process_stable(int(values.get("NRestarts") or 0), now_s - since_s)

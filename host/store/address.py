@@ -16,28 +16,28 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from dray.addresses import HostPort, parse_service_url
 from dray.cluster.ports import PEER_PORT, STORE_PORT
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound, Unavailable
-from dray.host.layout import Layout
+from dray.host.layout import HostLayout
 from dray.host.steps import SetupSteps
-from dray.host.store.certificate import issue_store_certificate, read_store_authority
+from dray.host.store.certificate import issue_etcd_certificate, read_etcd_ca
 from dray.host.store.members import (
+    add_etcd_learner,
     has_etcd_data,
-    join_store,
-    move_member,
+    move_etcd_data_aside,
     promote_member,
     restore_set_aside_data,
-    set_etcd_data_aside,
+    update_member_peer_url,
 )
 from dray.host.store.settings import (
     LOOPBACK,
     client_url,
-    read_member_identity,
-    store_settings,
+    read_member_name_and_address,
+    render_etcd_settings,
 )
-from dray.host.store.single_member import make_single_member
-from dray.machine.superseded import read_superseded
+from dray.host.store.single_member import rebuild_as_single_member
+from dray.machine.superseded import read_stale_etcd_marker
 
 if TYPE_CHECKING:
-    from dray.scheduler.store.etcd.members import EtcdMembers
+    from dray.scheduler.store.etcd.members import EtcdMembershipClient
 
 __all__ = ["readdress_etcd"]
 
@@ -79,7 +79,7 @@ class _AddressChange:
         self._steps = steps
         self._layout = steps.layout
         self._new_address = address
-        self._name, _ = read_member_identity(steps.layout)
+        self._member_name, _ = read_member_name_and_address(steps.layout)
 
     async def run(
         self, managers: Sequence[str], *, is_alone: bool, confirm: Callable[[str], bool]
@@ -96,13 +96,17 @@ class _AddressChange:
             await self._rejoin_cluster(managers)
             return
         await asyncio.to_thread(restore_set_aside_data, self._layout, "readdress")
-        if marker := await asyncio.to_thread(read_superseded, self._layout.store_data):
-            raise FailedPrecondition(marker.problem, hint=marker.hint)
+        if marker := await asyncio.to_thread(
+            read_stale_etcd_marker, self._layout.etcd_data_directory
+        ):
+            raise FailedPrecondition(marker.error_message, hint=marker.hint)
         await asyncio.to_thread(self._reissue_certificate)
-        await self._steps.start_store(store_settings(self._layout, self._name, self._new_address))
+        await self._steps.start_etcd(
+            render_etcd_settings(self._layout, self._member_name, self._new_address)
+        )
         if not await self._wait_for_quorum() and (others := await self._list_other_members()):
             running = await _list_running_members(others)
-            _check_alone(others, running, managers, is_alone=is_alone)
+            _check_can_continue_alone(others, running, managers, is_alone=is_alone)
             if not await asyncio.to_thread(confirm, ", ".join(others)):
                 raise FailedPrecondition(
                     "this node is waiting for another manager",
@@ -112,43 +116,47 @@ class _AddressChange:
                     ),
                 )
             await self._restart_as_single_member()
-        await self._steps.until("etcd", lambda: self._has_quorum([LOOPBACK]))
+        await self._steps.wait_for_daemon("etcd", lambda: self._has_quorum([LOOPBACK]))
         local_url, tls = (
             client_url(LOOPBACK),
-            await asyncio.to_thread(self._layout.store_identity.read),
+            await asyncio.to_thread(self._layout.etcd_tls_files.read),
         )
-        await asyncio.to_thread(move_member, local_url, tls, self._name, self._new_address)
+        await asyncio.to_thread(
+            update_member_peer_url, local_url, tls, self._member_name, self._new_address
+        )
 
     async def _restart_as_single_member(self) -> None:
         """Restart etcd with its data as a single-member cluster."""
-        services = self._steps.services
-        self._steps.say("etcd continues without the other managers")
+        services = self._steps.service_manager
+        self._steps.report_progress("etcd continues without the other managers")
         await services.stop("scheduler")  # it may have seen writes that this member lacks
         await services.stop("etcd")
-        await asyncio.to_thread(make_single_member, self._layout, self._name, self._new_address)
+        await asyncio.to_thread(
+            rebuild_as_single_member, self._layout, self._member_name, self._new_address
+        )
         await services.start("etcd")
 
     def _reissue_certificate(self) -> None:
-        ca_bundle = read_store_authority(self._layout)
+        ca_bundle = read_etcd_ca(self._layout)
         now_unix_s = self._steps.clock.unix_s()
-        issue_store_certificate(self._layout, ca_bundle, self._new_address, now_unix_s)
+        issue_etcd_certificate(self._layout, ca_bundle, self._new_address, now_unix_s)
 
     async def _rejoin_cluster(self, managers: Sequence[str]) -> None:
         """Update this member's address, or join as a new member if the others do not know it."""
         urls = ",".join(map(client_url, managers))
-        layout, name, address = self._layout, self._name, self._new_address
-        tls = await asyncio.to_thread(layout.store_identity.read)
+        layout, name, address = self._layout, self._member_name, self._new_address
+        tls = await asyncio.to_thread(layout.etcd_tls_files.read)
         try:
-            await asyncio.to_thread(move_member, urls, tls, name, address)
+            await asyncio.to_thread(update_member_peer_url, urls, tls, name, address)
         except NotFound:
-            await self._steps.services.stop("scheduler")  # it knows an earlier generation
-            await self._steps.services.stop("etcd")
-            await asyncio.to_thread(set_etcd_data_aside, layout, "readdress")
+            await self._steps.service_manager.stop("scheduler")  # it knows an earlier generation
+            await self._steps.service_manager.stop("etcd")
+            await asyncio.to_thread(move_etcd_data_aside, layout, "readdress")
         has_data = await asyncio.to_thread(has_etcd_data, layout)
         members = await asyncio.to_thread(
-            lambda: join_store(urls, tls, name, address, has_data=has_data)
+            lambda: add_etcd_learner(urls, tls, name, address, has_data=has_data)
         )
-        await self._steps.start_store(store_settings(layout, name, address, members))
+        await self._steps.start_etcd(render_etcd_settings(layout, name, address, members))
         await asyncio.to_thread(promote_member, urls, tls, address)
 
     async def _list_other_members(self) -> Mapping[str, Sequence[str]]:
@@ -160,21 +168,21 @@ class _AddressChange:
 
         async def is_responding() -> bool:
             peer_urls_by_name.update(
-                await asyncio.to_thread(_stored_members, self._layout, self._new_address)
+                await asyncio.to_thread(_fetch_peer_urls_by_member, self._layout, self._new_address)
             )
             return len(peer_urls_by_name) > 1 or await self._has_quorum([LOOPBACK])
 
-        await self._steps.until("etcd", is_responding, report_ready=False)
-        return {name: urls for name, urls in peer_urls_by_name.items() if name != self._name}
+        await self._steps.wait_for_daemon("etcd", is_responding, report_ready=False)
+        return {name: urls for name, urls in peer_urls_by_name.items() if name != self._member_name}
 
     async def _wait_for_quorum(self) -> bool:
         """Wait until the local etcd has quorum; return False on timeout."""
 
         async def is_responding() -> bool:
-            await asyncio.to_thread(_stored_members, self._layout, self._new_address)
+            await asyncio.to_thread(_fetch_peer_urls_by_member, self._layout, self._new_address)
             return True
 
-        await self._steps.until("etcd", is_responding, report_ready=False)
+        await self._steps.wait_for_daemon("etcd", is_responding, report_ready=False)
         started_s = self._steps.clock.monotonic_s()
         while self._steps.clock.monotonic_s() - started_s < QUORUM_TIMEOUT_S:
             if await self._has_quorum([LOOPBACK]):
@@ -190,22 +198,22 @@ class _AddressChange:
         return True
 
     async def _call_members_api(
-        self, addresses: Sequence[str], call: Callable[[EtcdMembers], Awaitable[_T]]
+        self, addresses: Sequence[str], call: Callable[[EtcdMembershipClient], Awaitable[_T]]
     ) -> _T:
         from dray.scheduler.store.etcd.calls import EtcdTimeouts
-        from dray.scheduler.store.etcd.members import EtcdMembers
+        from dray.scheduler.store.etcd.members import EtcdMembershipClient
 
-        tls = await asyncio.to_thread(self._layout.store_identity.read)
+        tls = await asyncio.to_thread(self._layout.etcd_tls_files.read)
         limits = EtcdTimeouts(call_s=3.0, attempt_s=3.0, write_s=3.0)
         hosts = [HostPort(address, STORE_PORT) for address in addresses]
-        members = EtcdMembers(hosts, tls, limits=limits)
+        members = EtcdMembershipClient(hosts, tls, limits=limits)
         try:
             return await call(members)
         finally:
             await members.close()
 
 
-def _stored_members(layout: Layout, address: str) -> dict[str, Sequence[str]]:
+def _fetch_peer_urls_by_member(layout: HostLayout, address: str) -> dict[str, Sequence[str]]:
     """Return all members' peer URLs by name, as the local etcd has stored them.
 
     Without quorum etcd serves no clients, but it still responds on its peer port.
@@ -213,7 +221,7 @@ def _stored_members(layout: Layout, address: str) -> dict[str, Sequence[str]]:
     Raises:
         Unavailable: It does not respond yet.
     """
-    files = layout.store_identity
+    files = layout.etcd_tls_files
     context = ssl.create_default_context(cafile=str(files.ca))
     context.load_cert_chain(files.cert, files.key)
     connection = http.client.HTTPSConnection(
@@ -231,7 +239,7 @@ def _stored_members(layout: Layout, address: str) -> dict[str, Sequence[str]]:
         connection.close()
 
 
-def _check_alone(
+def _check_can_continue_alone(
     others: Iterable[str], running: Sequence[str], managers: Sequence[str], *, is_alone: bool
 ) -> None:
     """Refuse to continue without the others, unless `--alone` is given and none of them runs."""

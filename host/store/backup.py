@@ -19,35 +19,35 @@ from typing import BinaryIO, Final
 
 from dray.addresses import parse_service_urls
 from dray.errors import FailedPrecondition, InvalidRequest
-from dray.host.layout import Layout
-from dray.host.store.encryption import EncryptingWriter, Secret
+from dray.host.layout import HostLayout
+from dray.host.store.encryption import BackupSecret, EncryptingWriter
 from dray.host.store.settings import LOOPBACK, client_url
 from dray.machine.disk_space import free_bytes_min
 from dray.scheduler.store.etcd import snapshot as etcd
 
 __all__ = [
-    "LENGTH_BYTES",
-    "backup",
-    "backup_name",
-    "key_files",
+    "MANIFEST_LENGTH_BYTES",
+    "backup_file_name",
+    "key_files_by_name",
     "prune_backups",
     "remove_partial_backups",
+    "write_backup",
 ]
 
-LENGTH_BYTES: Final = 4
+MANIFEST_LENGTH_BYTES: Final = 4
 PASSPHRASE_LENGTH_MIN: Final = 8
-ABANDONED_AFTER_S: Final = 3600.0  # a backup in progress is written to continuously
+PARTIAL_BACKUP_MAX_AGE_S: Final = 3600.0  # a backup in progress is written to continuously
 _BACKUP_NAME_PATTERN: Final = re.compile(r"dray-\d{8}T\d{6}Z\.backup")
 
 
-def key_files(layout: Layout) -> dict[str, Path]:
+def key_files_by_name(layout: HostLayout) -> dict[str, Path]:
     """Return the manager's keys that a backup holds, by their names in it."""
-    paths = (layout.secrets_key, layout.store_identity.ca, layout.store_authority_key)
+    paths = (layout.secrets_key_file, layout.etcd_tls_files.ca, layout.etcd_ca_key_file)
     return {path.name: path for path in paths}
 
 
-def backup(
-    file: Path, secret: Secret, layout: Layout, now_unix_s: float, *, urls: str = ""
+def write_backup(
+    file: Path, secret: BackupSecret, layout: HostLayout, now_unix_s: float, *, urls: str = ""
 ) -> None:
     """Write a backup of the cluster, replacing any file of the same name.
 
@@ -68,7 +68,7 @@ def backup(
         raise InvalidRequest(f"a passphrase needs at least {PASSPHRASE_LENGTH_MIN} characters")
     manifest = _build_manifest(layout, now_unix_s)
     _check_free_space(file.absolute().parent, layout)
-    tls = layout.store_identity.read()
+    tls = layout.etcd_tls_files.read()
     addresses = [url.address for url in parse_service_urls(urls or client_url(LOOPBACK))]
     with _open_atomic_file(file) as out:
         writer = EncryptingWriter(out, secret)
@@ -78,15 +78,15 @@ def backup(
             writer.write(part)
             os.fdatasync(out.fileno())
 
-        writer.write(len(manifest).to_bytes(LENGTH_BYTES, "big") + manifest)
+        writer.write(len(manifest).to_bytes(MANIFEST_LENGTH_BYTES, "big") + manifest)
         asyncio.run(etcd.save_snapshot(addresses, tls, write))
         writer.finish()
 
 
-def _check_free_space(target: Path, layout: Layout) -> None:
+def _check_free_space(target: Path, layout: HostLayout) -> None:
     """Refuse a backup that would use the disk space that etcd needs."""
     try:
-        database = (layout.store_data / "member/snap/db").stat()
+        database = (layout.etcd_data_directory / "member/snap/db").stat()
         is_etcd_disk = target.stat().st_dev == database.st_dev
     except OSError:  # the write will report the error
         return
@@ -99,9 +99,9 @@ def _check_free_space(target: Path, layout: Layout) -> None:
         )
 
 
-def _build_manifest(layout: Layout, now_unix_s: float) -> bytes:
+def _build_manifest(layout: HostLayout, now_unix_s: float) -> bytes:
     try:
-        keys = {name: path.read_bytes() for name, path in key_files(layout).items()}
+        keys = {name: path.read_bytes() for name, path in key_files_by_name(layout).items()}
     except OSError as error:
         raise FailedPrecondition(
             f"cannot read {error.filename}: {error.strerror}",
@@ -138,11 +138,11 @@ def remove_partial_backups(directory: Path, now_unix_s: float) -> None:
         name, _, _ = path.name.removeprefix(".").rpartition(".")
         if path.name.startswith(".") and _BACKUP_NAME_PATTERN.fullmatch(name):
             with contextlib.suppress(FileNotFoundError):
-                if now_unix_s - path.stat().st_mtime > ABANDONED_AFTER_S:
+                if now_unix_s - path.stat().st_mtime > PARTIAL_BACKUP_MAX_AGE_S:
                     path.unlink()
 
 
-def backup_name(now_unix_s: float) -> str:
+def backup_file_name(now_unix_s: float) -> str:
     """Return a timestamped backup file name; names sort by age."""
     return f"{datetime.datetime.fromtimestamp(now_unix_s, datetime.UTC):dray-%Y%m%dT%H%M%SZ}.backup"
 

@@ -14,48 +14,54 @@ from typing import Final
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from dray.access.authority import CA_VALIDITY_S, PrivateKey, key_pem, new_key, validity_of
-from dray.access.ca_rotation import CaBundle, cross_signed_chain
+from dray.access.authority import (
+    CA_VALIDITY_S,
+    PrivateKey,
+    generate_private_key,
+    private_key_to_pem,
+    read_validity,
+)
+from dray.access.ca_rotation import CaBundle, build_cross_signed_chain
 from dray.access.identity import Identity, IdentityKind
 from dray.errors import FailedPrecondition, InvalidRequest
-from dray.host.layout import Layout
+from dray.host.layout import HostLayout
 from dray.host.store.settings import LOOPBACK
 from dray.utils.atomic_files import write_file
 
 __all__ = [
-    "issue_store_certificate",
-    "read_store_authority",
-    "renew_store_certificate",
-    "write_store_authority",
+    "issue_etcd_certificate",
+    "read_etcd_ca",
+    "renew_etcd_certificate_if_due",
+    "write_etcd_ca",
 ]
 
 CERTIFICATE_VALIDITY_S: Final = 5 * 365 * 86_400.0  # half of the CA's validity
-RENEWAL_FRACTION: Final = 1 / 3  # of the validity remaining
-OWN_ADDRESSES_MAX: Final = 64
+RENEW_AT_REMAINING_FRACTION: Final = 1 / 3  # of the validity remaining
+CERTIFICATE_ADDRESSES_MAX: Final = 64
 IP_COMMAND_TIMEOUT_S: Final = 10.0
 
 
-def write_store_authority(layout: Layout, ca_bundle: CaBundle) -> None:
+def write_etcd_ca(layout: HostLayout, ca_bundle: CaBundle) -> None:
     """Write etcd's CA certificate and key, and the older CAs that are still trusted.
 
     Raises:
         DrayError: The disk is full or broken.
     """
-    layout.manager.mkdir(mode=0o700, parents=True, exist_ok=True)
+    layout.manager_directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     # The key last: after a power cut, a retry finds both files or creates both again.
-    write_file(layout.store_identity.ca, ca_bundle.pem)
-    write_file(layout.store_authority_key, key_pem(ca_bundle.authority.key))
+    write_file(layout.etcd_tls_files.ca, ca_bundle.pem)
+    write_file(layout.etcd_ca_key_file, private_key_to_pem(ca_bundle.signing_ca.key))
 
 
-def read_store_authority(layout: Layout) -> CaBundle:
+def read_etcd_ca(layout: HostLayout) -> CaBundle:
     """Return etcd's CA, with the older CAs that are still trusted.
 
     Raises:
         FailedPrecondition: This host has none, or a damaged one.
     """
     try:
-        certificate = layout.store_identity.ca.read_bytes()
-        return CaBundle.from_pem(certificate, layout.store_authority_key.read_bytes())
+        certificate = layout.etcd_tls_files.ca.read_bytes()
+        return CaBundle.from_pem(certificate, layout.etcd_ca_key_file.read_bytes())
     except OSError as error:
         raise FailedPrecondition(
             f"cannot read {error.filename}: {error.strerror}",
@@ -63,12 +69,16 @@ def read_store_authority(layout: Layout) -> CaBundle:
         ) from error
     except InvalidRequest as error:
         raise FailedPrecondition(
-            f"{layout.store_authority_key} and {layout.store_identity.ca} do not belong together"
+            f"{layout.etcd_ca_key_file} and {layout.etcd_tls_files.ca} do not belong together"
         ) from error
 
 
-def issue_store_certificate(
-    layout: Layout, ca_bundle: CaBundle, address: str, now_unix_s: float, endorsements: bytes = b""
+def issue_etcd_certificate(
+    layout: HostLayout,
+    ca_bundle: CaBundle,
+    address: str,
+    now_unix_s: float,
+    endorsements: bytes = b"",
 ) -> None:
     """Write the local etcd's certificate, key and CA files.
 
@@ -86,17 +96,17 @@ def issue_store_certificate(
     Raises:
         DrayError: The disk is full or broken.
     """
-    files = layout.store_identity
+    files = layout.etcd_tls_files
     key = _read_private_key(layout)
     if key is None:
-        key = new_key()
-        layout.manager.mkdir(mode=0o700, parents=True, exist_ok=True)
-        write_file(files.key, key_pem(key))
-    hosts = dict.fromkeys((address, LOOPBACK, "::1", "localhost", *_local_addresses()))
+        key = generate_private_key()
+        layout.manager_directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        write_file(files.key, private_key_to_pem(key))
+    hosts = dict.fromkeys((address, LOOPBACK, "::1", "localhost", *_list_global_ip_addresses()))
     # Valid from no later than the previous one: etcd must work after a wrong clock is corrected.
     old = _read_certificate(layout)
-    made_unix_s = min(now_unix_s, validity_of(old).made_unix_s) if old else now_unix_s
-    certificate = ca_bundle.authority.certify(
+    made_unix_s = min(now_unix_s, read_validity(old).issued_unix_s) if old else now_unix_s
+    certificate = ca_bundle.signing_ca.issue_certificate(
         key.public_key(),
         Identity(IdentityKind.SCHEDULER, address),
         made_unix_s,
@@ -104,11 +114,11 @@ def issue_store_certificate(
         hosts=tuple(hosts),
     )
     write_file(files.ca, ca_bundle.pem)
-    candidates = certificate + ca_bundle.endorsements + endorsements + old
-    write_file(files.cert, certificate + cross_signed_chain(ca_bundle.authority, candidates))
+    candidates = certificate + ca_bundle.cross_signed_certificates + endorsements + old
+    write_file(files.cert, certificate + build_cross_signed_chain(ca_bundle.signing_ca, candidates))
 
 
-def renew_store_certificate(layout: Layout, now_unix_s: float) -> bool:
+def renew_etcd_certificate_if_due(layout: HostLayout, now_unix_s: float) -> bool:
     """Renew the certificate if less than a third of its validity is left; return if it was.
 
     The CA certificate is renewed likewise; its key is kept, so existing trust is unaffected.
@@ -117,51 +127,54 @@ def renew_store_certificate(layout: Layout, now_unix_s: float) -> bool:
         FailedPrecondition: This host has no etcd certificate or CA.
         DrayError: The disk is full or broken.
     """
-    ca_bundle = read_store_authority(layout)
+    ca_bundle = read_etcd_ca(layout)
     try:
-        old = layout.store_identity.cert.read_bytes()
+        old = layout.etcd_tls_files.cert.read_bytes()
         parsed = x509.load_pem_x509_certificate(old)
         names = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         address = str(names.get_values_for_type(x509.IPAddress)[0])
     except (OSError, ValueError, x509.ExtensionNotFound, IndexError) as error:
         raise FailedPrecondition(
-            f"{layout.store_identity.cert} is not a certificate of this host's etcd"
+            f"{layout.etcd_tls_files.cert} is not a certificate of this host's etcd"
         ) from error
-    is_authority_due = _is_renewal_due(ca_bundle.authority.pem, CA_VALIDITY_S, now_unix_s)
+    is_authority_due = _is_renewal_due(ca_bundle.signing_ca.pem, CA_VALIDITY_S, now_unix_s)
     if is_authority_due:
         ca_bundle = dataclasses.replace(
-            ca_bundle, authority=ca_bundle.authority.extended(now_unix_s)
+            ca_bundle, signing_ca=ca_bundle.signing_ca.with_extended_validity(now_unix_s)
         )
     if not is_authority_due and not _is_renewal_due(old, CERTIFICATE_VALIDITY_S, now_unix_s):
         return False
-    issue_store_certificate(layout, ca_bundle, address, now_unix_s)
+    issue_etcd_certificate(layout, ca_bundle, address, now_unix_s)
     return True
 
 
 def _is_renewal_due(certificate: bytes, validity_s: float, now_unix_s: float) -> bool:
-    return validity_of(certificate).ends_unix_s - now_unix_s < validity_s * RENEWAL_FRACTION
+    return (
+        read_validity(certificate).expires_unix_s - now_unix_s
+        < validity_s * RENEW_AT_REMAINING_FRACTION
+    )
 
 
-def _read_certificate(layout: Layout) -> bytes:
+def _read_certificate(layout: HostLayout) -> bytes:
     """Return the local etcd's certificate chain, PEM; empty if it cannot be read."""
     try:
-        chain = layout.store_identity.cert.read_bytes()
+        chain = layout.etcd_tls_files.cert.read_bytes()
         x509.load_pem_x509_certificates(chain)
     except (OSError, ValueError):
         return b""
     return chain
 
 
-def _read_private_key(layout: Layout) -> PrivateKey | None:
+def _read_private_key(layout: HostLayout) -> PrivateKey | None:
     """Return the key that the host's etcd has; None: it has none that can be read."""
     try:
-        key = serialization.load_pem_private_key(layout.store_identity.key.read_bytes(), None)
+        key = serialization.load_pem_private_key(layout.etcd_tls_files.key.read_bytes(), None)
     except (OSError, ValueError, TypeError):
         return None
     return key if isinstance(key, PrivateKey) else None
 
 
-def _local_addresses() -> list[str]:
+def _list_global_ip_addresses() -> list[str]:
     """Return this host's global IP addresses.
 
     etcd rejects a peer whose source address is not in its certificate, and routing determines the
@@ -178,4 +191,4 @@ def _local_addresses() -> list[str]:
     addresses = [
         info["local"] for link in links for info in link.get("addr_info", ()) if "local" in info
     ]
-    return addresses[:OWN_ADDRESSES_MAX]
+    return addresses[:CERTIFICATE_ADDRESSES_MAX]

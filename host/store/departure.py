@@ -10,16 +10,16 @@ from urllib.parse import urlsplit
 from dray.addresses import HostPort
 from dray.cluster.ports import STORE_PORT
 from dray.errors import DrayError, FailedPrecondition
-from dray.host.layout import Layout
+from dray.host.layout import HostLayout
 from dray.host.store.members import remove_member
-from dray.host.store.settings import client_url, read_member_identity
-from dray.machine.superseded import read_superseded
+from dray.host.store.settings import client_url, read_member_name_and_address
+from dray.machine.superseded import read_stale_etcd_marker
 from dray.tls import Tls
 
 if TYPE_CHECKING:
     from dray.scheduler.store.etcd.members import EtcdMember
 
-__all__ = ["LocalEtcdMember", "local_etcd_member"]
+__all__ = ["LocalEtcdMember", "find_local_etcd_member"]
 
 _LAST_MANAGER_MESSAGE: Final = (
     "this node is the cluster's only manager: leaving destroys the cluster"
@@ -27,7 +27,7 @@ _LAST_MANAGER_MESSAGE: Final = (
 
 
 class LocalEtcdMember:
-    """The local etcd member; implements `StoreMembership`."""
+    """The local etcd member; implements `EtcdMembership`."""
 
     def __init__(self, name: str, address: str, tls: Tls, managers: Iterable[str]) -> None:
         """Identify the member.
@@ -38,26 +38,26 @@ class LocalEtcdMember:
             tls: A client certificate from etcd's CA.
             managers: The addresses of the cluster's managers; may include this one.
         """
-        self._name = name
+        self._member_name = name
         self._address = address
         self._tls = tls
         self._other_manager_addresses = sorted({*managers} - {address})
 
-    async def obstacle(self) -> str:
+    async def describe_quorum_risk(self) -> str:
         """Return why the cluster would lose quorum without this member; empty if it would not.
 
         More than half of the other members must be running.
         """
         try:
-            members = await self._members((*self._other_manager_addresses, self._address))
+            members = await self._list_members((*self._other_manager_addresses, self._address))
         except DrayError as error:
             return f"cannot tell whether the cluster can run without this node: {error.message}"
-        if all(member.name != self._name for member in members):
+        if all(member.name != self._member_name for member in members):
             return ""
         others = [
             str(urlsplit(member.peer_urls[0]).hostname)
             for member in members
-            if member.name != self._name and not member.is_learner
+            if member.name != self._member_name and not member.is_learner
         ]
         if not others:
             return _LAST_MANAGER_MESSAGE
@@ -81,19 +81,21 @@ class LocalEtcdMember:
         urls = ",".join(
             client_url(address) for address in (*self._other_manager_addresses, self._address)
         )
-        await asyncio.to_thread(remove_member, urls, self._tls, self._name, self._address)
+        await asyncio.to_thread(remove_member, urls, self._tls, self._member_name, self._address)
 
     async def _is_responding(self, address: str) -> bool:
         try:
-            await self._members([address])
+            await self._list_members([address])
         except DrayError:
             return False
         return True
 
-    async def _members(self, addresses: Sequence[str]) -> Sequence[EtcdMember]:
-        from dray.scheduler.store.etcd.members import EtcdMembers
+    async def _list_members(self, addresses: Sequence[str]) -> Sequence[EtcdMember]:
+        from dray.scheduler.store.etcd.members import EtcdMembershipClient
 
-        api = EtcdMembers([HostPort(address, STORE_PORT) for address in addresses], self._tls)
+        api = EtcdMembershipClient(
+            [HostPort(address, STORE_PORT) for address in addresses], self._tls
+        )
         try:
             members = await api.list()
         finally:
@@ -101,7 +103,7 @@ class LocalEtcdMember:
         return members
 
 
-def local_etcd_member(layout: Layout, managers: Iterable[str]) -> LocalEtcdMember | None:
+def find_local_etcd_member(layout: HostLayout, managers: Iterable[str]) -> LocalEtcdMember | None:
     """Return this host's etcd; None: dray runs none here for the cluster. Blocks.
 
     Args:
@@ -111,12 +113,14 @@ def local_etcd_member(layout: Layout, managers: Iterable[str]) -> LocalEtcdMembe
     Raises:
         FailedPrecondition: Its settings or its certificate cannot be read.
     """
-    file = layout.store_settings
-    if not file.exists() or not layout.store_identity.cert.exists():  # or it has left already
+    file = layout.etcd_settings_file
+    if not file.exists() or not layout.etcd_tls_files.cert.exists():  # or it has left already
         return None
-    if read_superseded(layout.store_data):  # a member with its name is another host's
+    if read_stale_etcd_marker(
+        layout.etcd_data_directory
+    ):  # a member with its name is another host's
         return None
-    name, address = read_member_identity(layout)
+    name, address = read_member_name_and_address(layout)
     if not name:
         raise FailedPrecondition(f"{file} does not name this host's etcd member")
-    return LocalEtcdMember(name, address, layout.store_identity.read(), managers)
+    return LocalEtcdMember(name, address, layout.etcd_tls_files.read(), managers)

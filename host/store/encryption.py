@@ -26,42 +26,46 @@ from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
 from dray.errors import InvalidRequest
 
-__all__ = ["EncryptingWriter", "Secret", "decrypt_chunks", "is_encrypted_with_key"]
+__all__ = ["BackupSecret", "EncryptingWriter", "decrypt_chunks", "is_encrypted_with_key"]
 
-Secret: TypeAlias = str | Mapping[int, bytes]
+BackupSecret: TypeAlias = str | Mapping[int, bytes]
 """A passphrase, or keys by number, of which the first encrypts and any can decrypt."""
 
-MAGIC: Final = b"dray backup 1\n"
-MAGIC_OF_KEY: Final = b"dray backup 2\n"
+PASSPHRASE_FILE_MAGIC: Final = b"dray backup 1\n"
+KEY_FILE_MAGIC: Final = b"dray backup 2\n"
 MAGIC_PREFIX: Final = b"dray backup "
-COST_LOG2: Final = 17  # 128 MiB and less than a second for each try of a passphrase
-COSTS_LOG2: Final = range(10, 22)  # bounds the memory that an untrusted file can demand
+SCRYPT_COST_LOG2: Final = 17  # 128 MiB and less than a second for each try of a passphrase
+ALLOWED_SCRYPT_COSTS_LOG2: Final = range(
+    10, 22
+)  # bounds the memory that an untrusted file can demand
 SALT_BYTES: Final = 16
 KEY_BYTES: Final = 32
-CHECK_BYTES: Final = 32
-NUMBER_BYTES: Final = 4
-HEADER_BYTES: Final = len(MAGIC) + 1 + SALT_BYTES + CHECK_BYTES
+PASSPHRASE_CHECK_BYTES: Final = 32
+KEY_NUMBER_BYTES: Final = 4
+PASSPHRASE_HEADER_BYTES: Final = (
+    len(PASSPHRASE_FILE_MAGIC) + 1 + SALT_BYTES + PASSPHRASE_CHECK_BYTES
+)
 CHUNK_BYTES: Final = 1_048_576
-TAG_BYTES: Final = 16
+GCM_TAG_BYTES: Final = 16
 
 
 class EncryptingWriter:
     """Encrypts what is written to it into a file; `finish` completes the file."""
 
-    def __init__(self, file: BinaryIO, secret: Secret) -> None:
+    def __init__(self, file: BinaryIO, secret: BackupSecret) -> None:
         """Write the header."""
         salt = os.urandom(SALT_BYTES)
         if isinstance(secret, str):
-            key, check = _derive_from_passphrase(secret, salt, COST_LOG2)
-            self._header = MAGIC + bytes([COST_LOG2]) + salt + check
+            key, check = _derive_from_passphrase(secret, salt, SCRYPT_COST_LOG2)
+            self._header = PASSPHRASE_FILE_MAGIC + bytes([SCRYPT_COST_LOG2]) + salt + check
         else:
             number = next(iter(secret))
             key = _derive_file_key(secret[number], salt)
-            self._header = MAGIC_OF_KEY + number.to_bytes(NUMBER_BYTES, "big") + salt
+            self._header = KEY_FILE_MAGIC + number.to_bytes(KEY_NUMBER_BYTES, "big") + salt
         self._cipher = AESGCM(key)
         self._file = file
         self._buffer = bytearray()
-        self._number = 0
+        self._next_chunk_index = 0
         file.write(self._header)
 
     def write(self, data: bytes) -> None:
@@ -76,9 +80,9 @@ class EncryptingWriter:
         self._encrypt_chunk(bytes(self._buffer), is_last=True)
 
     def _encrypt_chunk(self, chunk: bytes, *, is_last: bool) -> None:
-        nonce = _chunk_nonce(self._number, is_last=is_last)
+        nonce = _chunk_nonce(self._next_chunk_index, is_last=is_last)
         self._file.write(self._cipher.encrypt(nonce, chunk, self._header))
-        self._number += 1
+        self._next_chunk_index += 1
 
 
 def is_encrypted_with_key(file: BinaryIO, name: str) -> bool:
@@ -91,10 +95,10 @@ def is_encrypted_with_key(file: BinaryIO, name: str) -> bool:
     Raises:
         InvalidRequest: The file is another one.
     """
-    return _read_magic(file, name) == MAGIC_OF_KEY
+    return _read_magic(file, name) == KEY_FILE_MAGIC
 
 
-def decrypt_chunks(file: BinaryIO, secret: Secret, name: str) -> Iterator[bytes]:
+def decrypt_chunks(file: BinaryIO, secret: BackupSecret, name: str) -> Iterator[bytes]:
     """Yield the decrypted content, chunk by chunk.
 
     Each chunk is authenticated before it is yielded. Truncation is detected only at the end.
@@ -107,7 +111,7 @@ def decrypt_chunks(file: BinaryIO, secret: Secret, name: str) -> Iterator[bytes]
     Raises:
         InvalidRequest: The file is not a backup, is damaged, or needs another secret.
     """
-    if _read_magic(file, name) == MAGIC:
+    if _read_magic(file, name) == PASSPHRASE_FILE_MAGIC:
         assert isinstance(secret, str), "a passphrase opens it"
         key, head = _read_passphrase_header(file, secret, name)
     else:
@@ -117,11 +121,11 @@ def decrypt_chunks(file: BinaryIO, secret: Secret, name: str) -> Iterator[bytes]
 
 
 def _read_magic(file: BinaryIO, name: str) -> bytes:
-    """Read how a file begins: `MAGIC` or `MAGIC_OF_KEY`."""
-    magic = file.read(len(MAGIC))
+    """Read how a file begins: `PASSPHRASE_FILE_MAGIC` or `KEY_FILE_MAGIC`."""
+    magic = file.read(len(PASSPHRASE_FILE_MAGIC))
     if not magic.startswith(MAGIC_PREFIX):
         raise InvalidRequest(f"{name} is not a backup made by `dray backup`")
-    if magic not in (MAGIC, MAGIC_OF_KEY):
+    if magic not in (PASSPHRASE_FILE_MAGIC, KEY_FILE_MAGIC):
         raise InvalidRequest(
             f"{name} was made by a newer release of dray", hint="install that release"
         )
@@ -130,11 +134,14 @@ def _read_magic(file: BinaryIO, name: str) -> bytes:
 
 def _read_passphrase_header(file: BinaryIO, passphrase: str, name: str) -> tuple[bytes, bytes]:
     """Read the rest of the header; return the file key and the complete header."""
-    head = MAGIC + file.read(HEADER_BYTES - len(MAGIC))
-    cost_log2 = head[len(MAGIC)] if len(head) == HEADER_BYTES else 0
-    if cost_log2 not in COSTS_LOG2:
+    head = PASSPHRASE_FILE_MAGIC + file.read(PASSPHRASE_HEADER_BYTES - len(PASSPHRASE_FILE_MAGIC))
+    cost_log2 = head[len(PASSPHRASE_FILE_MAGIC)] if len(head) == PASSPHRASE_HEADER_BYTES else 0
+    if cost_log2 not in ALLOWED_SCRYPT_COSTS_LOG2:
         raise _corrupt_backup_error(name)
-    salt, expected = head[len(MAGIC) + 1 : -CHECK_BYTES], head[-CHECK_BYTES:]
+    salt, expected = (
+        head[len(PASSPHRASE_FILE_MAGIC) + 1 : -PASSPHRASE_CHECK_BYTES],
+        head[-PASSPHRASE_CHECK_BYTES:],
+    )
     key, check = _derive_from_passphrase(passphrase, salt, cost_log2)
     if not hmac.compare_digest(check, expected):
         raise InvalidRequest(f"wrong passphrase for {name}")
@@ -143,24 +150,24 @@ def _read_passphrase_header(file: BinaryIO, passphrase: str, name: str) -> tuple
 
 def _read_key_header(file: BinaryIO, keys: Mapping[int, bytes], name: str) -> tuple[bytes, bytes]:
     """Read the rest of the header; return the file key and the complete header."""
-    rest = file.read(NUMBER_BYTES + SALT_BYTES)
-    if len(rest) < NUMBER_BYTES + SALT_BYTES:
+    rest = file.read(KEY_NUMBER_BYTES + SALT_BYTES)
+    if len(rest) < KEY_NUMBER_BYTES + SALT_BYTES:
         raise _corrupt_backup_error(name)
-    number = int.from_bytes(rest[:NUMBER_BYTES], "big")
+    number = int.from_bytes(rest[:KEY_NUMBER_BYTES], "big")
     if number not in keys:
         raise InvalidRequest(
             f"{name} can only be opened with the key {number:08x}",
             hint="name the file with that key: --key-file PATH; managers had it in "
             "/var/lib/dray/manager/secrets.key when the backup was made",
         )
-    return _derive_file_key(keys[number], rest[NUMBER_BYTES:]), MAGIC_OF_KEY + rest
+    return _derive_file_key(keys[number], rest[KEY_NUMBER_BYTES:]), KEY_FILE_MAGIC + rest
 
 
 def _decrypt_body(file: BinaryIO, cipher: AESGCM, head: bytes, name: str) -> Iterator[bytes]:
     chunk_index = 0
-    chunk = file.read(CHUNK_BYTES + TAG_BYTES)
+    chunk = file.read(CHUNK_BYTES + GCM_TAG_BYTES)
     while True:
-        following = file.read(CHUNK_BYTES + TAG_BYTES)
+        following = file.read(CHUNK_BYTES + GCM_TAG_BYTES)
         nonce = _chunk_nonce(chunk_index, is_last=not following)
         try:
             yield cipher.decrypt(nonce, chunk, head)
@@ -173,7 +180,9 @@ def _decrypt_body(file: BinaryIO, cipher: AESGCM, head: bytes, name: str) -> Ite
 
 def _derive_from_passphrase(passphrase: str, salt: bytes, cost_log2: int) -> tuple[bytes, bytes]:
     """Derive the file key and the check value from a passphrase."""
-    scrypt = Scrypt(salt=salt, length=KEY_BYTES + CHECK_BYTES, n=1 << cost_log2, r=8, p=1)
+    scrypt = Scrypt(
+        salt=salt, length=KEY_BYTES + PASSPHRASE_CHECK_BYTES, n=1 << cost_log2, r=8, p=1
+    )
     derived = scrypt.derive(passphrase.encode())
     return derived[:KEY_BYTES], derived[KEY_BYTES:]
 

@@ -14,26 +14,29 @@ from typing import Final
 import yaml
 
 from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
-from dray.host.layout import Layout
-from dray.host.store.settings import LOOPBACK, store_command, store_options
+from dray.host.layout import HostLayout
+from dray.host.store.settings import LOOPBACK, build_etcd_command, build_etcd_options
 
-__all__ = ["raise_generation", "seen_generation"]
+__all__ = ["increment_generation", "read_highest_generation"]
 
 START_TIMEOUT_S: Final = 120.0
 STOP_TIMEOUT_S: Final = 60.0
 POLL_INTERVAL_S: Final = 0.1
 
 
-def seen_generation(layout: Layout) -> int:
+def read_highest_generation(layout: HostLayout) -> int:
     """Return the highest generation that this host's daemons have seen; 0: none."""
     generations = [0]
-    for file in (layout.data / "scheduler/scheduler.json", layout.node_data / "identity.json"):
+    for file in (
+        layout.data_directory / "scheduler/scheduler.json",
+        layout.node_data_directory / "identity.json",
+    ):
         with contextlib.suppress(OSError, ValueError, KeyError, TypeError, IndexError):
             generations.append(int(json.loads(file.read_bytes())["epoch"][0]))
     return max(generations)
 
 
-def raise_generation(layout: Layout, name: str, above: int) -> int:
+def increment_generation(layout: HostLayout, name: str, above: int) -> int:
     """Increment the cluster's generation in a host's etcd data, and return it.
 
     This must happen before a scheduler sees a store that may lack the latest changes: nodes would
@@ -42,14 +45,14 @@ def raise_generation(layout: Layout, name: str, above: int) -> int:
     Args:
         layout: The paths of the data, keys and certificates; etcd must be stopped.
         name: The etcd member's name.
-        above: The result of `seen_generation`, which the new generation exceeds.
+        above: The result of `read_highest_generation`, which the new generation exceeds.
 
     Raises:
         FailedPrecondition: etcd does not start, or holds no cluster.
     """
     from dray.scheduler import init
 
-    files = layout.store_identity
+    files = layout.etcd_tls_files
     with _run_temporary_etcd(layout, name) as (url, process, log):
         deadline_s = time.monotonic() + START_TIMEOUT_S
         while True:
@@ -76,21 +79,24 @@ def raise_generation(layout: Layout, name: str, above: int) -> int:
 
 @contextlib.contextmanager
 def _run_temporary_etcd(
-    layout: Layout, name: str
+    layout: HostLayout, name: str
 ) -> Iterator[tuple[str, subprocess.Popen[bytes], Path]]:
     """Run etcd on random loopback ports; yield its URL, its process and its log."""
     client, peer = (f"https://{LOOPBACK}:{port}" for port in _find_two_free_ports())
-    options = store_options(layout, name, LOOPBACK) | {
+    options = build_etcd_options(layout, name, LOOPBACK) | {
         "listen-client-urls": client,
         "advertise-client-urls": client,
         "listen-peer-urls": peer,
     }
-    settings, log = layout.manager / "restore.yaml", layout.manager / "restore.log"
+    settings, log = (
+        layout.manager_directory / "restore.yaml",
+        layout.manager_directory / "restore.log",
+    )
     settings.write_text(yaml.safe_dump(options))
     try:
         with log.open("wb") as out:
             process = subprocess.Popen(
-                store_command(settings), stdin=subprocess.DEVNULL, stdout=out, stderr=out
+                build_etcd_command(settings), stdin=subprocess.DEVNULL, stdout=out, stderr=out
             )
     except OSError as error:
         raise FailedPrecondition(

@@ -13,23 +13,23 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from dray.addresses import parse_service_urls
-from dray.host.layout import Layout
+from dray.host.layout import HostLayout
 from dray.host.store.settings import peer_url
 from dray.tls import Tls
 
 if TYPE_CHECKING:
-    from dray.scheduler.store.etcd.members import EtcdMembers
+    from dray.scheduler.store.etcd.members import EtcdMembershipClient
 
 __all__ = [
+    "add_etcd_learner",
     "has_etcd_data",
-    "is_member",
-    "join_store",
-    "keep_earlier_copy",
-    "move_member",
+    "is_etcd_member",
+    "move_etcd_data_aside",
     "promote_member",
     "remove_member",
+    "rename_with_numeric_suffix",
     "restore_set_aside_data",
-    "set_etcd_data_aside",
+    "update_member_peer_url",
 ]
 
 JOIN_TIMEOUT_S = 60.0
@@ -38,39 +38,39 @@ PROMOTE_TIMEOUT_S = 300.0  # up to 2 GiB must be replicated first
 _T = TypeVar("_T")
 
 
-def has_etcd_data(layout: Layout) -> bool:
+def has_etcd_data(layout: HostLayout) -> bool:
     """Return whether the local etcd has ever been a member, that is, has a write-ahead log."""
-    return any((layout.store_data / "member/wal").glob("*.wal"))
+    return any((layout.etcd_data_directory / "member/wal").glob("*.wal"))
 
 
-def set_etcd_data_aside(layout: Layout, command_name: str) -> None:
+def move_etcd_data_aside(layout: HostLayout, command_name: str) -> None:
     """Rename the data directory of a removed member, so that etcd starts empty."""
     if has_etcd_data(layout):
         kept = _set_aside_path(layout, command_name)
-        keep_earlier_copy(kept)
-        layout.store_data.rename(kept)
+        rename_with_numeric_suffix(kept)
+        layout.etcd_data_directory.rename(kept)
 
 
-def keep_earlier_copy(path: Path) -> None:
+def rename_with_numeric_suffix(path: Path) -> None:
     """Keep data that an earlier command moved aside: it may be the only good copy."""
     if path.exists():
         numbered = (path.with_name(f"{path.name}-{number}") for number in itertools.count(1))
         path.rename(next(candidate for candidate in numbered if not candidate.exists()))
 
 
-def restore_set_aside_data(layout: Layout, command_name: str) -> None:
-    """Undo `set_etcd_data_aside` if the command was interrupted before new data was in place."""
+def restore_set_aside_data(layout: HostLayout, command_name: str) -> None:
+    """Undo `move_etcd_data_aside` if the command was interrupted before new data was in place."""
     kept = _set_aside_path(layout, command_name)
     if kept.exists() and not has_etcd_data(layout):
-        shutil.rmtree(layout.store_data, ignore_errors=True)
-        kept.rename(layout.store_data)
+        shutil.rmtree(layout.etcd_data_directory, ignore_errors=True)
+        kept.rename(layout.etcd_data_directory)
 
 
-def _set_aside_path(layout: Layout, command_name: str) -> Path:
-    return layout.store_data.with_name(f"etcd.before-{command_name}")
+def _set_aside_path(layout: HostLayout, command_name: str) -> Path:
+    return layout.etcd_data_directory.with_name(f"etcd.before-{command_name}")
 
 
-def is_member(urls: str, tls: Tls, name: str) -> bool:
+def is_etcd_member(urls: str, tls: Tls, name: str) -> bool:
     """Return whether the cluster's etcd has a member of this name.
 
     Args:
@@ -85,7 +85,7 @@ def is_member(urls: str, tls: Tls, name: str) -> bool:
     return any(member.name == name for member in members)
 
 
-def join_store(
+def add_etcd_learner(
     urls: str,
     tls: Tls,
     name: str,
@@ -96,9 +96,9 @@ def join_store(
 ) -> str:
     """Add the local etcd as a learner, and return its `initial-cluster` setting.
 
-    Pass that to `store_settings`, start etcd, then call `promote_member`. The call is idempotent.
-    If another host joins before etcd has started, etcd refuses to start: call this again for new
-    settings.
+    Pass that to `etcd_settings_file`, start etcd, then call `promote_member`. The call is
+    idempotent. If another host joins before etcd has started, etcd refuses to start: call this
+    again for new settings.
 
     Args:
         urls: The comma-separated client URLs of running members.
@@ -116,7 +116,7 @@ def join_store(
     """
     url = peer_url(address)
     cluster: str = _call_members_api(
-        urls, tls, lambda members: members.join(name, url, has_data=has_data, wait_s=wait_s)
+        urls, tls, lambda members: members.add_learner(name, url, has_data=has_data, wait_s=wait_s)
     )
     return cluster
 
@@ -157,7 +157,7 @@ def remove_member(urls: str, tls: Tls, name: str, address: str = "") -> bool:
     return was_member
 
 
-def move_member(urls: str, tls: Tls, name: str, address: str) -> bool:
+def update_member_peer_url(urls: str, tls: Tls, name: str, address: str) -> bool:
     """Update a member's peer URL; return whether it changed.
 
     Call this before etcd starts at the address, with new settings and a certificate for it.
@@ -167,18 +167,20 @@ def move_member(urls: str, tls: Tls, name: str, address: str) -> bool:
         DrayError: etcd failed.
     """
     has_changed: bool = _call_members_api(
-        urls, tls, lambda members: members.move(name, peer_url(address))
+        urls, tls, lambda members: members.update_peer_url(name, peer_url(address))
     )
     return has_changed
 
 
-def _call_members_api(urls: str, tls: Tls, call: Callable[[EtcdMembers], Awaitable[_T]]) -> _T:
-    from dray.scheduler.store.etcd.members import EtcdMembers
+def _call_members_api(
+    urls: str, tls: Tls, call: Callable[[EtcdMembershipClient], Awaitable[_T]]
+) -> _T:
+    from dray.scheduler.store.etcd.members import EtcdMembershipClient
 
     addresses = [url.address for url in parse_service_urls(urls)]
 
     async def act() -> _T:
-        members = EtcdMembers(addresses, tls)
+        members = EtcdMembershipClient(addresses, tls)
         try:
             return await call(members)
         finally:

@@ -20,16 +20,16 @@ from pathlib import Path
 from typing import Any, Final
 
 from dray.errors import FailedPrecondition, InvalidRequest
-from dray.host.layout import Layout
-from dray.host.store.backup import LENGTH_BYTES, key_files
-from dray.host.store.certificate import issue_store_certificate, read_store_authority
-from dray.host.store.encryption import Secret, decrypt_chunks
-from dray.host.store.generation import raise_generation, seen_generation
-from dray.host.store.members import keep_earlier_copy
-from dray.host.store.settings import peer_url, store_settings
+from dray.host.layout import HostLayout
+from dray.host.store.backup import MANIFEST_LENGTH_BYTES, key_files_by_name
+from dray.host.store.certificate import issue_etcd_certificate, read_etcd_ca
+from dray.host.store.encryption import BackupSecret, decrypt_chunks
+from dray.host.store.generation import increment_generation, read_highest_generation
+from dray.host.store.members import rename_with_numeric_suffix
+from dray.host.store.settings import peer_url, render_etcd_settings
 from dray.utils.atomic_files import write_file
 
-__all__ = ["RestoreResult", "restore", "restore_data"]
+__all__ = ["RestoreResult", "restore_backup", "restore_etcd_snapshot"]
 
 RESTORE_TIMEOUT_S: Final = 1_800.0
 
@@ -39,18 +39,25 @@ class RestoreResult:
     """The result of a restore.
 
     Attributes:
-        made_unix_s: When the backup was made.
+        backup_created_unix_s: When the backup was made.
         generation: The cluster's new generation.
-        replaced: The directory with the host's previous keys and data; None if it had none.
+        previous_data_directory: The directory with the host's previous keys and data; None if it
+            had none.
     """
 
-    made_unix_s: float
+    backup_created_unix_s: float
     generation: int
-    replaced: Path | None
+    previous_data_directory: Path | None
 
 
-def restore(
-    file: Path, secret: Secret, layout: Layout, *, name: str, address: str, now_unix_s: float
+def restore_backup(
+    file: Path,
+    secret: BackupSecret,
+    layout: HostLayout,
+    *,
+    name: str,
+    address: str,
+    now_unix_s: float,
 ) -> RestoreResult:
     """Write keys, certificate, settings and data of this host's etcd from a backup.
 
@@ -72,7 +79,7 @@ def restore(
     """
     _check_etcd_stopped(layout)
     manager_directory = (
-        layout.manager.resolve()
+        layout.manager_directory.resolve()
     )  # it may be a link to another disk, and stays there
     is_mount = manager_directory.is_mount()  # then its siblings are on another disk
     replaced = (
@@ -80,52 +87,54 @@ def restore(
         if is_mount
         else manager_directory.with_name("manager.before-restore")
     )
-    staging = Layout(
+    staging = HostLayout(
         manager_directory / "restore" if is_mount else manager_directory.with_name("restore")
     )
     shutil.rmtree(staging.root, ignore_errors=True)
     try:
-        staging.manager.mkdir(mode=0o700, parents=True)
-        snapshot = staging.manager / "snapshot.db"
+        staging.manager_directory.mkdir(mode=0o700, parents=True)
+        snapshot = staging.manager_directory / "snapshot.db"
         made_unix_s = _extract_backup(file, secret, staging, snapshot)
-        restore_data(snapshot, staging, name, address)
+        restore_etcd_snapshot(snapshot, staging, name, address)
         snapshot.unlink()
-        issue_store_certificate(staging, read_store_authority(staging), address, now_unix_s)
-        generation = raise_generation(staging, name, seen_generation(layout))
+        issue_etcd_certificate(staging, read_etcd_ca(staging), address, now_unix_s)
+        generation = increment_generation(staging, name, read_highest_generation(layout))
         has_old = manager_directory.exists()
         if has_old:
-            keep_earlier_copy(replaced)
+            rename_with_numeric_suffix(replaced)
         if is_mount:
             _swap_mount_contents(manager_directory, staging, replaced)
         else:
             if has_old:
                 manager_directory.rename(replaced)
-            staging.manager.rename(manager_directory)
-        older = replaced / layout.backups.name
+            staging.manager_directory.rename(manager_directory)
+        older = replaced / layout.backup_directory.name
         if older.exists():  # one of them may be wanted next
-            older.rename(layout.backups)
+            older.rename(layout.backup_directory)
     finally:
         shutil.rmtree(staging.root, ignore_errors=True)
-    layout.settings.mkdir(parents=True, exist_ok=True)
-    write_file(layout.store_settings, store_settings(layout, name, address).encode(), 0o644)
+    layout.settings_directory.mkdir(parents=True, exist_ok=True)
+    write_file(
+        layout.etcd_settings_file, render_etcd_settings(layout, name, address).encode(), 0o644
+    )
     return RestoreResult(made_unix_s, generation, replaced if has_old else None)
 
 
-def _swap_mount_contents(mount_point: Path, staging: Layout, replaced: Path) -> None:
+def _swap_mount_contents(mount_point: Path, staging: HostLayout, replaced: Path) -> None:
     """Swap the contents of a mount point, which cannot be renamed itself."""
     kept_paths = {staging.root, mount_point / "lost+found", *mount_point.glob(f"{replaced.name}-*")}
     old = [path for path in mount_point.iterdir() if path not in kept_paths]
     replaced.mkdir(mode=0o700)
     for path in old:
         path.rename(replaced / path.name)
-    for path in list(staging.manager.iterdir()):
+    for path in list(staging.manager_directory.iterdir()):
         path.rename(mount_point / path.name)
 
 
-def _check_etcd_stopped(layout: Layout) -> None:
+def _check_etcd_stopped(layout: HostLayout) -> None:
     """Refuse if etcd has its data open: it locks this file."""
     try:
-        database = os.open(layout.store_data / "member/snap/db", os.O_RDWR | os.O_CLOEXEC)
+        database = os.open(layout.etcd_data_directory / "member/snap/db", os.O_RDWR | os.O_CLOEXEC)
     except FileNotFoundError:
         return
     try:
@@ -139,14 +148,14 @@ def _check_etcd_stopped(layout: Layout) -> None:
         os.close(database)
 
 
-def _extract_backup(file: Path, secret: Secret, layout: Layout, snapshot: Path) -> float:
+def _extract_backup(file: Path, secret: BackupSecret, layout: HostLayout, snapshot: Path) -> float:
     """Write a backup's keys and snapshot; return when it was made."""
     with file.open("rb") as encrypted:
         chunks = decrypt_chunks(encrypted, secret, str(file))
         first = next(chunks)
-        end = LENGTH_BYTES + int.from_bytes(first[:LENGTH_BYTES], "big")
-        made_unix_s, keys = _read_manifest(first[LENGTH_BYTES:end], file)
-        for name, path in key_files(layout).items():
+        end = MANIFEST_LENGTH_BYTES + int.from_bytes(first[:MANIFEST_LENGTH_BYTES], "big")
+        made_unix_s, keys = _read_manifest(first[MANIFEST_LENGTH_BYTES:end], file)
+        for name, path in key_files_by_name(layout).items():
             if name not in keys:
                 raise InvalidRequest(f"{file} lacks {name}")
             write_file(path, keys[name])
@@ -170,8 +179,8 @@ def _write_snapshot(path: Path, first: bytes, rest: Iterator[bytes]) -> None:
         file.writelines(rest)
 
 
-def restore_data(
-    snapshot: Path, layout: Layout, name: str, address: str, *, has_digest: bool = True
+def restore_etcd_snapshot(
+    snapshot: Path, layout: HostLayout, name: str, address: str, *, has_digest: bool = True
 ) -> None:
     """Create etcd's data directory from a snapshot, with this host as the only member.
 
@@ -195,7 +204,7 @@ def restore_data(
     url = peer_url(address)
     # A new token, so that members of the old cluster do not accept this one as a peer.
     options = {
-        "data-dir": str(layout.store_data),
+        "data-dir": str(layout.etcd_data_directory),
         "name": name,
         "initial-cluster": f"{name}={url}",
         "initial-advertise-peer-urls": url,

@@ -15,20 +15,20 @@ import yaml
 from dray.addresses import HostPort, is_ip, parse_service_url
 from dray.cluster.ports import PEER_PORT, STORE_PORT
 from dray.errors import InvalidRequest
-from dray.host.layout import Layout
+from dray.host.layout import HostLayout
 
 __all__ = [
     "LOOPBACK",
+    "build_etcd_command",
+    "build_etcd_options",
     "client_url",
     "peer_url",
-    "read_member_identity",
-    "store_command",
-    "store_options",
-    "store_settings",
+    "read_member_name_and_address",
+    "render_etcd_settings",
 ]
 
 LOOPBACK: Final = "127.0.0.1"
-QUOTA_BYTES: Final = 2 * 1024**3
+BACKEND_QUOTA_BYTES: Final = 2 * 1024**3
 _FILE_HEADER: Final = "# Settings of etcd. dray writes this file; etcd reads it when it starts.\n"
 # On these, etcd 3.4 starts only with ETCD_UNSUPPORTED_ARCH set to Go's name for them.
 _UNSUPPORTED_ARCHITECTURES: Final = {
@@ -49,28 +49,30 @@ def peer_url(address: str) -> str:
     return f"https://{HostPort(address, PEER_PORT)}"
 
 
-def store_settings(layout: Layout, name: str, address: str, initial_cluster: str = "") -> str:
-    """Return the text of `Layout.store_settings`.
+def render_etcd_settings(
+    layout: HostLayout, name: str, address: str, initial_cluster: str = ""
+) -> str:
+    """Return the text of `HostLayout.render_etcd_settings`.
 
     Args:
         layout: The host's paths.
         name: The host's etcd member name.
         address: Its advertised IP address.
-        initial_cluster: What `join_store` returned; empty: it is the first of a new cluster. Once
-            there are data etcd takes the members from them.
+        initial_cluster: What `add_etcd_learner` returned; empty: it is the first of a new cluster.
+            Once there are data etcd takes the members from them.
     """
-    options = store_options(layout, name, address, initial_cluster)
+    options = build_etcd_options(layout, name, address, initial_cluster)
     return _FILE_HEADER + yaml.safe_dump(options, sort_keys=False)
 
 
-def store_options(
-    layout: Layout, name: str, address: str, initial_cluster: str = ""
+def build_etcd_options(
+    layout: HostLayout, name: str, address: str, initial_cluster: str = ""
 ) -> dict[str, Any]:
-    """Return etcd's options by name; the arguments are those of `store_settings`."""
+    """Return etcd's options by name; the arguments are those of `render_etcd_settings`."""
     assert is_ip(address), f"etcd listens on IP addresses only, not on {address!r}"
     assert name, "a server without a name"
     assert not set(name) & set(",="), f"{name!r} cannot be the name of an etcd server"
-    identity = layout.store_identity
+    identity = layout.etcd_tls_files
     security = {
         "cert-file": str(identity.cert),
         "key-file": str(identity.key),
@@ -81,7 +83,7 @@ def store_options(
     local = client_url(LOOPBACK)
     return {
         "name": name,
-        "data-dir": str(layout.store_data),
+        "data-dir": str(layout.etcd_data_directory),
         "listen-client-urls": client if address == LOOPBACK else f"{client},{local}",
         "advertise-client-urls": client,
         "listen-peer-urls": peer,
@@ -92,7 +94,7 @@ def store_options(
         "peer-transport-security": dict(security),
         "strict-reconfig-check": True,  # reject membership changes that lose quorum
         "pre-vote": True,  # a server that comes back does not depose the leader
-        "quota-backend-bytes": QUOTA_BYTES,
+        "quota-backend-bytes": BACKEND_QUOTA_BYTES,
         "auto-compaction-retention": "0",  # schedulers compact
         "heartbeat-interval": 200,  # ms; half as often as by default: a third less work at rest
         "election-timeout": 1_000,  # ms, as by default: at least five heartbeats
@@ -103,17 +105,17 @@ def store_options(
     }
 
 
-def read_member_identity(layout: Layout) -> tuple[str, str]:
+def read_member_name_and_address(layout: HostLayout) -> tuple[str, str]:
     """Return the member name and address in the local etcd's settings; empty without any."""
     try:
-        options = yaml.safe_load(layout.store_settings.read_bytes())
+        options = yaml.safe_load(layout.etcd_settings_file.read_bytes())
         url = parse_service_url(options["initial-advertise-peer-urls"])
         return str(options["name"]), url.address.host
     except (OSError, yaml.YAMLError, KeyError, TypeError, AttributeError, InvalidRequest):
         return "", ""
 
 
-def store_command(settings: Path) -> tuple[str, ...]:
+def build_etcd_command(settings: Path) -> tuple[str, ...]:
     """Return the command that starts etcd with a configuration file."""
     command = ("etcd", "--config-file", str(settings))
     architecture = _UNSUPPORTED_ARCHITECTURES.get(platform.machine())

@@ -5,15 +5,15 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from dray.host.layout import Layout
-from dray.host.store.generation import raise_generation, seen_generation
-from dray.host.store.members import set_etcd_data_aside
-from dray.host.store.restore import restore_data
+from dray.host.layout import HostLayout
+from dray.host.store.generation import increment_generation, read_highest_generation
+from dray.host.store.members import move_etcd_data_aside
+from dray.host.store.restore import restore_etcd_snapshot
 
-__all__ = ["make_single_member"]
+__all__ = ["rebuild_as_single_member"]
 
 
-def make_single_member(layout: Layout, name: str, address: str) -> int:
+def rebuild_as_single_member(layout: HostLayout, name: str, address: str) -> int:
     """Rebuild etcd's data as a single-member cluster; return the cluster's new generation.
 
     It is restored from the database file, like a backup. etcd's `force-new-cluster` keeps the log
@@ -30,21 +30,23 @@ def make_single_member(layout: Layout, name: str, address: str) -> int:
         FailedPrecondition: A program is missing, or the data holds no cluster.
         OSError: The disk is full or broken.
     """
-    staging = Layout(layout.manager / "alone")  # on the disk that etcd's data are on
+    staging = HostLayout(layout.manager_directory / "alone")  # on the disk that etcd's data are on
     shutil.rmtree(staging.root, ignore_errors=True)
     try:
-        staging.manager.mkdir(mode=0o700, parents=True)
+        staging.manager_directory.mkdir(mode=0o700, parents=True)
         for original, copy in zip(_etcd_tls_paths(layout), _etcd_tls_paths(staging), strict=True):
             shutil.copy2(original, copy)
-        restore_data(layout.store_data / "member/snap/db", staging, name, address, has_digest=False)
-        generation = raise_generation(staging, name, seen_generation(layout))
-        set_etcd_data_aside(layout, "readdress")
-        staging.store_data.rename(layout.store_data)
+        restore_etcd_snapshot(
+            layout.etcd_data_directory / "member/snap/db", staging, name, address, has_digest=False
+        )
+        generation = increment_generation(staging, name, read_highest_generation(layout))
+        move_etcd_data_aside(layout, "readdress")
+        staging.etcd_data_directory.rename(layout.etcd_data_directory)
     finally:
         shutil.rmtree(staging.root, ignore_errors=True)
     return generation
 
 
-def _etcd_tls_paths(layout: Layout) -> tuple[Path, Path, Path]:
-    files = layout.store_identity
+def _etcd_tls_paths(layout: HostLayout) -> tuple[Path, Path, Path]:
+    files = layout.etcd_tls_files
     return files.cert, files.key, files.ca

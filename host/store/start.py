@@ -14,11 +14,11 @@ from typing import Final
 from dray.access.ca_rotation import EtcdStartRecord
 from dray.clock import SystemClock
 from dray.errors import DrayError
-from dray.host.layout import Layout
-from dray.host.store.certificate import renew_store_certificate
-from dray.host.store.settings import read_member_identity, store_command
+from dray.host.layout import HostLayout
+from dray.host.store.certificate import renew_etcd_certificate_if_due
+from dray.host.store.settings import build_etcd_command, read_member_name_and_address
 from dray.machine.local_addresses import is_local_address
-from dray.machine.superseded import read_superseded
+from dray.machine.superseded import read_stale_etcd_marker
 
 __all__ = ["main"]
 
@@ -27,26 +27,26 @@ POLL_INTERVAL_S: Final = 2.0
 
 def main(settings: Path) -> None:
     """Renew the certificate if it is due, and replace this process with etcd."""
-    layout = Layout(settings.parents[2])
-    assert layout.store_settings == settings, settings
+    layout = HostLayout(settings.parents[2])
+    assert layout.etcd_settings_file == settings, settings
     _wait_while_data_is_stale(layout)
-    if (address := read_member_identity(layout)[1]) and not is_local_address(address):
+    if (address := read_member_name_and_address(layout)[1]) and not is_local_address(address):
         # With `ip_nonlocal_bind`, a copy of the disk would take the original's place among peers.
         sys.exit(f"dray: this host does not have etcd's address {address}: run `dray readdress`")
     try:
-        renew_store_certificate(layout, SystemClock().unix_s())
+        renew_etcd_certificate_if_due(layout, SystemClock().unix_s())
     except DrayError as error:  # the present one may do for now
         print(f"dray: {error}", file=sys.stderr, flush=True)
     try:
-        EtcdStartRecord.note(layout.store_identity.ca)
+        EtcdStartRecord.write_for_this_process(layout.etcd_tls_files.ca)
     except (DrayError, OSError) as error:  # etcd itself says what it cannot read
         print(f"dray: {error}", file=sys.stderr, flush=True)
-    command = store_command(settings)
+    command = build_etcd_command(settings)
     os.execvp(command[0], command)  # noqa: S606  (a list of words, no shell)
 
 
-def _wait_while_data_is_stale(layout: Layout) -> None:
-    if marker := read_superseded(layout.store_data):
-        print(f"dray: {marker.problem}; {marker.hint}", file=sys.stderr, flush=True)
-    while read_superseded(layout.store_data):
+def _wait_while_data_is_stale(layout: HostLayout) -> None:
+    if marker := read_stale_etcd_marker(layout.etcd_data_directory):
+        print(f"dray: {marker.error_message}; {marker.hint}", file=sys.stderr, flush=True)
+    while read_stale_etcd_marker(layout.etcd_data_directory):
         time.sleep(POLL_INTERVAL_S)

@@ -16,17 +16,17 @@ from typing import Final
 
 from dray.errors import Unavailable
 
-__all__ = ["ask", "listening", "serve"]
+__all__ = ["open_control_socket", "send_control_request", "serve_control_requests"]
 
 MESSAGE_BYTES_MAX: Final = 65_536  # the longest message is a log tail
 REQUEST_TIMEOUT_S: Final = 5.0  # from accepting a connection to its request
 RESPONSE_TIMEOUT_S: Final = 300.0  # some daemons may take 90 s to stop
-BACKLOG: Final = 16
+LISTEN_BACKLOG: Final = 16
 _RESPONSE_PREFIX: Final = b"done "  # an empty message would look like a closed connection
 
 
 @contextlib.asynccontextmanager
-async def listening(path: Path) -> AsyncIterator[socket.socket]:
+async def open_control_socket(path: Path) -> AsyncIterator[socket.socket]:
     """Listen on a root-only socket while the block runs. The caller must hold the lock."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as server:
         server.setblocking(False)
@@ -41,10 +41,12 @@ def _bind(server: socket.socket, path: Path) -> None:
     path.unlink(missing_ok=True)  # left by a killed process
     server.bind(str(path))
     os.chmod(path, 0o600)  # nobody can connect before `listen`
-    server.listen(BACKLOG)
+    server.listen(LISTEN_BACKLOG)
 
 
-async def serve(server: socket.socket, handle_request: Callable[[str], Awaitable[str]]) -> None:
+async def serve_control_requests(
+    server: socket.socket, handle_request: Callable[[str], Awaitable[str]]
+) -> None:
     """Serve requests one at a time; never returns."""
     loop = asyncio.get_running_loop()
     while True:
@@ -62,7 +64,7 @@ async def serve(server: socket.socket, handle_request: Callable[[str], Awaitable
                 )
 
 
-async def ask(path: Path, request_text: str) -> str | None:
+async def send_control_request(path: Path, request_text: str) -> str | None:
     """Send a request and return the response; None if nothing listens on the socket.
 
     Raises:

@@ -9,13 +9,13 @@ from pathlib import Path
 from typing import Final
 
 from dray.cluster.docker_sockets import ALL_CALLS, QUESTIONS
-from dray.host.layout import Layout
+from dray.host.layout import HostLayout
 from dray.host.processes import DRAY
 
-__all__ = ["STOP_ORDER", "Daemon", "Program", "daemons_of"]
+__all__ = ["DAEMON_STOP_ORDER", "Daemon", "Program", "list_daemons"]
 
 # The node reports its shutdown to the next leader, which stores it in etcd.
-STOP_ORDER: Final = ("docker-api", "scheduler", "node", "etcd")
+DAEMON_STOP_ORDER: Final = ("docker-api", "scheduler", "node", "etcd")
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,19 +50,19 @@ class Program:
 class Daemon(Program):
     """A program that a host runs if its settings file exists."""
 
-    settings: Path
+    settings_file: Path
 
     def is_enabled(self) -> bool:
         """Return whether its settings file exists."""
-        return self.settings.exists()
+        return self.settings_file.exists()
 
 
-def daemons_of(layout: Layout) -> tuple[Daemon, ...]:
+def list_daemons(layout: HostLayout) -> tuple[Daemon, ...]:
     """Return all daemons that a host may run, in start order."""
-    store = layout.store_settings
+    store = layout.etcd_settings_file
     start = (sys.executable, "-P", "-m", "dray.cli.machine.store.start", str(store))
     etcd = Daemon("etcd", start, store, stop_timeout_s=10.0)
-    settings = layout.node_settings
+    settings = layout.node_settings_file
     api = Daemon(
         "docker-api",
         (*DRAY, "docker-api", "--config", str(settings)),
@@ -73,7 +73,7 @@ def daemons_of(layout: Layout) -> tuple[Daemon, ...]:
     )
     return (
         etcd,
-        _define_dray_daemon("scheduler", layout.scheduler_settings),
+        _define_dray_daemon("scheduler", layout.scheduler_settings_file),
         api,
         _define_dray_daemon("node", settings),
     )

@@ -9,11 +9,11 @@ from collections.abc import Callable
 from typing import Final
 
 from dray.errors import FailedPrecondition
-from dray.host.layout import Layout
-from dray.host.processes import take_lock
-from dray.host.supervision.control import listening, serve
-from dray.host.supervision.daemons import STOP_ORDER, daemons_of
-from dray.host.supervision.services import control_socket, has_systemd
+from dray.host.layout import HostLayout
+from dray.host.processes import try_lock_file
+from dray.host.supervision.control import open_control_socket, serve_control_requests
+from dray.host.supervision.daemons import DAEMON_STOP_ORDER, list_daemons
+from dray.host.supervision.services import control_socket_path, has_systemd
 from dray.host.supervision.supervisor import ProcessSupervisor
 
 __all__ = ["run_daemons"]
@@ -21,15 +21,15 @@ __all__ = ["run_daemons"]
 NOT_IN_CLUSTER_MESSAGE: Final = "this host is not in a cluster yet: `dray init` or `dray join`"
 
 
-async def run_daemons(layout: Layout, report: Callable[[str], None]) -> None:
+async def run_daemons(layout: HostLayout, report: Callable[[str], None]) -> None:
     """Run the configured daemons until cancelled, then stop them in order.
 
     Raises:
         FailedPrecondition: systemd or another `dray daemon` manages them.
     """
     lock = await asyncio.to_thread(_acquire_supervisor_lock, layout)
-    daemons = daemons_of(layout)
-    supervisor = ProcessSupervisor(daemons, layout.logs, report, random.Random())
+    daemons = list_daemons(layout)
+    supervisor = ProcessSupervisor(daemons, layout.log_directory, report, random.Random())
 
     async def handle_request(request: str) -> str:
         verb, _, name = request.partition(" ")
@@ -51,25 +51,28 @@ async def run_daemons(layout: Layout, report: Callable[[str], None]) -> None:
     if not await asyncio.to_thread(lambda: any(daemon.is_enabled() for daemon in daemons)):
         report(NOT_IN_CLUSTER_MESSAGE)
     try:
-        async with listening(control_socket(layout)) as server, asyncio.TaskGroup() as group:
+        async with (
+            open_control_socket(control_socket_path(layout)) as server,
+            asyncio.TaskGroup() as group,
+        ):
             group.create_task(supervisor.run_forever(), name="supervisor")
-            group.create_task(serve(server, handle_request), name="control")
+            group.create_task(serve_control_requests(server, handle_request), name="control")
     except ExceptionGroup as errors:
         raise errors.exceptions[0] from None
     finally:
-        await supervisor.stop_all(first=STOP_ORDER)
+        await supervisor.stop_all(first=DAEMON_STOP_ORDER)
         os.close(lock)
 
 
-def _acquire_supervisor_lock(layout: Layout) -> int:
+def _acquire_supervisor_lock(layout: HostLayout) -> int:
     """Check that nothing else manages the daemons; take the lock and return its descriptor."""
     if has_systemd(layout):
         raise FailedPrecondition(
             "systemd runs the daemons of this host", hint="systemctl status 'dray-*'"
         )
     try:
-        layout.logs.mkdir(parents=True, exist_ok=True, mode=0o700)
-        lock = take_lock(control_socket(layout).with_suffix(".lock"))
+        layout.log_directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        lock = try_lock_file(control_socket_path(layout).with_suffix(".lock"))
     except PermissionError as error:
         raise FailedPrecondition(
             f"{error.filename}: {error.strerror}", hint="run it as root"

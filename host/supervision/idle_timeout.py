@@ -15,7 +15,7 @@ from typing import Final
 
 __all__ = ["IdleTimeCounter", "IdleTimeout"]
 
-PROCESSES: Final = Path("/proc")
+PROC_DIRECTORY: Final = Path("/proc")
 _NANOSECONDS_PER_S: Final = 1e9
 
 
@@ -31,18 +31,18 @@ class IdleTimeCounter:
         """
         self._started_at_s = self._last_sample_at_s = now_s
         self._last_busy_total_s = busy_total_s
-        self.passed_s = 0.0
-        self.waited_s = 0.0
+        self.elapsed_s = 0.0
+        self.idle_s = 0.0
 
-    def note(self, now_s: float, busy_total_s: float) -> None:
+    def add_sample(self, now_s: float, busy_total_s: float) -> None:
         """Add a sample. The total may shrink, because exited processes drop out of it."""
         passed_s, busy_s = (
             now_s - self._last_sample_at_s,
             max(0.0, busy_total_s - self._last_busy_total_s),
         )
-        self.waited_s += max(0.0, passed_s - busy_s)
+        self.idle_s += max(0.0, passed_s - busy_s)
         self._last_sample_at_s, self._last_busy_total_s = now_s, busy_total_s
-        self.passed_s = now_s - self._started_at_s
+        self.elapsed_s = now_s - self._started_at_s
 
 
 class IdleTimeout:
@@ -57,18 +57,18 @@ class IdleTimeout:
         """
         self._timeout_s = timeout_s
         self._list_process_ids = process_ids
-        self.waits = IdleTimeCounter(time.monotonic(), 0.0)
+        self.counter = IdleTimeCounter(time.monotonic(), 0.0)
 
-    async def is_over(self) -> bool:
+    async def has_expired(self) -> bool:
         """Return whether the processes have been idle for too long."""
         busy_total_s = await asyncio.to_thread(_total_busy_time_s, tuple(self._list_process_ids()))
-        self.waits.note(time.monotonic(), busy_total_s)
-        return self.waits.waited_s >= self._timeout_s
+        self.counter.add_sample(time.monotonic(), busy_total_s)
+        return self.counter.idle_s >= self._timeout_s
 
 
 def _total_busy_time_s(process_ids: tuple[int, ...]) -> float:
     """Return the total time that the processes' threads were running or runnable."""
-    files = (file for pid in process_ids for file in PROCESSES.glob(f"{pid}/task/*/schedstat"))
+    files = (file for pid in process_ids for file in PROC_DIRECTORY.glob(f"{pid}/task/*/schedstat"))
     return sum(map(_read_thread_busy_time_s, files))
 
 

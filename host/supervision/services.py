@@ -11,35 +11,35 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from dray.errors import FailedPrecondition
-from dray.host.core.units import STATE_PROPERTIES, is_unit_running, unit_text
-from dray.host.layout import Layout
-from dray.host.supervision.control import ask
-from dray.host.supervision.daemons import Daemon, daemons_of
+from dray.host.core.units import UNIT_STATE_PROPERTIES, is_unit_running, render_unit_file
+from dray.host.layout import HostLayout
+from dray.host.supervision.control import send_control_request
+from dray.host.supervision.daemons import Daemon, list_daemons
 
 __all__ = [
-    "ForegroundServices",
-    "Services",
-    "Systemd",
-    "control_socket",
-    "detect_services",
-    "has_custom_api_unit",
+    "ForegroundServiceManager",
+    "ServiceManager",
+    "SystemdServiceManager",
+    "control_socket_path",
+    "detect_service_manager",
+    "has_custom_docker_api_unit",
     "has_systemd",
 ]
 
-LOG_LINES_SHOWN: Final = 15
+JOURNAL_TAIL_LINES: Final = 15
 COMMAND_TIMEOUT_S: Final = 300.0  # a daemon may take 90 s to stop, the node even longer
-EXIT_NOT_LOADED: Final = 5  # exit status of `systemctl stop` for an unknown unit
+UNIT_NOT_LOADED_EXIT_CODE: Final = 5  # exit status of `systemctl stop` for an unknown unit
 # A unit's boot dependencies are met by the time a user types a command. systemd would still wait
 # for them, on some hosts for two minutes, such as for an unplugged network card.
-IGNORE_DEPENDENCIES: Final = "--job-mode=ignore-dependencies"
+IGNORE_DEPENDENCIES_FLAG: Final = "--job-mode=ignore-dependencies"
 FIRST_SOCKET_FD: Final = 3  # the first descriptor that systemd passes: `sd_listen_fds`
-PACKAGED_UNITS: Final = Path(__file__).parents[1] / "units"
+PACKAGED_UNITS_DIRECTORY: Final = Path(__file__).parents[1] / "units"
 # `dray daemon` keeps running through an upgrade. An older release exits, with all its daemons, when
 # it is asked to start one that it does not know.
 _DAEMONS_OF_ALL_RELEASES: Final = frozenset({"etcd", "scheduler", "node"})
 
 
-class Services(Protocol):
+class ServiceManager(Protocol):
     """Controls this host's daemons: "etcd", "scheduler", "docker-api" and "node"."""
 
     async def start(self, name: str) -> None:
@@ -51,15 +51,15 @@ class Services(Protocol):
     async def restart(self, name: str) -> None:
         """Restart a daemon."""
 
-    async def failure(self, name: str) -> str:
+    async def describe_failure(self, name: str) -> str:
         """Return the last lines of a daemon's log, for an error message; empty if it runs."""
 
 
-Call = Callable[..., Awaitable[tuple[int, str]]]
+CommandRunner = Callable[..., Awaitable[tuple[int, str]]]
 """Runs a command; returns its exit status and output, errors included."""
 
 
-async def _call(*command: str) -> tuple[int, str]:
+async def _run_command(*command: str) -> tuple[int, str]:
     process = await asyncio.create_subprocess_exec(
         *command,
         stdin=asyncio.subprocess.DEVNULL,
@@ -76,14 +76,14 @@ async def _call(*command: str) -> tuple[int, str]:
     return process.returncode or 0, output.decode(errors="replace").strip()
 
 
-class Systemd:
+class SystemdServiceManager:
     """The daemons as units of systemd."""
 
-    def __init__(self, layout: Layout, call: Call = _call) -> None:
+    def __init__(self, layout: HostLayout, call: CommandRunner = _run_command) -> None:
         """Use `call` to run systemd's commands."""
         self._unit_directory = layout.root / "etc/systemd/system"
-        self._daemons_by_name = {daemon.name: daemon for daemon in daemons_of(layout)}
-        self._call = call
+        self._daemons_by_name = {daemon.name: daemon for daemon in list_daemons(layout)}
+        self._run_command = call
 
     async def start(self, name: str) -> None:
         """Install, enable and start a unit.
@@ -93,7 +93,7 @@ class Systemd:
                 written a unit of that name.
         """
         if name == "docker-api" and await asyncio.to_thread(
-            has_custom_api_unit, self._unit_directory
+            has_custom_docker_api_unit, self._unit_directory
         ):
             raise FailedPrecondition(
                 f"{self._unit_directory / _service_unit_name(name)} was not written by dray and "
@@ -105,7 +105,7 @@ class Systemd:
         first, *_ = self._list_unit_names(name)
         await self._run_systemctl("daemon-reload")
         await self._run_systemctl("enable", first)
-        await self._run_systemctl("start", IGNORE_DEPENDENCIES, first)
+        await self._run_systemctl("start", IGNORE_DEPENDENCIES_FLAG, first)
 
     async def stop(self, name: str) -> None:
         """Stop, disable and remove a unit.
@@ -114,11 +114,11 @@ class Systemd:
             FailedPrecondition: systemd refuses.
         """
         if name == "docker-api" and await asyncio.to_thread(
-            has_custom_api_unit, self._unit_directory
+            has_custom_docker_api_unit, self._unit_directory
         ):
             return
         units = self._list_unit_names(name)
-        await self._run_systemctl("stop", *units, allowed_status=EXIT_NOT_LOADED)
+        await self._run_systemctl("stop", *units, allowed_status=UNIT_NOT_LOADED_EXIT_CODE)
         files = [self._unit_directory / unit for unit in units]
         if await asyncio.to_thread(files[0].exists):
             await self._run_systemctl("disable", units[0])
@@ -132,23 +132,23 @@ class Systemd:
         Raises:
             FailedPrecondition: systemd refuses.
         """
-        await self._run_systemctl("restart", IGNORE_DEPENDENCIES, _service_unit_name(name))
+        await self._run_systemctl("restart", IGNORE_DEPENDENCIES_FLAG, _service_unit_name(name))
 
-    async def failure(self, name: str) -> str:
+    async def describe_failure(self, name: str) -> str:
         """Return the end of a unit's journal; an empty text if the unit runs."""
-        properties = ",".join(STATE_PROPERTIES)
-        _, state = await self._call(
+        properties = ",".join(UNIT_STATE_PROPERTIES)
+        _, state = await self._run_command(
             "systemctl", "show", f"--property={properties}", _service_unit_name(name)
         )
         if is_unit_running(state, time.monotonic()):
             return ""
-        options = ("--quiet", "--no-pager", "--output=cat", f"--lines={LOG_LINES_SHOWN}")
+        options = ("--quiet", "--no-pager", "--output=cat", f"--lines={JOURNAL_TAIL_LINES}")
         # The daemon's own output; else systemd's messages, such as a failure to execute it.
         for selector in (
             f"_SYSTEMD_UNIT={_service_unit_name(name)}",
             f"--unit={_service_unit_name(name)}",
         ):
-            _, lines = await self._call("journalctl", *options, selector)
+            _, lines = await self._run_command("journalctl", *options, selector)
             if lines:
                 return lines
         return f"{_service_unit_name(name)} is not running, and its log is empty"
@@ -171,68 +171,72 @@ class Systemd:
         if sockets:
             numbers = range(FIRST_SOCKET_FD, FIRST_SOCKET_FD + len(daemon.activation_sockets))
             command = (*command, "--listeners", ",".join(map(str, numbers)))
-        (packaged,) = PACKAGED_UNITS.rglob(name)
+        (packaged,) = PACKAGED_UNITS_DIRECTORY.rglob(name)
         (self._unit_directory / name).write_text(
-            unit_text(packaged.read_text("utf-8"), command), "utf-8"
+            render_unit_file(packaged.read_text("utf-8"), command), "utf-8"
         )
         for socket_unit in sockets:
-            (packaged,) = PACKAGED_UNITS.rglob(socket_unit)
+            (packaged,) = PACKAGED_UNITS_DIRECTORY.rglob(socket_unit)
             (self._unit_directory / socket_unit).write_text(packaged.read_text("utf-8"), "utf-8")
 
     async def _run_systemctl(self, *words: str, allowed_status: int = 0) -> None:
-        status, output = await self._call("systemctl", "--quiet", *words)
+        status, output = await self._run_command("systemctl", "--quiet", *words)
         if status not in (0, allowed_status):
             raise FailedPrecondition(f"systemctl {' '.join(words)}: {output}")
 
 
-class ForegroundServices:
+class ForegroundServiceManager:
     """Controls the daemons through `dray daemon`, on a host without systemd.
 
     The settings files determine which daemons a host has, so no other state is kept.
     """
 
-    def __init__(self, layout: Layout) -> None:
+    def __init__(self, layout: HostLayout) -> None:
         """Use the host's control socket."""
-        self._socket = control_socket(layout)
+        self._control_socket_path = control_socket_path(layout)
 
     async def is_supervisor_running(self) -> bool:
         """Return whether `dray daemon` runs on this host now."""
-        return await ask(self._socket, "") is not None
+        return await send_control_request(self._control_socket_path, "") is not None
 
     async def start(self, name: str) -> None:
         """Let `dray daemon` start a daemon now; without it, or for an unknown one, do nothing."""
         if await self._supervisor_knows_daemon(name):
-            await ask(self._socket, f"start {name}")
+            await send_control_request(self._control_socket_path, f"start {name}")
 
     async def stop(self, name: str) -> None:
         """Stop a daemon until it is started again, or its settings are recreated."""
-        await ask(self._socket, f"stop {name}")
+        await send_control_request(self._control_socket_path, f"stop {name}")
 
     async def restart(self, name: str) -> None:
         """Restart a daemon, if `dray daemon` knows it."""
         if await self._supervisor_knows_daemon(name):
-            await ask(self._socket, f"restart {name}")
+            await send_control_request(self._control_socket_path, f"restart {name}")
 
-    async def failure(self, name: str) -> str:
+    async def describe_failure(self, name: str) -> str:
         """Return the end of a daemon's log; an empty text if it runs."""
-        response = await ask(self._socket, f"failure {name}")
+        response = await send_control_request(self._control_socket_path, f"failure {name}")
         return "nothing starts it on this host: run `dray daemon`" if response is None else response
 
     async def _supervisor_knows_daemon(self, name: str) -> bool:
-        return name in _DAEMONS_OF_ALL_RELEASES or bool(await ask(self._socket, f"has {name}"))
+        return name in _DAEMONS_OF_ALL_RELEASES or bool(
+            await send_control_request(self._control_socket_path, f"has {name}")
+        )
 
 
-def detect_services(layout: Layout) -> Services:
+def detect_service_manager(layout: HostLayout) -> ServiceManager:
     """Return systemd's units where systemd is the init system, else what `dray daemon` runs."""
-    return Systemd(layout) if has_systemd(layout) else ForegroundServices(layout)
+    return (
+        SystemdServiceManager(layout) if has_systemd(layout) else ForegroundServiceManager(layout)
+    )
 
 
-def has_systemd(layout: Layout) -> bool:
+def has_systemd(layout: HostLayout) -> bool:
     """Return whether systemd is the init system."""
     return (layout.root / "run/systemd/system").is_dir()
 
 
-def has_custom_api_unit(units: Path) -> bool:
+def has_custom_docker_api_unit(units: Path) -> bool:
     """Return whether the Docker API's unit was written by hand, as an older manual advised.
 
     Such a unit serves a socket that the user's containers have mounted.
@@ -244,7 +248,7 @@ def has_custom_api_unit(units: Path) -> bool:
     return file.is_file() and "--listeners" not in file.read_text("utf-8", "replace")
 
 
-def control_socket(layout: Layout) -> Path:
+def control_socket_path(layout: HostLayout) -> Path:
     """Return where `dray daemon` listens to other commands."""
     return layout.root / "run/dray-run.sock"
 

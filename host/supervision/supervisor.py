@@ -19,8 +19,8 @@ from typing import Final
 
 from dray.docker_api.listening import listen_on_unix_socket
 from dray.errors import FailedPrecondition
-from dray.host.core.units import is_stable
-from dray.host.processes import last_lines, start_process, stop_process, trim_log
+from dray.host.core.units import is_process_stable
+from dray.host.processes import read_log_tail, rotate_oversized_log, start_process, stop_process
 from dray.host.supervision.daemons import Program
 from dray.host.supervision.idle_timeout import IdleTimeout
 from dray.retry import Backoff
@@ -165,9 +165,9 @@ class ProcessSupervisor:
             return ""
         if state is not None and state.process_id is not None:
             uptime_s = asyncio.get_running_loop().time() - state.started_at_s
-            if is_stable(state.restart_count, uptime_s):
+            if is_process_stable(state.restart_count, uptime_s):
                 return ""
-        lines = await asyncio.to_thread(last_lines, self._log_path(name))
+        lines = await asyncio.to_thread(read_log_tail, self._log_path(name))
         return "\n".join(lines) or f"{name} is not running, and its log is empty"
 
     def create_idle_timeout(self, timeout_s: float, *other_process_ids: int) -> IdleTimeout:
@@ -188,7 +188,7 @@ class ProcessSupervisor:
 
     def _trim_logs_and_list_enabled(self) -> set[str]:
         for name in self._programs_by_name:
-            trim_log(self._log_path(name))
+            rotate_oversized_log(self._log_path(name))
         return {name for name, program in self._programs_by_name.items() if program.is_enabled()}
 
     def _make_log_directory(self) -> None:
@@ -306,22 +306,22 @@ class ProcessSupervisor:
             await asyncio.sleep(READINESS_POLL_INTERVAL_S)
             if process.returncode is not None:
                 await self._give_up_with_log_tail(name, f"exited with status {process.returncode}")
-            if await timeout.is_over():
+            if await timeout.has_expired():
                 problem = f"is still not ready after {program.ready_timeout_s:.0f} s"
                 await self._give_up_with_log_tail(name, problem)
-            if (elapsed_s := timeout.waits.passed_s) >= report_at_s:
+            if (elapsed_s := timeout.counter.elapsed_s) >= report_at_s:
                 report_at_s += PROGRESS_INTERVAL_S
                 suffix = await self._quote_last_log_line(name)
                 self._report(f"{name:<10} is still starting after {elapsed_s:.0f} s{suffix}")
         self._states_by_name[name].has_been_ready = True
 
     async def _quote_last_log_line(self, name: str) -> str:
-        lines = await asyncio.to_thread(last_lines, self._log_path(name))
+        lines = await asyncio.to_thread(read_log_tail, self._log_path(name))
         return f"; its last output: {lines[-1][:LAST_LINE_CHARS_MAX]}" if lines else ""
 
     async def _give_up_with_log_tail(self, name: str, problem: str) -> None:
         path = self._log_path(name)
-        lines = await asyncio.to_thread(last_lines, path)
+        lines = await asyncio.to_thread(read_log_tail, path)
         log_tail = "".join(f"\n  {line}" for line in lines)
         suffix = f"; the end of {path}:{log_tail}" if lines else f", and its log {path} is empty"
         await self._give_up(FailedPrecondition(f"{name} {problem}{suffix}"))

@@ -24,49 +24,53 @@ from dray.model import (
 from dray.names import ClusterId, NodeId, TaskId, job_of_run
 from dray.node.agent.core.adoption import (
     adopt_task,
-    foreign_reason,
-    is_newer,
-    newest_containers,
+    explain_foreign_container,
+    find_newest_containers,
+    is_from_later_attempt,
     rebase_monotonic_times,
 )
 from dray.node.agent.core.assignment import (
     AssignedTasks,
     AssignmentContext,
     RejectedAssignment,
-    accept,
     diff_assignment,
     drop_unrelated_jobs,
     find_unmet_dependency,
+    validate_assignment,
 )
 from dray.node.agent.core.container_request import AttemptSpec, make_placeholder_attempt
 from dray.node.agent.core.image_retries import has_new_image_source
-from dray.node.agent.core.publication import is_restarting_soon, is_served, service_facts
+from dray.node.agent.core.published_endpoints import (
+    build_service_facts,
+    has_endpoint,
+    is_restarting_soon,
+)
 from dray.node.agent.core.task import (
-    ContainerEnded,
-    Event,
+    ContainerExited,
+    DesiredStateChanged,
     HealthObserved,
     ImageSourceChanged,
+    TaskEvent,
     TaskState,
-    Wanted,
-    end_reason,
+    format_exit_reason,
 )
-from dray.node.agent.disk.data_directory import Disk
+from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.disk.job_logs import JobLogStore
 from dray.node.agent.logs import LogReaderCounts
-from dray.node.agent.scale_to_zero import ScaleToZero
-from dray.node.agent.shutdown import end_all
-from dray.node.agent.singletons import NoGuard, SingletonGuard, Singletons
-from dray.node.agent.tasks.contents import ContentFiles
+from dray.node.agent.scale_to_zero import ScaleToZeroController
+from dray.node.agent.shutdown import stop_all_containers
+from dray.node.agent.singletons import NullGuard, SingletonGuard, SingletonLeaseManager
+from dray.node.agent.tasks.contents import ContentFileStore
 from dray.node.agent.tasks.docker_sockets import DockerSockets
-from dray.node.agent.tasks.engine_outage import EngineOutage
-from dray.node.agent.tasks.images import PeerImage
-from dray.node.agent.tasks.platforms import Platforms, read_emulated
+from dray.node.agent.tasks.engine_outage import EngineOutageMonitor
+from dray.node.agent.tasks.images import PeerImageFetcher
+from dray.node.agent.tasks.platforms import PlatformChecker, read_emulated_architectures
 from dray.node.agent.tasks.task_runner import TaskRunner
-from dray.node.agent.tasks.task_steps import Steps
-from dray.node.agent.tasks.task_table import Signal, TaskTable
-from dray.node.agent.volume_removal import VolumeRemovals
-from dray.node.core.usable_endpoints import has_ready
-from dray.node.dns.core.resolver import TTL_S
+from dray.node.agent.tasks.task_steps import TaskStepExecutor
+from dray.node.agent.tasks.task_table import ChangeSignal, TaskTable
+from dray.node.agent.volume_removal import VolumeRemover
+from dray.node.core.usable_endpoints import has_ready_endpoint
+from dray.node.dns.core.resolver import RECORD_TTL_S
 from dray.node.interfaces import Discovery, NodeNetwork
 from dray.node.runtime.interface import (
     Container,
@@ -77,15 +81,17 @@ from dray.node.runtime.interface import (
     RuntimeEventKind,
 )
 
-__all__ = ["ADOPTION_WAIT_S", "Agent", "AgentParts", "AgentSettings"]
+__all__ = ["ADOPTION_WAIT_S", "Agent", "AgentDependencies", "AgentSettings"]
 
 ADOPTION_WAIT_S: Final = 3.0  # for the engine, before a new daemon publishes its stored tasks
-RESYNC_EVERY_S: Final = 30.0  # the engine's list is compared with ours: an event may be lost
-ENGINE_RETRY_S: Final = 0.5
-END_TOLD_S: Final = 0.5  # how long an exit stays reported, so that no scheduling round misses it
+RESYNC_INTERVAL_S: Final = 30.0  # the engine's list is compared with ours: an event may be lost
+ENGINE_RETRY_INTERVAL_S: Final = 0.5
+EXIT_REPORT_HOLD_S: Final = (
+    0.5  # how long an exit stays reported, so that no scheduling round misses it
+)
 # How long clients go on using an endpoint after all name servers and VIP tables have dropped it:
 # the TTL of their cached answers, and connections that are being made meanwhile.
-_CLIENT_DNS_CACHE_S: Final = TTL_S + 0.5
+_CLIENT_DNS_CACHE_S: Final = RECORD_TTL_S + 0.5
 _PUBLISH_DEBOUNCE_S: Final = 0.01
 _CACHED_SPECS_MAX: Final = 2_000  # revisions of services that are kept from one stream
 _T = TypeVar("_T")
@@ -110,31 +116,31 @@ class AgentSettings:
 
 
 @dataclass(frozen=True, slots=True)
-class AgentParts:
+class AgentDependencies:
     """The adapters through which the agent acts."""
 
-    disk: Disk
+    disk: DataDirectory
     runtime: Runtime
     network: NodeNetwork
     discovery: Discovery
-    contents: ContentFiles
+    content_files: ContentFileStore
     clock: Clock
     log: Logger
-    emulated: Callable[[], frozenset[str] | None] = read_emulated
+    read_emulated_architectures: Callable[[], frozenset[str] | None] = read_emulated_architectures
     """Returns the architectures that the kernel emulates, None if it does not say; blocks."""
     docker_sockets: DockerSockets | None = None
     """None: containers get the engine's own."""
-    guard: SingletonGuard = field(default_factory=NoGuard)
-    peer_image: PeerImage | None = None
+    singleton_guard: SingletonGuard = field(default_factory=NullGuard)
+    fetch_peer_image: PeerImageFetcher | None = None
     """None: no image is copied from other nodes."""
     wait_for_dns: Callable[[], Awaitable[None]] | None = None
     """Returns once the node's DNS server can answer a new task; None: it always can."""
 
 
 class Agent:
-    """Runs all tasks of one node. Call `load` first, then `run`; the session calls the rest."""
+    """Runs all tasks of one node. Call `load_stored_state` first, then `run`; the session calls the rest."""
 
-    def __init__(self, settings: AgentSettings, parts: AgentParts) -> None:
+    def __init__(self, settings: AgentSettings, parts: AgentDependencies) -> None:
         """Make an agent without tasks."""
         self._settings = settings
         self._parts = parts
@@ -142,29 +148,33 @@ class Agent:
         self.tasks = TaskTable(parts.clock, parts.log, parts.disk.write_tasks)
         self.assigned: AssignedTasks | None = None
         self.cluster_id: ClusterId | None = None
-        self.pulls: dict[str, PullProgress] = {}
-        self.volumes_changed = Signal()
-        self.removals = VolumeRemovals(
-            parts.runtime, self.tasks, parts.log, self.volumes_changed.send
+        self.pull_progress_by_image: dict[str, PullProgress] = {}
+        self.volumes_changed = ChangeSignal()
+        self.volume_remover = VolumeRemover(
+            parts.runtime, self.tasks, parts.log, self.volumes_changed.notify
         )
-        self.directory = parts.disk.folder
-        self.followed = LogReaderCounts()
-        self.outputs = JobLogStore(parts.disk.folder / "outputs", parts.runtime)
-        self._steps = Steps(
+        self.data_directory = parts.disk.path
+        self.log_reader_counts = LogReaderCounts()
+        self.job_logs = JobLogStore(parts.disk.path / "outputs", parts.runtime)
+        self._steps = TaskStepExecutor(
             parts.runtime,
             parts.network,
-            parts.contents,
+            parts.content_files,
             self,
             parts.clock,
-            self.volumes_changed.send,
-            self.followed.read_out,
-            Platforms(parts.runtime, parts.emulated),
+            self.volumes_changed.notify,
+            self.log_reader_counts.wait_until_drained,
+            PlatformChecker(parts.runtime, parts.read_emulated_architectures),
             parts.docker_sockets,
             self._retain_job_log,
-            parts.peer_image,
+            parts.fetch_peer_image,
         )
-        self.singletons = Singletons(self.tasks, parts.guard, self.work, parts.clock, parts.log)
-        self._outage_monitor = EngineOutage(self.tasks, parts.runtime, parts.clock, self._wake)
+        self.singletons = SingletonLeaseManager(
+            self.tasks, parts.singleton_guard, self.get_attempt_spec, parts.clock, parts.log
+        )
+        self._outage_monitor = EngineOutageMonitor(
+            self.tasks, parts.runtime, parts.clock, self._wake_runner
+        )
         self._cached_specs: dict[tuple[ServiceKey, int], TaskSpecEntry] = {}
         self._runners: dict[TaskId, TaskRunner] = {}
         self._task_group: asyncio.TaskGroup | None = None
@@ -175,17 +185,17 @@ class Agent:
         self._published_facts: dict[ServiceKey, object] = {}
         self._published_assignment: AssignedTasks | None = None
         self._published_states: tuple[TaskState, ...] = ()
-        self.has_published = asyncio.Event()
+        self.endpoints_published = asyncio.Event()
         self._has_adopted_containers = False
         self._has_host_rebooted = False
         self._is_shutting_down = False
-        self._cluster_joined = Signal()
+        self._cluster_joined = ChangeSignal()
         self._assignment_confirmed = asyncio.Event()
         self._may_start_from_disk = asyncio.Event()
 
     # ---- stored state ----------------------------------------------------------------------------
 
-    async def load(self) -> None:
+    async def load_stored_state(self) -> None:
         """Read the tasks and the assignment that the previous daemon stored; called once, first.
 
         Raises:
@@ -193,39 +203,39 @@ class Agent:
         """
         disk = self._parts.disk
         stored = await asyncio.to_thread(disk.read_tasks)
-        boot_id = await asyncio.to_thread(disk.boot_id)
+        boot_id = await asyncio.to_thread(disk.read_boot_id)
         self._has_host_rebooted = bool(stored.boot_id) and stored.boot_id != boot_id
         self.assigned = await asyncio.to_thread(disk.read_assignment)
         if self.assigned is not None:
             self.cluster_id = self.assigned.assignment.cluster_id
-            self.tasks.set_rules(self.assigned)
+            self.tasks.set_restart_rules(self.assigned)
         self.tasks.load(stored.states, stored.orphans, boot_id)
         if self._has_host_rebooted:
-            self._outage_monitor.note_reboot()
-        await self.singletons.load()
-        for problem in disk.take_problems():
+            self._outage_monitor.record_reboot()
+        await self.singletons.load_stored_leases()
+        for problem in disk.pop_decode_errors():
             self._parts.log.warning("unreadable file quarantined", error=problem)
 
-    def join(self, cluster_id: ClusterId) -> None:
+    def set_cluster_id(self, cluster_id: ClusterId) -> None:
         """Set the cluster that the node belongs to."""
         assert self.cluster_id in (None, cluster_id), (self.cluster_id, cluster_id)
         self.cluster_id = cluster_id
-        self._cluster_joined.send()
+        self._cluster_joined.notify()
 
     # ---- assignments from the leader -------------------------------------------------------------
 
-    def new_stream(self) -> None:
+    def clear_cached_specs(self) -> None:
         """Forget the specs that the previous stream carried."""
         self._cached_specs.clear()
 
-    def hold_specs(self, entries: Iterable[TaskSpecEntry]) -> None:
+    def cache_specs(self, entries: Iterable[TaskSpecEntry]) -> None:
         """Keep specs of this stream: the leader sends each only once on a stream."""
         for entry in entries:
             self._cached_specs[(entry.service, entry.service_revision)] = entry
         while len(self._cached_specs) > _CACHED_SPECS_MAX:  # the next stream sends the oldest again
             del self._cached_specs[next(iter(self._cached_specs))]
 
-    async def take(
+    async def apply_assignment(
         self, assignment: Assignment, projects: Iterable[ProjectParts]
     ) -> RejectedAssignment | None:
         """Store and apply an assignment; return why it was refused, or None.
@@ -237,8 +247,8 @@ class Agent:
         context = AssignmentContext(
             cluster_id, self._settings.node_id, self.assigned, tuple(self._cached_specs.values())
         )
-        result = accept(context, assignment, projects)
-        self.hold_specs(assignment.specs)
+        result = validate_assignment(context, assignment, projects)
+        self.cache_specs(assignment.specs)
         if isinstance(result, RejectedAssignment):
             return result
         await self._store_and_apply_assignment(result)
@@ -247,41 +257,41 @@ class Agent:
 
     async def _store_and_apply_assignment(self, assigned: AssignedTasks) -> None:
         before = self.assigned
-        self.tasks.set_rules(assigned)
-        change = diff_assignment(assigned, before, self.tasks.states, self.tasks.orphans)
-        if frozenset(change.orphans) != self.tasks.orphans:
-            self.tasks.orphans = frozenset(change.orphans)
-            self.tasks.changed.send()
+        self.tasks.set_restart_rules(assigned)
+        change = diff_assignment(assigned, before, self.tasks.states, self.tasks.orphan_ids)
+        if frozenset(change.orphans) != self.tasks.orphan_ids:
+            self.tasks.orphan_ids = frozenset(change.orphans)
+            self.tasks.changed.notify()
             await (
-                self.tasks.wait_flushed()
+                self.tasks.flush()
             )  # before the assignment is written, which would stop them otherwise
         if before != assigned:
             await asyncio.to_thread(self._parts.disk.write_assignment, assigned)
         self.assigned = assigned
         # Again: adoption may have found unknown containers meanwhile.
-        change = diff_assignment(assigned, before, self.tasks.states, self.tasks.orphans)
-        self.tasks.orphans = frozenset(change.orphans)
-        for task in change.start:
+        change = diff_assignment(assigned, before, self.tasks.states, self.tasks.orphan_ids)
+        self.tasks.orphan_ids = frozenset(change.orphans)
+        for task in change.to_start:
             self.tasks.add(TaskState(task.task_id, task.slot, since_unix_s=self._clock.unix_s()))
             self._start_runner(task.task_id)
-        for task_id in change.stop:
+        for task_id in change.to_stop:
             if task_id in self.tasks.states:
-                self.tasks.apply(task_id, Wanted(False))
-        for task_id in (*change.stop, *change.forget):
-            self._wake(task_id)
-        for task_id in change.keep:
+                self.tasks.apply_event(task_id, DesiredStateChanged(False))
+        for task_id in (*change.to_stop, *change.to_forget):
+            self._wake_runner(task_id)
+        for task_id in change.to_keep:
             state = self.tasks.states[task_id]
             if state.health is Health.UNHEALTHY:  # a new restart rule may end it
-                self.tasks.apply(
+                self.tasks.apply_event(
                     task_id, HealthObserved(state.health, state.reason.partition(": ")[2])
                 )
-                self._wake(task_id)
+                self._wake_runner(task_id)
             elif state.state is AttemptState.REJECTED and has_new_image_source(
                 before, assigned, task_id
             ):
-                self.tasks.apply(task_id, ImageSourceChanged())
-                self._wake(task_id)
-        self.tasks.changed.send()
+                self.tasks.apply_event(task_id, ImageSourceChanged())
+                self._wake_runner(task_id)
+        self.tasks.changed.notify()
 
     def _mark_assignment_confirmed(self) -> None:
         self._assignment_confirmed.set()
@@ -289,13 +299,13 @@ class Agent:
 
     async def remove_orphans(self, task_ids: Iterable[TaskId]) -> None:
         """Stop and remove orphans whose loss an operator has accepted; others are kept."""
-        accepted = self.tasks.orphans & frozenset(task_ids)
-        self.tasks.orphans -= accepted
+        accepted = self.tasks.orphan_ids & frozenset(task_ids)
+        self.tasks.orphan_ids -= accepted
         for task_id in accepted:
-            self.tasks.apply(task_id, Wanted(False))
-            self._wake(task_id)
+            self.tasks.apply_event(task_id, DesiredStateChanged(False))
+            self._wake_runner(task_id)
 
-    async def end_all(self) -> None:
+    async def stop_all_containers(self) -> None:
         """Stop all containers gracefully for a host shutdown; they start again after the boot.
 
         Call it while `run` runs. No attempt begins afterwards.
@@ -304,19 +314,21 @@ class Agent:
             DrayError: Some do not stop, or the state cannot be written to the disk.
         """
         self._is_shutting_down = True
-        await end_all(self.tasks, lambda state: self.work(state).entry, self._wake)
+        await stop_all_containers(
+            self.tasks, lambda state: self.get_attempt_spec(state).spec_entry, self._wake_runner
+        )
 
     # ---- called by the runners of tasks ----------------------------------------------------------
 
-    def work(self, state: TaskState) -> AttemptSpec:
+    def get_attempt_spec(self, state: TaskState) -> AttemptSpec:
         """Return the spec of a task's newest attempt."""
         assert self.cluster_id is not None
         name, node_id = self._settings.node_name, self._settings.node_id
         if self.assigned is not None:
             task = self.assigned.tasks.get(state.task_id)
             if task is not None:
-                parts = self.assigned.parts(task.slot.project)
-                entry = self.assigned.entry(task)
+                parts = self.assigned.get_project_parts(task.slot.project)
+                entry = self.assigned.get_spec_entry(task)
                 version = self.assigned.assignment.version
                 return AttemptSpec(
                     self.cluster_id, name, task, entry, parts, state.attempt, node_id, version
@@ -325,93 +337,95 @@ class Agent:
             self.cluster_id, name, state.task_id, state.slot, state.attempt
         )
 
-    def is_listed(self, task_id: TaskId) -> bool:
+    def is_assigned(self, task_id: TaskId) -> bool:
         """Return whether a task is assigned to the node."""
         return self.assigned is None or task_id in self.assigned.tasks
 
-    async def may_start(self, task_id: TaskId) -> None:
+    async def wait_until_startable(self, task_id: TaskId) -> None:
         """Wait until an attempt of a task may start; its reason says what it is waiting for."""
         while self.assigned is None or task_id not in self.assigned.tasks:
-            number = self.tasks.changed.number
-            self.tasks.note(task_id, "waits for the configuration of its service")
+            number = self.tasks.changed.version
+            self.tasks.set_wait_reason(task_id, "waits for the configuration of its service")
             await self.tasks.changed.wait(number)
-        entry = self.work(self.tasks.states[task_id]).entry
+        entry = self.get_attempt_spec(self.tasks.states[task_id]).spec_entry
         needs_leader = entry.is_job or entry.singleton
         gate = self._assignment_confirmed if needs_leader else self._may_start_from_disk
         if not gate.is_set():
             timeout_text = "" if needs_leader else f" up to {self._settings.restart_wait_s:g} s"
-            self.tasks.note(task_id, f"waits{timeout_text} for the leader")
+            self.tasks.set_wait_reason(task_id, f"waits{timeout_text} for the leader")
             await gate.wait()
         if entry.singleton:
-            await self.singletons.may_start(self.tasks.states[task_id])
+            await self.singletons.wait_for_lease(self.tasks.states[task_id])
         state = self.tasks.states[task_id]
-        dependencies = drop_unrelated_jobs(entry.depends_on, state, self.tasks.by_service())
+        dependencies = drop_unrelated_jobs(entry.depends_on, state, self.tasks.group_by_service())
         while True:
-            number = self.tasks.changed.number
+            number = self.tasks.changed.version
             reason = find_unmet_dependency(
-                dependencies, state.slot.project, self.tasks.by_service()
+                dependencies, state.slot.project, self.tasks.group_by_service()
             )
             if self._is_shutting_down:
                 reason = "waits for the node to reboot"
             if not reason:
                 return
-            self.tasks.note(task_id, reason)
+            self.tasks.set_wait_reason(task_id, reason)
             await self.tasks.changed.wait(number)
 
     async def _retain_job_log(self, work: AttemptSpec, container_id: str) -> None:
         """Retain the log of a job's container."""
         slot, task_id = work.task.slot, work.task.task_id
-        if self.tasks.rules(task_id).is_job or job_of_run(slot.service):
-            await self.outputs.keep(slot, task_id, work.attempt, container_id)
+        if self.tasks.get_restart_rules(task_id).is_job or job_of_run(slot.service):
+            await self.job_logs.save_log(slot, task_id, work.attempt, container_id)
 
-    def progress(self, reference: str, progress: PullProgress | None) -> None:
+    def set_pull_progress(self, reference: str, progress: PullProgress | None) -> None:
         """Record the progress of an image's pull; None: it is over."""
         if progress is None:
-            self.pulls.pop(reference, None)
+            self.pull_progress_by_image.pop(reference, None)
         else:
-            self.pulls[reference] = progress
+            self.pull_progress_by_image[reference] = progress
 
-    def attempt_ended(self, state: TaskState, event: Event | None = None) -> None:
+    def on_attempt_ended(self, state: TaskState, event: TaskEvent | None = None) -> None:
         """Determine and report why an attempt ended, while the next one starts."""
-        self.tasks.hold(state)
+        self.tasks.freeze_report(state)
         if self._task_group is not None:
             self._task_group.create_task(
                 self._report_exit(state, event), name=f"end of {state.task_id}"
             )
 
-    async def _report_exit(self, state: TaskState, event: Event | None) -> None:
+    async def _report_exit(self, state: TaskState, event: TaskEvent | None) -> None:
         reason = state.reason
-        if isinstance(event, ContainerEnded):
-            reason = end_reason(await self._steps.explained(state.container_id, event))
+        if isinstance(event, ContainerExited):
+            reason = format_exit_reason(await self._steps.add_exit_cause(state.container_id, event))
         self.tasks.report_exit(state, reason)
-        await self._clock.sleep(END_TOLD_S)
-        self.tasks.release(state)
+        await self._clock.sleep(EXIT_REPORT_HOLD_S)
+        self.tasks.unfreeze_report(state)
         with contextlib.suppress(DrayError):  # the attempt after the next one tries again
-            next_attempt = replace(self.work(state), attempt=state.attempt + 1)
-            await self._steps.remove_outdated(next_attempt)
+            next_attempt = replace(self.get_attempt_spec(state), attempt=state.attempt + 1)
+            await self._steps.remove_outdated_container(next_attempt)
 
-    def container_of(self, service: ServiceKey) -> str | None:
+    def find_running_container_id(self, service: ServiceKey) -> str | None:
         """Return the container id of a running task of a service; None: there is none here."""
-        for state in self.tasks.by_service().get(service, ()):
+        for state in self.tasks.group_by_service().get(service, ()):
             if state.state is AttemptState.RUNNING:
                 return state.container_id
         return None
 
-    def tasks_of(self, slot: SlotKey) -> list[TaskState]:
+    def list_slot_tasks(self, slot: SlotKey) -> list[TaskState]:
         """Return the tasks of a slot that are on this node."""
         return [state for state in self.tasks.states.values() if state.slot == slot]
 
-    async def may_run(self, work: AttemptSpec) -> bool:
+    async def authorize_container_start(self, work: AttemptSpec) -> bool:
         """Return whether a container may start now; a singleton's is guarded from then on."""
         if work.attempt == 1 and self._parts.wait_for_dns is not None:  # a restart is no new client
             await self._parts.wait_for_dns()
-        return not work.entry.singleton or await self.singletons.guarded(work.task.task_id)
+        return not work.spec_entry.singleton or await self.singletons.register_with_guard(
+            work.task.task_id
+        )
 
-    def has_lapsed(self, task_id: TaskId) -> bool:
+    def has_lease_expired(self, task_id: TaskId) -> bool:
         """Return whether a singleton was killed because its lease expired."""
-        return self.singletons.has_lapsed(task_id)
+        return self.singletons.has_lease_expired(task_id)
 
-    async def withdrawn(self, service: ServiceKey) -> bool:
+    async def wait_for_endpoint_withdrawal(self, service: ServiceKey) -> bool:
         """Publish the changes, and wait until clients have stopped using withdrawn endpoints.
 
         That is when the change has reached all nodes and cached DNS answers have expired. Without
@@ -422,13 +436,13 @@ class Agent:
         """
         discovery = self._parts.discovery
         self._publish_endpoints()
-        await discovery.withdrawn(service)
-        if not has_ready(discovery.view().endpoints(service)):
+        await discovery.wait_until_propagated(service)
+        if not has_ready_endpoint(discovery.view().endpoints(service)):
             return False
         await self._clock.sleep(_CLIENT_DNS_CACHE_S)
         return True
 
-    def process_ended(self, container_id: str, *, may_return: bool) -> None:
+    def on_process_exited(self, container_id: str, *, may_return: bool) -> None:
         """Publish a container's exit immediately; the engine reports it later.
 
         Args:
@@ -437,7 +451,7 @@ class Agent:
         """
         self._may_restart_by_exited_id[container_id] = may_return
         if may_return:  # for the others, only the exit code shows whether they failed
-            self._outage_monitor.note_exit(container_id)
+            self._outage_monitor.record_process_exit(container_id)
         self._publish_endpoints()
 
     # ---- running ---------------------------------------------------------------------------------
@@ -448,7 +462,7 @@ class Agent:
         while self.cluster_id is None:
             number = await self._cluster_joined.wait(number)
         self._runners.clear()
-        self.tasks.release_all()
+        self.tasks.unfreeze_all_reports()
         async with asyncio.TaskGroup() as group:
             group.create_task(self.tasks.run(), name="store tasks")
             group.create_task(self.singletons.run(), name="singletons")
@@ -457,34 +471,34 @@ class Agent:
             await self._adopt_containers()
             stored.cancel()
             self._has_adopted_containers = True
-            await self.singletons.claim_running()
+            await self.singletons.claim_running_slots()
             self._task_group = group
             try:
                 for task_id, state in self.tasks.states.items():
                     self._start_runner(task_id)
-                    if state.is_ended and state.next_attempt_unix_s:  # while no daemon ran
-                        self.attempt_ended(state)
+                    if state.has_attempt_ended and state.next_attempt_unix_s:  # while no daemon ran
+                        self.on_attempt_ended(state)
                 group.create_task(self._follow_engine_events(), name="events")
                 group.create_task(self._publish_endpoints_on_change(), name="publication")
                 group.create_task(self._resync_periodically(), name="resync")
                 group.create_task(self._allow_start_from_disk(), name="restart wait")
                 group.create_task(self._make_scale_to_zero().run(), name="sleeping")
-                group.create_task(self.removals.run(self.cluster_id), name="volumes")
+                group.create_task(self.volume_remover.run(self.cluster_id), name="volumes")
                 await asyncio.get_running_loop().create_future()
             finally:
                 self._task_group = None
 
-    def _make_scale_to_zero(self) -> ScaleToZero:
+    def _make_scale_to_zero(self) -> ScaleToZeroController:
         """Create the controller that scales idle containers to zero."""
         parts = self._parts
 
         def may_sleep(task_id: TaskId) -> bool:
-            return self.work(self.tasks.states[task_id]).entry.sleeps
+            return self.get_attempt_spec(self.tasks.states[task_id]).spec_entry.sleeps
 
-        return ScaleToZero(
+        return ScaleToZeroController(
             self.tasks,
             may_sleep,
-            self._wake,
+            self._wake_runner,
             parts.network,
             parts.runtime,
             parts.clock,
@@ -508,17 +522,17 @@ class Agent:
         finally:
             self._runners.pop(runner.task_id, None)
 
-    def _wake(self, task_id: TaskId) -> None:
+    def _wake_runner(self, task_id: TaskId) -> None:
         if task_id in self._runners:
             self._runners[task_id].wake()
 
     async def _adopt_containers(self) -> None:
         """Bring the tasks' states up to date with the engine's containers."""
         assert self.cluster_id is not None
-        running = await self._call_with_retry(self._parts.runtime.running)
+        running = await self._call_with_retry(self._parts.runtime.list_running_health)
         unchanged = self._list_unchanged_container_ids(running)
-        others = partial(self._parts.runtime.containers, but=unchanged)
-        newest = newest_containers(
+        others = partial(self._parts.runtime.list_containers, but=unchanged)
+        newest = find_newest_containers(
             self._filter_task_containers(await self._call_with_retry(others)), self.tasks.states
         )
         now = self.tasks.now()
@@ -529,28 +543,28 @@ class Agent:
             is_same = (
                 known is not None and known.container_id in unchanged | self._ignored_container_ids
             )
-            if known is not None and is_same and not is_newer(container, known):
+            if known is not None and is_same and not is_from_later_attempt(container, known):
                 state = rebase_monotonic_times(known, now)
             else:
                 state = adopt_task(
                     known,
                     container,
-                    self.tasks.rules(task_id),
+                    self.tasks.get_restart_rules(task_id),
                     now,
                     is_reboot=self._has_host_rebooted,
-                    has_lapsed=self.singletons.has_lapsed(task_id),
+                    has_lapsed=self.singletons.has_lease_expired(task_id),
                 )
             assert state is not None, task_id
             if known is None:
                 self._add_unstored_task(state)
             else:
-                self.tasks.put(state)
+                self.tasks.replace_state(state)
             if state.state is AttemptState.RUNNING:
-                self._outage_monitor.clear(state.container_id)
+                self._outage_monitor.mark_running(state.container_id)
             if state.address and state.container_id:
-                await self._parts.network.adopt(task_id, state.address, state.address6)
+                await self._parts.network.adopt_addresses(task_id, state.address, state.address6)
         self._has_host_rebooted = False
-        await self._parts.contents.keep_only(frozenset(self.tasks.states))
+        await self._parts.content_files.prune_other_tasks(frozenset(self.tasks.states))
         count = sum(bool(state.container_id) for state in self.tasks.states.values())
         self._parts.log.info("containers adopted", count=count)
 
@@ -559,7 +573,7 @@ class Agent:
         known = {state.container_id for state in self.tasks.states.values()}
         task_containers = []
         for container in containers:
-            reason = foreign_reason(container, known)
+            reason = explain_foreign_container(container, known)
             if not reason:
                 task_containers.append(container)
             elif container.container_id not in self._ignored_container_ids:
@@ -576,14 +590,14 @@ class Agent:
             for state in self.tasks.states.values()
             if state.state is AttemptState.RUNNING
             and running.get(state.container_id) is state.health
-            and state.container_id not in self.tasks.paused
+            and state.container_id not in self.tasks.paused_container_ids
         )
 
     def _add_unstored_task(self, state: TaskState) -> None:
         """Add a task that was not stored; one that is not assigned is an orphan."""
         self.tasks.add(state)
-        if self.assigned is None or not self.is_listed(state.task_id):
-            self.tasks.orphans |= {state.task_id}
+        if self.assigned is None or not self.is_assigned(state.task_id):
+            self.tasks.orphan_ids |= {state.task_id}
 
     async def _call_with_retry(self, call: Callable[[ClusterId], Awaitable[_T]]) -> _T:
         """Call the engine, retrying with backoff while it is unreachable."""
@@ -603,17 +617,17 @@ class Agent:
         while True:
             try:
                 async with self._parts.runtime.events() as events:
-                    await self._check_all()
+                    await self._reconcile_containers()
                     async for event in events:
                         await self._handle_engine_event(event)
                 return  # the runtime was closed
             except (Unavailable, DeadlineExceeded):
-                await self._clock.sleep(ENGINE_RETRY_S)
+                await self._clock.sleep(ENGINE_RETRY_INTERVAL_S)
 
     async def _handle_engine_event(self, event: RuntimeEvent) -> None:
         try:
             if event.kind is RuntimeEventKind.RECONNECTED:
-                await self._check_all()
+                await self._reconcile_containers()
             elif (
                 event.kind is RuntimeEventKind.STARTED
                 and event.container_id in self._may_restart_by_exited_id
@@ -621,10 +635,10 @@ class Agent:
                 del self._may_restart_by_exited_id[
                     event.container_id
                 ]  # a user ran `docker restart`
-                self._outage_monitor.clear(event.container_id)
-                self.tasks.changed.send()
+                self._outage_monitor.mark_running(event.container_id)
+                self.tasks.changed.notify()
                 if event.identity is not None:
-                    self._wake(event.identity.task_id)  # its next container is not needed
+                    self._wake_runner(event.identity.task_id)  # its next container is not needed
             elif event.kind is RuntimeEventKind.HEALTH:
                 container = await self._parts.runtime.inspect(event.container_id)
                 if container is not None:
@@ -646,12 +660,12 @@ class Agent:
             state is not None
             and state.container_id == container.container_id
             and container.state is ContainerState.RUNNING
-            and self.tasks.apply(
+            and self.tasks.apply_event(
                 state.task_id, HealthObserved(container.health, container.check_failure)
             ).state
             is not state.state
         ):
-            self._wake(state.task_id)
+            self._wake_runner(state.task_id)
 
     async def _was_restarted(self, container_id: str) -> bool:
         """Return whether a container whose process exited was started again by `docker restart`.
@@ -664,16 +678,16 @@ class Agent:
             for state in self.tasks.states.values()
         )
 
-    async def _check_all(self) -> None:
+    async def _reconcile_containers(self) -> None:
         """Update the health of all tasks, and remove containers of outdated attempts."""
         assert self.cluster_id is not None
-        running = await self._parts.runtime.running(self.cluster_id)
+        running = await self._parts.runtime.list_running_health(self.cluster_id)
         for container_id in self._may_restart_by_exited_id.keys() & running.keys():
             if await self._was_restarted(container_id):
                 self._may_restart_by_exited_id.pop(container_id, None)
-                self._outage_monitor.clear(container_id)
-                self.tasks.changed.send()
-        others = await self._parts.runtime.containers(
+                self._outage_monitor.mark_running(container_id)
+                self.tasks.changed.notify()
+        others = await self._parts.runtime.list_containers(
             self.cluster_id, but=self._list_unchanged_container_ids(running)
         )
         for container in self._filter_task_containers(others):
@@ -692,7 +706,7 @@ class Agent:
 
     async def _resync_periodically(self) -> None:
         while True:
-            await self._clock.sleep(RESYNC_EVERY_S)
+            await self._clock.sleep(RESYNC_INTERVAL_S)
             try:
                 await self._reconcile_if_drifted()
             except (Unavailable, DeadlineExceeded) as error:
@@ -703,19 +717,22 @@ class Agent:
         assert self.cluster_id is not None
         before = self.tasks.states.values()
         known = {task.container_id: task for task in before if task.state is AttemptState.RUNNING}
-        running = await self._parts.runtime.running(self.cluster_id)
+        running = await self._parts.runtime.list_running_health(self.cluster_id)
         for container_id in known.keys() - running.keys():
-            self._wake(known[container_id].task_id)  # its runner inspects the container again
+            self._wake_runner(
+                known[container_id].task_id
+            )  # its runner inspects the container again
         has_drifted = (
             running.keys() - known.keys() - self._ignored_container_ids
-            or running.keys() & (self._may_restart_by_exited_id.keys() | self.tasks.paused)
+            or running.keys()
+            & (self._may_restart_by_exited_id.keys() | self.tasks.paused_container_ids)
             or any(
                 task.health is not running.get(container_id, task.health)
                 for container_id, task in known.items()
             )
         )
         if has_drifted:
-            await self._check_all()
+            await self._reconcile_containers()
 
     # ---- publication of endpoints ----------------------------------------------------------------
 
@@ -724,7 +741,7 @@ class Agent:
         while True:
             await self.tasks.changed.wait(number)
             await self._clock.sleep(_PUBLISH_DEBOUNCE_S)
-            number = self.tasks.changed.number
+            number = self.tasks.changed.version
             self._publish_endpoints()
 
     async def _publish_stored_endpoints(self) -> None:
@@ -733,7 +750,7 @@ class Agent:
         self._publish_endpoints()
 
     def _publish_endpoints(self) -> None:
-        self.has_published.set()
+        self.endpoints_published.set()
         if self.assigned is None:
             return
         states = tuple(self.tasks.states.values())
@@ -751,7 +768,7 @@ class Agent:
         if self.assigned is self._published_assignment and serving == self._published_states:
             return
         self._published_assignment, self._published_states = self.assigned, serving
-        facts = service_facts(self.assigned, serving, self._settings.address)
+        facts = build_service_facts(self.assigned, serving, self._settings.address)
         discovery = self._parts.discovery
         for service in self._published_facts.keys() - facts.keys():
             discovery.publish_service(service, None)
@@ -764,12 +781,12 @@ class Agent:
     def _state_for_peers(self, state: TaskState) -> TaskState | None:
         """Return a task as peers see it; None: it has no endpoint."""
         if not self._has_adopted_containers:  # it may have ended while no daemon ran: a last resort
-            may_run = is_served(state) and not self._has_host_rebooted
+            may_run = has_endpoint(state) and not self._has_host_rebooted
             return replace(state, health=Health.STARTING) if may_run else None
-        if not is_served(state):
+        if not has_endpoint(state):
             return state if is_restarting_soon(state) else None
         if state.container_id not in self._may_restart_by_exited_id:
-            is_paused = state.container_id in self.tasks.paused
+            is_paused = state.container_id in self.tasks.paused_container_ids
             return replace(state, health=Health.STARTING) if is_paused else state
         will_restart = (
             self._may_restart_by_exited_id[state.container_id]
@@ -777,7 +794,9 @@ class Agent:
         )
         return replace(state, health=Health.STARTING) if will_restart else None
 
-    def begin(self, step: Coroutine[None, None, Event | None]) -> asyncio.Task[Event | None]:
+    def run_in_background(
+        self, step: Coroutine[None, None, TaskEvent | None]
+    ) -> asyncio.Task[TaskEvent | None]:
         """Run a step in the background."""
         assert self._task_group is not None, "a task runs"
         return self._task_group.create_task(step, name="ahead")
@@ -788,5 +807,5 @@ class Agent:
         return {
             state.task_id: state.container_id
             for state in self.tasks.states.values()
-            if state.started_unix_s and not state.is_ended
+            if state.started_unix_s and not state.has_attempt_ended
         }

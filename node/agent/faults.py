@@ -8,14 +8,14 @@ from typing import Final
 from dray.clock import Clock
 from dray.daemon.log import Logger
 from dray.model import Fault, FaultKind
-from dray.node.agent.tasks.task_table import Signal
+from dray.node.agent.tasks.task_table import ChangeSignal
 
-__all__ = ["Faults"]
+__all__ = ["FaultRegistry"]
 
 MESSAGE_CHARS_MAX: Final = 2_000  # of one fault
 
 
-class Faults:
+class FaultRegistry:
     """All faults of the node, by the component that reported them."""
 
     def __init__(self, clock: Clock, log: Logger) -> None:
@@ -23,9 +23,9 @@ class Faults:
         self._clock = clock
         self._log = log
         self._faults_by_component: dict[str, dict[FaultKind, Fault]] = {}
-        self.changed = Signal()
+        self.changed = ChangeSignal()
 
-    def all(self) -> tuple[Fault, ...]:
+    def list_faults(self) -> tuple[Fault, ...]:
         """Return all faults, at most one of each kind, sorted by kind. Any thread may call it."""
         by_kind: dict[FaultKind, Fault] = {}
         for faults in tuple(self._faults_by_component.values()):
@@ -33,7 +33,7 @@ class Faults:
                 by_kind.setdefault(kind, fault)
         return tuple(by_kind[kind] for kind in sorted(by_kind, key=lambda kind: kind.value))
 
-    def tell(self, component: str, messages: dict[FaultKind, str]) -> None:
+    def set_fault_messages(self, component: str, messages: dict[FaultKind, str]) -> None:
         """Replace the faults of one component; new ones start now."""
         before = self._faults_by_component.get(component, {})
         unix_s = self._clock.unix_s()
@@ -65,4 +65,4 @@ class Faults:
             self._log.info("fault cleared", reason=kind.name.lower())
         self._faults_by_component[component] = after
         if after != before:
-            self.changed.send()
+            self.changed.notify()

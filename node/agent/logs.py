@@ -20,7 +20,7 @@ from dray.errors import DrayError, FailedPrecondition
 from dray.model import SlotKey
 from dray.names import ClusterId, TaskId, is_run_of, job_of_run
 from dray.node.agent.disk.job_logs import JobLogStore, RetainedLog
-from dray.node.agent.tasks.task_table import Signal, TaskTable
+from dray.node.agent.tasks.task_table import ChangeSignal, TaskTable
 from dray.node.runtime.interface import LogChunk, LogStream, Runtime
 from dray.node.runtime.interface import LogQuery as ContainerLogs
 from dray.views import LogLine, LogNotice, LogQuery
@@ -29,19 +29,21 @@ from dray.views import LogStream as LineStream
 __all__ = [
     "QUEUE_LINES_MAX",
     "READER_DRAIN_TIMEOUT_S",
-    "TAIL_MAX",
+    "TAIL_LINES_MAX",
     "LogReader",
     "LogReaderCounts",
-    "query_covers",
+    "query_matches_slot",
 ]
 
-TAIL_MAX: Final = 100_000  # lines of one container
-SOURCES_MAX: Final = 1_024  # containers of one query
+TAIL_LINES_MAX: Final = 100_000  # lines of one container
+CONTAINERS_PER_QUERY_MAX: Final = 1_024  # containers of one query
 QUEUE_LINES_MAX: Final = 1_000  # of all containers, waiting for the reader
-RETRY_S: Final = 0.5
+RETRY_INTERVAL_S: Final = 0.5
 READER_DRAIN_TIMEOUT_S: Final = 10.0  # how long an ended container stays for readers of its logs
-RUN_IDLE_S: Final = 30.0  # a job run's container stays until its readers stall for this long
-RUN_DRAIN_TIMEOUT_S: Final = 600.0  # but no longer than this
+JOB_READER_IDLE_TIMEOUT_S: Final = (
+    30.0  # a job run's container stays until its readers stall for this long
+)
+JOB_READER_DRAIN_TIMEOUT_S: Final = 600.0  # but no longer than this
 _NS_PER_S: Final = 1_000_000_000
 _LINE_STREAM_BY_LOG_STREAM: Final = {
     LogStream.STDOUT: LineStream.STDOUT,
@@ -49,21 +51,21 @@ _LINE_STREAM_BY_LOG_STREAM: Final = {
 }
 
 _TOO_MANY_CONTAINERS_NOTICE: Final = (
-    f"more than {SOURCES_MAX} containers: this one's logs are not followed"
+    f"more than {CONTAINERS_PER_QUERY_MAX} containers: this one's logs are not followed"
 )
 
 
 @dataclass(frozen=True, slots=True)
 class _LogSource:
-    """A container whose logs are read; `kept` is its retained log if it was removed."""
+    """A container whose logs are read; `retained_log` is its retained log if it was removed."""
 
     container_id: str
     task_id: TaskId
     slot: SlotKey
     attempt: int
-    kept: RetainedLog | None = None
+    retained_log: RetainedLog | None = None
 
-    def line(self, chunk: LogChunk) -> LogLine:
+    def to_log_line(self, chunk: LogChunk) -> LogLine:
         """Return a line with the names of its task."""
         return LogLine(
             self.task_id,
@@ -76,7 +78,7 @@ class _LogSource:
         )
 
 
-def query_covers(query: LogQuery, slot: SlotKey) -> bool:
+def query_matches_slot(query: LogQuery, slot: SlotKey) -> bool:
     """Return whether a query covers a slot. That of a job covers its runs."""
     names, name = query.services, slot.service
     return (
@@ -91,14 +93,14 @@ class LogReaderCounts:
 
     def __init__(self) -> None:
         """Start without readers."""
-        self.within_s = READER_DRAIN_TIMEOUT_S
-        self.run_idle_s = RUN_IDLE_S
+        self.drain_timeout_s = READER_DRAIN_TIMEOUT_S
+        self.job_idle_timeout_s = JOB_READER_IDLE_TIMEOUT_S
         self._readers_by_container: Counter[str] = Counter()
         self._job_lines_read: dict[str, int] = {}  # lines read so far, of containers of runs
-        self._changed = Signal()
+        self._changed = ChangeSignal()
 
     @contextlib.contextmanager
-    def reading(self, container_id: str, *, is_run: bool = False) -> Iterator[None]:
+    def track_reader(self, container_id: str, *, is_run: bool = False) -> Iterator[None]:
         """Count a reader of a container while the block runs."""
         self._readers_by_container[container_id] += 1
         if is_run:
@@ -110,33 +112,33 @@ class LogReaderCounts:
             if not self._readers_by_container[container_id]:
                 del self._readers_by_container[container_id]
                 self._job_lines_read.pop(container_id, None)
-            self._changed.send()
+            self._changed.notify()
 
-    def count_line(self, container_id: str) -> None:
+    def record_line_read(self, container_id: str) -> None:
         """Record that a reader has made progress."""
         if container_id in self._job_lines_read:
             self._job_lines_read[container_id] += 1
 
-    async def read_out(self, container_id: str) -> None:
-        """Wait until an ended container has no readers, for at most `within_s`.
+    async def wait_until_drained(self, container_id: str) -> None:
+        """Wait until an ended container has no readers, for at most `drain_timeout_s`.
 
         The output of a run is its result, so its readers are waited for while they make progress.
         """
         if container_id not in self._job_lines_read:
-            await self._wait_for_readers(container_id, self.within_s)
+            await self._wait_for_readers(container_id, self.drain_timeout_s)
             return
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(RUN_DRAIN_TIMEOUT_S):
+            async with asyncio.timeout(JOB_READER_DRAIN_TIMEOUT_S):
                 seen = -1
                 while (lines := self._job_lines_read.get(container_id, seen)) != seen:
                     seen = lines
-                    await self._wait_for_readers(container_id, self.run_idle_s)
+                    await self._wait_for_readers(container_id, self.job_idle_timeout_s)
 
     async def _wait_for_readers(self, container_id: str, timeout_s: float) -> None:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 while container_id in self._readers_by_container:
-                    await self._changed.wait(self._changed.number)
+                    await self._changed.wait(self._changed.version)
 
 
 class LogReader:
@@ -169,18 +171,18 @@ class LogReader:
         }
         self._follow_tasks: dict[str, asyncio.Task[None]] = {}
         self._reader_holds = contextlib.ExitStack()  # keeps containers until they are followed
-        self._tail_lines = None if query.tail is None else min(query.tail, TAIL_MAX)
+        self._tail_lines = None if query.tail is None else min(query.tail, TAIL_LINES_MAX)
         since, until = query.since_unix_s, query.until_unix_s
         self._since_ns = None if since is None else int(since * _NS_PER_S) - 1
         self._until_ns = None if until is None else int(until * _NS_PER_S)
 
-    async def items(self) -> AsyncGenerator[LogLine | LogNotice, None]:
+    async def stream_lines(self) -> AsyncGenerator[LogLine | LogNotice, None]:
         """Yield lines, and notices about containers whose logs cannot be read.
 
         Raises:
             Unavailable: The engine is unreachable, and the query does not follow.
         """
-        sources = await self._sources()
+        sources = await self._list_sources()
         with self._reader_holds:
             for source in sources:
                 if job_of_run(source.slot.service):
@@ -195,19 +197,21 @@ class LogReader:
 
     def _register_reader(self, source: _LogSource) -> contextlib.AbstractContextManager[None]:
         is_run = bool(job_of_run(source.slot.service))
-        return self._reader_counts.reading(source.container_id, is_run=is_run)
+        return self._reader_counts.track_reader(source.container_id, is_run=is_run)
 
-    async def _sources(self) -> tuple[_LogSource, ...]:
+    async def _list_sources(self) -> tuple[_LogSource, ...]:
         """Return the containers that the query covers, including those of earlier attempts."""
         sources = []
         states = self._tasks.states.values()
-        others = {task.container_id for task in states if not query_covers(self._query, task.slot)}
-        for container in await self._runtime.containers(self._cluster_id, but=others):
+        others = {
+            task.container_id for task in states if not query_matches_slot(self._query, task.slot)
+        }
+        for container in await self._runtime.list_containers(self._cluster_id, but=others):
             identity = container.identity
             if identity is None or not container.started_unix_s:
                 continue
             state = self._tasks.states.get(identity.task_id)
-            if state is not None and query_covers(self._query, state.slot):
+            if state is not None and query_matches_slot(self._query, state.slot):
                 sources.append(
                     _LogSource(
                         container.container_id, identity.task_id, identity.slot, identity.attempt
@@ -217,7 +221,9 @@ class LogReader:
             {(source.task_id, source.attempt) for source in sources}
         )
         return tuple(
-            sorted(sources, key=lambda source: (source.slot, source.attempt))[:SOURCES_MAX]
+            sorted(sources, key=lambda source: (source.slot, source.attempt))[
+                :CONTAINERS_PER_QUERY_MAX
+            ]
         )
 
     async def _list_retained_sources(self, existing: set[tuple[TaskId, int]]) -> list[_LogSource]:
@@ -226,8 +232,8 @@ class LogReader:
             return []
         return [
             _LogSource(output.path.name, output.task_id, output.slot, output.attempt, output)
-            for output in await self._job_logs.found()
-            if query_covers(self._query, output.slot)
+            for output in await self._job_logs.list_logs()
+            if query_matches_slot(self._query, output.slot)
             and (output.task_id, output.attempt) not in existing
             and output.written_unix_s >= self._query.kept_since_unix_s
         ]
@@ -261,7 +267,7 @@ class LogReader:
             while heads:
                 _, number, chunk, chunks = heapq.heappop(heads)
                 self._advance_position(sources[number], chunk)
-                yield sources[number].line(chunk)
+                yield sources[number].to_log_line(chunk)
                 next_chunk = await anext(chunks, None)
                 if next_chunk is not None:
                     heapq.heappush(heads, (next_chunk.unix_ns, number, next_chunk, chunks))
@@ -288,9 +294,9 @@ class LogReader:
     def _open_log(
         self, source: _LogSource, query: ContainerLogs
     ) -> contextlib.AbstractAsyncContextManager[AsyncIterator[LogChunk]]:
-        if source.kept is None or self._job_logs is None:
+        if source.retained_log is None or self._job_logs is None:
             return self._runtime.logs(source.container_id, query)
-        return contextlib.aclosing(self._job_logs.logs(source.kept, query))
+        return contextlib.aclosing(self._job_logs.read_log(source.retained_log, query))
 
     def _get_read_position(self, source: _LogSource) -> tuple[int, int]:
         """Return the time of the last line read, and how many lines with that time were read."""
@@ -299,7 +305,7 @@ class LogReader:
 
     def _advance_position(self, source: _LogSource, chunk: LogChunk) -> None:
         """Record how far a container was read."""
-        self._reader_counts.count_line(source.container_id)
+        self._reader_counts.record_line_read(source.container_id)
         at_ns, count = self._position_by_container.get(source.container_id, (0, 0))
         if chunk.unix_ns > at_ns:
             self._position_by_container[source.container_id] = (chunk.unix_ns, 1)
@@ -337,10 +343,10 @@ class LogReader:
                     not container_id
                     or not state.started_unix_s
                     or container_id in self._follow_tasks
-                    or not query_covers(self._query, state.slot)
+                    or not query_matches_slot(self._query, state.slot)
                 ):
                     continue
-                if len(self._follow_tasks) >= SOURCES_MAX:
+                if len(self._follow_tasks) >= CONTAINERS_PER_QUERY_MAX:
                     await queue.put(LogNotice(state.task_id, message=_TOO_MANY_CONTAINERS_NOTICE))
                     return
                 source = _LogSource(container_id, state.task_id, state.slot, state.attempt)
@@ -363,7 +369,9 @@ class LogReader:
                     if not error.retryable:
                         await queue.put(LogNotice(source.task_id, message=str(error)))
                         return
-                    await self._clock.sleep(RETRY_S)  # containers and logs outlive the engine
+                    await self._clock.sleep(
+                        RETRY_INTERVAL_S
+                    )  # containers and logs outlive the engine
 
     async def _enqueue_unread_lines(
         self, source: _LogSource, queue: asyncio.Queue[LogLine | LogNotice]
@@ -371,7 +379,7 @@ class LogReader:
         """Put the unread lines into the queue, each once."""
         async with self._open_unread_log(source, follow=True) as chunks:
             async for chunk in chunks:
-                await queue.put(source.line(chunk))
+                await queue.put(source.to_log_line(chunk))
                 self._advance_position(source, chunk)
 
 

@@ -22,7 +22,7 @@ from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.interfaces import NodeNetwork
 from dray.node.runtime.interface import Runtime
 
-__all__ = ["IDLE_TIMEOUT_S", "ScaleToZero"]
+__all__ = ["IDLE_TIMEOUT_S", "ScaleToZeroController"]
 
 IDLE_TIMEOUT_S: Final = 300.0  # without a connection, before a container sleeps
 POLL_INTERVAL_S: Final = 5.0  # poll interval while all of them run
@@ -30,7 +30,7 @@ ASLEEP_POLL_INTERVAL_S: Final = 0.2  # while one sleeps: a client may be waiting
 LISTEN_TIMEOUT_S: Final = 10.0  # after its start; then connections are let through in any case
 
 
-class ScaleToZero:
+class ScaleToZeroController:
     """The controller for this node's tasks that may scale to zero."""
 
     def __init__(
@@ -56,7 +56,7 @@ class ScaleToZero:
         """
         self._tasks = tasks
         self._may_scale_to_zero = may_sleep
-        self._wake = wake
+        self._wake_runner = wake
         self._network = network
         self._runtime = runtime
         self._clock = clock
@@ -68,7 +68,7 @@ class ScaleToZero:
     async def run(self) -> None:
         """Watch until cancelled."""
         while True:
-            number = self._tasks.changed.number
+            number = self._tasks.changed.version
             candidates = list(self._list_candidates())
             if not candidates and not self._is_blocked_by_address:
                 await self._tasks.changed.wait(number)
@@ -86,7 +86,7 @@ class ScaleToZero:
         """Yield the tasks that sleep or may."""
         for state in self._tasks.states.values():
             is_first = state.slot.slot == 1 and state.is_wanted and bool(state.address)
-            if is_first and (state.is_asleep or self._may_scale_to_zero(state.task_id)):
+            if is_first and (state.is_scaled_to_zero or self._may_scale_to_zero(state.task_id)):
                 yield state
 
     async def _poll_connections(self, candidates: list[TaskState]) -> None:
@@ -95,9 +95,9 @@ class ScaleToZero:
         self._last_connection_at_s = {
             task_id: at for task_id, at in self._last_connection_at_s.items() if task_id in ids
         }
-        self._blocked_task_ids |= {state.task_id for state in candidates if state.is_asleep}
+        self._blocked_task_ids |= {state.task_id for state in candidates if state.is_scaled_to_zero}
         await self._sync_watched_addresses(candidates)
-        arrived = await self._network.arrivals() if candidates else frozenset()
+        arrived = await self._network.pop_contacted_addresses() if candidates else frozenset()
         now_s = self._clock.monotonic_s()
         self._last_connection_at_s |= {
             task.task_id: now_s for task in candidates if task.address in arrived
@@ -115,17 +115,17 @@ class ScaleToZero:
     async def _sync_watched_addresses(self, candidates: list[TaskState]) -> None:
         watched = {state.address: state.task_id in self._blocked_task_ids for state in candidates}
         if watched != self._is_blocked_by_address:
-            await self._network.watch(watched)
+            await self._network.watch_addresses(watched)
             self._is_blocked_by_address = watched
 
     async def _sleep_or_wake_task(self, state: TaskState) -> None:
         """Put a task to sleep, wake it, or admit its connections again."""
         task_id, now_s = state.task_id, self._clock.monotonic_s()
         busy_at_s = self._last_connection_at_s.setdefault(
-            task_id, -math.inf if state.is_asleep else now_s
+            task_id, -math.inf if state.is_scaled_to_zero else now_s
         )
         is_busy = now_s - busy_at_s < IDLE_TIMEOUT_S
-        if state.is_asleep:
+        if state.is_scaled_to_zero:
             if is_busy or not self._may_scale_to_zero(
                 task_id
             ):  # also if it was falling asleep then
@@ -144,8 +144,8 @@ class ScaleToZero:
 
     def _apply_event(self, task_id: TaskId, event: BecameIdle | ConnectionArrived) -> None:
         if task_id in self._tasks.states:
-            self._tasks.apply(task_id, event)
-            self._wake(task_id)
+            self._tasks.apply_event(task_id, event)
+            self._wake_runner(task_id)
 
     async def _is_accepting_connections(self, state: TaskState) -> bool:
         """Return whether a container is listening, or has had enough time to."""
@@ -156,7 +156,7 @@ class ScaleToZero:
 
     async def _has_connections(self, state: TaskState) -> bool:
         pid = await self._get_container_pid(state)
-        return bool(pid) and await self._network.connections(pid) > 0
+        return bool(pid) and await self._network.count_connections(pid) > 0
 
     async def _get_container_pid(self, state: TaskState) -> int:
         container = await self._runtime.inspect(state.container_id)

@@ -16,19 +16,28 @@ from dray.node.agent.tasks.hooks import stop_gracefully
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.runtime.interface import Container, ContainerState, Runtime
 
-__all__ = ["SLACK_S", "end_all", "list_stoppable", "stop_without_agent"]
+__all__ = [
+    "STOP_TIMEOUT_MARGIN_S",
+    "list_tasks_without_dependents",
+    "stop_all_containers",
+    "stop_without_agent",
+]
 
-SLACK_S: Final = 30.0  # beyond the grace periods: for the engine, and for endpoints to be withdrawn
+STOP_TIMEOUT_MARGIN_S: Final = (
+    30.0  # beyond the grace periods: for the engine, and for endpoints to be withdrawn
+)
 _STOPPABLE_STATES: Final = frozenset(
     {AttemptState.CREATING, AttemptState.STARTING, AttemptState.RUNNING}
 )
 _STATES_WITH_CONTAINER: Final = _STOPPABLE_STATES | {AttemptState.STOPPING}
 _RUNNING_STATES: Final = frozenset({ContainerState.RUNNING, ContainerState.PAUSED})
 
-Entries = Callable[[TaskState], TaskSpecEntry]
+SpecEntryLookup = Callable[[TaskState], TaskSpecEntry]
 
 
-async def end_all(tasks: TaskTable, entry_of: Entries, wake: Callable[[TaskId], None]) -> None:
+async def stop_all_containers(
+    tasks: TaskTable, entry_of: SpecEntryLookup, wake: Callable[[TaskId], None]
+) -> None:
     """Stop all containers; their stored states make them start again after the boot.
 
     Args:
@@ -44,23 +53,23 @@ async def end_all(tasks: TaskTable, entry_of: Entries, wake: Callable[[TaskId], 
         longest_s = max(entry_of(state).template.container.stop_grace_s for state in remaining)
         try:
             # The grace period counts twice: for connections to drain, and for the process to end.
-            async with asyncio.timeout(2 * longest_s + SLACK_S):
+            async with asyncio.timeout(2 * longest_s + STOP_TIMEOUT_MARGIN_S):
                 while len(_list_tasks_with_container(tasks)) >= len(remaining):
-                    for task_id in list_stoppable(tasks.states, entry_of):
-                        tasks.apply(task_id, HostShuttingDown())
+                    for task_id in list_tasks_without_dependents(tasks.states, entry_of):
+                        tasks.apply_event(task_id, HostShuttingDown())
                         wake(task_id)
-                    await tasks.changed.wait(tasks.changed.number)
+                    await tasks.changed.wait(tasks.changed.version)
         except TimeoutError:
             raise DeadlineExceeded(
                 f"{len(remaining)} containers did not stop before the timeout"
             ) from None
-    await tasks.wait_flushed()
+    await tasks.flush()
 
 
 async def stop_without_agent(
-    runtime: Runtime, clock: Clock, containers: Iterable[Container], entry_of: Entries
+    runtime: Runtime, clock: Clock, containers: Iterable[Container], entry_of: SpecEntryLookup
 ) -> None:
-    """Stop containers as `end_all` does, where no agent runs; nothing is stored.
+    """Stop containers as `stop_all_containers` does, where no agent runs; nothing is stored.
 
     Args:
         runtime: The engine.
@@ -89,7 +98,7 @@ async def stop_without_agent(
     async with asyncio.TaskGroup() as group:
         while states:
             one_stopped.clear()
-            ready = list_stoppable(states, entry_of)
+            ready = list_tasks_without_dependents(states, entry_of)
             if not ready and all(task.state is AttemptState.RUNNING for task in states.values()):
                 ready = list(states)  # of two revisions, which depend on each other
             for task_id in ready:
@@ -99,7 +108,9 @@ async def stop_without_agent(
             await one_stopped.wait()
 
 
-def list_stoppable(states: Mapping[TaskId, TaskState], entry_of: Entries) -> list[TaskId]:
+def list_tasks_without_dependents(
+    states: Mapping[TaskId, TaskState], entry_of: SpecEntryLookup
+) -> list[TaskId]:
     """Return the running tasks that no other container on this node depends on."""
     needed = {
         ServiceKey(state.slot.project, dependency.service)

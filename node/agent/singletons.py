@@ -17,17 +17,17 @@ from dray.daemon.log import Logger
 from dray.errors import DrayError, InvalidRequest
 from dray.names import TaskId
 from dray.node.agent.core.container_request import AttemptSpec
-from dray.node.agent.core.grants import Grants
+from dray.node.agent.core.leases import LeaseTable
 from dray.node.agent.core.task import TaskState
-from dray.node.agent.tasks.task_table import Signal, TaskTable
+from dray.node.agent.tasks.task_table import ChangeSignal, TaskTable
 from dray.node.guard.guard import GuardedTask
 from dray.node.guard.process import STOP_GRACE_S
 from dray.node.runtime.core.signals import signal_number
 
-__all__ = ["NoGuard", "SingletonGuard", "Singletons"]
+__all__ = ["NullGuard", "SingletonGuard", "SingletonLeaseManager"]
 
 RENEW_INTERVAL_S: Final = 1.0
-LEASE_LEFT_MIN_S: Final = 4.0  # no container is started on a lease that expires sooner
+LEASE_REMAINING_MIN_S: Final = 4.0  # no container is started on a lease that expires sooner
 
 
 class SingletonGuard(Protocol):
@@ -42,7 +42,7 @@ class SingletonGuard(Protocol):
         ...
 
 
-class NoGuard:
+class NullGuard:
     """Guards nothing: for nodes that run no containers."""
 
     def read(self) -> tuple[GuardedTask, ...]:
@@ -54,8 +54,8 @@ class NoGuard:
         assert not tuple(tasks), "nobody would end them"
 
 
-class Singletons:
-    """The singletons of a node. Call `load`, then `claim_running` when its containers are known."""
+class SingletonLeaseManager:
+    """The singletons of a node. Call `load_stored_leases`, then `claim_running_slots` when its containers are known."""
 
     def __init__(
         self,
@@ -79,18 +79,18 @@ class Singletons:
         self._get_attempt_spec = work
         self._clock = clock
         self._log = log
-        self._leases = Grants()
+        self._leases = LeaseTable()
         self._guarded_tasks: dict[TaskId, GuardedTask] = {}
         self._signalled_container_ids: dict[
             TaskId, str
         ] = {}  # containers that got their stop signal
         self._write_lock = asyncio.Lock()
-        self._leases_changed = Signal()  # also sent when a task comes or goes
+        self._leases_changed = ChangeSignal()  # also sent when a task comes or goes
         self._has_claimed_all_running = False
         self._requested_task_ids: frozenset[TaskId] | None = None
         self._requested_at_s = 0.0
 
-    async def load(self) -> None:
+    async def load_stored_leases(self) -> None:
         """Load the leases that the previous daemon left.
 
         Raises:
@@ -100,14 +100,14 @@ class Singletons:
             guarded.task_id: guarded for guarded in await asyncio.to_thread(self._guard.read)
         }
         for guarded in self._guarded_tasks.values():
-            self._leases.claim(guarded.task_id, guarded.slot, guarded.until_s)
+            self._leases.add_claim(guarded.task_id, guarded.slot, guarded.expires_at_s)
 
-    async def claim_running(self) -> None:
+    async def claim_running_slots(self) -> None:
         """Claim the slots of all running singletons; those without a lease are stopped now."""
         now_s = self._clock.boottime_s()
         for state in self._tasks.states.values():
-            if not state.is_done and self._get_attempt_spec(state).entry.singleton:
-                self._leases.claim(state.task_id, state.slot, now_s)
+            if not state.is_finished and self._get_attempt_spec(state).spec_entry.singleton:
+                self._leases.add_claim(state.task_id, state.slot, now_s)
         self._has_claimed_all_running = True
         await self._update_guard()
 
@@ -116,7 +116,7 @@ class Singletons:
 
         This also restarts a guard that was killed, even while there is no leader.
         """
-        number = self._leases_changed.number
+        number = self._leases_changed.version
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(RENEW_INTERVAL_S if self._guarded_tasks else None):
@@ -125,22 +125,22 @@ class Singletons:
 
     # ---- for tasks
 
-    async def may_start(self, state: TaskState) -> None:
+    async def wait_for_lease(self, state: TaskState) -> None:
         """Wait until a task has a lease; meanwhile its status gives the reason for waiting."""
-        self._leases.claim(state.task_id, state.slot)
-        self._tasks.changed.send()
-        while self._lease_remaining_s(state.task_id) < LEASE_LEFT_MIN_S:
-            number = self._leases_changed.number
-            self._tasks.note(state.task_id, self._describe_lease_wait(state.task_id))
+        self._leases.add_claim(state.task_id, state.slot)
+        self._tasks.changed.notify()
+        while self._lease_remaining_s(state.task_id) < LEASE_REMAINING_MIN_S:
+            number = self._leases_changed.version
+            self._tasks.set_wait_reason(state.task_id, self._describe_lease_wait(state.task_id))
             await self._leases_changed.wait(number)
 
-    async def guarded(self, task_id: TaskId) -> bool:
+    async def register_with_guard(self, task_id: TaskId) -> bool:
         """Register a starting container with the guard; return whether it may start."""
         is_registered = await self._update_guard()
-        self._leases_changed.send()  # `run` now has a task to watch
-        return is_registered and self._lease_remaining_s(task_id) >= LEASE_LEFT_MIN_S
+        self._leases_changed.notify()  # `run` now has a task to watch
+        return is_registered and self._lease_remaining_s(task_id) >= LEASE_REMAINING_MIN_S
 
-    def has_lapsed(self, task_id: TaskId) -> bool:
+    def has_lease_expired(self, task_id: TaskId) -> bool:
         """Return whether the guard has ended a task's container, or is about to."""
         state = self._tasks.states.get(task_id)
         if state is None or task_id not in self._leases.claims:
@@ -150,48 +150,50 @@ class Singletons:
 
     def _describe_lease_wait(self, task_id: TaskId) -> str:
         claim = self._leases.claims.get(task_id)
-        other_s = 0.0 if claim is None else claim.other_until_s - self._clock.boottime_s()
+        other_s = (
+            0.0 if claim is None else claim.other_lease_expires_at_s - self._clock.boottime_s()
+        )
         if other_s > 0:
             return f"waits: another task of this singleton may still run for {other_s:.0f} s"
         return "waits for a lease from the leader: only one task of a singleton may run"
 
     def _lease_remaining_s(self, task_id: TaskId) -> float:
         claim = self._leases.claims.get(task_id)
-        return 0.0 if claim is None else claim.until_s - self._clock.boottime_s()
+        return 0.0 if claim is None else claim.expires_at_s - self._clock.boottime_s()
 
     # ---- for the stream to the leader
 
-    def new_stream(self) -> None:
+    def force_lease_request(self) -> None:
         """Request leases immediately: a new leader may not know them."""
         self._requested_task_ids = None
 
-    async def next_request(self) -> GrantRequest:
+    async def wait_for_next_request(self) -> GrantRequest:
         """Return the next request when it is due, to be sent at once.
 
         That is every second while there are singletons, and when one comes or goes.
         """
         while True:
-            number = self._tasks.changed.number
+            number = self._tasks.changed.version
             self._drop_finished_claims()
             claimed = frozenset(self._leases.claims)
             now_s = self._clock.boottime_s()
             left_s = self._requested_at_s + RENEW_INTERVAL_S - now_s
             if claimed != self._requested_task_ids or (claimed and left_s <= 0):
                 if claimed != self._requested_task_ids:
-                    self._leases_changed.send()
+                    self._leases_changed.notify()
                 self._requested_task_ids, self._requested_at_s = claimed, now_s
-                return self._leases.request(now_s, is_complete=self._has_claimed_all_running)
+                return self._leases.build_request(now_s, is_complete=self._has_claimed_all_running)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(left_s if claimed else None):
                     await self._tasks.changed.wait(number)
 
-    def take(self, reply: GrantReply) -> None:
+    def apply_lease_reply(self, reply: GrantReply) -> None:
         """Apply the leader's reply to a lease request."""
         for task_id, state in self._tasks.states.items():  # it comes too late for these containers
             if task_id in self._leases.claims and self._lease_remaining_s(task_id) <= STOP_GRACE_S:
                 self._signalled_container_ids[task_id] = state.container_id
-        self._leases.take(reply)
-        self._leases_changed.send()
+        self._leases.apply_reply(reply)
+        self._leases_changed.notify()
 
     # ---- internals
 
@@ -202,9 +204,9 @@ class Singletons:
             finished = [
                 task_id
                 for task_id in self._leases.claims
-                if task_id not in states or states[task_id].is_done
+                if task_id not in states or states[task_id].is_finished
             ]
-            self._leases.drop(finished)
+            self._leases.drop_claims(finished)
             for task_id in finished:
                 self._signalled_container_ids.pop(task_id, None)
 
@@ -227,12 +229,12 @@ class Singletons:
     def _to_guarded_task(self, task_id: TaskId) -> GuardedTask:
         claim = self._leases.claims[task_id]
         # The guard exits when all deadlines are long past, so set an expired one to now.
-        until_s = max(claim.until_s, self._clock.boottime_s())
+        until_s = max(claim.expires_at_s, self._clock.boottime_s())
         if not self._has_claimed_all_running:  # what the disk says of its container may be older
-            return replace(self._guarded_tasks[task_id], until_s=until_s)
+            return replace(self._guarded_tasks[task_id], expires_at_s=until_s)
         state = self._tasks.states[task_id]
         number = signal_number("TERM")
         with contextlib.suppress(InvalidRequest):
-            stop_signal = self._get_attempt_spec(state).entry.template.container.stop_signal
+            stop_signal = self._get_attempt_spec(state).spec_entry.template.container.stop_signal
             number = signal_number(stop_signal or "TERM")
         return GuardedTask(task_id, claim.slot, until_s, state.container_id, number)

@@ -12,17 +12,17 @@ from typing import Final
 from dray.daemon.log import Logger
 from dray.errors import DeadlineExceeded, Unavailable
 from dray.names import ClusterId
-from dray.node.agent.tasks.task_table import Signal, TaskTable
-from dray.node.core.volumes import LABEL_VOLUME_CLUSTER, removable_volumes
+from dray.node.agent.tasks.task_table import ChangeSignal, TaskTable
+from dray.node.core.volumes import LABEL_VOLUME_CLUSTER, filter_removable_volumes
 from dray.node.runtime.interface import Runtime
 
-__all__ = ["NAMES_MAX", "PROJECTS_MAX", "VolumeRemovals"]
+__all__ = ["QUEUED_PROJECTS_MAX", "VOLUMES_PER_REQUEST_MAX", "VolumeRemover"]
 
-NAMES_MAX: Final = 1_000  # volumes of one project
-PROJECTS_MAX: Final = 100  # in the queue; the leader asks again for the others
+VOLUMES_PER_REQUEST_MAX: Final = 1_000  # volumes of one project
+QUEUED_PROJECTS_MAX: Final = 100  # in the queue; the leader asks again for the others
 
 
-class VolumeRemovals:
+class VolumeRemover:
     """Removes volumes, one project after the other, in `run`."""
 
     def __init__(
@@ -34,17 +34,17 @@ class VolumeRemovals:
         self._log = log
         self._on_removed = removed
         self._queued_names_by_project: dict[str, tuple[str, ...]] = {}
-        self._request_added = Signal()
+        self._request_added = ChangeSignal()
         self._current_project: str | None = None
 
-    def ask(self, project: str, names: Iterable[str]) -> None:
+    def enqueue_removal(self, project: str, names: Iterable[str]) -> None:
         """Queue volumes of a project for removal; replaces an earlier request for the project."""
         if (
             project in self._queued_names_by_project
-            or len(self._queued_names_by_project) < PROJECTS_MAX
+            or len(self._queued_names_by_project) < QUEUED_PROJECTS_MAX
         ):
-            self._queued_names_by_project[project] = tuple(names)[:NAMES_MAX]
-            self._request_added.send()
+            self._queued_names_by_project[project] = tuple(names)[:VOLUMES_PER_REQUEST_MAX]
+            self._request_added.notify()
 
     @property
     def is_busy(self) -> bool:
@@ -73,8 +73,8 @@ class VolumeRemovals:
         if any(state.slot.project == project for state in self._tasks.states.values()):
             self._log.info("volumes not removed", project=project, reason="tasks are still here")
             return
-        volumes = await self._runtime.volumes((LABEL_VOLUME_CLUSTER, cluster_id))
-        for name in removable_volumes(names, volumes, project, cluster_id):
+        volumes = await self._runtime.list_volumes((LABEL_VOLUME_CLUSTER, cluster_id))
+        for name in filter_removable_volumes(names, volumes, project, cluster_id):
             refused = await self._runtime.remove_volume(name)
             if refused is None:
                 self._log.info("volume removed", project=project, volume=name)

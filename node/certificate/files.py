@@ -6,16 +6,16 @@ import asyncio
 import threading
 from dataclasses import replace
 
-from dray.access.certificate_info import should_use_previous
+from dray.access.certificate_info import should_use_previous_certificate
 from dray.access.files import write_certificate
 from dray.errors import FailedPrecondition
 from dray.tls import Tls, TlsFiles
 from dray.utils.atomic_files import write_file
 
-__all__ = ["Certificate"]
+__all__ = ["CertificateStore"]
 
 
-class Certificate:
+class CertificateStore:
     """The node's certificate. Any thread may use it."""
 
     def __init__(self, files: TlsFiles) -> None:
@@ -26,13 +26,13 @@ class Certificate:
         """
         self.files = files
         self._previous_cert_path = files.key.with_name("previous.pem")  # certificate and key
-        self.problem = ""
+        self.load_error = ""
         """Why the files are unusable, so that the last good certificate is used; or empty."""
         self._lock = threading.Lock()
         self._files_fingerprint = self._fingerprint_files()
         self._tls = files.read()
 
-    async def current(self) -> Tls:
+    async def read_async(self) -> Tls:
         """Return the certificate for a new connection, without blocking the event loop."""
         return await asyncio.to_thread(self.read)
 
@@ -43,9 +43,9 @@ class Certificate:
             if stamp != self._files_fingerprint:
                 self._files_fingerprint = stamp
                 try:
-                    self._tls, self.problem = self.files.read(), ""
+                    self._tls, self.load_error = self.files.read(), ""
                 except FailedPrecondition as error:
-                    self.problem = f"{error.message}; the previous certificate stays in use"
+                    self.load_error = f"{error.message}; the previous certificate stays in use"
             return self._tls
 
     def replace(self, tls: Tls) -> None:
@@ -59,7 +59,7 @@ class Certificate:
             write_file(self._previous_cert_path, old.cert + old.key)
             write_certificate(self.files, tls)
 
-    def fall_back(self, now_unix_s: float) -> bool:
+    def restore_previous_if_valid(self, now_unix_s: float) -> bool:
         """Swap in the previous certificate if it is valid now and the current one is not.
 
         Blocks on the disk. Returns whether they were swapped.
@@ -74,7 +74,7 @@ class Certificate:
             ).read()
         except FailedPrecondition:
             return False
-        if not should_use_previous(previous.cert, current.cert, current.ca, now_unix_s):
+        if not should_use_previous_certificate(previous.cert, current.cert, current.ca, now_unix_s):
             return False
         self.replace(previous)
         return True

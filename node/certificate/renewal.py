@@ -12,42 +12,42 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable
 
-from dray.access.certificate_info import Validity, authority_ids, signer_id, validity_of
+from dray.access.certificate_info import Validity, read_ca_ids, read_issuer_id, read_validity
 from dray.clock import Clock
 from dray.daemon.log import Logger
 from dray.errors import DrayError
 from dray.model import FaultKind
-from dray.node.agent.faults import Faults
-from dray.node.certificate.core.dates import (
-    date,
-    days,
+from dray.node.agent.faults import FaultRegistry
+from dray.node.certificate.core.renewal_timing import (
+    compute_renewal_unix_s,
+    format_rough_duration,
+    format_utc_time,
     is_expiring_soon,
     poll_interval_s,
     renew_after_rotation_unix_s,
-    renew_unix_s,
     retry_bounds_s,
 )
-from dray.node.certificate.core.refusals import diagnose_tls_failure
-from dray.node.certificate.files import Certificate
+from dray.node.certificate.core.tls_diagnosis import diagnose_tls_failure
+from dray.node.certificate.files import CertificateStore
 from dray.node.certificate.scheduler_client import CertificateClient
 from dray.retry import Backoff
 from dray.tls import Tls
 
-__all__ = ["Renewal"]
+__all__ = ["CertificateRenewer"]
 
 
-class Renewal:
+class CertificateRenewer:
     """The loop that renews and monitors the node's certificate."""
 
     def __init__(
         self,
-        certificate: Certificate,
+        certificate: CertificateStore,
         client: CertificateClient,
         *,
         is_connected: Callable[[], bool],
         authorities: Callable[[], tuple[str, ...]],
         reconnect: Callable[[], Awaitable[None]],
-        faults: Faults,
+        faults: FaultRegistry,
         clock: Clock,
         rng: random.Random,
         log: Logger,
@@ -87,14 +87,14 @@ class Renewal:
         """Renew and monitor the certificate until cancelled."""
         has_renewed = False
         while True:
-            tls = await self._certificate.current()
-            validity = validity_of(tls.cert)
+            tls = await self._certificate.read_async()
+            validity = read_validity(tls.cert)
             if tls.server_name and await self._restore_previous_if_valid(validity):
                 continue
             if has_renewed or validity != self._validity:
                 self._validity, self._failures, self._last_error = validity, 0, ""
                 self._jitter = self._rng.random()
-                self._renew_at_unix_s = renew_unix_s(validity, self._jitter)
+                self._renew_at_unix_s = compute_renewal_unix_s(validity, self._jitter)
                 # If the clock is ahead of the issuer's, every new certificate is due at once.
                 is_futile = has_renewed and self._clock.unix_s() >= self._renew_at_unix_s
                 delay_s = retry_bounds_s(validity)[1] if is_futile else 0.0
@@ -107,16 +107,18 @@ class Renewal:
             has_renewed = self._is_renewal_due(tls) and await self._renew(tls, validity)
             if has_renewed:
                 continue
-            self._faults.tell("certificate", await self._find_faults(tls, validity))
+            self._faults.set_fault_messages("certificate", await self._find_faults(tls, validity))
             await self._clock.sleep(poll_interval_s(validity))
 
     async def _restore_previous_if_valid(self, validity: Validity) -> bool:
         """Use the previous certificate if only that one is valid now; return whether it is."""
         now_unix_s = self._clock.unix_s()
-        if validity.covers(now_unix_s):
+        if validity.is_valid_at(now_unix_s):
             return False
         try:
-            has_swapped = await asyncio.to_thread(self._certificate.fall_back, now_unix_s)
+            has_swapped = await asyncio.to_thread(
+                self._certificate.restore_previous_if_valid, now_unix_s
+            )
         except DrayError as error:
             self._log.warning("previous certificate not restored", error=str(error))
             return False
@@ -134,23 +136,25 @@ class Renewal:
         ca_ids = self._get_trusted_ca_ids()
         if not ca_ids or not tls.server_name:
             return False
-        return signer_id(tls.cert) != ca_ids[0] or set(authority_ids(tls.ca)) != set(ca_ids)
+        return read_issuer_id(tls.cert) != ca_ids[0] or set(read_ca_ids(tls.ca)) != set(ca_ids)
 
     async def _renew(self, tls: Tls, validity: Validity) -> bool:
         """Replace the certificate; return False if that failed, and is to be tried later."""
         try:
-            renewed = await self._client.renewed(tls)
+            renewed = await self._client.request_certificate(tls)
             await asyncio.to_thread(self._certificate.replace, renewed)
         except DrayError as error:
             self._failures += 1
             self._last_error = str(error)
             wait_s = Backoff(*retry_bounds_s(validity)).delay_s(self._failures, self._rng)
             self._retry_at_s = self._clock.monotonic_s() + wait_s
-            until = date(validity.ends_unix_s)
+            until = format_utc_time(validity.expires_unix_s)
             self._log.warning("certificate not renewed", error=self._last_error, until=until)
             return False
-        self._log.info("certificate renewed", until=date(validity_of(renewed.cert).ends_unix_s))
-        if signer_id(renewed.cert) != signer_id(tls.cert):
+        self._log.info(
+            "certificate renewed", until=format_utc_time(read_validity(renewed.cert).expires_unix_s)
+        )
+        if read_issuer_id(renewed.cert) != read_issuer_id(tls.cert):
             await self._reconnect()  # the leader counts nodes still on the old CA
         return True
 
@@ -158,23 +162,23 @@ class Renewal:
         """Return the faults of the certificate, or of the clock that it is checked against."""
         faults = {}
         now_unix_s = self._clock.unix_s()
-        if self._certificate.problem:
-            faults[FaultKind.CERTIFICATE] = self._certificate.problem
-        elif is_expiring_soon(validity, now_unix_s) and now_unix_s < validity.ends_unix_s:
-            remaining = days(validity.ends_unix_s - now_unix_s)
+        if self._certificate.load_error:
+            faults[FaultKind.CERTIFICATE] = self._certificate.load_error
+        elif is_expiring_soon(validity, now_unix_s) and now_unix_s < validity.expires_unix_s:
+            remaining = format_rough_duration(validity.expires_unix_s - now_unix_s)
             reason = f", and could not be renewed: {self._last_error}" if self._last_error else ""
             text = (
                 f"this node's certificate expires in {remaining}, "
-                f"on {date(validity.ends_unix_s)}{reason}"
+                f"on {format_utc_time(validity.expires_unix_s)}{reason}"
             )
             faults[FaultKind.CERTIFICATE] = text
         if self._is_connected():
             return faults
         is_issued = bool(tls.server_name)
         diagnosis = diagnose_tls_failure(
-            validity, await self._client.shown(), now_unix_s, is_issued=is_issued
+            validity, await self._client.probe_handshake(), now_unix_s, is_issued=is_issued
         )
         if diagnosis is not None:
-            kind = FaultKind.CLOCK_OFF if diagnosis.is_clock else FaultKind.CERTIFICATE
-            faults[kind] = f"{diagnosis.problem}; {diagnosis.repair}"
+            kind = FaultKind.CLOCK_OFF if diagnosis.is_clock_problem else FaultKind.CERTIFICATE
+            faults[kind] = f"{diagnosis.problem}; {diagnosis.remedy}"
         return faults

@@ -9,10 +9,10 @@ import ssl
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from dray.access.certificate_info import validity_of
+from dray.access.certificate_info import read_validity
 from dray.addresses import HostPort
 from dray.errors import PeerMisbehaved
-from dray.node.certificate.core.refusals import HandshakeResult
+from dray.node.certificate.core.tls_diagnosis import HandshakeResult
 from dray.tls import Tls, TlsFiles
 
 __all__ = ["CertificateClient", "SchedulerCertificateClient", "probe_schedulers"]
@@ -27,7 +27,7 @@ _X509_NO_CHECK_TIME: Final = 0x200000  # X509_V_FLAG_NO_CHECK_TIME of OpenSSL
 class CertificateClient(Protocol):
     """The scheduler calls that certificate renewal needs."""
 
-    async def renewed(self, tls: Tls) -> Tls:
+    async def request_certificate(self, tls: Tls) -> Tls:
         """Return a new certificate for a new key, and the CAs to trust from now on.
 
         Raises:
@@ -35,7 +35,7 @@ class CertificateClient(Protocol):
         """
         ...
 
-    async def shown(self) -> HandshakeResult | None:
+    async def probe_handshake(self) -> HandshakeResult | None:
         """Probe a scheduler's TLS handshake; return None if no scheduler responds."""
         ...
 
@@ -51,21 +51,26 @@ class SchedulerCertificateClient:
         self._list_schedulers = schedulers
         self._rng = rng
 
-    async def renewed(self, tls: Tls) -> Tls:
+    async def request_certificate(self, tls: Tls) -> Tls:
         """Request a certificate; the private key never leaves this host."""
         # Imported late: they are large, and needed once in several weeks.
-        from dray.access.authority import certificate_request, is_issued_for, key_pem, new_key
+        from dray.access.authority import (
+            create_csr,
+            generate_private_key,
+            is_issued_for_key,
+            private_key_to_pem,
+        )
         from dray.client import Client, ClientLimits
 
         limits = ClientLimits(call_s=_CALL_TIMEOUT_S, attempt_s=_ATTEMPT_TIMEOUT_S)
-        key = new_key()
+        key = generate_private_key()
         async with Client(self._list_schedulers(), tls=tls, limits=limits, rng=self._rng) as client:
-            reply = await client.renew_certificate(certificate_request(key))
-        if not is_issued_for(reply.certificate, key, reply.authorities):
+            reply = await client.renew_certificate(create_csr(key))
+        if not is_issued_for_key(reply.certificate, key, reply.authorities):
             raise PeerMisbehaved("the new certificate does not match its key or CA")
-        return Tls(reply.certificate, key_pem(key), reply.authorities, tls.server_name)
+        return Tls(reply.certificate, private_key_to_pem(key), reply.authorities, tls.server_name)
 
-    async def shown(self) -> HandshakeResult | None:
+    async def probe_handshake(self) -> HandshakeResult | None:
         """Try one scheduler after another."""
         return await asyncio.to_thread(probe_schedulers, self._list_schedulers(), self._files)
 
@@ -99,9 +104,9 @@ def _probe_handshake(address: HostPort, files: TlsFiles) -> HandshakeResult | No
         ):
             server_certificate = connection.getpeercert(binary_form=True)
             assert server_certificate is not None, "a server without a certificate"
-            validity = validity_of(ssl.DER_cert_to_PEM_cert(server_certificate).encode())
+            validity = read_validity(ssl.DER_cert_to_PEM_cert(server_certificate).encode())
             return HandshakeResult(
-                address, validity, is_accepted=_is_client_cert_accepted(connection)
+                address, validity, is_client_cert_accepted=_is_client_cert_accepted(connection)
             )
     except ssl.SSLCertVerificationError:
         return HandshakeResult(address, None)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-__all__ = ["PACKET_BYTES_MIN", "echo_request", "parse_echo_reply"]
+__all__ = ["PACKET_BYTES_MIN", "build_echo_request", "parse_echo_reply"]
 
 _ECHO_REQUEST_TYPE: Final = 8
 _ECHO_REPLY_TYPE: Final = 0
@@ -15,7 +15,7 @@ PACKET_BYTES_MIN: Final = _IP_HEADER_BYTES + _ICMP_HEADER.size
 """Bytes of a packet without a payload."""
 
 
-def echo_request(identifier: int, sequence: int, size: int = PACKET_BYTES_MIN) -> bytes:
+def build_echo_request(identifier: int, sequence: int, size: int = PACKET_BYTES_MIN) -> bytes:
     """Return an ICMP echo request (RFC 792); both numbers are 16 bits.
 
     Args:

@@ -28,20 +28,20 @@ from dray.model import Endpoint, EndpointView, Epoch, Health, MemberState, SlotK
 from dray.names import TaskId
 
 __all__ = [
+    "EndpointDecision",
+    "EndpointSelection",
     "EndpointStatus",
-    "Judgement",
-    "Selection",
     "classify_endpoint",
-    "has_ready",
+    "has_ready_endpoint",
     "is_ready",
-    "only_adds",
+    "keeps_ready_endpoints",
     "repeat_by_weight",
-    "select",
+    "select_endpoints",
 ]
 
 WEIGHTED_ENTRIES_MAX: Final = 1_000  # entries in a weighted list
-NO_TRAFFIC: Final = "its revision gets no traffic"
-SHARE_ERROR_MAX: Final = 0.05  # relative error of a share: 4.75 % is good enough for 5 %
+NO_TRAFFIC_REASON: Final = "its revision gets no traffic"
+TRAFFIC_SHARE_ERROR_MAX: Final = 0.05  # relative error of a share: 4.75 % is good enough for 5 %
 
 
 _ReplicaKey: TypeAlias = tuple[SlotKey, bool]
@@ -51,18 +51,18 @@ class EndpointStatus(enum.IntEnum):
     """How fit an endpoint is for traffic; the lowest value present wins."""
 
     READY = 1
-    RESERVE = 2
+    READY_ON_SUSPECT_NODE = 2
     """Ready, on a node that is suspect or stalled, or whose daemon is down."""
     NOT_READY = 3
     """Starting, unhealthy or draining."""
-    LOST = 4
+    ON_DEAD_NODE = 4
     """On a dead node."""
-    GONE = 5
+    EXCLUDED = 5
     """On a node that has left, or out of the client's networks: never used."""
 
 
 @dataclass(frozen=True, slots=True)
-class Judgement:
+class EndpointDecision:
     """Why one endpoint is used or not.
 
     Attributes:
@@ -78,26 +78,26 @@ class Judgement:
 
 
 @dataclass(frozen=True, slots=True)
-class Selection:
+class EndpointSelection:
     """The endpoints of one service that get traffic.
 
     Attributes:
         used: These endpoints, in the order in which they were given.
-        judged: Every endpoint with the reason, in the same order.
+        decisions: Every endpoint with the reason, in the same order.
         is_last_resort: Nothing was ready: the last known running ones are used.
     """
 
     used: tuple[EndpointView, ...]
-    judged: tuple[Judgement, ...]
+    decisions: tuple[EndpointDecision, ...]
     is_last_resort: bool
 
 
 def classify_endpoint(view: EndpointView) -> tuple[EndpointStatus, str]:
     """Return how fit an endpoint is for traffic, and the reason as a phrase."""
     if view.member_state is MemberState.LEFT:
-        return EndpointStatus.GONE, "node has left"
+        return EndpointStatus.EXCLUDED, "node has left"
     if view.member_state is MemberState.DEAD and not view.is_daemon_down:
-        return EndpointStatus.LOST, "node is dead"
+        return EndpointStatus.ON_DEAD_NODE, "node is dead"
     endpoint = view.endpoint
     if endpoint.draining:
         return EndpointStatus.NOT_READY, "draining"
@@ -106,17 +106,19 @@ def classify_endpoint(view: EndpointView) -> tuple[EndpointStatus, str]:
     if endpoint.health is Health.UNHEALTHY:
         return EndpointStatus.NOT_READY, "unhealthy"
     if endpoint.share == 0:
-        return EndpointStatus.NOT_READY, NO_TRAFFIC
+        return EndpointStatus.NOT_READY, NO_TRAFFIC_REASON
     if view.member_state is MemberState.SUSPECT:
-        return EndpointStatus.RESERVE, "node is suspect"
+        return EndpointStatus.READY_ON_SUSPECT_NODE, "node is suspect"
     if view.member_state is MemberState.STALLED:
-        return EndpointStatus.RESERVE, "node is stalled"
+        return EndpointStatus.READY_ON_SUSPECT_NODE, "node is stalled"
     if view.member_state is MemberState.DEAD:
-        return EndpointStatus.RESERVE, "node's daemon is down"
+        return EndpointStatus.READY_ON_SUSPECT_NODE, "node's daemon is down"
     return EndpointStatus.READY, "running" if endpoint.health is Health.NONE else "healthy"
 
 
-def select(views: Iterable[EndpointView], networks: Set[str] | None = None) -> Selection:
+def select_endpoints(
+    views: Iterable[EndpointView], networks: Set[str] | None = None
+) -> EndpointSelection:
     """Return which endpoints of one service get traffic.
 
     Args:
@@ -125,7 +127,7 @@ def select(views: Iterable[EndpointView], networks: Set[str] | None = None) -> S
             None: all count.
     """
     classified = [(view, *_classify_for_client(view, networks)) for view in views]
-    best = min((level for _, level, _ in classified), default=EndpointStatus.GONE)
+    best = min((level for _, level, _ in classified), default=EndpointStatus.EXCLUDED)
     best_endpoints = [view.endpoint for view, level, _ in classified if level is best]
     shares = [endpoint.share for endpoint in best_endpoints if endpoint.share is not None]
     canary_has_all = bool(shares) and min(shares) >= 100
@@ -135,15 +137,15 @@ def select(views: Iterable[EndpointView], networks: Set[str] | None = None) -> S
     ) == len(best_endpoints)
     newest = None if has_one_per_slot else _newest_by_replica(best_endpoints)
     decisions = tuple(
-        Judgement(view, False, NO_TRAFFIC)
+        EndpointDecision(view, False, NO_TRAFFIC_REASON)
         if canary_has_all and level is best and view.endpoint.share is None
         else _decide_endpoint_use(view, level, reason, best, newest)
         for view, level, reason in classified
     )
-    return Selection(
+    return EndpointSelection(
         used=tuple(verdict.view for verdict in decisions if verdict.is_used),
-        judged=decisions,
-        is_last_resort=best in (EndpointStatus.NOT_READY, EndpointStatus.LOST),
+        decisions=decisions,
+        is_last_resort=best in (EndpointStatus.NOT_READY, EndpointStatus.ON_DEAD_NODE),
     )
 
 
@@ -178,18 +180,18 @@ def _compute_weighted_counts(new: int, old: int, percent: int) -> tuple[int, int
         if of_new + of_old > WEIGHTED_ENTRIES_MAX:
             break
         error = abs(of_new / (of_new + of_old) - wanted)
-        if error <= SHARE_ERROR_MAX * min(wanted, 1 - wanted):
+        if error <= TRAFFIC_SHARE_ERROR_MAX * min(wanted, 1 - wanted):
             return of_new, of_old
     of_new = max(1, round(WEIGHTED_ENTRIES_MAX * wanted))
     return of_new, WEIGHTED_ENTRIES_MAX - of_new
 
 
-def has_ready(views: Iterable[EndpointView]) -> bool:
+def has_ready_endpoint(views: Iterable[EndpointView]) -> bool:
     """Return whether a service has a ready endpoint for new connections."""
-    return any(classify_endpoint(view)[0] <= EndpointStatus.RESERVE for view in views)
+    return any(classify_endpoint(view)[0] <= EndpointStatus.READY_ON_SUSPECT_NODE for view in views)
 
 
-def only_adds(before: Iterable[Endpoint], after: Iterable[Endpoint]) -> bool:
+def keeps_ready_endpoints(before: Iterable[Endpoint], after: Iterable[Endpoint]) -> bool:
     """Return whether all endpoints that were ready before are unchanged."""
     by_task = {endpoint.task_id: endpoint for endpoint in after}
     return all(
@@ -206,7 +208,7 @@ def _classify_for_client(
     view: EndpointView, networks: Set[str] | None
 ) -> tuple[EndpointStatus, str]:
     if networks is not None and networks.isdisjoint(view.endpoint.networks):
-        return EndpointStatus.GONE, "another network"
+        return EndpointStatus.EXCLUDED, "another network"
     return classify_endpoint(view)
 
 
@@ -234,9 +236,9 @@ def _decide_endpoint_use(
     reason: str,
     best: EndpointStatus,
     newest: dict[_ReplicaKey, tuple[Epoch, TaskId]] | None,
-) -> Judgement:
-    if level is not best or level is EndpointStatus.GONE:
-        return Judgement(view, False, reason)
+) -> EndpointDecision:
+    if level is not best or level is EndpointStatus.EXCLUDED:
+        return EndpointDecision(view, False, reason)
     if newest is not None and _recency_key(view.endpoint) != newest[_replica_key(view.endpoint)]:
-        return Judgement(view, False, "older task of the slot")
-    return Judgement(view, True, reason)
+        return EndpointDecision(view, False, "older task of the slot")
+    return EndpointDecision(view, True, reason)

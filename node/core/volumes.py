@@ -13,23 +13,23 @@ from typing import Final
 
 from dray.model import Mount, MountKind, ProjectParts, VolumeSpec, string_map
 from dray.names import ClusterId
-from dray.node.runtime.interface import Refusal, Refused, Volume, VolumeRequest
+from dray.node.runtime.interface import RefusalKind, Refused, Volume, VolumeRequest
 
 __all__ = [
     "LABEL_VOLUME_CLUSTER",
     "LABEL_VOLUME_KEY",
+    "LABEL_VOLUME_LAST_USED",
     "LABEL_VOLUME_PROJECT",
-    "LABEL_VOLUME_USED",
     "VolumePlan",
-    "removable_volumes",
-    "used_unix_s",
-    "volume_plan",
+    "filter_removable_volumes",
+    "plan_volumes",
+    "read_last_used_unix_s",
 ]
 
 LABEL_VOLUME_CLUSTER: Final = "dray.cluster-id"
 LABEL_VOLUME_PROJECT: Final = "dray.project"
 LABEL_VOLUME_KEY: Final = "dray.volume"
-LABEL_VOLUME_USED: Final = "dray.last-used"  # of anonymous volumes; Unix seconds
+LABEL_VOLUME_LAST_USED: Final = "dray.last-used"  # of anonymous volumes; Unix seconds
 
 _NAMED_MOUNT_KINDS: Final = (MountKind.VOLUME, MountKind.CLUSTER)
 
@@ -40,16 +40,16 @@ class VolumePlan:
 
     Attributes:
         mounts: Its mounts, with the full names of volumes.
-        make: Volumes to create if they are missing.
-        need: Names of volumes that must exist.
+        to_create: Volumes to create if they are missing.
+        required_names: Names of volumes that must exist.
     """
 
     mounts: tuple[Mount, ...]
-    make: tuple[VolumeRequest, ...] = ()
-    need: tuple[str, ...] = ()
+    to_create: tuple[VolumeRequest, ...] = ()
+    required_names: tuple[str, ...] = ()
 
 
-def volume_plan(
+def plan_volumes(
     mounts: Iterable[Mount], parts: ProjectParts, cluster_id: ClusterId
 ) -> VolumePlan | Refused:
     """Return the volumes of a task; refused if the leader did not send one.
@@ -71,18 +71,18 @@ def volume_plan(
         spec = specs.get(mount.source)
         if spec is None:
             return Refused(
-                Refusal.VOLUME_MISSING,
+                RefusalKind.VOLUME_MISSING,
                 f"the leader did not send the volume {mount.source} of project {parts.project}",
             )
         resolved.append(replace(mount, source=spec.name))
         if spec.name in creatable and not spec.external:
-            to_create[spec.name] = volume_request(spec, parts.project, cluster_id)
+            to_create[spec.name] = build_volume_request(spec, parts.project, cluster_id)
         else:
             required[spec.name] = None
     return VolumePlan(tuple(resolved), tuple(to_create.values()), tuple(required))
 
 
-def volume_request(spec: VolumeSpec, project: str, cluster_id: ClusterId) -> VolumeRequest:
+def build_volume_request(spec: VolumeSpec, project: str, cluster_id: ClusterId) -> VolumeRequest:
     """Return the request that creates a project's volume, with its ownership labels."""
     labels = {
         **dict(spec.labels),
@@ -93,15 +93,15 @@ def volume_request(spec: VolumeSpec, project: str, cluster_id: ClusterId) -> Vol
     return VolumeRequest(spec.name, spec.driver or "local", spec.driver_opts, string_map(labels))
 
 
-def used_unix_s(volume: Volume) -> float:
+def read_last_used_unix_s(volume: Volume) -> float:
     """Return when a container with an anonymous volume last started or exited; 0: none has."""
     try:
-        return float(dict(volume.labels).get(LABEL_VOLUME_USED, 0))
+        return float(dict(volume.labels).get(LABEL_VOLUME_LAST_USED, 0))
     except ValueError:
         return 0.0
 
 
-def removable_volumes(
+def filter_removable_volumes(
     names: Iterable[str], volumes: Iterable[Volume], project: str, cluster_id: ClusterId
 ) -> tuple[str, ...]:
     """Return which of the named volumes this cluster created for this project, by their labels.

@@ -5,7 +5,7 @@ and sends preallocated memory: a response overwrites its query, whose id and sou
 With 64 queries waiting, each costs 5 to 6 µs of CPU time instead of 8 to 9. A lone query would take
 5 µs longer, so `DnsServer` reads the first few one at a time. Coalescing responses to one client
 (UDP_SEGMENT) saves more with 8 sockets, but nothing with the 16 of a busy node. IPv4 only;
-`DatagramBatch.make` returns None if libc lacks these calls.
+`DatagramBatch.create_if_supported` returns None if libc lacks these calls.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from typing import Final
 from dray.node.dns.core.cache import ResponseTable
 from dray.node.dns.core.config import ServerCounts
 
-__all__ = ["DATAGRAMS_MAX", "QUERY_BYTES_MAX", "DatagramBatch"]
+__all__ = ["BATCH_DATAGRAMS_MAX", "QUERY_BYTES_MAX", "DatagramBatch"]
 
-DATAGRAMS_MAX: Final = 64  # read from one socket before moving on to the next
+BATCH_DATAGRAMS_MAX: Final = 64  # read from one socket before moving on to the next
 QUERY_BYTES_MAX: Final = 4_096  # a query has one name; a longer datagram is cut and malformed
 _DNS_ID_BYTES: Final = 2
 # Padded: page-aligned slots would all start in the same few CPU cache lines.
@@ -35,9 +35,11 @@ _IOVEC: Final = struct.Struct("=QQ")  # iovec: where, how much
 _MMSGHDR: Final = struct.Struct("=QI4xQQQQI4xI4x")
 """mmsghdr: name and its size, iovecs and their count, control and its size, flags; length."""
 _LENGTH_STRUCTS_BY_COUNT: Final = [
-    struct.Struct("=" + "56xI4x" * n) for n in range(DATAGRAMS_MAX + 1)
+    struct.Struct("=" + "56xI4x" * n) for n in range(BATCH_DATAGRAMS_MAX + 1)
 ]
-_SOURCE_STRUCTS_BY_COUNT: Final = [struct.Struct("4x4s8x" * n) for n in range(DATAGRAMS_MAX + 1)]
+_SOURCE_STRUCTS_BY_COUNT: Final = [
+    struct.Struct("4x4s8x" * n) for n in range(BATCH_DATAGRAMS_MAX + 1)
+]
 
 CacheMissHandler = Callable[[socket.socket, bytes, tuple[str, int]], None]
 """Handles a cache miss; called with the socket, the datagram and its source."""
@@ -56,7 +58,7 @@ class DatagramBatch:
     """Buffers for one batch of datagrams. For one thread, and any number of sockets."""
 
     def __init__(self) -> None:
-        """Allocate the buffers. Use `make`, which checks platform support first."""
+        """Allocate the buffers. Use `create_if_supported`, which checks platform support first."""
         libc = ctypes.CDLL(None)
         self._recvmmsg = libc.recvmmsg
         self._recvmmsg.argtypes = [
@@ -64,21 +66,23 @@ class DatagramBatch:
         ]
         self._sendmmsg = libc.sendmmsg
         self._sendmmsg.argtypes = [ctypes.c_int, ctypes.c_void_p, ctypes.c_uint, ctypes.c_int]
-        self._data = _KernelBuffer(DATAGRAMS_MAX * _SLOT_BYTES)
-        self._sockaddrs = _KernelBuffer(DATAGRAMS_MAX * _SOCKADDR_IN.size)
-        self._receive_iovecs = _KernelBuffer(DATAGRAMS_MAX * _IOVEC.size)
-        self._send_iovecs = _KernelBuffer(DATAGRAMS_MAX * _IOVEC.size)
-        self._receive_headers = _KernelBuffer(DATAGRAMS_MAX * _MMSGHDR.size)
-        self._send_headers = _KernelBuffer(DATAGRAMS_MAX * _MMSGHDR.size)
+        self._payloads = _KernelBuffer(BATCH_DATAGRAMS_MAX * _SLOT_BYTES)
+        self._sockaddrs = _KernelBuffer(BATCH_DATAGRAMS_MAX * _SOCKADDR_IN.size)
+        self._receive_iovecs = _KernelBuffer(BATCH_DATAGRAMS_MAX * _IOVEC.size)
+        self._send_iovecs = _KernelBuffer(BATCH_DATAGRAMS_MAX * _IOVEC.size)
+        self._receive_headers = _KernelBuffer(BATCH_DATAGRAMS_MAX * _MMSGHDR.size)
+        self._send_headers = _KernelBuffer(BATCH_DATAGRAMS_MAX * _MMSGHDR.size)
         self._response_sizes = memoryview(self._send_iovecs.bytes).cast("Q")[1::2]
-        self._payload_offsets = tuple(n * _SLOT_BYTES + _DNS_ID_BYTES for n in range(DATAGRAMS_MAX))
-        for n in range(DATAGRAMS_MAX):
+        self._payload_offsets = tuple(
+            n * _SLOT_BYTES + _DNS_ID_BYTES for n in range(BATCH_DATAGRAMS_MAX)
+        )
+        for n in range(BATCH_DATAGRAMS_MAX):
             self._init_message_header(n, self._receive_headers, self._receive_iovecs)
             self._init_message_header(n, self._send_headers, self._send_iovecs)
 
     def _init_message_header(self, n: int, headers: _KernelBuffer, vectors: _KernelBuffer) -> None:
         """Point the n-th header at the n-th address and data slot."""
-        slot = self._data.address + n * _SLOT_BYTES
+        slot = self._payloads.address + n * _SLOT_BYTES
         _IOVEC.pack_into(vectors.bytes, n * _IOVEC.size, slot, QUERY_BYTES_MAX)
         name = self._sockaddrs.address + n * _SOCKADDR_IN.size
         vector = vectors.address + n * _IOVEC.size
@@ -86,18 +90,18 @@ class DatagramBatch:
         _MMSGHDR.pack_into(headers.bytes, n * _MMSGHDR.size, *header)
 
     @classmethod
-    def make(cls) -> DatagramBatch | None:
+    def create_if_supported(cls) -> DatagramBatch | None:
         """Return a batch, or None if the platform is not 64-bit or lacks sendmmsg."""
         is_64_bits = sys.maxsize > 2**32
         return cls() if is_64_bits and hasattr(ctypes.CDLL(None), "sendmmsg") else None
 
-    def drain(
+    def answer_pending_queries(
         self,
         bound: socket.socket,
         tables: Mapping[bytes, ResponseTable],
         miss: CacheMissHandler,
         counts: ServerCounts,
-        most: int = DATAGRAMS_MAX,
+        most: int = BATCH_DATAGRAMS_MAX,
     ) -> int:
         """Answer the queries waiting at a socket; return how many datagrams were read.
 
@@ -106,14 +110,14 @@ class DatagramBatch:
             tables: Cached responses, by packed client address and then by query; without DNS ids.
             miss: Called for each cache miss, after the earlier datagrams were answered.
             counts: The counters to update.
-            most: Maximum number of datagrams, at most `DATAGRAMS_MAX`.
+            most: Maximum number of datagrams, at most `BATCH_DATAGRAMS_MAX`.
         """
         descriptor = bound.fileno()
         offset = self._receive_headers.address
         count: int = self._recvmmsg(descriptor, offset, most, socket.MSG_DONTWAIT, None)
         if count <= 0:
             return 0
-        data, sizes = self._data.bytes, self._response_sizes
+        data, sizes = self._payloads.bytes, self._response_sizes
         lengths = _LENGTH_STRUCTS_BY_COUNT[count].unpack_from(self._receive_headers.bytes)
         sources = _SOURCE_STRUCTS_BY_COUNT[count].unpack_from(self._sockaddrs.bytes)
         begin = missed = 0
@@ -154,4 +158,4 @@ class DatagramBatch:
         offset = n * _SLOT_BYTES
         name = self._sockaddrs.bytes[n * _SOCKADDR_IN.size : (n + 1) * _SOCKADDR_IN.size]
         port = int.from_bytes(name[2:4], "big")
-        return self._data.bytes[offset : offset + length], (socket.inet_ntoa(name[4:8]), port)
+        return self._payloads.bytes[offset : offset + length], (socket.inet_ntoa(name[4:8]), port)

@@ -34,15 +34,15 @@ from dray.clock import Clock, SystemClock, sleep_in_step
 from dray.errors import InvalidRequest
 from dray.node.dns.core.config import ServerConfig
 from dray.node.dns.core.feed import ServiceUpdate, ViewReplica
-from dray.node.dns.core.resolv_conf import parse_resolv_conf, upstreams_of
-from dray.node.dns.frames import Kind, frame, read_frame
-from dray.node.dns.handover import HandoverSocket, Staying, hand_over
-from dray.node.dns.nameserver import DnsServer, pause
+from dray.node.dns.core.resolv_conf import parse_resolv_conf, select_upstreams
+from dray.node.dns.frames import Kind, encode_frame, read_frame
+from dray.node.dns.handover import HandoverPaths, HandoverSocket, send_handover
+from dray.node.dns.nameserver import DnsServer, yield_to_queries
 from dray.node.dns.priority import (
     CPU_CHECK_INTERVAL_S,
     REALTIME_CPU_SHARE_MAX,
     PriorityPolicy,
-    apply,
+    set_scheduling_priority,
 )
 from dray.node.dns.sockets import BoundSockets
 
@@ -54,7 +54,7 @@ __all__ = ["main"]
 RESOLV_CONF_BYTES_MAX: Final = 65_536
 ORPHAN_POLL_INTERVAL_S: Final = 1.0  # between checks for a successor and for remaining clients
 RESOLV_CONF_POLL_INTERVAL_S: Final = 2  # how soon a changed list of name servers is noticed
-READ_BYTES_MAX: Final = 2**20  # of messages read ahead
+CONTROL_READ_BUFFER_BYTES: Final = 2**20  # of messages read ahead
 # Garbage collection thresholds. Full collections are rare because one delays all responses, by
 # about 30 ms with 10,000 endpoints.
 GC_THRESHOLDS: Final = (50_000, 20, 1_000)
@@ -68,7 +68,7 @@ class _ServerProcess:
         self,
         config: ServerConfig,
         resolv_conf: Path,
-        staying: Staying | None,
+        staying: HandoverPaths | None,
         writer: asyncio.StreamWriter,
         clock: Clock,
     ) -> None:
@@ -82,7 +82,7 @@ class _ServerProcess:
         self._server = DnsServer(config, clock=clock, rng=rng, id_rng=system)
         self._upstreams: tuple[HostPort, ...] | None = None
         self._handover_paths = staying
-        self._handover_socket = HandoverSocket(staying.place) if staying is not None else None
+        self._handover_socket = HandoverSocket(staying.socket_path) if staying is not None else None
         self._handover_fault = ""
         self._client_addresses: tuple[str, ...] = ()
         self._serving_event = asyncio.Event()
@@ -116,12 +116,12 @@ class _ServerProcess:
                     await self._apply_service_updates(*arguments)
                 elif kind == Kind.MEMBERS:
                     self._view_replica.set_members(*arguments)
-                    self._server.take(self._view_replica, ())
+                    self._server.update_services(self._view_replica, ())
                 else:
                     assert kind == Kind.CLIENTS, kind
                     self._client_addresses = tuple(arguments[0])
                     self._server.set_clients(arguments[0])
-                await pause()
+                await yield_to_queries()
             if (
                 background_tasks
                 and self._handover_paths is not None
@@ -134,29 +134,29 @@ class _ServerProcess:
     # ---- without the parent
 
     async def _serve_orphaned(
-        self, handover_paths: Staying, handover_socket: HandoverSocket
+        self, handover_paths: HandoverPaths, handover_socket: HandoverSocket
     ) -> None:
         """Keep serving without the daemon while there are clients and no successor."""
         self._is_orphaned = True
         _detach_output()
         while not handover_socket.has_successor():
-            if not _has_entries(handover_paths.clients):
-                handover_socket.leave()
+            if not _has_entries(handover_paths.clients_dir):
+                handover_socket.release()
                 return
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(ORPHAN_POLL_INTERVAL_S):
                     await self._handover_ended.wait()
             self._handover_ended.clear()
-        await self._server.finish()
+        await self._server.stop_gracefully()
 
     async def _accept_handovers(self, handover_socket: HandoverSocket, bound: BoundSockets) -> None:
         """Claim the handover socket once serving; then serve each daemon that connects to it."""
         await self._serving_event.wait()
         try:
-            handover_socket.take()
+            handover_socket.claim()
         except OSError as error:
             self._handover_fault = f"DNS will stop with the daemon: {error}"
-        self._send_to_daemon(frame(Kind.READY, os.getpid()))
+        self._send_to_daemon(encode_frame(Kind.READY, os.getpid()))
         loop = asyncio.get_running_loop()
         async with asyncio.TaskGroup() as group:
             while handover_socket.listener is not None:
@@ -172,7 +172,7 @@ class _ServerProcess:
                     for key in self._view_replica.services()
                     if self._view_replica.endpoints(key)
                 )
-                hand_over(connection, bound, service_keys, self._client_addresses)
+                send_handover(connection, bound, service_keys, self._client_addresses)
                 connection.setblocking(False)
                 await asyncio.get_running_loop().sock_recv(connection, 1)
                 self._handover_ended.set()
@@ -182,29 +182,31 @@ class _ServerProcess:
     async def _apply_service_updates(self, updates: list[ServiceUpdate]) -> None:
         """Apply service updates one at a time, answering queries in between."""
         for update in updates:
-            await pause()
-            service = self._view_replica.put(update)
-            await pause()
-            self._server.take(self._view_replica, (service,))
+            await yield_to_queries()
+            service = self._view_replica.apply_update(update)
+            await yield_to_queries()
+            self._server.update_services(self._view_replica, (service,))
 
     def _on_ready(self) -> None:
         self._serving_event.set()
         if self._handover_socket is None:
-            self._send_to_daemon(frame(Kind.READY, os.getpid()))
+            self._send_to_daemon(encode_frame(Kind.READY, os.getpid()))
 
     def _send_to_daemon(self, message: bytes) -> None:
         if not self._is_orphaned:
             self._daemon_writer.write(message)
 
     async def _explain_query(self, number: int, query: DnsQuery) -> None:
-        from dray.node.dns.explain import explain  # imported late: large and rarely used
+        from dray.node.dns.explain import explain_query  # imported late: large and rarely used
 
         try:
-            explanation = await explain(query, self._server)
+            explanation = await explain_query(query, self._server)
         except InvalidRequest as error:
-            self._send_to_daemon(frame(Kind.EXPLAINED, number, None, error.message, error.hint))
+            self._send_to_daemon(
+                encode_frame(Kind.EXPLAINED, number, None, error.message, error.hint)
+            )
         else:
-            self._send_to_daemon(frame(Kind.EXPLAINED, number, explanation))
+            self._send_to_daemon(encode_frame(Kind.EXPLAINED, number, explanation))
 
     async def _watch_upstreams_and_report_status(self) -> None:
         """Keep the upstream servers up to date, and report status changes to the daemon."""
@@ -223,11 +225,11 @@ class _ServerProcess:
                 new_text = await asyncio.to_thread(_read_resolv_conf, self._resolv_conf_path)
                 if new_text != text and self._server.forwarder is not None:
                     text = new_text
-                    own_addresses = (*self._config.listen, *self._server.addresses())
-                    self._upstreams = upstreams_of(parse_resolv_conf(text), own_addresses)
+                    own_addresses = (*self._config.listen, *self._server.listen_addresses())
+                    self._upstreams = select_upstreams(parse_resolv_conf(text), own_addresses)
                     self._server.set_upstreams(self._upstreams)
             servers = [str(server) for server in self._upstreams or ()]
-            status = frame(Kind.STATUS, self._server.counts, self._collect_faults(), servers)
+            status = encode_frame(Kind.STATUS, self._server.counts, self._collect_faults(), servers)
             if status != last_status:
                 self._send_to_daemon(status)
                 last_status = status
@@ -240,13 +242,13 @@ class _ServerProcess:
         While usage is low, a profiling timer triggers the next check instead of polling.
         """
         policy = PriorityPolicy()
-        apply(is_urgent=policy.is_urgent)
+        set_scheduling_priority(is_urgent=policy.is_realtime)
         is_busy = asyncio.Event()
         asyncio.get_running_loop().add_signal_handler(signal.SIGPROF, is_busy.set)
         used_s, at_s = time.process_time(), self._clock.monotonic_s()
         try:
             while True:
-                if policy.is_urgent:
+                if policy.is_realtime:
                     is_busy.clear()
                     signal.setitimer(
                         signal.ITIMER_PROF, CPU_CHECK_INTERVAL_S * REALTIME_CPU_SHARE_MAX
@@ -255,8 +257,8 @@ class _ServerProcess:
                 else:
                     await self._clock.sleep(CPU_CHECK_INTERVAL_S)
                 now_used_s, now_s = time.process_time(), self._clock.monotonic_s()
-                if policy.note(now_used_s - used_s, now_s - at_s):
-                    apply(is_urgent=policy.is_urgent)
+                if policy.record_cpu_usage(now_used_s - used_s, now_s - at_s):
+                    set_scheduling_priority(is_urgent=policy.is_realtime)
                 used_s, at_s = now_used_s, now_s
         finally:
             signal.setitimer(signal.ITIMER_PROF, 0.0)  # without a handler it ends the process
@@ -266,12 +268,12 @@ class _ServerProcess:
         faults = {"place": self._handover_fault} if self._handover_fault else {}
         if forwarder is None or self._upstreams is None:
             return faults
-        if not forwarder.servers():
+        if not forwarder.usable_servers():
             faults["none"] = (
                 f"{self._resolv_conf_path} has no usable name server, so containers can only "
                 "resolve names in the cluster: add a `nameserver` line"
             )
-        for address in forwarder.loops():
+        for address in forwarder.looping_servers():
             faults[f"loop {address}"] = (
                 f"the name server {address} in {self._resolv_conf_path} forwards to this node, "
                 "so it is not used: configure a different one"
@@ -321,10 +323,12 @@ def _freeze_gc() -> None:
     gc.set_threshold(*GC_THRESHOLDS)
 
 
-async def _serve(control_fd: int, bound: BoundSockets, handover_paths: Staying | None) -> None:
+async def _serve(
+    control_fd: int, bound: BoundSockets, handover_paths: HandoverPaths | None
+) -> None:
     with socket.socket(fileno=control_fd) as control_socket:
         reader, writer = await asyncio.open_unix_connection(
-            sock=control_socket, limit=READ_BYTES_MAX
+            sock=control_socket, limit=CONTROL_READ_BUFFER_BYTES
         )
         first = await read_frame(reader)
         if first is None:
@@ -356,7 +360,9 @@ def _daemonize() -> None:
 def main() -> None:
     """Run the process. Its argument is JSON that lists the inherited file descriptors."""
     arguments = json.loads(sys.argv[1])
-    handover_paths = Staying(*map(Path, arguments["staying"])) if arguments["staying"] else None
+    handover_paths = (
+        HandoverPaths(*map(Path, arguments["staying"])) if arguments["staying"] else None
+    )
     # The daemon decides when to exit, even if a signal is sent to the whole process group.
     for signal_number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(signal_number, signal.SIG_IGN)
@@ -364,7 +370,7 @@ def main() -> None:
         _exit_with_parent(arguments["parent"])
     else:
         _daemonize()
-    apply(is_urgent=False)  # until the initial data is loaded
+    set_scheduling_priority(is_urgent=False)  # until the initial data is loaded
     bound = BoundSockets(
         [socket.socket(fileno=number) for number in arguments["udp"]],
         [socket.socket(fileno=number) for number in arguments["tcp"]],

@@ -10,18 +10,18 @@ import dns.rdatatype
 
 from dray.errors import InvalidRequest
 from dray.model import FactView, ServiceKey
-from dray.node.dns.core.names import Labels, text_of
-from dray.node.dns.core.resolver import Answer, Forward, resolve
-from dray.node.dns.core.upstream import question_of
+from dray.node.dns.core.names import Labels, format_absolute_name
+from dray.node.dns.core.resolver import EncodedResponse, ForwardDecision, resolve
+from dray.node.dns.core.upstream import to_upstream_question
 from dray.node.dns.core.wire import TCP_BYTES_MAX, Query, RCode, parse_query
 from dray.node.dns.core.zone import HOST_CLIENT, DnsClient, LookupResult, ServiceMatch
 from dray.node.dns.nameserver import DnsServer
 from dray.views import DnsAnswer, DnsEndpoint, DnsQuery
 
-__all__ = ["explain"]
+__all__ = ["explain_query"]
 
 
-async def explain(query: DnsQuery, server: DnsServer) -> DnsAnswer:
+async def explain_query(query: DnsQuery, server: DnsServer) -> DnsAnswer:
     """Return the server's response to a query, and the reasons. Runs on the server's loop.
 
     Raises:
@@ -29,9 +29,9 @@ async def explain(query: DnsQuery, server: DnsServer) -> DnsAnswer:
     """
     parsed_query = _to_wire_query(query)
     asker = _get_client_identity(query, server)
-    lookup = server.zone.find(parsed_query.labels, asker)
+    lookup = server.zone.look_up(parsed_query.labels, asker)
     answer = resolve(parsed_query, server.zone, asker, server.rng, TCP_BYTES_MAX)
-    if isinstance(answer, Forward):
+    if isinstance(answer, ForwardDecision):
         return await _explain_forwarded(parsed_query, server)
     return _explain_zone_response(parsed_query, lookup, answer, server.zone.view)
 
@@ -63,7 +63,7 @@ def _get_client_identity(query: DnsQuery, server: DnsServer) -> DnsClient:
                 hint="see `dray ls`, or use the full name",
             )
         return DnsClient(query.project)
-    networks = server.zone.networks_of(ServiceKey(query.project, query.service))
+    networks = server.zone.get_service_networks(ServiceKey(query.project, query.service))
     if networks is None:
         raise InvalidRequest(
             f"the service {query.project}/{query.service} is not running",
@@ -73,17 +73,19 @@ def _get_client_identity(query: DnsQuery, server: DnsServer) -> DnsClient:
 
 
 def _explain_zone_response(
-    parsed_query: Query, lookup: LookupResult, answer: Answer, view: FactView | None
+    parsed_query: Query, lookup: LookupResult, answer: EncodedResponse, view: FactView | None
 ) -> DnsAnswer:
     message = dns.message.from_wire(answer.variants[0])
     endpoints = [
-        endpoint for match in lookup.considered for endpoint in _describe_endpoints(match, view)
+        endpoint
+        for match in lookup.matched_services
+        for endpoint in _describe_endpoints(match, view)
     ]
     name = _format_name(lookup.name or parsed_query.labels)
-    source = "node" if lookup.is_node else "endpoints"
-    if any(match.vip for match in lookup.considered):
+    source = "node" if lookup.is_node_name else "endpoints"
+    if any(match.vip for match in lookup.matched_services):
         source = "the service's own address"
-    elif not lookup.considered and not lookup.is_node:
+    elif not lookup.matched_services and not lookup.is_node_name:
         source = "zone"
     return DnsAnswer(
         name=name,
@@ -91,13 +93,13 @@ def _explain_zone_response(
         records=_format_records(message, name),
         endpoints=tuple(endpoints),
         source=source,
-        is_last_resort=lookup.is_last_resort,
+        is_last_resort=lookup.uses_unready_endpoints,
     )
 
 
 def _describe_endpoints(service_match: ServiceMatch, view: FactView | None) -> list[DnsEndpoint]:
     endpoints: list[DnsEndpoint] = []
-    for judged in service_match.selection.judged:
+    for judged in service_match.selection.decisions:
         node_id = judged.view.node_id
         member = view.member(node_id) if view is not None else None
         name = member.name if member is not None else ""
@@ -110,7 +112,7 @@ async def _explain_forwarded(parsed_query: Query, server: DnsServer) -> DnsAnswe
     name = _format_name(parsed_query.labels)
     if server.forwarder is None:
         return DnsAnswer(name, RCode.SERVFAIL.name, source="upstream")
-    response, was_cached = await server.forwarder.look_up(question_of(parsed_query))
+    response, was_cached = await server.forwarder.look_up(to_upstream_question(parsed_query))
     if response is None:
         return DnsAnswer(name, RCode.SERVFAIL.name, source="upstream: no server responded")
     message = dns.message.from_wire(response.data)
@@ -135,5 +137,5 @@ def _format_records(message: dns.message.Message, name: str = "") -> tuple[str, 
 def _format_name(labels: Labels) -> str:
     """Format a name for display, escaping unprintable bytes as in zone files."""
     if all(label.isascii() and label.isprintable() and "." not in label for label in labels):
-        return text_of(labels)
+        return format_absolute_name(labels)
     return dns.name.Name([label.encode("latin-1") for label in labels] + [b""]).to_text()

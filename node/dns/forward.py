@@ -30,50 +30,50 @@ from dray.clock import Clock
 from dray.node.dns.core.config import UPSTREAM_TIMEOUT_S
 from dray.node.dns.core.names import ZONE_LABELS, Labels
 from dray.node.dns.core.upstream import (
-    Question,
-    Rejected,
+    RejectionReason,
     UpstreamCache,
+    UpstreamQuestion,
     UpstreamResponse,
-    accept,
     adapt_response,
-    failure,
-    question_bytes,
-    question_of,
+    build_servfail_response,
+    encode_upstream_query,
+    to_upstream_question,
+    validate_response,
 )
 from dray.node.dns.core.wire import TCP_BYTES_MAX, Query
 from dray.node.dns.tcp_framing import receive_message, send_message
 
-__all__ = ["NEXT_SERVER_DELAY_S", "Forwarder", "Waiter", "is_loop_probe"]
+__all__ = ["NEXT_SERVER_DELAY_S", "Forwarder", "PendingQuery", "is_loop_probe"]
 
 NEXT_SERVER_DELAY_S: Final = 0.4  # after which the next server is asked as well
 TIMEOUT_WITH_STALE_S: Final = 1.0  # timeout when a stale response is available
 STALE_TTL_S: Final = 1
-TRIES_MAX: Final = 6  # of one question, over all servers
-MISMATCHES_MAX: Final = 16  # mismatched responses read per attempt
-QUESTIONS_MAX: Final = 512  # asked at once
-CLIENT_WAITS_MAX: Final = 256  # of one client at once: a crawler asks for A and AAAA together
-QUESTION_WAITS_MAX: Final = 256  # clients that wait for one question
-DEMOTION_S: Final = 10.0  # how long an unresponsive server is tried last
+ATTEMPTS_MAX: Final = 6  # of one question, over all servers
+MISMATCHED_RESPONSES_MAX: Final = 16  # mismatched responses read per attempt
+INFLIGHT_QUESTIONS_MAX: Final = 512  # asked at once
+PENDING_PER_CLIENT_MAX: Final = 256  # of one client at once: a crawler asks for A and AAAA together
+PENDING_PER_QUESTION_MAX: Final = 256  # clients that wait for one question
+UNRESPONSIVE_SERVER_PENALTY_S: Final = 10.0  # how long an unresponsive server is tried last
 RECEIVED_BYTES_MAX: Final = 65_535
 _LOOP_PROBE_LABEL: Final = "_loop"
 _TXT_TYPE: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
-class Waiter:
+class PendingQuery:
     """A query that waits for an answer from upstream.
 
     Attributes:
-        client: Address of who asks.
+        client_address: Address of who asks.
         query: The query.
         size_bytes_max: Largest answer.
-        reply: Sends it.
+        send_response: Sends it.
     """
 
-    client: str
+    client_address: str
     query: Query
     size_bytes_max: int
-    reply: Callable[[bytes], None]
+    send_response: Callable[[bytes], None]
 
 
 @dataclass(slots=True)
@@ -82,13 +82,13 @@ class _UpstreamServer:
 
     Attributes:
         address: Where it is.
-        silent_until_s: Until when it is asked last, monotonic.
-        is_loop: It forwards to this node.
+        demoted_until_s: Until when it is asked last, monotonic.
+        is_forwarding_loop: It forwards to this node.
     """
 
     address: HostPort
-    silent_until_s: float = 0.0
-    is_loop: bool = False
+    demoted_until_s: float = 0.0
+    is_forwarding_loop: bool = False
 
 
 @dataclass(slots=True)
@@ -103,7 +103,7 @@ class _ForwarderCounters:
 class _PendingQueries:
     """The pending queries, by question and by client."""
 
-    by_question: dict[Question, list[Waiter]] = field(default_factory=dict)
+    by_question: dict[UpstreamQuestion, list[PendingQuery]] = field(default_factory=dict)
     by_client: Counter[str] = field(default_factory=Counter)
 
 
@@ -153,21 +153,23 @@ class Forwarder:
         }
         for token, server in self._servers_by_probe_token.items():
             labels = (token, _LOOP_PROBE_LABEL, *ZONE_LABELS)
-            self._task_group.create_task(self._query_server(server, Question(labels, _TXT_TYPE)))
+            self._task_group.create_task(
+                self._query_server(server, UpstreamQuestion(labels, _TXT_TYPE))
+            )
 
-    def note_probe(self, labels: Labels) -> None:
+    def record_loop_probe(self, labels: Labels) -> None:
         """Note that a loop probe has arrived here."""
         server = self._servers_by_probe_token.get(labels[0])
         if server is not None:
-            server.is_loop = True
+            server.is_forwarding_loop = True
 
-    def loops(self) -> tuple[HostPort, ...]:
+    def looping_servers(self) -> tuple[HostPort, ...]:
         """Return the servers that forward to this node and so are not asked."""
-        return tuple(server.address for server in self._servers if server.is_loop)
+        return tuple(server.address for server in self._servers if server.is_forwarding_loop)
 
-    def servers(self) -> tuple[HostPort, ...]:
+    def usable_servers(self) -> tuple[HostPort, ...]:
         """Return the servers that are asked."""
-        return tuple(server.address for server in self._servers if not server.is_loop)
+        return tuple(server.address for server in self._servers if not server.is_forwarding_loop)
 
     # ---- asking
 
@@ -176,44 +178,44 @@ class Forwarder:
         """Whether any query is pending."""
         return bool(self._pending.by_question)
 
-    def kept(self, query: Query, size_bytes_max: int) -> bytes | None:
+    def get_cached_response(self, query: Query, size_bytes_max: int) -> bytes | None:
         """Return the cached response to a query, or None."""
-        cached = self._cache.get(question_of(query), self._clock.monotonic_s())
+        cached = self._cache.get(to_upstream_question(query), self._clock.monotonic_s())
         if cached is None:
             return None
         return adapt_response(
             cached[0], query, cached[1], size_bytes_max, next(self._rotation_counter)
         )
 
-    def submit(self, waiter: Waiter) -> None:
-        """Forward a query; `waiter.reply` is called once, with the response or SERVFAIL."""
-        question = question_of(waiter.query)
+    def submit(self, waiter: PendingQuery) -> None:
+        """Forward a query; `waiter.send_response` is called once, with the response or SERVFAIL."""
+        question = to_upstream_question(waiter.query)
         waiters = self._pending.by_question.get(question)
         if any(_is_retransmission(waiter, other) for other in waiters or ()):
             return
         is_full = (
-            len(self._pending.by_question) >= QUESTIONS_MAX
+            len(self._pending.by_question) >= INFLIGHT_QUESTIONS_MAX
             if waiters is None
-            else (len(waiters) >= QUESTION_WAITS_MAX)
+            else (len(waiters) >= PENDING_PER_QUESTION_MAX)
         )
-        if is_full or self._pending.by_client[waiter.client] >= CLIENT_WAITS_MAX:
+        if is_full or self._pending.by_client[waiter.client_address] >= PENDING_PER_CLIENT_MAX:
             self.counts.refused += 1
-            waiter.reply(failure(waiter.query, waiter.size_bytes_max))
+            waiter.send_response(build_servfail_response(waiter.query, waiter.size_bytes_max))
             return
-        self._pending.by_client[waiter.client] += 1
+        self._pending.by_client[waiter.client_address] += 1
         if waiters is not None:
             waiters.append(waiter)
             return
         self._pending.by_question[question] = [waiter]
         self._task_group.create_task(self._resolve_and_reply(question))
 
-    async def look_up(self, question: Question) -> tuple[UpstreamResponse | None, bool]:
+    async def look_up(self, question: UpstreamQuestion) -> tuple[UpstreamResponse | None, bool]:
         """Return the response to a question, or None; and whether it came from the cache."""
         now_s = self._clock.monotonic_s()
         cached = self._cache.get(question, now_s)
         if cached is not None:
             return cached[0], True
-        stale = self._cache.stale(question, now_s)
+        stale = self._cache.get_stale(question, now_s)
         self.counts.asked += 1
         response = await self._query_upstreams(
             question, TIMEOUT_WITH_STALE_S if stale is not None else self._timeout_s
@@ -225,25 +227,27 @@ class Forwarder:
             response = response if stale is None else dataclasses.replace(stale, ttl_s=STALE_TTL_S)
         return response, False
 
-    async def _resolve_and_reply(self, question: Question) -> None:
+    async def _resolve_and_reply(self, question: UpstreamQuestion) -> None:
         """Resolve a question, and respond to every client that is waiting for it by then."""
         try:
             response, _ = await self.look_up(question)
         finally:
             waiters = self._pending.by_question.pop(question)
             for waiter in waiters:
-                self._pending.by_client[waiter.client] -= 1
-                if not self._pending.by_client[waiter.client]:
-                    del self._pending.by_client[waiter.client]
+                self._pending.by_client[waiter.client_address] -= 1
+                if not self._pending.by_client[waiter.client_address]:
+                    del self._pending.by_client[waiter.client_address]
         for waiter in waiters:
             if response is None:
-                waiter.reply(failure(waiter.query, waiter.size_bytes_max))
+                waiter.send_response(build_servfail_response(waiter.query, waiter.size_bytes_max))
             else:
                 size, turn = waiter.size_bytes_max, next(self._rotation_counter)
-                waiter.reply(adapt_response(response, waiter.query, response.ttl_s, size, turn))
+                waiter.send_response(
+                    adapt_response(response, waiter.query, response.ttl_s, size, turn)
+                )
 
     async def _query_upstreams(
-        self, question: Question, deadline_s: float
+        self, question: UpstreamQuestion, deadline_s: float
     ) -> UpstreamResponse | None:
         """Return the first successful response, else an error response, else None."""
         ends_at_s = self._clock.monotonic_s() + deadline_s
@@ -275,22 +279,22 @@ class Forwarder:
     def _iter_attempts(self) -> Iterator[_UpstreamServer]:
         """Yield the servers to ask, in order; those that did not answer lately come last."""
         now_s = self._clock.monotonic_s()
-        servers = [server for server in self._servers if not server.is_loop]
-        servers.sort(key=lambda server: server.silent_until_s > now_s)
-        for at in range(TRIES_MAX if servers else 0):
+        servers = [server for server in self._servers if not server.is_forwarding_loop]
+        servers.sort(key=lambda server: server.demoted_until_s > now_s)
+        for at in range(ATTEMPTS_MAX if servers else 0):
             yield servers[at % len(servers)]
 
     async def _query_server(
-        self, server: _UpstreamServer, question: Question
+        self, server: _UpstreamServer, question: UpstreamQuestion
     ) -> UpstreamResponse | None:
         """Query one server, retrying over TCP if needed. Return None without a response."""
         message_id = self._rng.getrandbits(16)
         start_s = self._clock.monotonic_s()
-        data = question_bytes(question, message_id)
+        data = encode_upstream_query(question, message_id)
         try:
             async with asyncio.timeout(self._timeout_s):
                 response = await self._query_udp(server.address, question, message_id, data)
-                if response is Rejected.TRUNCATED:
+                if response is RejectionReason.TRUNCATED:
                     response = await self._query_tcp(server.address, question, message_id, data)
         except TimeoutError:
             response = None
@@ -298,50 +302,50 @@ class Forwarder:
             # Another server won, or time ran out. Demote this one only if it had enough time.
             now_s = self._clock.monotonic_s()
             if now_s - start_s >= NEXT_SERVER_DELAY_S:
-                server.silent_until_s = now_s + DEMOTION_S
+                server.demoted_until_s = now_s + UNRESPONSIVE_SERVER_PENALTY_S
             raise
         except OSError:
             response = None
         if isinstance(response, UpstreamResponse):
-            server.silent_until_s = 0.0
+            server.demoted_until_s = 0.0
             return response
-        server.silent_until_s = self._clock.monotonic_s() + DEMOTION_S
+        server.demoted_until_s = self._clock.monotonic_s() + UNRESPONSIVE_SERVER_PENALTY_S
         return None
 
     async def _query_udp(
-        self, address: HostPort, question: Question, message_id: int, data: bytes
-    ) -> UpstreamResponse | Rejected:
+        self, address: HostPort, question: UpstreamQuestion, message_id: int, data: bytes
+    ) -> UpstreamResponse | RejectionReason:
         loop = asyncio.get_running_loop()
-        with _socket(address, socket.SOCK_DGRAM) as sock:
+        with _open_socket(address, socket.SOCK_DGRAM) as sock:
             await loop.sock_connect(sock, (address.host, address.port))
             await loop.sock_sendall(sock, data)
-            for _ in range(MISMATCHES_MAX):
+            for _ in range(MISMATCHED_RESPONSES_MAX):
                 answer = await loop.sock_recv(sock, RECEIVED_BYTES_MAX)
-                response = accept(question, message_id, answer, str(address.host))
-                if response is not Rejected.NOT_THE_ANSWER:
+                response = validate_response(question, message_id, answer, str(address.host))
+                if response is not RejectionReason.INVALID_OR_MISMATCHED:
                     return response
                 self.counts.forged += 1
-        return Rejected.NOT_THE_ANSWER
+        return RejectionReason.INVALID_OR_MISMATCHED
 
     async def _query_tcp(
-        self, address: HostPort, question: Question, message_id: int, data: bytes
-    ) -> UpstreamResponse | Rejected:
+        self, address: HostPort, question: UpstreamQuestion, message_id: int, data: bytes
+    ) -> UpstreamResponse | RejectionReason:
         loop = asyncio.get_running_loop()
-        with _socket(address, socket.SOCK_STREAM) as sock:
+        with _open_socket(address, socket.SOCK_STREAM) as sock:
             await loop.sock_connect(sock, (address.host, address.port))
             await send_message(sock, data)
             answer = await receive_message(sock, TCP_BYTES_MAX)
-            return accept(question, message_id, answer, address.host)
+            return validate_response(question, message_id, answer, address.host)
 
 
-def _is_retransmission(waiter: Waiter, other: Waiter) -> bool:
+def _is_retransmission(waiter: PendingQuery, other: PendingQuery) -> bool:
     """Return whether a query is a client's retransmission of a pending one."""
-    same = (other.client, other.query.ident, other.size_bytes_max)
-    return same == (waiter.client, waiter.query.ident, waiter.size_bytes_max)
+    same = (other.client_address, other.query.message_id, other.size_bytes_max)
+    return same == (waiter.client_address, waiter.query.message_id, waiter.size_bytes_max)
 
 
 @contextlib.contextmanager
-def _socket(address: HostPort, kind: socket.SocketKind) -> Iterator[socket.socket]:
+def _open_socket(address: HostPort, kind: socket.SocketKind) -> Iterator[socket.socket]:
     family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
     with socket.socket(family, kind | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC) as opened:
         yield opened

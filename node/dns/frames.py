@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from dray.model import Endpoint, EndpointView, Epoch, SlotKey
 
-__all__ = ["FRAME_BYTES_MAX", "Kind", "frame", "read_frame"]
+__all__ = ["FRAME_BYTES_MAX", "Kind", "encode_frame", "read_frame"]
 
 FRAME_BYTES_MAX: Final = 64 * 2**20  # of one message; some services of thousands of endpoints
 _LENGTH_PREFIX: Final = struct.Struct("!I")
@@ -59,7 +59,7 @@ _PICKLE_REDUCERS: Final[dict[type, Callable[[Any], tuple[type, tuple[object, ...
 """Most messages consist of these types; the reducers cut pickling time to a quarter."""
 
 
-def frame(kind: Kind, *arguments: object) -> bytes:
+def encode_frame(kind: Kind, *arguments: object) -> bytes:
     """Return a message as it is sent."""
     written = io.BytesIO()
     pickler = pickle.Pickler(written, pickle.HIGHEST_PROTOCOL)

@@ -29,48 +29,48 @@ from dray.model import ServiceKey
 from dray.node.dns.sockets import BoundSockets
 
 __all__ = [
+    "HandoverPaths",
     "HandoverSocket",
-    "Predecessor",
-    "Staying",
-    "find_predecessor",
-    "hand_over",
-    "kill_predecessor",
+    "PreviousServer",
+    "find_previous_server",
+    "kill_previous_server",
+    "send_handover",
 ]
 
 HANDOVER_TIMEOUT_S: Final = 5.0  # generous: the server answers queries in microseconds
-DESCRIPTORS_MAX: Final = 250  # that Linux sends at once (SCM_MAX_FD is 253)
-SUMMARY_BYTES_MAX: Final = 64 * 2**20
+PASSED_FDS_MAX: Final = 250  # that Linux sends at once (SCM_MAX_FD is 253)
+HANDOVER_SUMMARY_BYTES_MAX: Final = 64 * 2**20
 _PEER_CREDENTIALS: Final = struct.Struct("3i")  # process, user, group
 
 
 @dataclass(frozen=True, slots=True)
-class Staying:
+class HandoverPaths:
     """The paths that a DNS server needs to keep running without its daemon.
 
     Attributes:
-        place: The handover socket; its directory is created if necessary.
-        clients: A directory that has entries while there are clients, such as the ports of a
+        socket_path: The handover socket; its directory is created if necessary.
+        clients_dir: A directory that has entries while there are clients, such as the ports of a
             bridge. An orphaned server exits when it is empty.
     """
 
-    place: Path
-    clients: Path
+    socket_path: Path
+    clients_dir: Path
 
 
 @dataclass(frozen=True, slots=True)
-class Predecessor:
+class PreviousServer:
     """A previous daemon's DNS server that is still serving.
 
     Attributes:
-        bound: Its sockets.
+        sockets: Its sockets.
         services: The services for which it has endpoints.
-        clients: The client addresses that it knows.
+        client_addresses: The client addresses that it knows.
         connection: Close this when the new server is serving.
     """
 
-    bound: BoundSockets
+    sockets: BoundSockets
     services: frozenset[ServiceKey]
-    clients: frozenset[str]
+    client_addresses: frozenset[str]
     connection: socket.socket
 
     def close(self) -> None:
@@ -85,12 +85,12 @@ class HandoverSocket:
     """The Unix socket at which the next daemon finds this server."""
 
     def __init__(self, path: Path) -> None:
-        """Remember the path; `take` claims it."""
+        """Remember the path; `claim` claims it."""
         self._path = path
         self._inode = 0
         self.listener: socket.socket | None = None
 
-    def take(self) -> None:
+    def claim(self) -> None:
         """Claim the path from the server that currently owns it.
 
         Raises:
@@ -116,7 +116,7 @@ class HandoverSocket:
             return self._path.stat().st_ino != self._inode
         return False
 
-    def leave(self) -> None:
+    def release(self) -> None:
         """Remove the socket, unless a successor owns the path."""
         if self.listener is not None:
             self.listener.close()
@@ -124,7 +124,7 @@ class HandoverSocket:
                 self._path.unlink(missing_ok=True)
 
 
-def hand_over(
+def send_handover(
     connection: socket.socket,
     bound: BoundSockets,
     services: Iterable[ServiceKey],
@@ -147,7 +147,7 @@ def hand_over(
 # ---- the next daemon's side
 
 
-def find_predecessor(path: Path) -> Predecessor | None:
+def find_previous_server(path: Path) -> PreviousServer | None:
     """Return the orphaned server of a previous daemon, or None. Blocks.
 
     A server that still has its daemon closes the connection. An unresponsive one is killed, because
@@ -155,7 +155,7 @@ def find_predecessor(path: Path) -> Predecessor | None:
     """
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     connection.settimeout(HANDOVER_TIMEOUT_S)
-    predecessor: Predecessor | None = None
+    predecessor: PreviousServer | None = None
     try:
         with _short_socket_path(path) as short:
             connection.connect(short)
@@ -170,26 +170,26 @@ def find_predecessor(path: Path) -> Predecessor | None:
     return predecessor
 
 
-def kill_predecessor(path: Path) -> None:
+def kill_previous_server(path: Path) -> None:
     """Kill the orphaned server, if there is one. Blocks."""
-    predecessor = find_predecessor(path)
+    predecessor = find_previous_server(path)
     if predecessor is not None:
-        for sock in (*predecessor.bound.udp, *predecessor.bound.tcp):
+        for sock in (*predecessor.sockets.udp, *predecessor.sockets.tcp):
             sock.close()
         _kill_peer(predecessor.connection)
         predecessor.close()
 
 
-def _receive_handover(connection: socket.socket) -> Predecessor | None:
+def _receive_handover(connection: socket.socket) -> PreviousServer | None:
     data, descriptors, _, _ = socket.recv_fds(
-        connection, 1, DESCRIPTORS_MAX, socket.MSG_CMSG_CLOEXEC
+        connection, 1, PASSED_FDS_MAX, socket.MSG_CMSG_CLOEXEC
     )
     if not data:
         return None
     sockets = [socket.socket(fileno=number) for number in descriptors]
     try:
         with connection.makefile("rb") as file:
-            summary: dict[str, Any] = json.loads(file.readline(SUMMARY_BYTES_MAX))
+            summary: dict[str, Any] = json.loads(file.readline(HANDOVER_SUMMARY_BYTES_MAX))
         count = summary["udp"]
         services = frozenset(ServiceKey(*pair) for pair in summary["services"])
     except (OSError, ValueError):
@@ -197,7 +197,7 @@ def _receive_handover(connection: socket.socket) -> Predecessor | None:
             sock.close()
         raise
     bound = BoundSockets(sockets[:count], sockets[count:])
-    return Predecessor(bound, services, frozenset(summary["clients"]), connection)
+    return PreviousServer(bound, services, frozenset(summary["clients"]), connection)
 
 
 def _kill_peer(connection: socket.socket) -> None:

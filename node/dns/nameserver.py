@@ -1,8 +1,8 @@
 """Serves DNS queries over UDP and TCP, using the pure logic in `core`.
 
-Almost every query takes the fast path in `_drain`: receive, look up in the cache, send. Cache
-misses (parsing, zone lookup, forwarding) are rate-limited per client, so a flood slows down only
-its sender. Everything runs on one event loop, in the process that `child` runs.
+Almost every query takes the fast path in `_drain_udp_batched`: receive, look up in the cache, send.
+Cache misses (parsing, zone lookup, forwarding) are rate-limited per client, so a flood slows down
+only its sender. Everything runs on one event loop, in the process that `child` runs.
 
 The source address identifies the client: a container on this node (from `set_clients` or the node's
 published endpoints), or the host. An unknown address in the node's subnet gets SERVFAIL for cluster
@@ -23,37 +23,42 @@ from typing import Final
 from dray.addresses import HostPort
 from dray.clock import Clock, sleep_in_step
 from dray.model import FactView, ServiceKey
-from dray.node.dns.batch import DATAGRAMS_MAX, QUERY_BYTES_MAX, DatagramBatch
+from dray.node.dns.batch import BATCH_DATAGRAMS_MAX, QUERY_BYTES_MAX, DatagramBatch
 from dray.node.dns.core.cache import ResponseCache, ResponseTable
 from dray.node.dns.core.config import ServerConfig, ServerCounts
 from dray.node.dns.core.names import strip_zone_suffix
 from dray.node.dns.core.rate_limit import ClientRateLimiter
-from dray.node.dns.core.resolver import Answer, Forward, build_error_response, resolve
+from dray.node.dns.core.resolver import (
+    EncodedResponse,
+    ForwardDecision,
+    build_error_response,
+    resolve,
+)
 from dray.node.dns.core.wire import (
     TCP_BYTES_MAX,
-    Malformed,
+    MalformedQuery,
     Query,
     RCode,
-    error_answer,
-    limit_bytes,
+    encode_header_only_error,
+    max_udp_response_bytes,
     parse_query,
 )
 from dray.node.dns.core.zone import HOST_CLIENT, DnsClient, Zone
-from dray.node.dns.forward import Forwarder, Waiter, is_loop_probe
-from dray.node.dns.sockets import BoundSockets, bind_all
+from dray.node.dns.forward import Forwarder, PendingQuery, is_loop_probe
+from dray.node.dns.sockets import BoundSockets, bind_sockets
 from dray.node.dns.tcp_framing import receive_message, send_message
 
-__all__ = ["DnsServer", "ServerConfig", "ServerCounts", "pause"]
+__all__ = ["DnsServer", "ServerConfig", "ServerCounts", "yield_to_queries"]
 
-TICK_S: Final = 1.0  # lifetime of short-lived cached responses
+SHORT_LIVED_CACHE_TTL_S: Final = 1.0  # lifetime of short-lived cached responses
 TCP_CONNECTIONS_MAX: Final = 256
 TCP_CONNECTIONS_PER_CLIENT_MAX: Final = 16
 TCP_IDLE_TIMEOUT_S: Final = 10.0
 TCP_REPLY_TIMEOUT_S: Final = 10.0
 DRAIN_TIMEOUT_S: Final = 5.0  # to drain pending queries; a little above the upstream timeout
 DRAIN_POLL_INTERVAL_S: Final = 0.02
-ACCEPT_PAUSE_S: Final = 0.1  # after running out of file descriptors
-UNBATCHED_MAX: Final = 3  # datagrams answered one at a time before switching to batches
+ACCEPT_RETRY_DELAY_S: Final = 0.1  # after running out of file descriptors
+UNBATCHED_DATAGRAMS_MAX: Final = 3  # datagrams answered one at a time before switching to batches
 CLIENTS_MAX: Final = 4_096  # addresses of the node's containers
 PREFETCH_QUEUE_MAX: Final = 256  # queued prefetches, about 0.1 ms of work each
 UNKNOWN_CLIENT: Final = DnsClient("", frozenset())
@@ -91,9 +96,9 @@ class DnsServer:
         self._client_cidrs = [ipaddress.ip_network(text) for text in config.client_ranges if text]
         self._configured_clients: dict[str, DnsClient] = {}
         self._clients_by_address: dict[str, DnsClient] = {}
-        self._tables: dict[str, ResponseTable] = {}
+        self._response_tables: dict[str, ResponseTable] = {}
         self._response_tables_by_packed_ip: dict[bytes, ResponseTable] = {}
-        self._batch = DatagramBatch.make()
+        self._batch = DatagramBatch.create_if_supported()
         self._is_batching = False  # the last read found enough datagrams for a batch
         self._sockets = BoundSockets()
         self._tcp_connection_counts: Counter[str] = Counter()
@@ -106,12 +111,12 @@ class DnsServer:
 
     def update(self, view: FactView) -> None:
         """Answer from a newer view from now on."""
-        self.take(view, self.zone.changed(view))
+        self.update_services(view, self.zone.changed_services(view))
 
-    def take(self, view: FactView, services: tuple[ServiceKey, ...]) -> None:
-        """Answer from a newer view of some services from now on; see `Zone.take`."""
-        change = self.zone.take(view, services)
-        invalidated = self._cache.forget(change.keys)
+    def update_services(self, view: FactView, services: tuple[ServiceKey, ...]) -> None:
+        """Answer from a newer view of some services from now on; see `Zone.update_services`."""
+        change = self.zone.update_services(view, services)
+        invalidated = self._cache.invalidate_zone_keys(change.zone_keys)
         if change.are_clients_changed:
             self._refresh_clients()
         if invalidated and self._loop is not None:
@@ -120,10 +125,10 @@ class DnsServer:
             self._prefetch_queue.extend(invalidated)
 
     def _schedule_prefetch(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Schedule the next prefetch after the waiting queries; see `pause`."""
-        loop.call_soon(loop.call_soon, self._answer_ahead)
+        """Schedule the next prefetch after the waiting queries; see `yield_to_queries`."""
+        loop.call_soon(loop.call_soon, self._prefetch_next_response)
 
-    def _answer_ahead(self) -> None:
+    def _prefetch_next_response(self) -> None:
         """Rebuild one invalidated response, so that the next query for it does not wait.
 
         Queries are answered between prefetches. Responses that were not requested since their last
@@ -133,9 +138,9 @@ class DnsServer:
             return
         asker, query = self._prefetch_queue.popleft()
         parsed = parse_query(bytes(2) + query)
-        if isinstance(parsed, Query) and self._cache.lacks(asker, query):
-            response = resolve(parsed, self.zone, asker, self.rng, limit_bytes(parsed))
-            if isinstance(response, Answer) and not response.is_brief:
+        if isinstance(parsed, Query) and self._cache.is_response_missing(asker, query):
+            response = resolve(parsed, self.zone, asker, self.rng, max_udp_response_bytes(parsed))
+            if isinstance(response, EncodedResponse) and not response.is_short_lived:
                 self._cache.put(asker, query, response, is_ahead=True)
         if self._prefetch_queue:
             self._schedule_prefetch(self._loop)
@@ -155,7 +160,7 @@ class DnsServer:
         if self.forwarder is not None:
             self.forwarder.set_servers(servers)
 
-    def addresses(self) -> tuple[HostPort, ...]:
+    def listen_addresses(self) -> tuple[HostPort, ...]:
         """Return where it listens over UDP; empty while it does not run."""
         return self._sockets.addresses()
 
@@ -176,14 +181,16 @@ class DnsServer:
         loop = self._loop = asyncio.get_running_loop()
         try:
             config = self._config
-            self._sockets = bound or bind_all(config.listen, config.sockets_per_address)
+            self._sockets = bound or bind_sockets(config.listen, config.sockets_per_address)
             deadline_s = self._config.upstream_deadline_s
             async with asyncio.TaskGroup() as group:
                 self.forwarder = Forwarder(group, self._clock, self._query_id_rng, deadline_s)
                 for udp_socket in self._sockets.udp:
                     is_batched = self._batch is not None and udp_socket.family == socket.AF_INET
                     loop.add_reader(
-                        udp_socket, self._drain if is_batched else self._drain_singly, udp_socket
+                        udp_socket,
+                        self._drain_udp_batched if is_batched else self._drain_udp_unbatched,
+                        udp_socket,
                     )
                 accepting = [
                     self._accept_tcp_connections(listener, group) for listener in self._sockets.tcp
@@ -191,9 +198,9 @@ class DnsServer:
                 self._accept_tasks = [group.create_task(coroutine) for coroutine in accepting]
                 on_ready()
                 while True:
-                    await sleep_in_step(self._clock, TICK_S)
+                    await sleep_in_step(self._clock, SHORT_LIVED_CACHE_TTL_S)
                     self._cache.drop_short_lived()
-                    self.zone.refresh_nodes()
+                    self.zone.invalidate_node_names()
         finally:
             self.forwarder = self._loop = None
             self._prefetch_queue.clear()
@@ -202,7 +209,7 @@ class DnsServer:
             self._sockets.close()
             self._sockets = BoundSockets()
 
-    async def finish(self) -> None:
+    async def stop_gracefully(self) -> None:
         """Stop accepting queries, and return once the accepted ones are answered.
 
         For a server that shares its sockets with a successor. `run` must keep running meanwhile.
@@ -229,14 +236,16 @@ class DnsServer:
         }
         # Keyed by id(): hundreds of containers share few identities, and hashing those is slow.
         askers = {id(asker): asker for asker in self._clients_by_address.values()}
-        self._cache.retain(askers.values())
-        ready = {identity: self._cache.ready(asker) for identity, asker in askers.items()}
-        self._tables = {
+        self._cache.retain_clients(askers.values())
+        ready = {
+            identity: self._cache.get_response_table(asker) for identity, asker in askers.items()
+        }
+        self._response_tables = {
             address: ready[id(asker)] for address, asker in self._clients_by_address.items()
         }
         self._response_tables_by_packed_ip = {
             socket.inet_aton(address): table
-            for address, table in self._tables.items()
+            for address, table in self._response_tables.items()
             if ":" not in address
         }
 
@@ -252,17 +261,17 @@ class DnsServer:
 
     # ---- UDP
 
-    def _drain(self, udp_socket: socket.socket) -> None:
+    def _drain_udp_batched(self, udp_socket: socket.socket) -> None:
         """Answer the queries waiting at an IPv4 socket. Nearly every query takes this path.
 
         A few datagrams are cheaper one at a time, and many with `DatagramBatch`. The choice assumes
         as many as in the last call.
         """
         assert self._batch is not None, "it is asked before"
-        drain, remaining = self._batch.drain, DATAGRAMS_MAX
+        drain, remaining = self._batch.answer_pending_queries, BATCH_DATAGRAMS_MAX
         if not self._is_batching:
-            remaining -= self._drain_singly(udp_socket, UNBATCHED_MAX)
-            if remaining > DATAGRAMS_MAX - UNBATCHED_MAX:
+            remaining -= self._drain_udp_unbatched(udp_socket, UNBATCHED_DATAGRAMS_MAX)
+            if remaining > BATCH_DATAGRAMS_MAX - UNBATCHED_DATAGRAMS_MAX:
                 return
         while remaining > 0:
             received = drain(
@@ -275,11 +284,13 @@ class DnsServer:
             remaining -= received
             if received <= 1:  # a sequential client has not sent its next query yet
                 break
-        self._is_batching = DATAGRAMS_MAX - remaining >= UNBATCHED_MAX
+        self._is_batching = BATCH_DATAGRAMS_MAX - remaining >= UNBATCHED_DATAGRAMS_MAX
 
-    def _drain_singly(self, udp_socket: socket.socket, max_datagrams: int = DATAGRAMS_MAX) -> int:
+    def _drain_udp_unbatched(
+        self, udp_socket: socket.socket, max_datagrams: int = BATCH_DATAGRAMS_MAX
+    ) -> int:
         """Answer up to `max_datagrams`, with two system calls each; return how many."""
-        tables = self._tables
+        tables = self._response_tables
         received = ready = 0
         while received < max_datagrams:
             try:
@@ -313,9 +324,11 @@ class DnsServer:
                 self.counts.unsent += 1
 
         result = self.resolve(data, source[0], None)
-        if isinstance(result, Waiter):
+        if isinstance(result, PendingQuery):
             assert self.forwarder is not None, "sockets are read while it runs"
-            self.forwarder.submit(Waiter(result.client, result.query, result.size_bytes_max, reply))
+            self.forwarder.submit(
+                PendingQuery(result.client_address, result.query, result.size_bytes_max, reply)
+            )
         elif result is not None:
             reply(result)
 
@@ -329,7 +342,7 @@ class DnsServer:
             try:
                 connection, source = await loop.sock_accept(listener)
             except OSError:
-                await self._clock.sleep(ACCEPT_PAUSE_S)
+                await self._clock.sleep(ACCEPT_RETRY_DELAY_S)
                 continue
             client = source[0]
             is_full = self._tcp_connection_counts.total() >= TCP_CONNECTIONS_MAX
@@ -360,7 +373,7 @@ class DnsServer:
 
     async def _answer_tcp(self, data: bytes, client: str) -> bytes | None:
         result = self.resolve(data, client, TCP_BYTES_MAX)
-        if not isinstance(result, Waiter):
+        if not isinstance(result, PendingQuery):
             return result
         assert self.forwarder is not None, "connections are served while it runs"
         answered: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
@@ -369,15 +382,15 @@ class DnsServer:
             if not answered.done():
                 answered.set_result(answer)
 
-        self.forwarder.submit(Waiter(client, result.query, result.size_bytes_max, reply))
+        self.forwarder.submit(PendingQuery(client, result.query, result.size_bytes_max, reply))
         return await answered
 
     # ---- both
 
     def resolve(
         self, data: bytes, client: str, size_bytes_max: int | None
-    ) -> bytes | Waiter | None:
-        """Return the response to a message, a `Waiter` to forward, or None to send nothing.
+    ) -> bytes | PendingQuery | None:
+        """Return the response to a message, a `PendingQuery` to forward, or None to send nothing.
 
         Args:
             data: The message.
@@ -385,41 +398,43 @@ class DnsServer:
             size_bytes_max: Largest answer; None: as the query says (UDP).
         """
         query = parse_query(data)
-        if isinstance(query, Malformed):
+        if isinstance(query, MalformedQuery):
             self.counts.malformed += 1
             return (
-                query.answer
-                if self._rate_limiter.allows(client, self._clock.monotonic_s())
+                query.error_response
+                if self._rate_limiter.try_acquire(client, self._clock.monotonic_s())
                 else None
             )
         if is_loop_probe(query.labels) and self.forwarder is not None:
-            self.forwarder.note_probe(query.labels)
+            self.forwarder.record_loop_probe(query.labels)
         asker = self.identify_client(client)
         if asker is None:
             self.counts.strangers += 1
-            return error_answer(data, RCode.REFUSED)
-        if not self._rate_limiter.allows(client, self._clock.monotonic_s()):
+            return encode_header_only_error(data, RCode.REFUSED)
+        if not self._rate_limiter.try_acquire(client, self._clock.monotonic_s()):
             self.counts.limited += 1
             return None
-        limit = size_bytes_max or limit_bytes(query)
+        limit = size_bytes_max or max_udp_response_bytes(query)
         result = resolve(query, self.zone, asker, self.rng, limit)
-        if isinstance(result, Forward):
+        if isinstance(result, ForwardDecision):
             self.counts.forwarded += 1
             assert self.forwarder is not None, "queries are read while it runs"
-            cached = self.forwarder.kept(query, limit)
+            cached = self.forwarder.get_cached_response(query, limit)
             if cached is None:
-                return Waiter(client, query, limit, _discard_response)
-            result = Answer((cached,), result.keys, is_brief=True, is_reusable=query.is_reusable)
+                return PendingQuery(client, query, limit, _discard_response)
+            result = EncodedResponse(
+                (cached,), result.zone_keys, is_short_lived=True, is_cacheable=query.is_cacheable
+            )
         else:
             self.counts.resolved += 1
             if asker is UNKNOWN_CLIENT and strip_zone_suffix(query.labels) is not None:
                 return build_error_response(query, RCode.SERVFAIL, limit).variants[0]
-        if size_bytes_max is None and client in self._tables:
+        if size_bytes_max is None and client in self._response_tables:
             self._cache.put(asker, data[2:], result)
         return result.variants[0]
 
 
-async def pause() -> None:
+async def yield_to_queries() -> None:
     """Yield to the event loop so that waiting queries are answered first.
 
     In one loop iteration, callbacks that were already ready run before those of newly readable

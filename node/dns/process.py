@@ -17,18 +17,18 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from dray.errors import Unavailable
-from dray.node.dns.handover import Staying
+from dray.node.dns.handover import HandoverPaths
 from dray.node.dns.sockets import BoundSockets
 from dray.node.systemd_scope import wrap_in_systemd_scope
 
-__all__ = ["server_process"]
+__all__ = ["spawn_server_process"]
 
-SCOPE_DESCRIPTION: Final = "dray DNS server; keeps running while the node daemon restarts"
+SYSTEMD_SCOPE_DESCRIPTION: Final = "dray DNS server; keeps running while the node daemon restarts"
 
 
 @contextlib.asynccontextmanager
-async def server_process(
-    bound: BoundSockets, staying: Staying | None
+async def spawn_server_process(
+    bound: BoundSockets, staying: HandoverPaths | None
 ) -> AsyncIterator[tuple[asyncio.subprocess.Process | None, socket.socket]]:
     """Yield the server process (None if it daemonizes) and our end of the control socket.
 
@@ -43,7 +43,9 @@ async def server_process(
             "control": server_end.fileno(),
             "udp": [sock.fileno() for sock in bound.udp],
             "tcp": [sock.fileno() for sock in bound.tcp],
-            "staying": None if staying is None else [str(staying.place), str(staying.clients)],
+            "staying": None
+            if staying is None
+            else [str(staying.socket_path), str(staying.clients_dir)],
         }
         command = (sys.executable, "-P", "-m", "dray.node.dns.child", json.dumps(arguments))
         inherited_fds = (server_end.fileno(), *arguments["udp"], *arguments["tcp"])  # type: ignore[misc]
@@ -65,7 +67,7 @@ async def server_process(
 async def _start_detached(command: tuple[str, ...], inherited_fds: tuple[int, ...]) -> None:
     """Start a server that goes into the background, and wait until it has."""
     scoped_command = await asyncio.to_thread(
-        wrap_in_systemd_scope, command, "dray-names", SCOPE_DESCRIPTION
+        wrap_in_systemd_scope, command, "dray-names", SYSTEMD_SCOPE_DESCRIPTION
     )
     for candidate in dict.fromkeys((scoped_command, command)):  # unscoped if systemd refuses
         process = await _start_process(candidate, inherited_fds)

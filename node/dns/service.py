@@ -25,25 +25,27 @@ from dray.daemon.log import Logger
 from dray.errors import FailedPrecondition, InvalidRequest, Unavailable
 from dray.model import FactView, Fault, FaultKind, Member, ServiceKey
 from dray.node.dns.core.config import ServerConfig, ServerCounts
-from dray.node.dns.core.feed import DeltaEncoder, members_of
+from dray.node.dns.core.feed import DeltaEncoder, extract_zone_members
 from dray.node.dns.core.zone import DnsClient
-from dray.node.dns.frames import Kind, frame, read_frame
-from dray.node.dns.handover import Predecessor, Staying, find_predecessor
-from dray.node.dns.process import server_process
-from dray.node.dns.sockets import BoundSockets, bind_all
+from dray.node.dns.frames import Kind, encode_frame, read_frame
+from dray.node.dns.handover import HandoverPaths, PreviousServer, find_previous_server
+from dray.node.dns.process import spawn_server_process
+from dray.node.dns.sockets import BoundSockets, bind_sockets
 from dray.node.interfaces import ViewSource
 from dray.views import DnsAnswer, DnsQuery
 
-__all__ = ["NodeDns", "Staying"]
+__all__ = ["HandoverPaths", "NodeDns"]
 
 RESOLV_CONF: Final = Path("/etc/resolv.conf")
-MEMBERS_INTERVAL_S: Final = 1.0  # how old the names of nodes may be
-FEED_SHARE_MAX: Final = 0.05  # share of time spent sending updates while gossip keeps changing
-FEED_PAUSE_MAX_S: Final = 0.25  # the longest delay that this adds to an update
-SERVICES_AT_ONCE_MAX: Final = 16  # in one message: about 2 ms of the server's time
+MEMBER_SYNC_INTERVAL_S: Final = 1.0  # how old the names of nodes may be
+UPDATE_TIME_FRACTION_MAX: Final = (
+    0.05  # share of time spent sending updates while gossip keeps changing
+)
+UPDATE_DELAY_MAX_S: Final = 0.25  # the longest delay that this adds to an update
+SERVICES_PER_MESSAGE_MAX: Final = 16  # in one message: about 2 ms of the server's time
 CLIENTS_MAX: Final = 4_096  # addresses of the node's containers
-QUESTIONS_MAX: Final = 64  # explanations that are waited for
-READ_BYTES_MAX: Final = 2**20
+PENDING_EXPLAINS_MAX: Final = 64  # explanations that are waited for
+CONTROL_READ_BUFFER_BYTES: Final = 2**20
 BACKOFF_RESET_AFTER_S: Final = 10.0  # after this much uptime the restart backoff is reset
 CATCH_UP_TIMEOUT_S: Final = (
     10.0  # to catch up with a predecessor; data still missing is then dropped
@@ -65,7 +67,7 @@ class NodeDns:
         clock: Clock,
         log: Logger,
         resolv_conf: Path = RESOLV_CONF,
-        staying: Staying | None = None,
+        staying: HandoverPaths | None = None,
     ) -> None:
         """Create the supervisor; `run` starts the server.
 
@@ -83,7 +85,7 @@ class NodeDns:
         self._log = log
         self._resolv_conf_path = resolv_conf
         self._handover_paths = staying
-        self._previous_server: Predecessor | None = None
+        self._previous_server: PreviousServer | None = None
         self._handover_done = asyncio.Event()
         self._clients: dict[str, DnsClient] = {}
         self._faults: dict[str, Fault] = {}
@@ -110,7 +112,7 @@ class NodeDns:
         assert len(clients) <= CLIENTS_MAX, f"more than {CLIENTS_MAX} clients"
         self._clients = dict(clients)
         if self._server_writer is not None:
-            self._server_writer.write(frame(Kind.CLIENTS, self._clients))
+            self._server_writer.write(encode_frame(Kind.CLIENTS, self._clients))
 
     async def wait_for_handover(self) -> None:
         """Wait until a previous daemon's server is replaced: it fails queries of new containers."""
@@ -130,12 +132,12 @@ class NodeDns:
             raise FailedPrecondition(
                 "the node's DNS server is not running", hint="run `dray node doctor` on the node"
             )
-        if len(self._pending_explains) >= QUESTIONS_MAX:
-            raise Unavailable(f"{QUESTIONS_MAX} other queries are pending: retry later")
+        if len(self._pending_explains) >= PENDING_EXPLAINS_MAX:
+            raise Unavailable(f"{PENDING_EXPLAINS_MAX} other queries are pending: retry later")
         request_id = next(self._request_ids)
         result: asyncio.Future[DnsAnswer] = asyncio.get_running_loop().create_future()
         self._pending_explains[request_id] = result
-        self._server_writer.write(frame(Kind.EXPLAIN, request_id, query))
+        self._server_writer.write(encode_frame(Kind.EXPLAIN, request_id, query))
         try:
             return await result
         finally:
@@ -163,7 +165,7 @@ class NodeDns:
         Raises:
             Unavailable: A listen address is in use, or the process cannot be started.
         """
-        bound = await self._sockets()
+        bound = await self._inherit_or_bind_sockets()
         self._bound_sockets = bound
         backoff_s = RESTART_BACKOFF_S
         try:
@@ -181,21 +183,23 @@ class NodeDns:
             bound.close()
             self._bound_sockets = None
 
-    async def _sockets(self) -> BoundSockets:
+    async def _inherit_or_bind_sockets(self) -> BoundSockets:
         """Return the sockets of the previous daemon's server if it still runs, else new ones."""
         listen = self._config.listen
         if self._handover_paths is not None:
-            previous = await asyncio.to_thread(find_predecessor, self._handover_paths.place)
-            if previous is not None and {*listen} == {*previous.bound.addresses()}:
+            previous = await asyncio.to_thread(
+                find_previous_server, self._handover_paths.socket_path
+            )
+            if previous is not None and {*listen} == {*previous.sockets.addresses()}:
                 self._log.info("the previous daemon's DNS server serves until the new one is ready")
                 self._previous_server = previous
                 self._handover_done.clear()
-                return previous.bound
+                return previous.sockets
             if previous is not None:
-                previous.bound.close()
+                previous.sockets.close()
                 previous.close()
         self._handover_done.set()
-        return bind_all(listen, self._config.sockets_per_address)
+        return bind_sockets(listen, self._config.sockets_per_address)
 
     def _release_previous_server(self) -> None:
         if self._previous_server is not None:
@@ -207,9 +211,9 @@ class NodeDns:
 
     async def _run_server_process(self, bound: BoundSockets) -> int | None:
         """Run one server process until it exits; return its exit status if known."""
-        async with server_process(bound, self._handover_paths) as (process, control_socket):
+        async with spawn_server_process(bound, self._handover_paths) as (process, control_socket):
             reader, writer = await asyncio.open_unix_connection(
-                sock=control_socket, limit=READ_BYTES_MAX
+                sock=control_socket, limit=CONTROL_READ_BUFFER_BYTES
             )
             tasks = [
                 asyncio.create_task(self._stream_state_to_server(writer), name="dns views"),
@@ -239,29 +243,29 @@ class NodeDns:
 
     async def _stream_state_to_server(self, writer: asyncio.StreamWriter) -> None:
         """Send the full state to a new server, then the changes."""
-        writer.write(frame(Kind.CONFIG, self._config, self._resolv_conf_path))
+        writer.write(encode_frame(Kind.CONFIG, self._config, self._resolv_conf_path))
         if self._previous_server is not None:
             await self._wait_until_caught_up(self._previous_server)
         view = self._view_source.view()
-        members = members_of(view)
-        writer.write(frame(Kind.MEMBERS, members))
+        members = extract_zone_members(view)
+        writer.write(encode_frame(Kind.MEMBERS, members))
         sent = DeltaEncoder()
         await self._send_services(writer, view, sorted(view.services()), sent)
-        writer.write(frame(Kind.CLIENTS, self._clients))
-        writer.write(frame(Kind.START))
+        writer.write(encode_frame(Kind.CLIENTS, self._clients))
+        writer.write(encode_frame(Kind.START))
         self._server_writer = writer
         async with asyncio.TaskGroup() as group:
             group.create_task(self._stream_service_updates(writer, view, sent))
             group.create_task(self._stream_member_updates(writer, members))
 
-    async def _wait_until_caught_up(self, previous: Predecessor) -> None:
+    async def _wait_until_caught_up(self, previous: PreviousServer) -> None:
         """Wait until gossip and the agent know as much as the old server, or until a timeout."""
         ends_at_s = self._clock.monotonic_s() + CATCH_UP_TIMEOUT_S
         services = set(previous.services)
         while self._clock.monotonic_s() < ends_at_s:
             view = self._view_source.view()
             services = {service for service in services if not view.endpoints(service)}
-            if not services and previous.clients <= self._clients.keys():
+            if not services and previous.client_addresses <= self._clients.keys():
                 return
             await self._clock.sleep(CATCH_UP_POLL_INTERVAL_S)
 
@@ -272,10 +276,10 @@ class NodeDns:
             newer = await self._view_source.wait_view(view.sequence)
             changed = newer.changed_since(view.sequence)
             view, begin_s = newer, self._clock.monotonic_s()
-            services = sent.services().union(view.services()) if changed is None else changed
+            services = sent.sent_services().union(view.services()) if changed is None else changed
             await self._send_services(writer, view, sorted(services), sent)
             elapsed_s = self._clock.monotonic_s() - begin_s
-            await self._clock.sleep(min(elapsed_s / FEED_SHARE_MAX, FEED_PAUSE_MAX_S))
+            await self._clock.sleep(min(elapsed_s / UPDATE_TIME_FRACTION_MAX, UPDATE_DELAY_MAX_S))
 
     async def _send_services(
         self,
@@ -285,11 +289,12 @@ class NodeDns:
         sent: DeltaEncoder,
     ) -> None:
         """Send some services as they are now."""
-        for at in range(0, len(services), SERVICES_AT_ONCE_MAX):
+        for at in range(0, len(services), SERVICES_PER_MESSAGE_MAX):
             updates = [
-                sent.update(view, service) for service in services[at : at + SERVICES_AT_ONCE_MAX]
+                sent.encode_update(view, service)
+                for service in services[at : at + SERVICES_PER_MESSAGE_MAX]
             ]
-            writer.write(frame(Kind.SERVICES, updates))
+            writer.write(encode_frame(Kind.SERVICES, updates))
             await writer.drain()
             await asyncio.sleep(0)
 
@@ -297,10 +302,10 @@ class NodeDns:
         self, writer: asyncio.StreamWriter, sent: tuple[Member, ...]
     ) -> None:
         while True:
-            await sleep_in_step(self._clock, MEMBERS_INTERVAL_S)
-            members = members_of(self._view_source.view())
+            await sleep_in_step(self._clock, MEMBER_SYNC_INTERVAL_S)
+            members = extract_zone_members(self._view_source.view())
             if members != sent:
-                writer.write(frame(Kind.MEMBERS, members))
+                writer.write(encode_frame(Kind.MEMBERS, members))
                 await writer.drain()
                 sent = members
 

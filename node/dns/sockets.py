@@ -21,14 +21,14 @@ from dray.errors import Unavailable
 from dray.node.dns.core.config import SOCKETS_PER_ADDRESS
 
 __all__ = [
-    "BACKLOG",
+    "TCP_BACKLOG",
     "BoundSockets",
-    "bind_all",
-    "tcp_listener",
-    "udp_sockets",
+    "bind_sockets",
+    "bind_tcp_listener",
+    "bind_udp_sockets",
 ]
 
-BACKLOG: Final = 64  # connections that wait to be accepted
+TCP_BACKLOG: Final = 64  # connections that wait to be accepted
 RECEIVE_BUFFER_BYTES: Final = 425_984  # of one socket; some thousand queries
 SEND_BUFFER_BYTES: Final = 1_048_576
 _IP_FREEBIND: Final = 15  # <linux/in.h>: the bridge that has the address may come later
@@ -66,7 +66,9 @@ class BoundSockets:
             sock.close()
 
 
-def bind_all(listen: Iterable[HostPort], per_address: int = SOCKETS_PER_ADDRESS) -> BoundSockets:
+def bind_sockets(
+    listen: Iterable[HostPort], per_address: int = SOCKETS_PER_ADDRESS
+) -> BoundSockets:
     """Return sockets that listen at addresses.
 
     Raises:
@@ -76,17 +78,17 @@ def bind_all(listen: Iterable[HostPort], per_address: int = SOCKETS_PER_ADDRESS)
     try:
         for address in listen:
             # TCP first: UDP ports are shareable, so a second daemon would steal queries.
-            listener = tcp_listener(address)
+            listener = bind_tcp_listener(address)
             sockets.tcp.append(listener)
             bound = HostPort(address.host, listener.getsockname()[1])
-            sockets.udp += udp_sockets(bound, per_address)
+            sockets.udp += bind_udp_sockets(bound, per_address)
     except Unavailable:
         sockets.close()
         raise
     return sockets
 
 
-def udp_sockets(address: HostPort, count: int = SOCKETS_PER_ADDRESS) -> list[socket.socket]:
+def bind_udp_sockets(address: HostPort, count: int = SOCKETS_PER_ADDRESS) -> list[socket.socket]:
     """Return the UDP sockets at an address; port 0: the kernel chooses one for all.
 
     Raises:
@@ -111,7 +113,7 @@ def udp_sockets(address: HostPort, count: int = SOCKETS_PER_ADDRESS) -> list[soc
     return sockets
 
 
-def tcp_listener(address: HostPort) -> socket.socket:
+def bind_tcp_listener(address: HostPort) -> socket.socket:
     """Return a listening TCP socket at an address.
 
     Raises:
@@ -121,7 +123,7 @@ def tcp_listener(address: HostPort) -> socket.socket:
     try:
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         bound.bind((address.host, address.port))
-        bound.listen(BACKLOG)
+        bound.listen(TCP_BACKLOG)
     except OSError as error:
         bound.close()
         raise _make_bind_error(address, "TCP", error) from error

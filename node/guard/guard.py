@@ -23,7 +23,7 @@ from dray.node.systemd_scope import wrap_in_systemd_scope
 
 __all__ = ["Guard", "GuardedTask"]
 
-SCOPE_DESCRIPTION: Final = (
+SYSTEMD_SCOPE_DESCRIPTION: Final = (
     "dray: stops singletons whose lease expires, even if the node daemon is down"
 )
 START_TIMEOUT_S: Final = 10.0
@@ -36,14 +36,14 @@ class GuardedTask:
     Attributes:
         task_id: The task.
         slot: Its slot.
-        until_s: It may run until then, on CLOCK_BOOTTIME; 0: it may not.
+        expires_at_s: It may run until then, on CLOCK_BOOTTIME; 0: it may not.
         container_id: Its container; empty: it has none.
         stop_signal: The number of the signal that stops it.
     """
 
     task_id: TaskId
     slot: SlotKey
-    until_s: float
+    expires_at_s: float
     container_id: str
     stop_signal: int
 
@@ -61,7 +61,7 @@ class Guard:
         Raises:
             DrayError: The file cannot be read.
         """
-        data = read_file(self._directory / process.FILE)
+        data = read_file(self._directory / process.DEADLINES_FILE_NAME)
         if data is None:
             return ()
         try:
@@ -87,12 +87,12 @@ class Guard:
         Raises:
             DrayError: The file cannot be written, or the process does not start (retryable).
         """
-        path = self._directory / process.FILE
+        path = self._directory / process.DEADLINES_FILE_NAME
         entries = [
             {
                 "task_id": task.task_id,
                 "slot": [task.slot.project, task.slot.service, task.slot.slot],
-                "until_s": task.until_s,
+                "until_s": task.expires_at_s,
                 "container_id": task.container_id,
                 "stop_signal": task.stop_signal,
             }
@@ -104,13 +104,13 @@ class Guard:
         make_directory(self._directory)
         data = json.dumps({"boot_id": read_boot_id(), "tasks": entries}).encode()
         write_file(path, data, is_lasting=False)
-        if not self.is_there():
-            self._start()
+        if not self.is_running():
+            self._start_process()
 
-    def is_there(self) -> bool:
+    def is_running(self) -> bool:
         """Return whether the process is running, by the lock that it holds."""
         with contextlib.suppress(FileNotFoundError):
-            lock = os.open(self._directory / process.LOCK, os.O_RDWR | os.O_CLOEXEC)
+            lock = os.open(self._directory / process.LOCK_FILE_NAME, os.O_RDWR | os.O_CLOEXEC)
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
@@ -119,10 +119,10 @@ class Guard:
                 os.close(lock)
         return False
 
-    def _start(self) -> None:
+    def _start_process(self) -> None:
         command = (sys.executable, "-I", "-S", process.__file__, str(self._directory))
         for candidate in dict.fromkeys(
-            (wrap_in_systemd_scope(command, "dray-guard", SCOPE_DESCRIPTION), command)
+            (wrap_in_systemd_scope(command, "dray-guard", SYSTEMD_SCOPE_DESCRIPTION), command)
         ):
             with contextlib.suppress(OSError, subprocess.SubprocessError):
                 subprocess.run(

@@ -22,15 +22,22 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-__all__ = ["FILE", "LOCK", "STOP_GRACE_S", "end", "find_due_signals", "main"]
+__all__ = [
+    "DEADLINES_FILE_NAME",
+    "LOCK_FILE_NAME",
+    "STOP_GRACE_S",
+    "find_due_signals",
+    "main",
+    "signal_container",
+]
 
-FILE: Final = "guarded.json"
-LOCK: Final = "lock"
+DEADLINES_FILE_NAME: Final = "guarded.json"
+LOCK_FILE_NAME: Final = "lock"
 STOP_GRACE_S: Final = 2.0  # grace period for a clean exit
 POLL_INTERVAL_S: Final = 0.5
-LINGER_S: Final = 60.0  # after the last lease expires: no container starts that late
+EXIT_AFTER_EXPIRY_S: Final = 60.0  # after the last lease expires: no container starts that late
 RECHECK_INTERVAL_S: Final = 0.05  # after a signal: a process may have forked meanwhile
-KILL: Final = signal.SIGKILL.value
+SIGKILL_NUMBER: Final = signal.SIGKILL.value
 
 
 def find_due_signals(
@@ -47,7 +54,7 @@ def find_due_signals(
     next_s = now_s + POLL_INTERVAL_S
     for container_id, (until_s, stop_signal) in containers.items():
         if now_s >= until_s:
-            due[container_id] = KILL
+            due[container_id] = SIGKILL_NUMBER
         elif now_s < until_s - STOP_GRACE_S:
             signalled.discard(container_id)
             next_s = min(next_s, until_s - STOP_GRACE_S)
@@ -59,14 +66,14 @@ def find_due_signals(
     return due, next_s
 
 
-def end(container_id: str, number: int) -> bool:
+def signal_container(container_id: str, number: int) -> bool:
     """Signal a container: SIGKILL goes to all its processes, other signals to its oldest one.
 
     Returns:
         Whether it has any processes.
     """
     processes = sorted(_list_processes(container_id))
-    for _, pid in processes if number == KILL else processes[:1]:
+    for _, pid in processes if number == SIGKILL_NUMBER else processes[:1]:
         with contextlib.suppress(ProcessLookupError):
             handle = os.pidfd_open(pid)
             try:
@@ -104,7 +111,7 @@ def _read_deadlines(path: str) -> dict[str, tuple[float, int]] | None:
             tasks: list[dict[str, Any]] = json.load(file)["tasks"]
     except FileNotFoundError:
         return None
-    if all(task["until_s"] + LINGER_S < _boottime_s() for task in tasks):
+    if all(task["until_s"] + EXIT_AFTER_EXPIRY_S < _boottime_s() for task in tasks):
         return None
     return {
         task["container_id"]: (task["until_s"], task["stop_signal"])
@@ -118,7 +125,9 @@ def _enforce_deadlines(path: str) -> None:
     signalled: set[str] = set()
     while (containers := _read_deadlines(path)) is not None:
         due, next_s = find_due_signals(containers, signalled, _boottime_s())
-        has_processes = [end(container_id, number) for container_id, number in due.items()]
+        has_processes = [
+            signal_container(container_id, number) for container_id, number in due.items()
+        ]
         time.sleep(
             RECHECK_INTERVAL_S
             if any(has_processes)
@@ -141,8 +150,10 @@ def _daemonize() -> None:
 
 def main(directory: str) -> None:
     """Enforce the deadlines in a directory, unless another process already does."""
-    path = os.path.join(directory, FILE)
-    lock = os.open(os.path.join(directory, LOCK), os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
+    path = os.path.join(directory, DEADLINES_FILE_NAME)
+    lock = os.open(
+        os.path.join(directory, LOCK_FILE_NAME), os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600
+    )
     is_in_background = False
     while _read_deadlines(path) is not None:
         try:

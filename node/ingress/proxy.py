@@ -21,18 +21,18 @@ from dray.cluster.ingress import CONFIG, FOLDER, SOCKET
 from dray.cluster.node_messages import IngressConfig
 from dray.daemon.log import Logger
 from dray.errors import DrayError
-from dray.node.ingress.core.caddy import HOST_HEADER, caddy_config
+from dray.node.ingress.core.caddy import ADMIN_HOST_HEADER, build_caddy_config
 from dray.utils.atomic_files import write_file
 from dray.utils.http_client import Transport, send_request
 
-__all__ = ["Proxy"]
+__all__ = ["ProxyConfigurator"]
 
 RETRY_INTERVAL_S: Final = 1.0
 LOAD_TIMEOUT_S: Final = 30.0  # thousands of routes and certificates take a while
 RESPONSE_BYTES_MAX: Final = 4_096
 
 
-class Proxy:
+class ProxyConfigurator:
     """Manages the configuration of the node's proxy, whether or not one is running."""
 
     def __init__(
@@ -56,7 +56,7 @@ class Proxy:
         self._is_old_caddy = False
         self._config_changed = asyncio.Event()
 
-    def take(self, told: IngressConfig) -> None:
+    def set_config(self, told: IngressConfig) -> None:
         """Accept a new ingress configuration from the leader."""
         self._desired_config = told
         self._config_changed.set()
@@ -71,12 +71,14 @@ class Proxy:
             self._config_changed.clear()
             config = self._desired_config
             assert config is not None
-            data = self._config(config)
+            data = self._render_config(config)
             try:
-                load_error = await self.tell(config, data) if config.is_served else None
+                load_error = await self.load_config(config, data) if config.is_served else None
                 # Keep a rejected configuration out of the file that the proxy restarts with.
                 if not load_error and data != written:
-                    await asyncio.to_thread(self._write, data, is_kept=config.is_served)
+                    await asyncio.to_thread(
+                        self._write_config_files, data, is_kept=config.is_served
+                    )
                     written = data
             except (DrayError, OSError) as error:
                 load_error = str(error) or type(error).__name__
@@ -88,13 +90,13 @@ class Proxy:
             await self._clock.sleep(RETRY_INTERVAL_S)
             self._config_changed.set()
 
-    def _config(self, ingress: IngressConfig, *, keeps_streams: bool = False) -> bytes:
-        config = caddy_config(
+    def _render_config(self, ingress: IngressConfig, *, keeps_streams: bool = False) -> bytes:
+        config = build_caddy_config(
             ingress, FOLDER, self._get_resolver_address(), keeps_streams=keeps_streams
         )
         return json.dumps(config).encode()
 
-    async def tell(self, told: IngressConfig, data: bytes) -> str | None:
+    async def load_config(self, told: IngressConfig, data: bytes) -> str | None:
         """Load a configuration into the proxy, with newer options if it supports them.
 
         Args:
@@ -102,14 +104,14 @@ class Proxy:
             data: The fallback configuration, which every version accepts.
 
         Returns:
-            The same as `_load`.
+            The same as `_post_config`.
         """
         if not self._is_old_caddy:
-            load_error = await self._load(self._config(told, keeps_streams=True))
+            load_error = await self._post_config(self._render_config(told, keeps_streams=True))
             self._is_old_caddy = load_error is not None and "unknown field" in load_error
             if not self._is_old_caddy:
                 return load_error
-        load_error = await self._load(data)
+        load_error = await self._post_config(data)
         self._is_old_caddy = load_error != ""  # the next one may be newer
         return load_error
 
@@ -120,11 +122,11 @@ class Proxy:
             data = (
                 self._persisted_config_path.read_bytes()
                 if has_saved_config
-                else self._config(IngressConfig())
+                else self._render_config(IngressConfig())
             )
-            self._write(data, is_kept=has_saved_config)
+            self._write_config_files(data, is_kept=has_saved_config)
 
-    def _write(self, data: bytes, *, is_kept: bool) -> None:
+    def _write_config_files(self, data: bytes, *, is_kept: bool) -> None:
         self._config_path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_file(self._config_path, data, is_lasting=False)
         if is_kept:
@@ -132,7 +134,7 @@ class Proxy:
         else:
             self._persisted_config_path.unlink(missing_ok=True)
 
-    async def _load(self, data: bytes) -> str | None:
+    async def _post_config(self, data: bytes) -> str | None:
         """Send a configuration to the proxy's admin API.
 
         Returns:
@@ -145,7 +147,7 @@ class Proxy:
                 reader, writer = await asyncio.open_unix_connection(socket)
                 try:
                     transport = Transport.from_streams(reader, writer)
-                    headers = [("Host", HOST_HEADER), ("Content-Type", "application/json")]
+                    headers = [("Host", ADMIN_HOST_HEADER), ("Content-Type", "application/json")]
                     response = await send_request(transport, "POST", "/load", headers, data)
                     if response.status == 200:
                         return None

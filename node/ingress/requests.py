@@ -14,13 +14,13 @@ from dray.model import FactView, RouteRequests, ServiceKey
 from dray.names import TaskId
 from dray.node.ingress.core.requests import RequestCounter
 
-__all__ = ["ProxyRequests"]
+__all__ = ["AccessLogTailer"]
 
 READ_INTERVAL_S: Final = 1.0
 READ_CHUNK_BYTES: Final = 262_144
 
 
-class ProxyRequests:
+class AccessLogTailer:
     """Counts the requests in the access log of the node's proxy."""
 
     def __init__(self, run_dir: Path, view: Callable[[], FactView], clock: Clock) -> None:
@@ -38,27 +38,27 @@ class ProxyRequests:
         self._file: IO[bytes] | None = None
         self._task_ids_by_service_and_ip: dict[ServiceKey, dict[str, TaskId]] = {}
 
-    def entries(self) -> tuple[RouteRequests, ...]:
+    def route_counts(self) -> tuple[RouteRequests, ...]:
         """Return all counts; may be called from any thread."""
-        return self._counter.entries()
+        return self._counter.route_counts()
 
     async def run(self) -> None:
         """Read what is written from now on, until cancelled."""
-        await asyncio.to_thread(self.skip)
+        await asyncio.to_thread(self.seek_to_end)
         try:
             while True:
                 await sleep_in_step(self._clock, READ_INTERVAL_S)
-                await asyncio.to_thread(self.read)
+                await asyncio.to_thread(self.read_new_lines)
         finally:
             self.close()
 
-    def skip(self) -> None:
+    def seek_to_end(self) -> None:
         """Skip the existing log content, which the previous daemon has counted."""
         self._reopen_log()
         if self._file is not None:
             self._file.seek(0, os.SEEK_END)
 
-    def read(self) -> None:
+    def read_new_lines(self) -> None:
         """Read to the end; then go on with the next file, if there is one."""
         self._task_ids_by_service_and_ip = {}
         self._read_to_eof()
@@ -70,7 +70,7 @@ class ProxyRequests:
 
     def _read_to_eof(self) -> None:
         while self._file is not None and (data := self._file.read(READ_CHUNK_BYTES)):
-            self._counter.take(data, self._find_task_id)
+            self._counter.consume_log_chunk(data, self._find_task_id)
 
     def _is_open_file_current(self) -> bool:
         try:

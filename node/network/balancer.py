@@ -27,24 +27,24 @@ from dray.node.gossip.core.facts.packing import service_fact_name
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.network.core import plan
 from dray.node.network.core.attachments import AttachedTask
-from dray.node.network.core.ipam import gateway
-from dray.node.network.core.table.isolation import local_entries
+from dray.node.network.core.ipam import gateway_address_of
+from dray.node.network.core.table.isolation import build_isolation_entries
 from dray.node.network.core.table.load_balancing import (
     NodePort,
-    flow_addresses,
-    host_entries,
-    membership_entries,
-    published_ports,
-    service_keys,
-    service_table,
+    addresses_to_keep_in_conntrack,
+    build_host_port_entries,
+    build_network_membership_entries,
+    build_service_entries,
+    ingress_mode_ports,
+    service_match_entries,
 )
 from dray.node.network.core.table.previous_table import PreviousTable
-from dray.node.network.core.table.state import Entries, Entry, TableState
+from dray.node.network.core.table.state import NftEntries, NftEntry, NftTableState
 from dray.node.network.linux.firewall import Firewall
-from dray.node.network.linux.hairpins import Hairpins
-from dray.node.network.linux.port_claims import Claim, Claims
+from dray.node.network.linux.hairpins import HairpinModeTracker
+from dray.node.network.linux.port_claims import PortClaim, PortClaims
 
-__all__ = ["Balancer"]
+__all__ = ["LoadBalancerTable"]
 
 # A conntrack scan takes 10 ms to seconds and blocks writes meanwhile. So after each scan, removed
 # endpoints are batched for a while: well below the minimum quarantine of an address.
@@ -55,18 +55,22 @@ _WATCHED_OWNER: Final = "watched"
 _PREVIOUS_TABLE_OWNER: Final = "~previous"  # sorts after all other owners, which are served first
 
 
-class Balancer:
+class LoadBalancerTable:
     """The content of dray's nftables table on this node."""
 
     def __init__(
-        self, config: NetworkConfig, firewall: Firewall, claims: Claims, clock: Clock | None = None
+        self,
+        config: NetworkConfig,
+        firewall: Firewall,
+        claims: PortClaims,
+        clock: Clock | None = None,
     ) -> None:
         """Start without services and tasks; nothing is written."""
         self._firewall = firewall
-        self._claims = claims
+        self._port_claims = claims
         self._clock = clock or SystemClock()
         self._node_id: NodeId = config.node_id
-        self._table = TableState(plan.layout(config))
+        self._table = NftTableState(plan.build_address_layout(config))
         self._backend_orders: dict[ServiceKey, tuple[str, ...]] = {}
         self._flow_addresses_by_service: dict[ServiceKey, frozenset[str]] = {}
         self._networks_by_service: dict[ServiceKey, frozenset[str]] = {}
@@ -82,25 +86,25 @@ class Balancer:
         self._previous_table: PreviousTable | None = None
         self._is_written = False
         self._kernel_table_may_differ = False  # the kernel's table may differ after a failed write
-        self._hairpins = Hairpins()
+        self._hairpins = HairpinModeTracker()
         self._conntrack_error = ""
         self._port_errors_by_service: dict[ServiceKey, tuple[str, ...]] = {}
         self.configure(config)
 
     def configure(self, config: NetworkConfig) -> None:
         """Apply new peers and addresses; not written yet."""
-        new_layout = plan.layout(config)
+        new_layout = plan.build_address_layout(config)
         if new_layout != self._table.layout:
-            self._table.rebuild_text(new_layout)
+            self._table.render_rebuild_transaction(new_layout)
             self._is_written = False  # the next write replaces the table
-        entries: dict[Entry, str] = {}
+        entries: dict[NftEntry, str] = {}
         for peer in config.peers:
             if peer.subnet and peer.node_id != config.node_id:
-                entries[Entry("peers", peer.address)] = ""
-                entries[Entry("gateways", gateway(peer.subnet))] = ""
-        self._table.put(_PEERS_OWNER, entries)
+                entries[NftEntry("peers", peer.address)] = ""
+                entries[NftEntry("gateways", gateway_address_of(peer.subnet))] = ""
+        self._table.set_owner_entries(_PEERS_OWNER, entries)
 
-    def take_over(self, listing: str) -> None:
+    def inherit_previous_table(self, listing: str) -> None:
         """Serve the previous daemon's table as well, until `end_handover`; not written yet.
 
         Args:
@@ -108,7 +112,7 @@ class Balancer:
                 task (`set_task`) are left out.
         """
         self._previous_table = PreviousTable(listing)
-        addresses = {task.filtered.address for task in self._tasks.values()}
+        addresses = {task.firewall_info.address for task in self._tasks.values()}
         self._drop_previous_backends(
             lambda address: self._is_local_address(address) and address not in addresses
         )
@@ -119,32 +123,34 @@ class Balancer:
             return
         self._recompute_changed_entries()
         served: frozenset[str] = frozenset().union(*self._flow_addresses_by_service.values())
-        inside = filter(self._table.layout.holds, self._previous_table.addresses())
+        inside = filter(
+            self._table.layout.is_cluster_address, self._previous_table.backend_addresses()
+        )
         self._addresses_to_flush |= frozenset(inside) - served
         self._previous_table = None
-        self._table.put(_PREVIOUS_TABLE_OWNER, {})
+        self._table.set_owner_entries(_PREVIOUS_TABLE_OWNER, {})
         self._changed_services |= set(self._flow_addresses_by_service) | set(
             self._view.services() if self._view else ()
         )
 
     def _drop_previous_backends(
-        self, is_gone: Callable[[str], bool], only: Iterable[Entry] | None = None
+        self, is_gone: Callable[[str], bool], only: Iterable[NftEntry] | None = None
     ) -> None:
         assert self._previous_table is not None
-        self._previous_table.drop(is_gone, only)
-        self._table.put(_PREVIOUS_TABLE_OWNER, self._previous_table.entries())
+        self._previous_table.drop_backends(is_gone, only)
+        self._table.set_owner_entries(_PREVIOUS_TABLE_OWNER, self._previous_table.entries())
 
     def _is_local_address(self, address: str) -> bool:
-        return self._table.layout.is_own(address)
+        return self._table.layout.is_local_address(address)
 
     @property
-    def gateway(self) -> str:
+    def gateway_address(self) -> str:
         """The node's own address in its subnet."""
         return self._table.layout.gateway
 
     @property
-    def conntrack_scan_at_s(self) -> float:
-        """When a `write` is due to close connections (monotonic); infinite if there are none."""
+    def next_conntrack_scan_at_s(self) -> float:
+        """When a `write_changes` is due to close connections (monotonic); infinite if there are none."""
         return self._next_scan_at_s if self._addresses_to_flush else math.inf
 
     def set_task(self, task_id: TaskId, task: AttachedTask | None) -> None:
@@ -152,14 +158,18 @@ class Balancer:
         owner = f"task {task_id}"
         old = self._tasks.pop(task_id, None)
         if task is None:
-            self._table.put(owner, {})
+            self._table.set_owner_entries(owner, {})
             if self._previous_table is not None and old is not None:
-                self._drop_previous_backends(lambda address: address == old.filtered.address)
+                self._drop_previous_backends(lambda address: address == old.firewall_info.address)
         else:
             self._tasks[task_id] = task
-            self._table.put(owner, local_entries(task.filtered, self._table))
+            self._table.set_owner_entries(
+                owner, build_isolation_entries(task.firewall_info, self._table)
+            )
         self._changed_services |= {
-            attached.service for attached in (old, task) if attached is not None and attached.ports
+            attached.service
+            for attached in (old, task)
+            if attached is not None and attached.host_ports
         }
 
     def set_view(self, view: FactView) -> None:
@@ -170,15 +180,17 @@ class Balancer:
             {*view.services(), *self._flow_addresses_by_service} if changed is None else changed
         )
 
-    def set_watched(self, watched: Mapping[str, bool]) -> None:
+    def set_watched_addresses(self, watched: Mapping[str, bool]) -> None:
         """Watch connections to addresses, and drop those where it is True; not written yet."""
-        entries = {Entry("watched", address): "" for address in watched}
-        entries |= {Entry("held", address): "" for address, is_held in watched.items() if is_held}
-        self._table.put(_WATCHED_OWNER, entries)
+        entries = {NftEntry("watched", address): "" for address in watched}
+        entries |= {
+            NftEntry("held", address): "" for address, is_held in watched.items() if is_held
+        }
+        self._table.set_owner_entries(_WATCHED_OWNER, entries)
 
     def retry_port_claims(self) -> None:
         """Retry claiming ports that other programs were using; not written yet."""
-        self._claims.bind_freed()
+        self._port_claims.bind_freed_ports()
         self._changed_services |= self._port_errors_by_service.keys()
 
     def alive_peers(self, config: NetworkConfig) -> list[NetworkPeer]:
@@ -191,18 +203,18 @@ class Balancer:
             if member is not None and member.state is MemberState.ALIVE
         ]
 
-    def is_whole(self) -> bool:
+    def is_table_intact(self) -> bool:
         """Return whether the kernel's table is still what was last written.
 
-        The previous daemon's table counts as intact until the first `write`.
+        The previous daemon's table counts as intact until the first `write_changes`.
         """
         if self._kernel_table_may_differ:
             return False
         if not self._is_written:
-            return self._firewall.exists()
-        return self._firewall.is_whole()
+            return self._firewall.table_exists()
+        return self._firewall.is_table_intact()
 
-    def rebuild(self) -> None:
+    def rebuild_table(self) -> None:
         """Write the whole table.
 
         Raises:
@@ -210,24 +222,25 @@ class Balancer:
         """
         self._recompute_changed_entries()
         self._kernel_table_may_differ = True
-        self._firewall.rebuild(self._table)
+        self._firewall.rebuild_table(self._table)
         self._is_written, self._kernel_table_may_differ = True, False
         self._after_table_write()
 
-    def write(self) -> None:
+    def write_changes(self) -> None:
         """Write the changes, then close the connections to removed endpoints.
 
-        If a conntrack scan ran recently, closing is deferred to a write at `conntrack_scan_at_s`.
+        If a conntrack scan ran recently, closing is deferred to a write at
+        `next_conntrack_scan_at_s`.
 
         Raises:
             DrayError: The table was not written; retry.
         """
         if self._kernel_table_may_differ or not self._is_written:
-            self.rebuild()
+            self.rebuild_table()
             return
         self._recompute_changed_entries()
         self._kernel_table_may_differ = True
-        self._firewall.update(self._table)
+        self._firewall.update_table(self._table)
         self._kernel_table_may_differ = False
         self._after_table_write()
 
@@ -242,21 +255,21 @@ class Balancer:
                 f"{' and '.join(owners)} both publish {entry.key} on this node: only the first "
                 "one gets it"
             )
-            for entry, owners in sorted(self._table.contested().items())
-            if entry.name in ("pubs", "ats", "vips") and _PREVIOUS_TABLE_OWNER not in owners
+            for entry, owners in sorted(self._table.conflicting_entries().items())
+            if entry.set_name in ("pubs", "ats", "vips") and _PREVIOUS_TABLE_OWNER not in owners
         ]
         return tuple(problems)
 
     def _after_table_write(self) -> None:
         """Delete stale conntrack entries. A failure is only reported: the table is written."""
-        self._hairpins.allow()
+        self._hairpins.enable_on_new_ports()
         if not self._addresses_to_flush:
             self._conntrack_error = ""
         try:
-            if self._clock.monotonic_s() >= self.conntrack_scan_at_s:
+            if self._clock.monotonic_s() >= self.next_conntrack_scan_at_s:
                 self._flush_conntrack_entries()
             if self._new_udp_ports:
-                self._firewall.end_datagram_flows(self._new_udp_ports)
+                self._firewall.delete_udp_conntrack_entries(self._new_udp_ports)
                 self._new_udp_ports.clear()
         except DrayError as error:
             self._conntrack_error = (
@@ -266,7 +279,7 @@ class Balancer:
     def _flush_conntrack_entries(self) -> None:
         begin_s = self._clock.monotonic_s()
         self._next_scan_at_s = begin_s + CONNTRACK_DELAY_MAX_S  # if it fails
-        self._firewall.end_flows(self._addresses_to_flush)
+        self._firewall.delete_conntrack_entries(self._addresses_to_flush)
         self._addresses_to_flush.clear()
         self._conntrack_error = ""
         end_s = self._clock.monotonic_s()
@@ -276,7 +289,9 @@ class Balancer:
 
     def _recompute_changed_entries(self) -> None:
         """Recompute the entries of everything that changed since the last write."""
-        networks = frozenset(n for task in self._tasks.values() for n in task.filtered.networks)
+        networks = frozenset(
+            n for task in self._tasks.values() for n in task.firewall_info.networks
+        )
         if changed := networks ^ self._local_networks:
             self._local_networks = networks
             self._changed_services |= {
@@ -305,25 +320,28 @@ class Balancer:
     ) -> None:
         name = f"{key.project}/{key.service}"
         layout = self._table.layout
-        entries: Entries = {}
+        entries: NftEntries = {}
         ports: tuple[NodePort, ...] = ()
         if facts is None:
             self._backend_orders.pop(key, None)
-            self._claims.keep_only(name, ())
+            self._port_claims.release_all_except(name, ())
             self._port_errors_by_service.pop(key, None)
         else:
             takes_over = any(port.takes_over for port in facts.published)
-            ports = self._claim_ports(key, name, published_ports(facts), takes_over=takes_over)
-            table = service_table(facts, views, ports, layout, self._backend_orders.get(key, ()))
-            self._backend_orders[key], entries = table.places, table.entries
+            ports = self._claim_ports(key, name, ingress_mode_ports(facts), takes_over=takes_over)
+            table = build_service_entries(
+                facts, views, ports, layout, self._backend_orders.get(key, ())
+            )
+            self._backend_orders[key], entries = table.backend_order, table.entries
             if self._previous_table is not None:
                 entries = self._merge_with_previous(key, views, facts, ports, entries)
-        self._table.put(f"service {name}", entries)
-        self._table.put(
-            f"members {name}", membership_entries(facts, views, self._local_networks, layout)
+        self._table.set_owner_entries(f"service {name}", entries)
+        self._table.set_owner_entries(
+            f"members {name}",
+            build_network_membership_entries(facts, views, self._local_networks, layout),
         )
         host_ports = self._ready_host_ports(key, views)
-        self._table.put(f"host {name}", host_entries(host_ports))
+        self._table.set_owner_entries(f"host {name}", build_host_port_entries(host_ports))
         self._track_conntrack_changes(
             key, views, (*(ports if entries else ()), *(port for port, _ in host_ports))
         )
@@ -334,8 +352,8 @@ class Balancer:
         views: Sequence[EndpointView],
         facts: ServiceFacts,
         ports: Iterable[NodePort],
-        entries: Entries,
-    ) -> Entries:
+        entries: NftEntries,
+    ) -> NftEntries:
         """Return a service's entries while the previous table is served as well.
 
         There are none while no endpoint is ready: those of nodes that were not heard yet may be. Of
@@ -349,7 +367,7 @@ class Balancer:
             }
             self._drop_previous_backends(
                 lambda address: self._is_local_address(address) and address not in local_addresses,
-                service_keys(facts, ports),
+                service_match_entries(facts, ports),
             )
         is_ready = any(classify_endpoint(view)[0] is EndpointStatus.READY for view in views)
         return entries if is_ready else {}
@@ -361,7 +379,7 @@ class Balancer:
         holders = {
             task_id: task
             for task_id, task in self._tasks.items()
-            if task.ports and task.service == key
+            if task.host_ports and task.service == key
         }
         if not holders:
             return []
@@ -371,21 +389,23 @@ class Balancer:
             if view.node_id == self._node_id and classify_endpoint(view)[0] is EndpointStatus.READY
         }
         return [
-            (port, task.filtered.address)
+            (port, task.firewall_info.address)
             for task_id, task in holders.items()
             if task_id in ready
-            for port in task.ports
+            for port in task.host_ports
         ]
 
     def _claim_ports(
         self, key: ServiceKey, name: str, ports: tuple[NodePort, ...], *, takes_over: bool
     ) -> tuple[NodePort, ...]:
         """Claim a service's ports; return those that were free, the others become problems."""
-        claims = {port: Claim(port.protocol, port.host_ip, port.number) for port in ports}
-        self._claims.keep_only(name, claims.values())
+        claims = {
+            port: PortClaim(port.protocol, port.host_ip, port.published_port) for port in ports
+        }
+        self._port_claims.release_all_except(name, claims.values())
         self._reclaim_ports_from_lost_services(key, name, claims.values())
         refusals = {
-            port: self._claims.take(claim, name, takes_over=takes_over)
+            port: self._port_claims.claim_port(claim, name, takes_over=takes_over)
             for port, claim in claims.items()
         }
         problems = tuple(f"{name}{UNPUBLISHED}{reason}" for reason in refusals.values() if reason)
@@ -396,30 +416,30 @@ class Balancer:
         return tuple(port for port, reason in refusals.items() if not reason)
 
     def _reclaim_ports_from_lost_services(
-        self, key: ServiceKey, name: str, claims: Iterable[Claim]
+        self, key: ServiceKey, name: str, claims: Iterable[PortClaim]
     ) -> None:
         """Take ports from services that run only on dead nodes, which gossip keeps for an hour."""
-        for holder in {self._claims.holder(claim) for claim in claims} - {"", name}:
+        for holder in {self._port_claims.get_owner(claim) for claim in claims} - {"", name}:
             other = ServiceKey(*holder.split("/", 1))
             if self._has_only_lost_endpoints(other) and not self._has_only_lost_endpoints(key):
-                self._claims.keep_only(holder, ())
+                self._port_claims.release_all_except(holder, ())
                 self._services_that_lost_ports.add(other)
 
     def _has_only_lost_endpoints(self, key: ServiceKey) -> bool:
         assert self._view is not None
         views = self._view.endpoints(key)
         return bool(views) and all(
-            classify_endpoint(view)[0] >= EndpointStatus.LOST for view in views
+            classify_endpoint(view)[0] >= EndpointStatus.ON_DEAD_NODE for view in views
         )
 
     def _track_conntrack_changes(
         self, key: ServiceKey, views: Sequence[EndpointView], served: tuple[NodePort, ...]
     ) -> None:
         """Record which addresses' connections must be closed, and which UDP ports are new."""
-        flows = flow_addresses(views, self._table.layout)
+        flows = addresses_to_keep_in_conntrack(views, self._table.layout)
         self._addresses_to_flush |= self._flow_addresses_by_service.get(key, frozenset()) - flows
         self._addresses_to_flush -= flows  # they came back before the write
-        udp_ports = frozenset(port.number for port in served if port.protocol == "udp")
+        udp_ports = frozenset(port.published_port for port in served if port.protocol == "udp")
         self._new_udp_ports |= udp_ports - self._udp_ports_by_service.get(key, frozenset())
         self._networks_by_service[key] = frozenset(
             n for view in views for n in view.endpoint.networks

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
-__all__ = ["CoalescedRun"]
+__all__ = ["CoalescingRunner"]
 
 
-class CoalescedRun:
+class CoalescingRunner:
     """A job that writes out the current state, so that one run satisfies all waiting callers."""
 
     def __init__(self, run: Callable[[], Awaitable[None]], lock: asyncio.Lock) -> None:
@@ -17,7 +17,7 @@ class CoalescedRun:
         self._lock = lock
         self._last_requested_ticket = self._last_served_ticket = 0
 
-    async def request(self) -> None:
+    async def run_and_wait(self) -> None:
         """Return once a run that began after this call has succeeded.
 
         An error is raised to the caller that made the run; those who waited for it run again.

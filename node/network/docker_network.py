@@ -12,12 +12,12 @@ from typing import Any, Final
 from dray.errors import FailedPrecondition
 from dray.names import DOCKER_NETWORK
 from dray.node.network.core.observed import DockerNetwork
-from dray.node.runtime.docker.client import EngineClient, EngineRefusal
-from dray.node.runtime.docker.core.answers import Answer
-from dray.node.runtime.docker.core.create_request import Fields
-from dray.node.runtime.docker.core.errors import one_line
+from dray.node.runtime.docker.client import EngineApiError, EngineClient
+from dray.node.runtime.docker.core.answers import EngineJson
+from dray.node.runtime.docker.core.create_request import JsonObject
+from dray.node.runtime.docker.core.errors import to_single_line
 
-__all__ = ["OPEN_OPTION", "EngineNetworks"]
+__all__ = ["NAT_UNPROTECTED_OPTION", "DockerNetworkClient"]
 
 RESPONSE_TIMEOUT_S: Final = 20.0
 _BRIDGE_NAME_OPTION: Final = "com.docker.network.bridge.name"
@@ -26,19 +26,19 @@ _MTU_OPTION: Final = "com.docker.network.driver.mtu"
 _MTU_DEFAULT: Final = 1_500
 _GATEWAY_MODE_OPTION: Final = "com.docker.network.bridge.gateway_mode_ipv4"
 _NAT_UNPROTECTED: Final = "nat-unprotected"  # refused by Docker 27; older engines ignore the option
-OPEN_OPTION: Final = f"{_GATEWAY_MODE_OPTION}={_NAT_UNPROTECTED}"
+NAT_UNPROTECTED_OPTION: Final = f"{_GATEWAY_MODE_OPTION}={_NAT_UNPROTECTED}"
 _NAT_UNPROTECTED_MIN_API: Final = (1, 48)  # API of Docker 28.0
 _NETWORK_API_PATH: Final = f"/networks/{DOCKER_NETWORK}"
 
 
-class EngineNetworks:
+class DockerNetworkClient:
     """Manages dray's bridge network in one Docker Engine."""
 
     def __init__(self, socket_path: Path) -> None:
         """Create the client without connecting."""
         self._client = EngineClient(socket_path, answer_timeout_s=RESPONSE_TIMEOUT_S)
 
-    async def find(self) -> DockerNetwork | None:
+    async def inspect_network(self) -> DockerNetwork | None:
         """Return dray's network, or None if the engine has none.
 
         Raises:
@@ -47,16 +47,16 @@ class EngineNetworks:
         """
         try:
             response = await self._client.call("GET", _NETWORK_API_PATH)
-        except EngineRefusal as error:
+        except EngineApiError as error:
             if error.status == 404:
                 return None
             raise _make_engine_error("inspect", error) from error
         network = _parse_network(response)
-        if network.is_open or network.containers:
+        if network.is_nat_unprotected or network.running_containers:
             return network
-        return replace(network, is_kept=await self._has_stopped_containers())
+        return replace(network, has_stopped_containers=await self._has_stopped_containers())
 
-    async def opens_networks(self) -> bool:
+    async def supports_nat_unprotected(self) -> bool:
         """Return whether the engine can create open networks; see `DockerNetwork`.
 
         Raises:
@@ -64,10 +64,10 @@ class EngineNetworks:
             DeadlineExceeded: It does not answer.
         """
         # Asked each time, as the engine may have been upgraded.
-        version = await self._client.version()
+        version = await self._client.fetch_version()
         return tuple(map(int, version["ApiVersion"].split("."))) >= _NAT_UNPROTECTED_MIN_API
 
-    async def info(self) -> Answer:
+    async def get_engine_info(self) -> EngineJson:
         """Return the engine's `docker info`.
 
         Raises:
@@ -75,9 +75,9 @@ class EngineNetworks:
             DeadlineExceeded: It does not answer.
         """
         try:
-            info: Answer = await self._client.call("GET", "/info")
-        except EngineRefusal as error:
-            message = f"`docker info` failed: {one_line(error.message)}"
+            info: EngineJson = await self._client.call("GET", "/info")
+        except EngineApiError as error:
+            message = f"`docker info` failed: {to_single_line(error.message)}"
             raise FailedPrecondition(message, retryable=True) from error
         return info
 
@@ -87,7 +87,7 @@ class EngineNetworks:
         query = {"all": "1", "limit": "1", "filters": filters}
         try:
             containers = await self._client.call("GET", "/containers/json", query=query)
-        except EngineRefusal as error:
+        except EngineApiError as error:
             raise _make_engine_error("list the containers of", error) from error
         return bool(containers)
 
@@ -97,8 +97,8 @@ class EngineNetworks:
         Raises:
             FailedPrecondition: The engine refuses; the message has its words.
         """
-        is_open = network.is_open and await self.opens_networks()
-        body: Fields = {
+        is_open = network.is_nat_unprotected and await self.supports_nat_unprotected()
+        body: JsonObject = {
             "Name": DOCKER_NETWORK,
             "Driver": "bridge",
             "IPAM": {"Config": [{"Subnet": network.subnet, "Gateway": network.gateway}]},
@@ -111,7 +111,7 @@ class EngineNetworks:
         }
         try:
             await self._client.call("POST", "/networks/create", body=body, blames_request=True)
-        except EngineRefusal as error:
+        except EngineApiError as error:
             raise _make_engine_error("create", error) from error
 
     async def remove(self) -> None:
@@ -122,7 +122,7 @@ class EngineNetworks:
         """
         try:
             await self._client.call("DELETE", _NETWORK_API_PATH)
-        except EngineRefusal as error:
+        except EngineApiError as error:
             if error.status != 404:
                 raise _make_engine_error("remove", error) from error
 
@@ -133,12 +133,12 @@ class EngineNetworks:
         """
         try:
             containers = (await self._client.call("GET", _NETWORK_API_PATH)).get("Containers") or {}
-        except EngineRefusal as error:
+        except EngineApiError as error:
             raise _make_engine_error("list the containers of", error) from error
         indexes = set()
         for container_id in containers:
             # A container that ends meanwhile is left out.
-            with contextlib.suppress(EngineRefusal, OSError, ValueError):
+            with contextlib.suppress(EngineApiError, OSError, ValueError):
                 container = await self._client.call("GET", f"/containers/{container_id}/json")
                 indexes.add(
                     await asyncio.to_thread(_read_veth_peer_index, int(container["State"]["Pid"]))
@@ -166,13 +166,15 @@ def _parse_network(response: dict[str, Any]) -> DockerNetwork:
         bridge=str(options.get(_BRIDGE_NAME_OPTION, "")),
         mtu=int(mtu) if mtu.isdecimal() else _MTU_DEFAULT,
         masquerades=options.get(_MASQUERADE_OPTION, "true") == "true",
-        containers=tuple(sorted(str(container.get("Name", "")) for container in containers)),
-        is_open=options.get(_GATEWAY_MODE_OPTION) == _NAT_UNPROTECTED,
+        running_containers=tuple(
+            sorted(str(container.get("Name", "")) for container in containers)
+        ),
+        is_nat_unprotected=options.get(_GATEWAY_MODE_OPTION) == _NAT_UNPROTECTED,
     )
 
 
-def _make_engine_error(verb: str, error: EngineRefusal) -> FailedPrecondition:
-    message = one_line(error.message)
+def _make_engine_error(verb: str, error: EngineApiError) -> FailedPrecondition:
+    message = to_single_line(error.message)
     return FailedPrecondition(
         f"the Docker Engine failed to {verb} the network {DOCKER_NETWORK}: {message}",
         retryable=True,

@@ -23,7 +23,7 @@ class NetworkFaults:
         self._log = log
         self._faults_by_source: dict[str, dict[str, Fault]] = {}
 
-    def set(self, source: str, messages: Iterable[str]) -> None:
+    def replace_faults(self, source: str, messages: Iterable[str]) -> None:
         """Replace the faults of one source; those that were there keep their time."""
         before, current = self._faults_by_source.get(source, {}), dict[str, Fault]()
         for message in messages:
@@ -35,11 +35,11 @@ class NetworkFaults:
             )
         self._faults_by_source[source] = current
 
-    def has(self, source: str) -> bool:
+    def has_faults(self, source: str) -> bool:
         """Return whether a source has a fault."""
         return bool(self._faults_by_source.get(source))
 
-    def all(self) -> tuple[Fault, ...]:
+    def list_faults(self) -> tuple[Fault, ...]:
         """Return the faults of all sources, at most `FAULTS_MAX`."""
         all_faults = [
             fault for faults in self._faults_by_source.values() for fault in faults.values()

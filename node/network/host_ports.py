@@ -8,20 +8,20 @@ from dray.model import PublishedPort, PublishMode, ServiceKey
 from dray.names import TaskId
 from dray.node.interfaces import AttachRefused
 from dray.node.network.core.attachments import AttachedTask
-from dray.node.network.core.table.load_balancing import PROTOCOLS, NodePort
-from dray.node.network.linux.port_claims import Claim, Claims
+from dray.node.network.core.table.load_balancing import NFT_PROTOCOL_NAMES, NodePort
+from dray.node.network.linux.port_claims import PortClaim, PortClaims
 
-__all__ = ["HostPorts"]
+__all__ = ["HostPortAllocator"]
 
 
-class HostPorts:
+class HostPortAllocator:
     """The ports in host mode of this node's tasks, claimed in the name of their services."""
 
-    def __init__(self, claims: Claims) -> None:
+    def __init__(self, claims: PortClaims) -> None:
         """Claim nothing yet."""
-        self._claims = claims
+        self._port_claims = claims
 
-    def take(
+    def claim_task_ports(
         self,
         service: ServiceKey,
         ports: Iterable[PublishedPort],
@@ -40,23 +40,23 @@ class HostPorts:
                 continue
             result = self._claim_port(port, _claim_owner_name(service))
             if isinstance(result, AttachRefused):
-                self.keep(service, tasks)
+                self.release_unused_ports(service, tasks)
                 return result
             claimed_ports.append(result)
         return tuple(claimed_ports)
 
     def _claim_port(self, port: PublishedPort, owner: str) -> NodePort | AttachRefused:
-        protocol = PROTOCOLS.get(port.protocol)
+        protocol = NFT_PROTOCOL_NAMES.get(port.protocol)
         if protocol is None or ":" in port.host_ip:
             what = f"{port.protocol.name} ports" if protocol is None else "IPv6 addresses"
             return AttachRefused(f"{what} cannot be published: port {port.target} of the service")
         if port.published and not port.published_end:
-            claim = Claim(protocol, port.host_ip, port.published)
-            problem = self._claims.take(claim, owner, takes_over=port.takes_over)
+            claim = PortClaim(protocol, port.host_ip, port.published)
+            problem = self._port_claims.claim_port(claim, owner, takes_over=port.takes_over)
             number: int | None = None if problem else port.published
         else:
             numbers = range(port.published, port.published_end + 1) if port.published else ()
-            number = self._claims.take_one_of(protocol, port.host_ip, numbers, owner)
+            number = self._port_claims.claim_first_free_port(protocol, port.host_ip, numbers, owner)
             problem = f"no port of {port.published}-{port.published_end}/{protocol} is free"
         if number is None:
             return AttachRefused(f"{problem}: publish another one, or free it", retryable=True)
@@ -64,20 +64,23 @@ class HostPorts:
 
     def reclaim_ports(self, task: AttachedTask) -> None:
         """Reclaim a running task's ports after a restart; they stay published if that fails."""
-        for port in task.ports:
-            self._claims.take(
-                Claim(port.protocol, port.host_ip, port.number), _claim_owner_name(task.service)
+        for port in task.host_ports:
+            self._port_claims.claim_port(
+                PortClaim(port.protocol, port.host_ip, port.published_port),
+                _claim_owner_name(task.service),
             )
 
-    def keep(self, service: ServiceKey, tasks: Mapping[TaskId, AttachedTask]) -> None:
+    def release_unused_ports(
+        self, service: ServiceKey, tasks: Mapping[TaskId, AttachedTask]
+    ) -> None:
         """Release the ports of a service that none of the tasks uses."""
-        self._claims.keep_only(
+        self._port_claims.release_all_except(
             _claim_owner_name(service),
             [
-                Claim(port.protocol, port.host_ip, port.number)
+                PortClaim(port.protocol, port.host_ip, port.published_port)
                 for task in tasks.values()
                 if task.service == service
-                for port in task.ports
+                for port in task.host_ports
             ],
         )
 

@@ -1,8 +1,9 @@
 """Connects this host to the overlay network, and repairs its configuration when it drifts.
 
-`OverlayNetwork` implements `NodeNetwork`. The pure `plan` computes the repairs, `linux` and the
-Docker Engine apply them, `TaskAddresses` attaches tasks, and `TableWriter` maintains the nftables
-table. It has two loops: `keep` reconciles the host, and `follow` applies gossip updates.
+`OverlayNetwork` implements `NodeNetwork`. The pure `plan_network_repairs` computes the repairs,
+`linux` and the Docker Engine apply them, `TaskAddressManager` attaches tasks, and `TableWriter`
+maintains the nftables table. It has two loops: `keep` reconciles the host, and `follow` applies
+gossip updates.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import Final
 from dray.clock import Clock
 from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, Unavailable
-from dray.machine.core.ranges import static_conflicts
+from dray.machine.core.ranges import describe_static_ip_conflicts
 from dray.machine.tools import CommandFailed
 from dray.model import (
     Fault,
@@ -29,39 +30,49 @@ from dray.model import (
     TaskTemplate,
 )
 from dray.names import TaskId
-from dray.node.interfaces import Attached, AttachRefused, Discovery, NetworkConfig, NetworkPeer
-from dray.node.network.balancer import Balancer
-from dray.node.network.core.check_interval import CheckInterval
-from dray.node.network.core.observed import ObservedNetwork, unattached_interfaces, unbridged_links
+from dray.node.interfaces import (
+    AttachRefused,
+    Discovery,
+    NetworkConfig,
+    NetworkPeer,
+    TaskNetworkAttachment,
+)
+from dray.node.network.balancer import LoadBalancerTable
+from dray.node.network.core.check_interval import CheckBackoff
+from dray.node.network.core.observed import (
+    ObservedNetwork,
+    find_detached_container_veths,
+    find_unbridged_veths,
+)
 from dray.node.network.core.plan import (
-    Plan,
-    StepKind,
-    docker_network,
-    peer_steps,
-    plan,
+    RepairPlan,
+    RepairStepKind,
+    desired_docker_network,
+    plan_network_repairs,
+    plan_peer_changes,
     to_host_routes,
 )
 from dray.node.network.core.table.handover import HANDOVER_MAX_S
 from dray.node.network.core.unbridged_links import BRIDGE_JOIN_TIMEOUT_S
-from dray.node.network.docker_network import EngineNetworks
+from dray.node.network.docker_network import DockerNetworkClient
 from dray.node.network.faults import NetworkFaults
 from dray.node.network.linux import kernel
-from dray.node.network.linux.container_sockets import is_listening, open_connections
-from dray.node.network.linux.firewalld import trust_tunnel
+from dray.node.network.linux.container_sockets import count_open_connections, is_listening
+from dray.node.network.linux.firewalld import add_tunnel_to_trusted_zone
 from dray.node.network.linux.kernel_events import NetworkWatcher
-from dray.node.network.linux.legacy_bpf import detach_former_bpf
-from dray.node.network.linux.port_claims import Claims
-from dray.node.network.peer_paths import PeerPaths
+from dray.node.network.linux.legacy_bpf import detach_legacy_bpf
+from dray.node.network.linux.port_claims import PortClaims
+from dray.node.network.peer_paths import PeerPathMonitor
 from dray.node.network.table_writer import TableWriter
-from dray.node.network.task_addresses import ResolvConf, TaskAddresses
-from dray.node.network.worker import Worker
+from dray.node.network.task_addresses import ResolvConfRenderer, TaskAddressManager
+from dray.node.network.worker import SerialThreadWorker
 from dray.node.runtime.interface import ContainerNetwork
 
-__all__ = ["CHECK_PERIOD_S", "OverlayNetwork", "ResolvConf"]
+__all__ = ["CHECK_PERIOD_S", "OverlayNetwork", "ResolvConfRenderer"]
 
 CHECK_PERIOD_S: Final = 30.0  # between checks of the host while nothing changes
-PASSES_MAX: Final = 4  # check-and-repair passes; a later one sees the earlier ones' results
-LOGGED_MAX: Final = 32  # repairs of one pass that are logged
+REPAIR_PASSES_MAX: Final = 4  # check-and-repair passes; a later one sees the earlier ones' results
+LOGGED_REPAIRS_MAX: Final = 32  # repairs of one pass that are logged
 
 
 class OverlayNetwork:
@@ -70,11 +81,11 @@ class OverlayNetwork:
     def __init__(
         self,
         directory: Path,
-        engine: EngineNetworks,
+        engine: DockerNetworkClient,
         *,
         clock: Clock,
         log: Logger,
-        resolv_conf: ResolvConf | None = None,
+        resolv_conf: ResolvConfRenderer | None = None,
         handover_max_s: float = HANDOVER_MAX_S,
     ) -> None:
         """Create the object without reading or changing the host.
@@ -91,16 +102,16 @@ class OverlayNetwork:
         self._clock = clock
         self._log = log
         self._faults = NetworkFaults(clock, log)
-        self._host_worker = Worker("network-machine")
-        self._table_worker = Worker("network-table")
-        self._claims = Claims()
+        self._host_worker = SerialThreadWorker("network-machine")
+        self._table_worker = SerialThreadWorker("network-table")
+        self._port_claims = PortClaims()
         self._table_writer = TableWriter(
-            self._claims, self._table_worker, self._faults, clock, handover_max_s
+            self._port_claims, self._table_worker, self._faults, clock, handover_max_s
         )
-        self._task_addresses = TaskAddresses(
-            directory, self._claims, self._table_writer, self._table_worker, clock, resolv_conf
+        self._task_addresses = TaskAddressManager(
+            directory, self._port_claims, self._table_writer, self._table_worker, clock, resolv_conf
         )
-        self._peer_monitor = PeerPaths(clock.monotonic_s())
+        self._peer_monitor = PeerPathMonitor(clock.monotonic_s())
         self._config: NetworkConfig | None = None
         self._is_ready = False  # a check has succeeded since the node got its subnet
         self._repair_lock = asyncio.Lock()
@@ -120,22 +131,22 @@ class OverlayNetwork:
                 if before is None or not await self._try_apply_peer_changes(before, config):
                     await self._repair_until_clean(config)
             except DrayError as error:
-                self._faults.set("repair", (str(error),))
+                self._faults.replace_faults("repair", (str(error),))
                 raise
-            self._faults.set("repair", ())
+            self._faults.replace_faults("repair", ())
             self._is_ready = True
 
     async def _adopt_config(self, config: NetworkConfig) -> None:
         """Adopt a configuration; the following repair applies it to the host."""
         if self._task_addresses.subnet != config.subnet:
-            await self._task_addresses.load(config.subnet)
+            await self._task_addresses.load_subnet(config.subnet)
             self._is_ready = False
             self._table_writer.stop()
         if self._table_writer.is_started:
             await self._table_writer.configure(config)
         else:
-            await self._host_worker.run(detach_former_bpf)
-            existing = await self._table_writer.existing()
+            await self._host_worker.run(detach_legacy_bpf)
+            existing = await self._table_writer.list_existing_table()
             self._task_addresses.reclaim_host_ports()
             await self._table_writer.start(config, self._task_addresses.tasks, existing)
         self._config = config
@@ -147,7 +158,9 @@ class OverlayNetwork:
         """
         if not self._is_healthy() or config == before:
             return False
-        steps = await self._host_worker.run(peer_steps, before, config, self._peer_monitor.mtus)
+        steps = await self._host_worker.run(
+            plan_peer_changes, before, config, self._peer_monitor.path_mtus_by_subnet
+        )
         if steps is None:
             return False
         try:
@@ -163,62 +176,68 @@ class OverlayNetwork:
         Raises:
             DrayError: Something could not be repaired, or only a person can.
         """
-        for _ in range(PASSES_MAX):
+        for _ in range(REPAIR_PASSES_MAX):
             observed = await self._read_network_state()
-            self._peer_monitor.learn(observed)
+            self._peer_monitor.load_observed_mtus(observed)
             repair_plan = await self._host_worker.run(
-                plan, config, observed, self._peer_monitor.mtus
+                plan_network_repairs, config, observed, self._peer_monitor.path_mtus_by_subnet
             )
-            if repair_plan.blocked:
-                raise FailedPrecondition("; ".join(repair_plan.blocked))
+            if repair_plan.blocking_problems:
+                raise FailedPrecondition("; ".join(repair_plan.blocking_problems))
             if not repair_plan.steps:
                 break
             self._repair_count += 1
-            for step in repair_plan.steps[:LOGGED_MAX]:
+            for step in repair_plan.steps[:LOGGED_REPAIRS_MAX]:
                 self._log.info("repairing network", reason=step.problem)
             await self._apply_plan(config, repair_plan, observed)
         else:
             raise CommandFailed(f"{repair_plan.steps[0].problem}, and repairing it did not help")
-        if repair_plan.waiting:
-            raise Unavailable("; ".join(repair_plan.waiting))
+        if repair_plan.transient_problems:
+            raise Unavailable("; ".join(repair_plan.transient_problems))
         await self._table_writer.write()
 
     async def _apply_plan(
-        self, config: NetworkConfig, repair_plan: Plan, observed: ObservedNetwork
+        self, config: NetworkConfig, repair_plan: RepairPlan, observed: ObservedNetwork
     ) -> None:
         # First: an engine with the nftables backend wants a host that forwards packets.
         await self._host_worker.run(kernel.apply_steps, repair_plan.steps, observed.forward_chain)
         for step in repair_plan.steps:
-            if step.kind is StepKind.REMOVE_DOCKER_NETWORK:
+            if step.kind is RepairStepKind.REMOVE_DOCKER_NETWORK:
                 await self._docker_networks.remove()
-            elif step.kind is StepKind.DOCKER_NETWORK:
-                await self._docker_networks.create(docker_network(config, int(step.command)))
-        if any(step.kind is StepKind.TABLE for step in repair_plan.steps):
-            await self._table_writer.rebuild()
+            elif step.kind is RepairStepKind.CREATE_DOCKER_NETWORK:
+                await self._docker_networks.create(
+                    desired_docker_network(config, int(step.command))
+                )
+        if any(step.kind is RepairStepKind.REBUILD_NFT_TABLE for step in repair_plan.steps):
+            await self._table_writer.rebuild_table()
 
     async def _read_network_state(self) -> ObservedNetwork:
         """Read the state of the kernel, the table and the engine."""
-        observed = await self._host_worker.run(kernel.observe)
-        observed = replace(observed, is_table_whole=await self._table_writer.is_whole())
+        observed = await self._host_worker.run(kernel.read_network_state)
+        observed = replace(observed, is_nft_table_intact=await self._table_writer.is_table_intact())
         try:
-            network = await self._docker_networks.find()
-            is_open = network is not None and network.is_open
-            supports_unprotected = is_open or await self._docker_networks.opens_networks()
+            network = await self._docker_networks.inspect_network()
+            is_open = network is not None and network.is_nat_unprotected
+            supports_unprotected = is_open or await self._docker_networks.supports_nat_unprotected()
             # Only newer engines have these chains, and they do not affect an open network.
             chains = (
                 {}
                 if is_open or not supports_unprotected
-                else await self._host_worker.run(kernel.docker_chains)
+                else await self._host_worker.run(kernel.read_docker_nft_chains)
             )
             unbridged = (
-                unattached_interfaces(observed.links, await self._find_container_veths(observed))
+                find_detached_container_veths(
+                    observed.links, await self._find_container_veths(observed)
+                )
                 if network
                 else ()
             )
         except DrayError:
-            return replace(observed, is_engine_there=False)
-        observed = replace(observed, docker_chains=chains, opens_networks=supports_unprotected)
-        return replace(observed, docker_network=network, strays=unbridged)
+            return replace(observed, is_engine_reachable=False)
+        observed = replace(
+            observed, docker_chains=chains, supports_nat_unprotected=supports_unprotected
+        )
+        return replace(observed, docker_network=network, detached_veths=unbridged)
 
     async def _find_container_veths(self, observed: ObservedNetwork) -> Collection[int]:
         """Return the containers' host interface indexes, if some interface stays unbridged.
@@ -226,15 +245,15 @@ class OverlayNetwork:
         The query is expensive, and every starting container is briefly unbridged, so it waits
         first.
         """
-        unbridged = unbridged_links(observed.links)
+        unbridged = find_unbridged_veths(observed.links)
         if unbridged:
             await self._clock.sleep(BRIDGE_JOIN_TIMEOUT_S)
             self._bridge_join_wait_total_s += BRIDGE_JOIN_TIMEOUT_S
-            if await self._host_worker.run(kernel.are_still_unbridged, unbridged):
+            if await self._host_worker.run(kernel.is_any_still_unbridged, unbridged):
                 return await self._docker_networks.list_veth_indexes()
         return ()
 
-    async def diagnose(self) -> Plan:
+    async def diagnose(self) -> RepairPlan:
         """Return the current problems of the host's network, without repairing them.
 
         Raises:
@@ -246,17 +265,19 @@ class OverlayNetwork:
                 "the node has not received its network configuration yet",
                 hint="the leader sends it",
             )
-        return plan(self._config, await self._read_network_state(), self._peer_monitor.mtus)
+        return plan_network_repairs(
+            self._config, await self._read_network_state(), self._peer_monitor.path_mtus_by_subnet
+        )
 
     # ---- the loops -------------------------------------------------------------------------------
 
     async def keep(self) -> None:
         """Check and repair whenever the host's network changes, and periodically; forever."""
-        interval = CheckInterval()
+        interval = CheckBackoff()
         with NetworkWatcher(self._table_writer.is_own_change) as changes:
             while True:
                 is_calm = not changes.has_changes
-                await changes.wait(self._next_check_delay_s())
+                await changes.wait_for_change(self._next_check_delay_s())
                 begin_s, repairs = (
                     self._clock.monotonic_s() - self._bridge_join_wait_total_s,
                     self._repair_count,
@@ -265,19 +286,21 @@ class OverlayNetwork:
                     await self._run_periodic_check(self._config)
                 elapsed_s = self._clock.monotonic_s() - self._bridge_join_wait_total_s - begin_s
                 is_well = self._is_healthy() and self._repair_count == repairs
-                await self._clock.sleep(interval.after(elapsed_s, is_calm=is_calm, is_well=is_well))
+                await self._clock.sleep(
+                    interval.next_delay_s(elapsed_s, is_calm=is_calm, is_well=is_well)
+                )
 
     async def follow(self, discovery: Discovery) -> None:
         """Keep the nftables table in step with gossip; see `TableWriter.follow`."""
-        await self._table_writer.follow(discovery)
+        await self._table_writer.sync_with_gossip(discovery)
 
     def _is_healthy(self) -> bool:
         """Return whether the last check succeeded."""
-        return self._is_ready and not self._faults.has("repair")
+        return self._is_ready and not self._faults.has_faults("repair")
 
     def _next_check_delay_s(self) -> float:
         """Return the seconds until the next check if nothing changes."""
-        test_s = self._peer_monitor.test_at_s - self._clock.monotonic_s()
+        test_s = self._peer_monitor.next_probe_at_s - self._clock.monotonic_s()
         return min(test_s, CHECK_PERIOD_S) if test_s > 0 else CHECK_PERIOD_S
 
     async def _run_periodic_check(self, config: NetworkConfig) -> None:
@@ -285,33 +308,35 @@ class OverlayNetwork:
         with contextlib.suppress(DrayError):
             await self.ensure(config)
         with contextlib.suppress(DrayError):
-            await self._table_writer.write(Balancer.retry_port_claims)
+            await self._table_writer.write(LoadBalancerTable.retry_port_claims)
         await self._configure_firewalld()
-        if self._clock.monotonic_s() >= self._peer_monitor.test_at_s:
+        if self._clock.monotonic_s() >= self._peer_monitor.next_probe_at_s:
             with contextlib.suppress(DrayError):
                 await self._probe_peer_paths(config)
 
     async def _configure_firewalld(self) -> None:
         """Let firewalld accept the tunnel's packets; a failure does not hold up the network."""
         try:
-            await self._host_worker.run(trust_tunnel)
+            await self._host_worker.run(add_tunnel_to_trusted_zone)
         except DrayError as error:
-            self._faults.set("firewalld", (f"firewalld rejects containers' packets: {error}",))
+            self._faults.replace_faults(
+                "firewalld", (f"firewalld rejects containers' packets: {error}",)
+            )
         else:
-            self._faults.set("firewalld", ())
+            self._faults.replace_faults("firewalld", ())
 
     async def _probe_peer_paths(self, config: NetworkConfig) -> None:
         """Report peers that do not answer through the tunnel, or not to large packets."""
-        mtus = self._peer_monitor.mtus
-        await self._peer_monitor.test(self._alive_peers(), self._clock.monotonic_s())
-        self._faults.set("tunnel", self._peer_monitor.unreachable)
-        self._faults.set("size", self._peer_monitor.problems(config.peers))
-        if mtus != self._peer_monitor.mtus:
+        mtus = self._peer_monitor.path_mtus_by_subnet
+        await self._peer_monitor.probe_peers(self._alive_peers(), self._clock.monotonic_s())
+        self._faults.replace_faults("tunnel", self._peer_monitor.unreachable_messages)
+        self._faults.replace_faults("size", self._peer_monitor.describe_mtu_problems(config.peers))
+        if mtus != self._peer_monitor.path_mtus_by_subnet:
             await self.ensure(config)
 
     async def unreachable_peers(self) -> list[str]:
         """Return a sentence for every living peer that does not answer through the tunnel."""
-        return await self._peer_monitor.unreachable_now(self._alive_peers())
+        return await self._peer_monitor.ping_and_describe_unreachable(self._alive_peers())
 
     def _alive_peers(self) -> list[NetworkPeer]:
         if self._config is None or not self._is_ready:
@@ -326,69 +351,71 @@ class OverlayNetwork:
         template: TaskTemplate,
         parts: ProjectParts,
         ports: tuple[PublishedPort, ...] = (),
-    ) -> Attached | AttachRefused:
+    ) -> TaskNetworkAttachment | AttachRefused:
         """Take addresses for a task; see `NodeNetwork.attach`."""
         if template.network_mode is not NetworkMode.CLUSTER:
             return _attach_non_cluster_mode(template)
         if not self._is_ready:
-            reasons = "; ".join(fault.message for fault in self.problems())
+            reasons = "; ".join(fault.message for fault in self.list_faults())
             message = "the node's network is not ready yet"
             return AttachRefused(f"{message}: {reasons}" if reasons else message, retryable=True)
         static = [
             attachment.ipv4_address for attachment in template.networks if attachment.ipv4_address
         ]
         if static:
-            routes = to_host_routes(await self._host_worker.run(kernel.routes))
-            if conflicts := static_conflicts(static, routes):
+            routes = to_host_routes(await self._host_worker.run(kernel.read_routes))
+            if conflicts := describe_static_ip_conflicts(static, routes):
                 return AttachRefused("; ".join(conflicts))
         return await self._task_addresses.attach(task, template, parts, ports)
 
-    async def adopt(self, task_id: TaskId, address: str, address6: str) -> None:
-        """Take the addresses that a running container holds; see `NodeNetwork.adopt`."""
+    async def adopt_addresses(self, task_id: TaskId, address: str, address6: str) -> None:
+        """Take the addresses that a running container holds; see `NodeNetwork.adopt_addresses`."""
         await self._task_addresses.adopt(task_id, address)
 
-    async def release(self, task_id: TaskId) -> None:
-        """Give a task's addresses back; see `NodeNetwork.release`."""
+    async def release_addresses(self, task_id: TaskId) -> None:
+        """Give a task's addresses back; see `NodeNetwork.release_addresses`."""
         await self._task_addresses.release(task_id)
 
-    async def connections(self, pid: int) -> int:
-        """Return how many connections are open to a container; see `NodeNetwork.connections`."""
-        return await self._host_worker.run(open_connections, pid)
+    async def count_connections(self, pid: int) -> int:
+        """Return how many connections are open to a container; see `NodeNetwork.count_connections`."""
+        return await self._host_worker.run(count_open_connections, pid)
 
     async def is_listening(self, pid: int) -> bool:
         """Return whether a container takes connections; see `NodeNetwork.is_listening`."""
         return await self._host_worker.run(is_listening, pid)
 
-    async def watch(self, watched: Mapping[str, bool]) -> None:
-        """Watch connections to containers; see `NodeNetwork.watch`."""
-        await self._table_writer.write(partial(Balancer.set_watched, watched=watched))
+    async def watch_addresses(self, watched: Mapping[str, bool]) -> None:
+        """Watch connections to containers; see `NodeNetwork.watch_addresses`."""
+        await self._table_writer.write(
+            partial(LoadBalancerTable.set_watched_addresses, watched=watched)
+        )
 
-    async def arrivals(self) -> frozenset[str]:
-        """Return the addresses that received a connection; see `NodeNetwork.arrivals`."""
-        return await self._table_writer.arrivals()
+    async def pop_contacted_addresses(self) -> frozenset[str]:
+        """Return the addresses that received a connection; see `NodeNetwork.pop_contacted_addresses`."""
+        return await self._table_writer.take_addresses_with_new_connections()
 
-    def problems(self) -> tuple[Fault, ...]:
+    def list_faults(self) -> tuple[Fault, ...]:
         """Return the current faults of the host's network."""
-        return self._faults.all()
+        return self._faults.list_faults()
 
     async def close(self) -> None:
         """Release resources. Containers, tunnels and the table stay as they are."""
-        self._claims.close()
+        self._port_claims.close()
         self._host_worker.close()
         self._table_worker.close()
         await self._table_writer.close()
         await self._docker_networks.close()
 
 
-def _attach_non_cluster_mode(template: TaskTemplate) -> Attached | AttachRefused:
+def _attach_non_cluster_mode(template: TaskTemplate) -> TaskNetworkAttachment | AttachRefused:
     """Return the attachment of a container that does not use the cluster network."""
     mode = template.network_mode
     if mode is NetworkMode.HOST:
-        return Attached(ContainerNetwork("host"))
+        return TaskNetworkAttachment(ContainerNetwork("host"))
     if mode is NetworkMode.NONE:
-        return Attached(ContainerNetwork("none"))
+        return TaskNetworkAttachment(ContainerNetwork("none"))
     if mode is NetworkMode.CONTAINER:
-        return Attached(ContainerNetwork(f"container:{template.network_mode_target}"))
+        return TaskNetworkAttachment(ContainerNetwork(f"container:{template.network_mode_target}"))
     return AttachRefused(
         f"network_mode service:{template.network_mode_target}: the container that shares "
         "its network is not known"

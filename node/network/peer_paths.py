@@ -13,20 +13,20 @@ from typing import Final
 
 from dray.cluster.ports import TUNNEL_PORT
 from dray.node.interfaces import NetworkPeer
-from dray.node.network.core.ipam import gateway
+from dray.node.network.core.ipam import gateway_address_of
 from dray.node.network.core.observed import ObservedNetwork
 from dray.node.network.core.steps import ENCAPSULATION_BYTES
-from dray.node.network.core.table.ruleset import TUNNEL
-from dray.node.network.linux.ping import SIZE_MIN, probe_path_mtus
+from dray.node.network.core.table.ruleset import TUNNEL_NAME
+from dray.node.network.linux.ping import PROBE_BYTES_MIN, probe_path_mtus
 
-__all__ = ["PeerPaths", "path_mtu_problem", "reduced_mtus"]
+__all__ = ["PeerPathMonitor", "describe_low_path_mtu", "read_route_mtus"]
 
-TEST_PERIOD_S: Final = 30.0
+PROBE_INTERVAL_S: Final = 30.0
 RETRY_INTERVAL_S: Final = 5.0  # after a peer did not answer
-FIRST_TEST_DELAY_S: Final = 5.0  # peers often start together
+FIRST_PROBE_DELAY_S: Final = 5.0  # peers often start together
 
 
-class PeerPaths:
+class PeerPathMonitor:
     """The results of the latest pings to the peers."""
 
     def __init__(self, now_s: float) -> None:
@@ -35,23 +35,23 @@ class PeerPaths:
         Args:
             now_s: Monotonic clock.
         """
-        self.mtus: Mapping[str, int] = {}
+        self.path_mtus_by_subnet: Mapping[str, int] = {}
         """Path MTUs below the tunnel's, by the peers' subnets; see `plan`."""
-        self.unreachable: tuple[str, ...] = ()
+        self.unreachable_messages: tuple[str, ...] = ()
         """A sentence for every peer that did not answer in two tests in a row."""
-        self.test_at_s = now_s + FIRST_TEST_DELAY_S
+        self.next_probe_at_s = now_s + FIRST_PROBE_DELAY_S
         self._tunnel_mtu = 0  # 0: not known yet
         self._last_unreachable_messages: tuple[str, ...] = ()
 
-    def learn(self, observed: ObservedNetwork) -> None:
+    def load_observed_mtus(self, observed: ObservedNetwork) -> None:
         """Adopt the tunnel's MTU, and the path MTUs that a previous daemon set."""
-        if TUNNEL not in observed.links:
+        if TUNNEL_NAME not in observed.links:
             return
         if not self._tunnel_mtu:
-            self.mtus = reduced_mtus(observed)
-        self._tunnel_mtu = observed.links[TUNNEL].mtu
+            self.path_mtus_by_subnet = read_route_mtus(observed)
+        self._tunnel_mtu = observed.links[TUNNEL_NAME].mtu
 
-    async def unreachable_now(self, peers: Collection[NetworkPeer]) -> list[str]:
+    async def ping_and_describe_unreachable(self, peers: Collection[NetworkPeer]) -> list[str]:
         """Return a sentence for each of these peers that does not answer now.
 
         Raises:
@@ -63,47 +63,49 @@ class PeerPaths:
             if not size
         ]
 
-    async def test(self, peers: Collection[NetworkPeer], now_s: float) -> None:
-        """Ping living peers; what was found is in `mtus` and `unreachable`.
+    async def probe_peers(self, peers: Collection[NetworkPeer], now_s: float) -> None:
+        """Ping living peers; what was found is in `path_mtus_by_subnet` and `unreachable_messages`.
 
         Raises:
             FailedPrecondition: The process may not ping.
         """
         sizes = await self._probe_mtus(peers)
         silent = tuple(_describe_unreachable(peer) for peer, size in sizes.items() if not size)
-        self.unreachable = tuple(
+        self.unreachable_messages = tuple(
             problem for problem in silent if problem in self._last_unreachable_messages
         )
         self._last_unreachable_messages = silent
-        self.test_at_s = now_s + (RETRY_INTERVAL_S if silent else TEST_PERIOD_S)
-        measured = {peer.subnet: size for peer, size in sizes.items() if size >= SIZE_MIN}
-        known = {**self.mtus, **measured}
-        self.mtus = {subnet: size for subnet, size in known.items() if size < self._tunnel_mtu}
+        self.next_probe_at_s = now_s + (RETRY_INTERVAL_S if silent else PROBE_INTERVAL_S)
+        measured = {peer.subnet: size for peer, size in sizes.items() if size >= PROBE_BYTES_MIN}
+        known = {**self.path_mtus_by_subnet, **measured}
+        self.path_mtus_by_subnet = {
+            subnet: size for subnet, size in known.items() if size < self._tunnel_mtu
+        }
 
-    def problems(self, peers: Collection[NetworkPeer]) -> tuple[str, ...]:
+    def describe_mtu_problems(self, peers: Collection[NetworkPeer]) -> tuple[str, ...]:
         """Return a sentence for each of these peers that only smaller packets reach."""
         return tuple(
-            path_mtu_problem(peer, self.mtus[peer.subnet], self._tunnel_mtu)
+            describe_low_path_mtu(peer, self.path_mtus_by_subnet[peer.subnet], self._tunnel_mtu)
             for peer in peers
-            if peer.subnet in self.mtus
+            if peer.subnet in self.path_mtus_by_subnet
         )
 
     async def _probe_mtus(self, peers: Collection[NetworkPeer]) -> dict[NetworkPeer, int]:
         """Return the largest packet that comes to each peer and back, bytes; 0: none does."""
         if not self._tunnel_mtu:
             return {}
-        by_address = {gateway(peer.subnet): peer for peer in peers}
+        by_address = {gateway_address_of(peer.subnet): peer for peer in peers}
         sizes = await probe_path_mtus(by_address, self._tunnel_mtu)
         return {by_address[address]: size for address, size in sizes.items()}
 
 
-def reduced_mtus(observed: ObservedNetwork) -> dict[str, int]:
+def read_route_mtus(observed: ObservedNetwork) -> dict[str, int]:
     """Return the path MTUs that the host's routes have, by the peers' subnets."""
-    routes = [route for route in observed.routes if route.device == TUNNEL and route.mtu]
+    routes = [route for route in observed.routes if route.device == TUNNEL_NAME and route.mtu]
     return {route.destination: route.mtu for route in routes}
 
 
-def path_mtu_problem(peer: NetworkPeer, path_mtu: int, tunnel_mtu: int) -> str:
+def describe_low_path_mtu(peer: NetworkPeer, path_mtu: int, tunnel_mtu: int) -> str:
     """Return the sentence for a peer that only smaller packets reach; both in bytes."""
     outside, wanted = path_mtu + ENCAPSULATION_BYTES, tunnel_mtu + ENCAPSULATION_BYTES
     return (

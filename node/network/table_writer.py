@@ -10,33 +10,42 @@ from functools import partial
 from typing import Final
 
 from dray.clock import Clock
-from dray.daemon.tasks import first_of
+from dray.daemon.tasks import wait_for_first
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import FactView
 from dray.names import TaskId
 from dray.node.interfaces import Discovery, NetworkConfig, NetworkPeer
-from dray.node.network.balancer import Balancer
-from dray.node.network.coalesced_run import CoalescedRun
+from dray.node.network.balancer import LoadBalancerTable
+from dray.node.network.coalesced_run import CoalescingRunner
 from dray.node.network.core.attachments import AttachedTask
-from dray.node.network.core.table.handover import Handover
+from dray.node.network.core.table.handover import TableHandover
 from dray.node.network.faults import NetworkFaults
 from dray.node.network.linux.firewall import Firewall
-from dray.node.network.linux.port_claims import Claims
-from dray.node.network.worker import Worker
+from dray.node.network.linux.port_claims import PortClaims
+from dray.node.network.worker import SerialThreadWorker
 
 __all__ = ["TableWriter"]
 
-WRITE_PAUSE_S: Final = 0.05  # between two writes of the table, however often gossip changes
-WRITE_PAUSE_MAX_S: Final = 0.25  # well below the time for which a withdrawn endpoint still serves
-WRITE_SHARE_MAX: Final = 0.1  # of the time that is spent writing while gossip keeps changing
-START_PAUSE_S: Final = 1.0  # between checks of whether the table was started
+WRITE_INTERVAL_MIN_S: Final = 0.05  # between two writes of the table, however often gossip changes
+WRITE_INTERVAL_MAX_S: Final = (
+    0.25  # well below the time for which a withdrawn endpoint still serves
+)
+WRITE_TIME_FRACTION_MAX: Final = (
+    0.1  # of the time that is spent writing while gossip keeps changing
+)
+STARTUP_POLL_INTERVAL_S: Final = 1.0  # between checks of whether the table was started
 
 
 class TableWriter:
     """Collects changes of the table and writes them; several at once are one transaction."""
 
     def __init__(
-        self, claims: Claims, worker: Worker, faults: NetworkFaults, clock: Clock, handover_s: float
+        self,
+        claims: PortClaims,
+        worker: SerialThreadWorker,
+        faults: NetworkFaults,
+        clock: Clock,
+        handover_s: float,
     ) -> None:
         """Write nothing yet.
 
@@ -47,32 +56,36 @@ class TableWriter:
             clock: For pauses and the handover.
             handover_s: How long at most an earlier daemon's table is served as well.
         """
-        self._claims = claims
+        self._port_claims = claims
         self._worker = worker
         self._faults = faults
         self._clock = clock
         self._handover_timeout_s = handover_s
         self._firewall = Firewall()
         self._config: NetworkConfig | None = None
-        self._balancer: Balancer | None = None
+        self._balancer: LoadBalancerTable | None = None
         self._view: FactView | None = None
-        self._handover: Handover | None = None  # while an earlier daemon's table is served as well
-        self._pending_changes: deque[Callable[[Balancer], None]] = deque()  # not written yet
+        self._handover: TableHandover | None = (
+            None  # while an earlier daemon's table is served as well
+        )
+        self._pending_changes: deque[Callable[[LoadBalancerTable], None]] = (
+            deque()
+        )  # not written yet
         self._write_lock = asyncio.Lock()
-        self._coalesced_write = CoalescedRun(self._write_changes, self._write_lock)
+        self._coalesced_write = CoalescingRunner(self._write_changes, self._write_lock)
 
     def is_own_change(self, port: int) -> bool:
         """Return whether a netlink message tells of a change by this object; see `Nft.is_own`."""
-        return self._firewall.is_own(port)
+        return self._firewall.is_own_netlink_port(port)
 
     @property
     def is_started(self) -> bool:
         """Whether there is a table to change."""
         return self._balancer is not None
 
-    async def existing(self) -> str:
+    async def list_existing_table(self) -> str:
         """Return the table that an earlier daemon left, as nftables lists it; empty: none."""
-        return await self._worker.run(self._firewall.listing)
+        return await self._worker.run(self._firewall.list_table)
 
     async def start(
         self, config: NetworkConfig, tasks: Mapping[TaskId, AttachedTask], existing: str
@@ -82,12 +95,16 @@ class TableWriter:
         Nothing is written before gossip has told of something, or `write` is called.
         """
         self._config = config
-        balancer = self._balancer = Balancer(config, self._firewall, self._claims, self._clock)
+        balancer = self._balancer = LoadBalancerTable(
+            config, self._firewall, self._port_claims, self._clock
+        )
         for task_id, task in tasks.items():
             balancer.set_task(task_id, task)
         if existing:
-            self._handover = Handover(self._clock.monotonic_s(), longest_s=self._handover_timeout_s)
-            await self._worker.run(balancer.take_over, existing)
+            self._handover = TableHandover(
+                self._clock.monotonic_s(), timeout_s=self._handover_timeout_s
+            )
+            await self._worker.run(balancer.inherit_previous_table, existing)
         if self._view is not None:
             await self._apply_view(self._view)
 
@@ -102,20 +119,20 @@ class TableWriter:
                 await self._worker.run(self._require_balancer().configure, config)
             self._config = config
 
-    async def is_whole(self) -> bool:
+    async def is_table_intact(self) -> bool:
         """Return whether the kernel's table is still what was last written."""
-        return self._balancer is None or await self._worker.run(self._balancer.is_whole)
+        return self._balancer is None or await self._worker.run(self._balancer.is_table_intact)
 
-    async def rebuild(self) -> None:
+    async def rebuild_table(self) -> None:
         """Write the whole table again.
 
         Raises:
             DrayError: It was not written; what was there stands.
         """
         async with self._write_lock:
-            await self._worker.run(self._require_balancer().rebuild)
+            await self._worker.run(self._require_balancer().rebuild_table)
 
-    async def write(self, change: Callable[[Balancer], None] | None = None) -> None:
+    async def write(self, change: Callable[[LoadBalancerTable], None] | None = None) -> None:
         """Change what the table should hold, and write everything that has changed.
 
         Raises:
@@ -124,25 +141,25 @@ class TableWriter:
         self._require_balancer()
         if change is not None:
             self._pending_changes.append(change)
-        await self._coalesced_write.request()
+        await self._coalesced_write.run_and_wait()
 
     async def set_task(self, task_id: TaskId, task: AttachedTask | None) -> None:
         """Write the entries of one of this node's tasks, or remove them; see `write`."""
         await self.write(lambda balancer: balancer.set_task(task_id, task))
 
-    async def arrivals(self) -> frozenset[str]:
+    async def take_addresses_with_new_connections(self) -> frozenset[str]:
         """Return the watched addresses that received a connection since the last call.
 
         Raises:
             DrayError: They cannot be read.
         """
-        return await self._worker.run(self._firewall.arrivals)
+        return await self._worker.run(self._firewall.take_addresses_with_new_connections)
 
     def alive_peers(self, config: NetworkConfig) -> list[NetworkPeer]:
         """Return the other nodes that gossip reports as alive."""
         return [] if self._balancer is None else self._balancer.alive_peers(config)
 
-    async def follow(self, discovery: Discovery) -> None:
+    async def sync_with_gossip(self, discovery: Discovery) -> None:
         """Keep the table in step with gossip; runs forever.
 
         Raises:
@@ -156,33 +173,35 @@ class TableWriter:
                 continue
             sequence, self._view = view.sequence, view
             if self._balancer is None:
-                await self._clock.sleep(START_PAUSE_S)
+                await self._clock.sleep(STARTUP_POLL_INTERVAL_S)
                 sequence = -1
             else:
                 begin_s = self._clock.monotonic_s()
                 await self._apply_view(view)
                 elapsed_s = self._clock.monotonic_s() - begin_s
-                pause_s = max(WRITE_PAUSE_S, elapsed_s / WRITE_SHARE_MAX)
-                await self._clock.sleep(min(pause_s, WRITE_PAUSE_MAX_S))
+                pause_s = max(WRITE_INTERVAL_MIN_S, elapsed_s / WRITE_TIME_FRACTION_MAX)
+                await self._clock.sleep(min(pause_s, WRITE_INTERVAL_MAX_S))
 
     async def _wait_for_view_or_deadline(
         self, discovery: Discovery, sequence: int
     ) -> FactView | None:
         """Return a newer view; None: a write is due before there is one."""
         due_at_s = min(
-            math.inf if self._handover is None else self._handover.ends_s,
-            math.inf if self._balancer is None else self._balancer.conntrack_scan_at_s,
+            math.inf if self._handover is None else self._handover.ends_at_s,
+            math.inf if self._balancer is None else self._balancer.next_conntrack_scan_at_s,
         )
         if due_at_s == math.inf:
             return await discovery.wait_view(sequence)
         remaining_s = due_at_s - self._clock.monotonic_s()
-        results = await first_of(discovery.wait_view(sequence), self._clock.sleep(remaining_s))
+        results = await wait_for_first(
+            discovery.wait_view(sequence), self._clock.sleep(remaining_s)
+        )
         return results.get(0)
 
     async def _run_due_write(self) -> None:
         """End the handover, or close the connections whose cleanup was deferred."""
-        if self._handover is not None and self._clock.monotonic_s() >= self._handover.ends_s:
-            await self.write(Balancer.end_handover)
+        if self._handover is not None and self._clock.monotonic_s() >= self._handover.ends_at_s:
+            await self.write(LoadBalancerTable.end_handover)
             self._handover = None
         else:
             await self.write()
@@ -192,8 +211,8 @@ class TableWriter:
             node_id = self._config.node_id
             peers = {peer.node_id for peer in self._config.peers} - {node_id}
             now_s = self._clock.monotonic_s()
-            self._handover = self._handover.seen(view, node_id, peers, now_s)
-        await self.write(partial(Balancer.set_view, view=view))
+            self._handover = self._handover.updated_with_view(view, node_id, peers, now_s)
+        await self.write(partial(LoadBalancerTable.set_view, view=view))
 
     async def _write_changes(self) -> None:
         balancer = self._require_balancer()
@@ -201,16 +220,16 @@ class TableWriter:
         def write() -> None:
             while self._pending_changes:
                 self._pending_changes.popleft()(balancer)
-            balancer.write()
+            balancer.write_changes()
 
         try:
             await self._worker.run(write)
         except DrayError as error:
-            self._faults.set("table", (str(error),))
+            self._faults.replace_faults("table", (str(error),))
             raise
-        self._faults.set("table", balancer.problems())
+        self._faults.replace_faults("table", balancer.problems())
 
-    def _require_balancer(self) -> Balancer:
+    def _require_balancer(self) -> LoadBalancerTable:
         if self._balancer is None:
             raise FailedPrecondition("the node's network is not ready yet", retryable=True)
         return self._balancer

@@ -12,41 +12,41 @@ from dray.errors import DrayError
 from dray.model import ProjectParts, PublishedPort, TaskAssignment, TaskTemplate
 from dray.names import DOCKER_NETWORK, TaskId
 from dray.node.agent.disk.atomic_files import make_directory, read_file, write_file
-from dray.node.interfaces import Attached, AttachRefused
-from dray.node.network.coalesced_run import CoalescedRun
+from dray.node.interfaces import AttachRefused, TaskNetworkAttachment
+from dray.node.network.coalesced_run import CoalescingRunner
 from dray.node.network.core.attachments import (
     AttachedTask,
     Attachments,
     adopt_address,
-    pack,
+    parse_attachments,
     release_address,
-    unpack,
+    serialize_attachments,
 )
-from dray.node.network.core.ipam import NoAddress, allocate, gateway
-from dray.node.network.core.table.isolation import local_task
-from dray.node.network.host_ports import HostPorts
-from dray.node.network.linux.port_claims import Claims
+from dray.node.network.core.ipam import NoFreeAddress, allocate_address, gateway_address_of
+from dray.node.network.core.table.isolation import build_task_firewall_info
+from dray.node.network.host_ports import HostPortAllocator
+from dray.node.network.linux.port_claims import PortClaims
 from dray.node.network.table_writer import TableWriter
-from dray.node.network.worker import Worker
+from dray.node.network.worker import SerialThreadWorker
 from dray.node.runtime.interface import ContainerNetwork
 
-__all__ = ["ResolvConf", "TaskAddresses"]
+__all__ = ["ResolvConfRenderer", "TaskAddressManager"]
 
-ResolvConf = Callable[[TaskAssignment, TaskTemplate, str], str]
+ResolvConfRenderer = Callable[[TaskAssignment, TaskTemplate, str], str]
 """Content of a task's /etc/resolv.conf; the last argument is its resolver's address."""
 
 
-class TaskAddresses:
+class TaskAddressManager:
     """This node's attached tasks. Assignments are in the nftables table before they return."""
 
     def __init__(
         self,
         directory: Path,
-        claims: Claims,
+        claims: PortClaims,
         table: TableWriter,
-        worker: Worker,
+        worker: SerialThreadWorker,
         clock: Clock,
-        resolv_conf: ResolvConf | None,
+        resolv_conf: ResolvConfRenderer | None,
     ) -> None:
         """Read nothing yet.
 
@@ -59,28 +59,28 @@ class TaskAddresses:
             resolv_conf: Makes the containers' resolv.conf; None: Docker's own is used.
         """
         self._directory = directory
-        self._host_ports = HostPorts(claims)
+        self._host_ports = HostPortAllocator(claims)
         self._table_writer = table
         self._worker = worker
         self._clock = clock
         self._render_resolv_conf = resolv_conf
         self._attachments: Attachments | None = None
         self._pending_adoptions: dict[TaskId, str] = {}  # before the node knew its subnet
-        self._file_writer = CoalescedRun(self._write_attachments_file, asyncio.Lock())
+        self._file_writer = CoalescingRunner(self._write_attachments_file, asyncio.Lock())
 
     @property
     def subnet(self) -> str:
         """The subnet that addresses are given out of; empty: none yet."""
-        return "" if self._attachments is None else self._attachments.pool.subnet
+        return "" if self._attachments is None else self._attachments.address_pool.subnet
 
     @property
     def tasks(self) -> Mapping[TaskId, AttachedTask]:
         """The attached tasks."""
         return {} if self._attachments is None else self._attachments.tasks
 
-    async def load(self, subnet: str) -> None:
+    async def load_subnet(self, subnet: str) -> None:
         """Switch to a subnet, loading the allocations that a previous daemon saved for it."""
-        attachments = await self._worker.run(self._read_file, subnet)
+        attachments = await self._worker.run(self._read_attachments_file, subnet)
         for task_id, address in self._pending_adoptions.items():
             attachments = adopt_address(attachments, task_id, address)
         self._attachments, self._pending_adoptions = attachments, {}
@@ -96,31 +96,33 @@ class TaskAddresses:
         template: TaskTemplate,
         parts: ProjectParts,
         ports: tuple[PublishedPort, ...],
-    ) -> Attached | AttachRefused:
+    ) -> TaskNetworkAttachment | AttachRefused:
         """Take an address and ports for a task; see `NodeNetwork.attach`.
 
         Raises:
             DrayError: They could not be written, and were given back.
         """
         assert self._attachments is not None
-        outcome = allocate(self._attachments.pool, task.task_id, self._clock.unix_s())
-        if isinstance(outcome, NoAddress):
+        outcome = allocate_address(
+            self._attachments.address_pool, task.task_id, self._clock.unix_s()
+        )
+        if isinstance(outcome, NoFreeAddress):
             return AttachRefused(outcome.message, retryable=outcome.retryable)
         before = self._attachments.tasks.get(task.task_id)
-        host_ports = before.ports if before is not None else ()
+        host_ports = before.host_ports if before is not None else ()
         if not host_ports:
-            claim_result = self._host_ports.take(
+            claim_result = self._host_ports.claim_task_ports(
                 task.slot.service_key, ports, self._attachments.tasks
             )
             if isinstance(claim_result, AttachRefused):
                 return claim_result
             host_ports = claim_result
-        local = local_task(outcome.address, template, parts)
+        local = build_task_firewall_info(outcome.address, template, parts)
         attached = AttachedTask(task.slot.service_key, local, host_ports)
         tasks = {**self._attachments.tasks, task.task_id: attached}
         self._attachments = Attachments(outcome.pool, tasks)
         try:
-            await self._file_writer.request()
+            await self._file_writer.run_and_wait()
             await self._table_writer.set_task(task.task_id, attached)
             resolv_conf = await self._write_resolv_conf(task, template)
         except DrayError:
@@ -132,7 +134,7 @@ class TaskAddresses:
             mac_address=local.mac_address,
             resolv_conf=resolv_conf,
         )
-        return Attached(network, local.address)
+        return TaskNetworkAttachment(network, local.address)
 
     async def adopt(self, task_id: TaskId, address: str) -> None:
         """Take the address that a running container holds; see `NodeNetwork.adopt`."""
@@ -147,21 +149,24 @@ class TaskAddresses:
         for other in {**before.tasks, **tasks}:
             if before.tasks.get(other) != tasks.get(other):
                 await self._table_writer.set_task(other, tasks.get(other))
-        await self._file_writer.request()
+        await self._file_writer.run_and_wait()
 
     async def release(self, task_id: TaskId) -> None:
         """Give a task's address and ports back; see `NodeNetwork.release`."""
         self._pending_adoptions.pop(task_id, None)
-        if self._attachments is None or task_id not in self._attachments.pool.held:
+        if (
+            self._attachments is None
+            or task_id not in self._attachments.address_pool.addresses_by_task
+        ):
             return
         task = self._attachments.tasks.get(task_id)
         self._attachments = release_address(self._attachments, task_id, self._clock.unix_s())
-        if task is not None and task.ports:
-            self._host_ports.keep(task.service, self._attachments.tasks)
+        if task is not None and task.host_ports:
+            self._host_ports.release_unused_ports(task.service, self._attachments.tasks)
         with contextlib.suppress(FileNotFoundError):
             self._resolv_conf_path(task_id).unlink()
         await self._table_writer.set_task(task_id, None)
-        await self._file_writer.request()
+        await self._file_writer.run_and_wait()
 
     def _resolv_conf_path(self, task_id: TaskId) -> Path:
         return self._directory / "resolv" / task_id
@@ -171,7 +176,7 @@ class TaskAddresses:
         if self._render_resolv_conf is None:
             return ""
         path = self._resolv_conf_path(task.task_id)
-        content = self._render_resolv_conf(task, template, gateway(self.subnet)).encode()
+        content = self._render_resolv_conf(task, template, gateway_address_of(self.subnet)).encode()
 
         def write() -> None:
             make_directory(path.parent, 0o755)
@@ -181,11 +186,11 @@ class TaskAddresses:
         await self._worker.run(write)
         return str(path)
 
-    def _read_file(self, subnet: str) -> Attachments:
+    def _read_attachments_file(self, subnet: str) -> Attachments:
         make_directory(self._directory)
-        return unpack(read_file(self._directory / "addresses.json"), subnet)
+        return parse_attachments(read_file(self._directory / "addresses.json"), subnet)
 
     async def _write_attachments_file(self) -> None:
         assert self._attachments is not None
-        data = pack(self._attachments)
+        data = serialize_attachments(self._attachments)
         await self._worker.run(write_file, self._directory / "addresses.json", data)

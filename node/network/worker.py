@@ -9,12 +9,12 @@ from typing import TypeVar
 
 from dray.errors import Unavailable
 
-__all__ = ["Worker"]
+__all__ = ["SerialThreadWorker"]
 
 _T = TypeVar("_T")
 
 
-class Worker:
+class SerialThreadWorker:
     """A single thread: a cancelled caller's operation finishes before the next one starts."""
 
     def __init__(self, name: str) -> None:

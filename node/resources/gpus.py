@@ -21,8 +21,8 @@ __all__ = [
     "GpuReading",
     "GpuSource",
     "NvidiaGpus",
-    "gpu_from_information",
-    "gpus_from_smi",
+    "parse_driver_information",
+    "parse_smi_output",
 ]
 
 GPUS_MAX: Final = 64  # of one node
@@ -48,7 +48,7 @@ class GpuReading:
 class GpuSource(Protocol):
     """Discovers the host's GPUs."""
 
-    async def glance(self) -> GpuReading:
+    async def read_without_smi(self) -> GpuReading:
         """Return ids and models quickly, without memory sizes."""
         ...
 
@@ -65,14 +65,14 @@ class NvidiaGpus:
         self._smi_command = tool
         self._directory = directory
 
-    async def glance(self) -> GpuReading:
+    async def read_without_smi(self) -> GpuReading:
         """Return the GPUs of the driver's files."""
         return GpuReading(await asyncio.to_thread(self._read_driver_files))
 
     async def read(self) -> GpuReading:
         """Return the host's GPUs."""
         tool = await asyncio.to_thread(shutil.which, self._smi_command)
-        files = await self.glance()
+        files = await self.read_without_smi()
         if tool is None:
             return files
         from_smi = await self._query_smi(tool)
@@ -84,7 +84,7 @@ class NvidiaGpus:
         gpus = []
         with contextlib.suppress(OSError):
             for path in sorted(self._directory.glob("*/information"))[:GPUS_MAX]:
-                gpu = gpu_from_information(path.read_text(encoding="ascii", errors="replace"))
+                gpu = parse_driver_information(path.read_text(encoding="ascii", errors="replace"))
                 if gpu is not None:
                     gpus.append(gpu)
         return tuple(sorted(gpus, key=lambda gpu: gpu.id))
@@ -117,10 +117,10 @@ class NvidiaGpus:
         if status != 0:
             words = " ".join(text.split())[:200]
             return GpuReading(problem=f"{tool} failed with exit code {status}: {words}")
-        return GpuReading(gpus_from_smi(text))
+        return GpuReading(parse_smi_output(text))
 
 
-def gpus_from_smi(text: str) -> tuple[Gpu, ...]:
+def parse_smi_output(text: str) -> tuple[Gpu, ...]:
     """Parse `nvidia-smi`'s lines of `uuid, name, MiB`; other lines are skipped."""
     by_uuid = {}
     for line in text.splitlines():
@@ -133,7 +133,7 @@ def gpus_from_smi(text: str) -> tuple[Gpu, ...]:
     return tuple(by_uuid[uuid] for uuid in sorted(by_uuid))[:GPUS_MAX]
 
 
-def gpu_from_information(text: str) -> Gpu | None:
+def parse_driver_information(text: str) -> Gpu | None:
     """Parse an `information` file of the driver; None: it names no GPU."""
     fields = {}
     for line in text.splitlines():

@@ -15,39 +15,39 @@ from dray.daemon.log import Logger
 from dray.errors import DeadlineExceeded, PeerMisbehaved, Unavailable
 from dray.model import FaultKind, NodeCapacity, NodeUsage, SlotKey, TaskUsage
 from dray.names import TaskId
-from dray.node.agent.faults import Faults
+from dray.node.agent.faults import FaultRegistry
 from dray.node.network.linux.container_sockets import listening_ports
 from dray.node.resources.core.capacity import (
     HostReading,
-    capacity_of,
-    disk_faults,
-    reserve_of,
-    usage_of,
+    compute_capacity,
+    compute_node_usage,
+    compute_system_reserve,
+    find_disk_faults,
 )
-from dray.node.resources.core.port_schedule import PortSchedule
-from dray.node.resources.core.usage_history import RecentUsage, UsageSample
+from dray.node.resources.core.port_schedule import PortPollSchedule
+from dray.node.resources.core.usage_history import UsageRecorder, UsageSample
 from dray.node.resources.gpus import GpuReading, GpuSource
 from dray.node.resources.proc_files import (
-    ProcessGroup,
+    CgroupFiles,
     TaskReading,
-    containerd_folder,
     find_cgroup,
+    find_containerd_root,
     read_boot_id,
     read_disk,
     read_host_counters,
-    read_task,
+    read_task_counters,
 )
 from dray.node.runtime.interface import EngineInfo, Runtime
 
-__all__ = ["LAG_THRESHOLD_S", "MEASURE_EVERY_S", "HostMonitor"]
+__all__ = ["LAG_THRESHOLD_S", "MEASURE_INTERVAL_S", "HostMonitor"]
 
-PORTS_MAX: Final = 64  # listening ports reported of one task
+PORTS_PER_TASK_MAX: Final = 64  # listening ports reported of one task
 _PACKET_HEADER_BYTES: Final = 78  # of a packet without data: Ethernet, IPv4, TCP with usual options
-MEASURE_EVERY_S: Final = 5.0
-ENGINE_EVERY_S: Final = 5.0
+MEASURE_INTERVAL_S: Final = 5.0
+ENGINE_PING_INTERVAL_S: Final = 5.0
 PING_TIMEOUT_S: Final = 5.0  # a ping takes no lock of the engine: only a hung one is so slow
 ENGINE_INFO_INTERVAL_S: Final = 30.0  # the engine starts other programs to describe itself
-GPUS_EVERY_S: Final = 300.0  # a GPU that has failed disappears from the list
+GPU_SCAN_INTERVAL_S: Final = 300.0  # a GPU that has failed disappears from the list
 LAG_CHECK_INTERVAL_S: Final = 1.0
 LAG_THRESHOLD_S: Final = 1.0  # how late the event loop may run before it is a fault
 LAG_FAULT_TTL_S: Final = 60.0
@@ -62,7 +62,7 @@ class HostMonitor:
         self,
         runtime: Runtime,
         containers: Callable[[], Mapping[TaskId, str]],
-        faults: Faults,
+        faults: FaultRegistry,
         clock: Clock,
         data_dir: Path,
         reserve: tuple[int | None, int | None] = (None, None),
@@ -93,29 +93,29 @@ class HostMonitor:
         self._data_directory = data_dir
         self._reserve = reserve
         self.tasks_max = tasks_max
-        self.engine: EngineInfo | None = None
+        self.engine_info: EngineInfo | None = None
         self.boot_id = ""
         self._gpu_source = gpus
         self._gpus = GpuReading()
         self._log = log
-        self._slots = slots
-        self.recent = RecentUsage()
+        self._get_task_slots = slots
+        self.usage_recorder = UsageRecorder()
         self._host_reading: HostReading | None = None
         self._usage = NodeUsage()
-        self._cgroup_by_container: dict[str, ProcessGroup] = {}
+        self._cgroup_by_container: dict[str, CgroupFiles] = {}
         self._last_reading_by_task: dict[TaskId, tuple[str, TaskReading]] = {}
-        self._port_schedule = PortSchedule()
-        self._ports: dict[str, tuple[int, ...]] = {}  # by container
+        self._port_schedule = PortPollSchedule()
+        self._ports_by_container: dict[str, tuple[int, ...]] = {}  # by container
         self._replied_container_ids: set[str] = set()  # containers
         self._task_usages: tuple[TaskUsage, ...] = ()
 
     # ---- results ---------------------------------------------------------------------------------
 
     def capacity(self) -> NodeCapacity:
-        """Return the capacity for tasks. Call `measure` before."""
+        """Return the capacity for tasks. Call `measure_host` before."""
         assert self._host_reading is not None, "nothing was measured yet"
-        reserve = reserve_of(self._host_reading, *self._reserve)
-        return capacity_of(self._host_reading, reserve, self.tasks_max, self._gpus.gpus)
+        reserve = compute_system_reserve(self._host_reading, *self._reserve)
+        return compute_capacity(self._host_reading, reserve, self.tasks_max, self._gpus.gpus)
 
     def node_usage(self) -> NodeUsage:
         """Return the resource usage of the whole host."""
@@ -127,20 +127,20 @@ class HostMonitor:
 
     # ---- measuring -------------------------------------------------------------------------------
 
-    async def measure(self) -> None:
+    async def measure_host(self) -> None:
         """Measure the host once."""
         self.boot_id = self.boot_id or await asyncio.to_thread(read_boot_id)
-        data = self.engine.data_root if self.engine is not None else ""
+        data = self.engine_info.data_root if self.engine_info is not None else ""
         reading = await asyncio.to_thread(read_host_counters, data, self._clock.monotonic_s())
-        self._usage = usage_of(self._host_reading, reading)
+        self._usage = compute_node_usage(self._host_reading, reading)
         self._host_reading = reading
         directories = [str(self._data_directory)]
-        if self.engine is not None and self.engine.images_in_containerd:
-            directories.insert(0, await asyncio.to_thread(containerd_folder))
+        if self.engine_info is not None and self.engine_info.images_in_containerd:
+            directories.insert(0, await asyncio.to_thread(find_containerd_root))
         others = await asyncio.to_thread(
             lambda: [read_disk(directory) for directory in directories]
         )
-        self._faults.tell("disks", disk_faults((reading.engine_disk, *others)))
+        self._faults.set_fault_messages("disks", find_disk_faults((reading.engine_disk, *others)))
 
     async def run(self) -> None:
         """Measure until cancelled."""
@@ -149,9 +149,9 @@ class HostMonitor:
             group.create_task(self._watch_loop_lag(), name="lateness")
             group.create_task(self._watch_gpus(), name="gpus")
             while True:
-                await self.measure()
+                await self.measure_host()
                 await self._measure_tasks()
-                await self._clock.sleep(MEASURE_EVERY_S)
+                await self._clock.sleep(MEASURE_INTERVAL_S)
 
     async def _measure_tasks(self) -> None:
         containers = dict(self._get_container_ids())
@@ -159,7 +159,7 @@ class HostMonitor:
             del self._cgroup_by_container[container_id]
         for container_id in containers.values():
             if container_id not in self._cgroup_by_container:
-                group = await self._find_group(container_id)
+                group = await self._find_container_cgroup(container_id)
                 if group is not None:
                     self._cgroup_by_container[container_id] = group
         known = {
@@ -169,12 +169,12 @@ class HostMonitor:
         }
         at_s = self._clock.monotonic_s()
         measured = await asyncio.to_thread(
-            lambda: {task: read_task(group, at_s) for task, (_, group) in known.items()}
+            lambda: {task: read_task_counters(group, at_s) for task, (_, group) in known.items()}
         )
         await self._measure_ports(at_s)
         self._replied_container_ids &= self._cgroup_by_container.keys()
         usages, readings = [], {}
-        slots, used = self._slots(), dict[SlotKey, UsageSample]()
+        slots, used = self._get_task_slots(), dict[SlotKey, UsageSample]()
         for task_id in sorted(measured):
             reading, container_id = measured[task_id], known[task_id][0]
             if reading is None:
@@ -188,30 +188,32 @@ class HostMonitor:
                 self._replied_container_ids.add(container_id)
             usage = replace(
                 _compute_task_usage(task_id, last, reading),
-                listening_ports=self._ports.get(container_id, ()),
-                has_listening_ports=container_id in self._ports,
+                listening_ports=self._ports_by_container.get(container_id, ()),
+                has_listening_ports=container_id in self._ports_by_container,
                 has_replied=container_id in self._replied_container_ids,
             )
             usages.append(usage)
             if (slot := slots.get(task_id)) is not None:
                 now, other = _make_sample(usages[-1], last, reading), used.get(slot)
-                used[slot] = now if other is None else now.with_(other)  # an update may run two
+                used[slot] = now if other is None else now.plus(other)  # an update may run two
         self._last_reading_by_task = readings
         self._task_usages = tuple(usages)
         host_sample = UsageSample(self._usage.cpu_millis, self._usage.memory_bytes)
-        self.recent.note(at_s, host_sample, used)
+        self.usage_recorder.record_sample(at_s, host_sample, used)
 
     async def _measure_ports(self, now_s: float) -> None:
         """Read the listening ports of the containers that are due."""
-        due = self._port_schedule.take_due(self._cgroup_by_container, now_s)
-        self._ports = {
-            name: ports for name, ports in self._ports.items() if name in self._cgroup_by_container
+        due = self._port_schedule.pop_due_containers(self._cgroup_by_container, now_s)
+        self._ports_by_container = {
+            name: ports
+            for name, ports in self._ports_by_container.items()
+            if name in self._cgroup_by_container
         }
         if due:
             pids = {name: self._cgroup_by_container[name].pid for name in due}
-            self._ports |= await asyncio.to_thread(_read_listening_ports, pids)
+            self._ports_by_container |= await asyncio.to_thread(_read_listening_ports, pids)
 
-    async def _find_group(self, container_id: str) -> ProcessGroup | None:
+    async def _find_container_cgroup(self, container_id: str) -> CgroupFiles | None:
         try:
             container = await self._runtime.inspect(container_id, seen_within_s=INSPECT_CACHE_TTL_S)
         except (Unavailable, DeadlineExceeded, PeerMisbehaved):
@@ -224,27 +226,27 @@ class HostMonitor:
 
     async def refresh_engine_info(self) -> None:
         """Read the engine's description once, and report a fault if it is unreachable."""
-        before = self.engine
+        before = self.engine_info
         try:
-            self.engine = await self._runtime.info()
+            self.engine_info = await self._runtime.info()
         except (Unavailable, DeadlineExceeded) as error:
             self._report_engine_down(error.message)
             return
-        missing = ", ".join(self.engine.unlimited)
-        if missing and self._log is not None and (before is None or before != self.engine):
+        missing = ", ".join(self.engine_info.unsupported_limits)
+        if missing and self._log is not None and (before is None or before != self.engine_info):
             self._log.warning("the kernel cannot limit all resources", missing=missing)
         faults = {}
-        if not self.engine.live_restore:
+        if not self.engine_info.live_restore:
             faults[FaultKind.LIVE_RESTORE_OFF] = (
                 "a restart of the Docker Engine would stop all containers: set "
                 '"live-restore": true in /etc/docker/daemon.json and reload it'
             )
-        self._faults.tell("engine", faults)
+        self._faults.set_fault_messages("engine", faults)
 
     async def scan_gpus_quickly(self) -> None:
         """Read the GPUs quickly, without running `nvidia-smi`."""
         if self._gpu_source is not None:
-            self._gpus = await self._gpu_source.glance()
+            self._gpus = await self._gpu_source.read_without_smi()
 
     async def _watch_gpus(self) -> None:
         source = self._gpu_source
@@ -257,7 +259,7 @@ class HostMonitor:
                     self._log.warning("GPU discovery failed", error=problem)
                 else:
                     self._log.info("GPU discovery recovered")
-            await self._clock.sleep(GPUS_EVERY_S)
+            await self._clock.sleep(GPU_SCAN_INTERVAL_S)
 
     async def _watch_engine(self) -> None:
         described_at_s = -math.inf
@@ -266,10 +268,12 @@ class HostMonitor:
             if await self._ping_engine() and now_s - described_at_s >= ENGINE_INFO_INTERVAL_S:
                 await self.refresh_engine_info()
                 described_at_s = now_s
-            is_down = any(fault.kind is FaultKind.DOCKER_AWAY for fault in self._faults.all())
+            is_down = any(
+                fault.kind is FaultKind.DOCKER_AWAY for fault in self._faults.list_faults()
+            )
             if is_down:
                 described_at_s = -math.inf
-            await self._clock.sleep(1.0 if is_down else ENGINE_EVERY_S)
+            await self._clock.sleep(1.0 if is_down else ENGINE_PING_INTERVAL_S)
 
     async def _ping_engine(self) -> bool:
         """Return whether the engine responds; report a fault if it does not."""
@@ -286,7 +290,7 @@ class HostMonitor:
 
     def _report_engine_down(self, cause: str) -> None:
         text = f"the Docker Engine does not respond ({cause}); containers keep running"
-        self._faults.tell("engine", {FaultKind.DOCKER_AWAY: text})
+        self._faults.set_fault_messages("engine", {FaultKind.DOCKER_AWAY: text})
 
     async def _watch_loop_lag(self) -> None:
         clear_at_s = 0.0
@@ -298,9 +302,9 @@ class HostMonitor:
             if late_s > LAG_THRESHOLD_S:
                 clear_at_s = now_s + LAG_FAULT_TTL_S
                 text = f"the daemon's event loop was {late_s:.1f} s late: the node is overloaded"
-                self._faults.tell("lateness", {FaultKind.DAEMON_LATE: text})
+                self._faults.set_fault_messages("lateness", {FaultKind.DAEMON_LATE: text})
             elif now_s >= clear_at_s:
-                self._faults.tell("lateness", {})
+                self._faults.set_fault_messages("lateness", {})
 
 
 def _read_listening_ports(pids: Mapping[str, int]) -> dict[str, tuple[int, ...]]:
@@ -308,7 +312,7 @@ def _read_listening_ports(pids: Mapping[str, int]) -> dict[str, tuple[int, ...]]
     ports = {}
     for container_id, pid in pids.items():
         with contextlib.suppress(Unavailable):
-            ports[container_id] = listening_ports(pid)[:PORTS_MAX]
+            ports[container_id] = listening_ports(pid)[:PORTS_PER_TASK_MAX]
     return ports
 
 

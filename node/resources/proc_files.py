@@ -17,17 +17,17 @@ import psutil
 
 from dray.machine.etcd_disk import is_etcd_disk_full
 from dray.node.resources.core.capacity import DiskReading, HostReading
-from dray.node.resources.core.mounts import network_mounts
+from dray.node.resources.core.mounts import parse_network_mounts
 
 __all__ = [
-    "ProcessGroup",
+    "CgroupFiles",
     "TaskReading",
-    "containerd_folder",
     "find_cgroup",
+    "find_containerd_root",
     "read_boot_id",
     "read_disk",
     "read_host_counters",
-    "read_task",
+    "read_task_counters",
 ]
 
 _PRESSURE_PATTERN = re.compile(r"some avg10=([0-9.]+)")
@@ -61,7 +61,7 @@ def read_host_counters(engine_data: str, at_s: float) -> HostReading:
         memory_pressure_millis=_read_pressure("memory"),
         io_pressure_millis=_read_pressure("io"),
         etcd_disk_full=is_etcd_disk_full(),
-        mounts=network_mounts(_read_mountinfo()),
+        mounts=parse_network_mounts(_read_mountinfo()),
     )
 
 
@@ -85,7 +85,7 @@ def read_disk(path: str) -> DiskReading:
     )
 
 
-def containerd_folder(config: Path = _CONTAINERD_CONFIG) -> str:
+def find_containerd_root(config: Path = _CONTAINERD_CONFIG) -> str:
     """Return the data directory of the host's containerd: configured, or the default."""
     try:
         root = tomllib.loads(config.read_text(encoding="utf-8")).get("root")
@@ -104,7 +104,7 @@ def _read_pressure(what: str) -> int:
 
 
 @dataclass(frozen=True, slots=True)
-class ProcessGroup:
+class CgroupFiles:
     """The files with the cgroup counters of one container.
 
     Attributes:
@@ -142,7 +142,7 @@ class TaskReading:
     network_tx_packets: int = 0
 
 
-def find_cgroup(pid: int) -> ProcessGroup | None:
+def find_cgroup(pid: int) -> CgroupFiles | None:
     """Return the cgroup files of a container's main process; None: it has ended."""
     directories: dict[str, Path] = {}
     for line in _read_text(f"/proc/{pid}/cgroup").splitlines():
@@ -152,7 +152,7 @@ def find_cgroup(pid: int) -> ProcessGroup | None:
             directories[controller] = directory / path.lstrip("/")
     if "memory" in directories and "cpuacct" in directories:
         pids = directories.get("pids", directories["memory"])
-        return ProcessGroup(
+        return CgroupFiles(
             pid,
             directories["cpuacct"] / "cpuacct.usage",
             directories["memory"] / "memory.usage_in_bytes",
@@ -164,7 +164,7 @@ def find_cgroup(pid: int) -> ProcessGroup | None:
     if "" not in directories:
         return None
     unified = directories[""]
-    return ProcessGroup(
+    return CgroupFiles(
         pid,
         unified / "cpu.stat",
         unified / "memory.current",
@@ -175,7 +175,7 @@ def find_cgroup(pid: int) -> ProcessGroup | None:
     )
 
 
-def read_task(group: ProcessGroup, at_s: float) -> TaskReading | None:
+def read_task_counters(group: CgroupFiles, at_s: float) -> TaskReading | None:
     """Read the counters of a container; None: it has ended."""
     try:
         cpu = _read_bytes(group.cpu)
@@ -238,7 +238,7 @@ def _read_accepted_connections(pid: int) -> int:
     return int(dict(zip(names.split(), numbers, strict=False)).get(b"PassiveOpens", 0))
 
 
-def _read_block_io(group: ProcessGroup) -> tuple[int, int]:
+def _read_block_io(group: CgroupFiles) -> tuple[int, int]:
     read = written = 0
     for line in _read_or_empty(group.io).splitlines():
         words = line.split()

@@ -31,38 +31,38 @@ from dray.names import ClusterId, TaskId
 from dray.views import ImageInfo, ImageLookup, StorageAnswer
 
 __all__ = [
-    "VOLUME_PATH",
+    "HELPER_VOLUME_PATH",
     "Container",
     "ContainerIdentity",
     "ContainerNetwork",
     "ContainerRequest",
     "ContainerState",
     "ContainerUsage",
-    "Created",
+    "CreateResult",
     "EngineInfo",
     "ExecRequest",
     "ExecSession",
-    "HostPort",
+    "HostPortBinding",
     "LogChunk",
     "LogQuery",
     "LogStream",
     "MountedVolume",
     "PullProgress",
-    "Pulled",
-    "Refusal",
+    "PullResult",
+    "RefusalKind",
     "Refused",
     "RegistryCredentials",
     "Runtime",
     "RuntimeEvent",
     "RuntimeEventKind",
-    "Started",
+    "StartResult",
     "Volume",
     "VolumeRequest",
-    "is_anonymous",
+    "is_plain_anonymous_volume",
 ]
 
 
-VOLUME_PATH: Final = "/volume"
+HELPER_VOLUME_PATH: Final = "/volume"
 """The path at which the container of `Runtime.open_volume` mounts the volume."""
 
 
@@ -84,7 +84,7 @@ class ContainerIdentity:
 
 
 @dataclass(frozen=True, slots=True)
-class HostPort:
+class HostPortBinding:
     """A port of the node that Docker forwards to the container (published in host mode)."""
 
     target: int
@@ -111,7 +111,7 @@ class ContainerNetwork:
     ipv6_address: str = ""
     mac_address: str = ""
     resolv_conf: str = ""
-    ports: tuple[HostPort, ...] = ()
+    ports: tuple[HostPortBinding, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +130,8 @@ class ContainerRequest:
         environment: Variables that dray sets (`DRAY_…`); those of the spec override them.
         volumes_from: Container whose anonymous volumes it gets, including those that the image
             declares; empty: it gets new ones.
-        has_task_volumes: Marks the container: its anonymous volumes are not to outlive its task.
+        has_task_scoped_volumes: Marks the container: its anonymous volumes are not to outlive its
+            task.
     """
 
     name: str
@@ -142,12 +143,12 @@ class ContainerRequest:
     hostname: str = ""
     environment: StringMap = ()
     volumes_from: str = ""
-    has_task_volumes: bool = False
+    has_task_scoped_volumes: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class MountedVolume:
-    """A writable volume of a container; `is_anonymous`: the engine created it for a container."""
+    """A writable volume of a container; `is_plain_anonymous_volume`: the engine created it for a container."""
 
     target: str
     name: str
@@ -186,7 +187,7 @@ class Container:
         check_failure: How its health check failed, with its last output, on one line of at most 400
             characters; empty unless it is UNHEALTHY.
         volumes: Its writable volumes.
-        has_task_volumes: As in its request.
+        has_task_scoped_volumes: As in its request.
     """
 
     container_id: str
@@ -205,10 +206,10 @@ class Container:
     parse_error: str = ""
     check_failure: str = ""
     volumes: tuple[MountedVolume, ...] = ()
-    has_task_volumes: bool = False
+    has_task_scoped_volumes: bool = False
 
 
-class Refusal(enum.Enum):
+class RefusalKind(enum.Enum):
     """Why the engine refused a request for one container or image."""
 
     IMAGE_NOT_FOUND = 1
@@ -239,33 +240,33 @@ class Refused:
     """The engine refused a request. The call has changed nothing.
 
     Attributes:
-        refusal: The kind of refusal.
+        kind: The kind of refusal.
         message: The engine's message, on one line of at most 500 characters.
         retryable: Whether the same call may succeed later by itself (registry unreachable, port
             still in use …).
     """
 
-    refusal: Refusal
+    kind: RefusalKind
     message: str
     retryable: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class Created:
+class CreateResult:
     """The container exists and has never run.
 
     Attributes:
         container_id: Docker's id.
-        dropped: Settings that the container lacks because this host does not support them, by
-            their names in a Compose file.
+        dropped_settings: Settings that the container lacks because this host does not support them,
+            by their names in a Compose file.
     """
 
     container_id: str
-    dropped: tuple[str, ...] = ()
+    dropped_settings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
-class Started:
+class StartResult:
     """The container's main process was executed; it may have ended since."""
 
     container_id: str
@@ -399,7 +400,7 @@ class EngineInfo:
         live_restore: Whether containers outlive the engine's daemon.
         cgroup_version: 1 or 2.
         cpus: CPUs for containers; 0: not known.
-        unlimited: Resources that cannot be limited on this host: "memory", "swap" …
+        unsupported_limits: Resources that cannot be limited on this host: "memory", "swap" …
         images_in_containerd: Whether images are in the directory of a separate containerd, outside
             `data_root`.
         labels: Its own labels (`labels` in daemon.json).
@@ -412,23 +413,23 @@ class EngineInfo:
     live_restore: bool
     cgroup_version: int
     cpus: int = 0
-    unlimited: tuple[str, ...] = ()
+    unsupported_limits: tuple[str, ...] = ()
     images_in_containerd: bool = False
     labels: StringMap = ()
 
 
 @dataclass(frozen=True, slots=True)
-class Pulled:
+class PullResult:
     """The image is on the node.
 
     Attributes:
         image_digest: Its id.
-        fetched: Whether this call pulled it.
+        was_downloaded: Whether this call pulled it.
         platform: Its platform, "linux/amd64"; empty: it names none.
     """
 
     image_digest: str
-    fetched: bool
+    was_downloaded: bool
     platform: str = ""
 
 
@@ -472,7 +473,7 @@ class RegistryCredentials:
         return f"RegistryCredentials(username={self.username!r}, password=<hidden>)"
 
 
-def is_anonymous(mount: Mount) -> bool:
+def is_plain_anonymous_volume(mount: Mount) -> bool:
     """Return whether a mount is an anonymous volume without further options.
 
     A later attempt takes these volumes over: see `ContainerRequest.volumes_from`.
@@ -545,7 +546,7 @@ class Runtime(Protocol):
         *,
         credentials: RegistryCredentials | None = None,
         progress: Callable[[PullProgress], None] | None = None,
-    ) -> Pulled | Refused:
+    ) -> PullResult | Refused:
         """Make an image available on the node, according to its pull policy.
 
         Equal pulls at the same time are one (single flight). `progress` is first called when the
@@ -553,14 +554,14 @@ class Runtime(Protocol):
         """
         ...
 
-    async def create(self, request: ContainerRequest) -> Created | Refused:
+    async def create(self, request: ContainerRequest) -> CreateResult | Refused:
         """Create a container without starting it.
 
         A missing image is refused, not pulled; a missing named volume is refused, not created.
         """
         ...
 
-    async def start(self, container_id: str) -> Started | Refused:
+    async def start(self, container_id: str) -> StartResult | Refused:
         """Start a created container.
 
         For one that runs or has run this does nothing: no container runs twice.
@@ -604,7 +605,7 @@ class Runtime(Protocol):
         """
         ...
 
-    async def was_oom(self, container_id: str) -> bool:
+    async def was_oom_killed(self, container_id: str) -> bool:
         """Return whether the kernel has killed a process of an ended container for memory.
 
         The engine may hear of it a moment after the container's end, when `Container.oom_killed`
@@ -621,7 +622,7 @@ class Runtime(Protocol):
         """
         ...
 
-    async def containers(
+    async def list_containers(
         self, cluster_id: ClusterId, *, but: Collection[str] = ()
     ) -> tuple[Container, ...]:
         """Return all containers with the cluster's label, running or not, sorted by name.
@@ -634,7 +635,7 @@ class Runtime(Protocol):
         """
         ...
 
-    async def running(self, cluster_id: ClusterId) -> Mapping[str, Health]:
+    async def list_running_health(self, cluster_id: ClusterId) -> Mapping[str, Health]:
         """Return the health of all running or paused containers by id, with a single request."""
         ...
 
@@ -675,7 +676,7 @@ class Runtime(Protocol):
         """
         ...
 
-    async def usage(self, container_ids: tuple[str, ...]) -> tuple[ContainerUsage, ...]:
+    async def read_usage(self, container_ids: tuple[str, ...]) -> tuple[ContainerUsage, ...]:
         """Return the resource use of running containers; those that have ended are left out."""
         ...
 
@@ -709,7 +710,7 @@ class Runtime(Protocol):
         """Return the id of a local image and its digests in its repository, if it is there."""
         ...
 
-    async def image_volumes(self, reference: str) -> tuple[str, ...] | Refused:
+    async def list_image_volumes(self, reference: str) -> tuple[str, ...] | Refused:
         """Return the paths that a local image declares with `VOLUME`."""
         ...
 
@@ -736,7 +737,7 @@ class Runtime(Protocol):
         """
         ...
 
-    async def storage(self, *, with_sizes: bool) -> StorageAnswer:
+    async def list_storage(self, *, with_sizes: bool) -> StorageAnswer:
         """Return all images and volumes of the engine.
 
         With sizes it reads the files of all volumes. Where that takes too long they are unknown.
@@ -752,7 +753,7 @@ class Runtime(Protocol):
         ...
 
     def open_volume(self, name: str) -> AbstractAsyncContextManager[str]:
-        """Give the id of a container that has a volume at `VOLUME_PATH`, for archives.
+        """Give the id of a container that has a volume at `HELPER_VOLUME_PATH`, for archives.
 
         The container never runs, and is removed at the end.
 
@@ -773,7 +774,7 @@ class Runtime(Protocol):
         """Add labels to an existing volume, in place of those that were added before."""
         ...
 
-    async def volume_directory(self, name: str) -> str:
+    async def find_volume_directory(self, name: str) -> str:
         """Return the directory of this node in which the engine stores a volume's files.
 
         Empty: it has none, such as a network share or a volume of another driver.
@@ -787,7 +788,7 @@ class Runtime(Protocol):
         """Return whether a volume of that name is on this node."""
         ...
 
-    async def volumes(self, label: tuple[str, str]) -> tuple[Volume, ...]:
+    async def list_volumes(self, label: tuple[str, str]) -> tuple[Volume, ...]:
         """Return the volumes with this label and value, sorted by name."""
         ...
 

@@ -12,13 +12,13 @@ from typing import Final
 
 from dray.node.runtime.interface import RuntimeEvent, RuntimeEventKind
 
-__all__ = ["BACKLOG_EVENTS_MAX", "RECONNECTED", "Listener"]
+__all__ = ["BACKLOG_EVENTS_MAX", "RECONNECTED_EVENT", "EventListener"]
 
 BACKLOG_EVENTS_MAX: Final = 4096  # some events for each of 508 containers
-RECONNECTED: Final = RuntimeEvent(RuntimeEventKind.RECONNECTED, "", None, 0.0)
+RECONNECTED_EVENT: Final = RuntimeEvent(RuntimeEventKind.RECONNECTED, "", None, 0.0)
 
 
-class Listener:
+class EventListener:
     """The events that one listener has not taken yet."""
 
     def __init__(self, container_id: str) -> None:
@@ -34,11 +34,11 @@ class Listener:
             return
         if len(self._backlog) >= BACKLOG_EVENTS_MAX:
             self._backlog.clear()
-            event = RECONNECTED
+            event = RECONNECTED_EVENT
         self._backlog.append(event)
         self._changed.set()
 
-    def end(self, error: BaseException | None = None) -> None:
+    def close(self, error: BaseException | None = None) -> None:
         """End the queue; an error is raised in the listener."""
         self._is_closed = True
         self._error = error

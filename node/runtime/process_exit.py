@@ -13,11 +13,11 @@ import os
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
-__all__ = ["on_process_exit", "open_process"]
+__all__ = ["open_pidfd", "watch_process_exit"]
 
 
 @contextlib.asynccontextmanager
-async def on_process_exit(
+async def watch_process_exit(
     process_id: int, container_id: str, on_exit: Callable[[], None]
 ) -> AsyncIterator[None]:
     """Call `on_exit` as soon as a container's process has ended, while the block runs.
@@ -25,7 +25,7 @@ async def on_process_exit(
     It is not called on a kernel without pidfds, or if the engine runs in another PID namespace:
     the process must be in the container's control group.
     """
-    descriptor = await asyncio.to_thread(open_process, process_id, container_id)
+    descriptor = await asyncio.to_thread(open_pidfd, process_id, container_id)
     if descriptor is None:
         yield
         return
@@ -43,7 +43,7 @@ async def on_process_exit(
         os.close(descriptor)
 
 
-def open_process(process_id: int, container_id: str) -> int | None:
+def open_pidfd(process_id: int, container_id: str) -> int | None:
     """Return a pidfd of a container's process; None: it is not there, or not to be found."""
     if process_id <= 0:
         return None

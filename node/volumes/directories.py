@@ -8,15 +8,21 @@ import secrets
 
 from dray.errors import FailedPrecondition
 
-__all__ = ["find_directory", "find_leftovers", "old_data_path", "owner_offset", "staging_path"]
+__all__ = [
+    "list_staging_directories",
+    "new_staging_path",
+    "old_data_path",
+    "parse_userns_offset",
+    "resolve_volume_directory",
+]
 
 
-def find_directory(volume: str, mountpoint: str) -> str:
+def resolve_volume_directory(volume: str, mountpoint: str) -> str:
     """Return the real directory of a volume, after undoing a swap that a crash interrupted.
 
     Args:
         volume: Its name.
-        mountpoint: `Runtime.volume_directory` of it.
+        mountpoint: `Runtime.find_volume_directory` of it.
 
     Raises:
         FailedPrecondition: Its files cannot be read and replaced directly.
@@ -29,7 +35,9 @@ def find_directory(volume: str, mountpoint: str) -> str:
     directory = os.path.realpath(mountpoint)
     try:
         if os.path.isdir(old_path := old_data_path(directory)):
-            os.rename(old_path, staging_path(directory) if os.path.isdir(directory) else directory)
+            os.rename(
+                old_path, new_staging_path(directory) if os.path.isdir(directory) else directory
+            )
         os.close(os.open(directory, os.O_RDONLY | os.O_DIRECTORY))
         mounts = _read_mount_points()
     except OSError as error:
@@ -45,7 +53,7 @@ def find_directory(volume: str, mountpoint: str) -> str:
     return directory
 
 
-def staging_path(directory: str) -> str:
+def new_staging_path(directory: str) -> str:
     """Return a new path for data that is not in use: unverified new data, or replaced old data."""
     return f"{directory}.dray-staging-{secrets.token_hex(8)}"
 
@@ -55,7 +63,7 @@ def old_data_path(directory: str) -> str:
     return f"{directory}.dray-aside"
 
 
-def find_leftovers(directory: str) -> list[str]:
+def list_staging_directories(directory: str) -> list[str]:
     """Return the staging directories beside a volume's data."""
     with os.scandir(os.path.dirname(directory)) as siblings:
         return [
@@ -63,7 +71,7 @@ def find_leftovers(directory: str) -> list[str]:
         ]
 
 
-def owner_offset(mountpoint: str) -> tuple[int, int]:
+def parse_userns_offset(mountpoint: str) -> tuple[int, int]:
     """Return root's user and group in containers; `userns-remap` puts them in the engine's path."""
     match = re.search(r"/(\d{4,})\.(\d{4,})/volumes/[^/]+/_data$", mountpoint)
     return (int(match[1]), int(match[2])) if match else (0, 0)

@@ -12,42 +12,50 @@ from typing import IO, Final
 
 from dray.errors import FailedPrecondition
 from dray.node.volumes.directories import old_data_path
-from dray.node.volumes.tree import FILE_TYPES, Tree, is_portable, wrap_file_errors, write_flags
+from dray.node.volumes.tree import (
+    FILE_TYPE_BY_KIND,
+    FileTree,
+    is_portable_xattr,
+    wrap_file_errors,
+    write_chattr_flags,
+)
 from dray.volume_archive.entries import (
-    Chunk,
-    Entry,
-    Kind,
-    compare_entries,
+    FileChunk,
+    FileEntry,
+    FileKind,
+    describe_entry_difference,
     digest_content,
     display_path,
 )
 from dray.volume_archive.reader import ArchiveReader
 
-__all__ = ["stage", "swap"]
+__all__ = ["swap_directories", "unpack_and_verify"]
 
 _AT_FDCWD: Final = -100
 _RENAME_EXCHANGE: Final = 2
 
 
-def stage(archive: IO[bytes], directory: str, staging: str, owner_offset: tuple[int, int]) -> None:
+def unpack_and_verify(
+    archive: IO[bytes], directory: str, staging: str, owner_offset: tuple[int, int]
+) -> None:
     """Unpack an archive into a new directory, flush it to disk, and read it back.
 
     Args:
         archive: The new content.
         directory: The volume's data. It is only read, for an archive that has no root directory.
         staging: The directory to create. After a failure the caller removes it.
-        owner_offset: See `Tree`.
+        owner_offset: See `FileTree`.
 
     Raises:
         InvalidRequest: The archive is damaged.
         FailedPrecondition: The file system is full, or does not store something as it is.
     """
-    with Tree(directory, owner_offset) as old, old.open("") as (root, _, _):
+    with FileTree(directory, owner_offset) as old, old.open("") as (root, _, _):
         os.mkdir(staging, 0o700)
     # The entries wait on disk, so that memory does not grow with the number of files.
-    with Tree(staging, owner_offset) as tree, tempfile.TemporaryFile(dir=staging) as spool:
+    with FileTree(staging, owner_offset) as tree, tempfile.TemporaryFile(dir=staging) as spool:
         for entry, chunks in ArchiveReader(archive).entries():
-            xattrs = tuple(xattr for xattr in entry.xattrs if is_portable(xattr[0]))
+            xattrs = tuple(xattr for xattr in entry.xattrs if is_portable_xattr(xattr[0]))
             if not entry.path:
                 root = replace(entry, xattrs=xattrs)
                 continue
@@ -56,9 +64,9 @@ def stage(archive: IO[bytes], directory: str, staging: str, owner_offset: tuple[
                 spool.write(replace(entry, xattrs=xattrs, digest=digest).encode())
         spool.write(root.encode())
 
-        def entries() -> Iterator[Entry]:
+        def entries() -> Iterator[FileEntry]:
             spool.seek(0)
-            return map(Entry.decode, spool)
+            return map(FileEntry.decode, spool)
 
         # Afterwards, since new files change a directory's time and inherit its default ACL.
         for entry in entries():
@@ -70,7 +78,7 @@ def stage(archive: IO[bytes], directory: str, staging: str, owner_offset: tuple[
                     raise FailedPrecondition(f"the file system altered the copy: {difference}")
 
 
-def swap(directory: str, staging: str) -> None:
+def swap_directories(directory: str, staging: str) -> None:
     """Exchange two directories, in one step if the file system can."""
     libc = ctypes.CDLL(None, use_errno=True)
     paths = (_AT_FDCWD, os.fsencode(staging), _AT_FDCWD, os.fsencode(directory))
@@ -78,7 +86,7 @@ def swap(directory: str, staging: str) -> None:
         code = ctypes.get_errno()
         if code not in (errno.EINVAL, errno.ENOSYS):
             raise OSError(code, os.strerror(code))
-        _swap_in_steps(directory, staging)
+        _swap_by_renames(directory, staging)
     parent = os.open(os.path.dirname(directory), os.O_RDONLY)
     try:
         os.fsync(parent)
@@ -90,8 +98,8 @@ def swap(directory: str, staging: str) -> None:
         os.close(parent)
 
 
-def _swap_in_steps(directory: str, staging: str) -> None:
-    """Swap by three renames, as ZFS before 2.2 needs; `find_directory` undoes an unfinished one."""
+def _swap_by_renames(directory: str, staging: str) -> None:
+    """Swap by three renames, as ZFS before 2.2 needs; `resolve_volume_directory` undoes an unfinished one."""
     old_path = old_data_path(directory)
     os.rename(directory, old_path)
     try:
@@ -102,46 +110,46 @@ def _swap_in_steps(directory: str, staging: str) -> None:
     os.rename(old_path, staging)
 
 
-def _create_entry(tree: Tree, entry: Entry, chunks: Iterable[Chunk]) -> str:
+def _create_entry(tree: FileTree, entry: FileEntry, chunks: Iterable[FileChunk]) -> str:
     """Create a file without its metadata; return the digest of a regular file's content."""
-    if entry.kind is Kind.HARD_LINK:
-        parent, name = os.path.split(tree.locate(entry.link))
+    if entry.kind is FileKind.HARD_LINK:
+        parent, name = os.path.split(tree.resolve_safe_path(entry.link))
         source = os.open(parent, os.O_PATH)
         try:
-            location = tree.locate(entry.path, make_parents=True)
+            location = tree.resolve_safe_path(entry.path, make_parents=True)
             os.link(name, location, src_dir_fd=source, follow_symlinks=False)
         finally:
             os.close(source)
         return ""
-    location = tree.locate(entry.path, make_parents=True)
-    if entry.kind is Kind.FILE:
+    location = tree.resolve_safe_path(entry.path, make_parents=True)
+    if entry.kind is FileKind.FILE:
         with open(location, "xb") as file:
             digest = digest_content(_write_chunks(file, chunks))
             file.truncate(entry.size_bytes)
         return digest
-    if entry.kind is Kind.SYMLINK:
+    if entry.kind is FileKind.SYMLINK:
         os.symlink(entry.link, location)
-    elif entry.kind is not Kind.DIRECTORY:
-        os.mknod(location, FILE_TYPES[entry.kind] | 0o600, os.makedev(*entry.device))
+    elif entry.kind is not FileKind.DIRECTORY:
+        os.mknod(location, FILE_TYPE_BY_KIND[entry.kind] | 0o600, os.makedev(*entry.device))
     elif os.path.islink(location) or not os.path.isdir(location):  # its files may come first
         os.mkdir(location, 0o700)
     return ""
 
 
-def _write_chunks(file: IO[bytes], chunks: Iterable[Chunk]) -> Iterator[Chunk]:
+def _write_chunks(file: IO[bytes], chunks: Iterable[FileChunk]) -> Iterator[FileChunk]:
     for offset, data in chunks:
         file.seek(offset)
         file.write(data)
         yield offset, data
 
 
-def _set_metadata(tree: Tree, entry: Entry) -> None:
+def _set_metadata(tree: FileTree, entry: FileEntry) -> None:
     """Set owner, attributes, mode and times. A new owner clears setuid bits and capabilities."""
-    if entry.kind is Kind.HARD_LINK:
+    if entry.kind is FileKind.HARD_LINK:
         return
     with wrap_file_errors("set the owner of", entry.path):
-        location = tree.locate(entry.path)
-        uid, gid = entry.uid + tree.owner_offset[0], entry.gid + tree.owner_offset[1]
+        location = tree.resolve_safe_path(entry.path)
+        uid, gid = entry.uid + tree.userns_offset[0], entry.gid + tree.userns_offset[1]
         os.chown(location, uid, gid, follow_symlinks=False)
     with wrap_file_errors("set the extended attributes of", entry.path):
         with tree.open(entry.path) as (inherited, _, _):
@@ -150,7 +158,7 @@ def _set_metadata(tree: Tree, entry: Entry) -> None:
         for name, value in entry.xattrs:
             os.setxattr(location, name, bytes.fromhex(value), follow_symlinks=False)
     with wrap_file_errors("set the mode and times of", entry.path):
-        if entry.kind is not Kind.SYMLINK:
+        if entry.kind is not FileKind.SYMLINK:
             os.chmod(location, entry.mode)
         os.utime(location, ns=(entry.atime_ns, entry.mtime_ns), follow_symlinks=False)
     if entry.flags or inherited.flags:
@@ -158,7 +166,7 @@ def _set_metadata(tree: Tree, entry: Entry) -> None:
             wrap_file_errors("set the chattr attributes of", entry.path),
             tree.open(entry.path) as opened,
         ):
-            write_flags(opened[2], entry.flags)
+            write_chattr_flags(opened[2], entry.flags)
 
 
 def _sync_file_system(descriptor: int) -> None:
@@ -167,13 +175,15 @@ def _sync_file_system(descriptor: int) -> None:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
-def _describe_mismatch(tree: Tree, expected: Entry) -> str:
+def _describe_mismatch(tree: FileTree, expected: FileEntry) -> str:
     """Return how a file differs from its entry; empty: it does not."""
-    if expected.kind is Kind.HARD_LINK:
-        first, second = (os.lstat(tree.locate(path)) for path in (expected.link, expected.path))
+    if expected.kind is FileKind.HARD_LINK:
+        first, second = (
+            os.lstat(tree.resolve_safe_path(path)) for path in (expected.link, expected.path)
+        )
         is_linked = os.path.samestat(first, second)
         return "" if is_linked else f"{display_path(expected.path)} is not a hard link"
     with tree.open(expected.path) as (actual, _, descriptor):
-        if actual.kind is Kind.FILE:
+        if actual.kind is FileKind.FILE:
             os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)  # read it from the disk
-        return compare_entries(expected, tree.add_digest(actual, descriptor))
+        return describe_entry_difference(expected, tree.add_digest(actual, descriptor))

@@ -15,15 +15,20 @@ from dray.daemon.log import Logger
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
 from dray.model import is_in_engine
 from dray.names import ClusterId
-from dray.node.core.volumes import LABEL_VOLUME_PROJECT, volume_request
+from dray.node.core.volumes import LABEL_VOLUME_PROJECT, build_volume_request
 from dray.node.runtime.interface import Runtime
-from dray.node.volumes.directories import find_directory, find_leftovers, owner_offset, staging_path
+from dray.node.volumes.directories import (
+    list_staging_directories,
+    new_staging_path,
+    parse_userns_offset,
+    resolve_volume_directory,
+)
 from dray.views import VolumeTarget
 from dray.volume_archive.entries import MANIFEST_HEADER
 
 __all__ = ["VolumeTransfers"]
 
-PIECE_BYTES: Final = 65_536
+CHUNK_BYTES: Final = 65_536
 # UTF-8 mode: the names of files are decoded alike on all nodes, whatever their locale.
 _WORKER_COMMAND: Final = (sys.executable, "-P", "-X", "utf8", "-m", "dray.node.volumes.worker")
 
@@ -47,7 +52,7 @@ class VolumeTransfers:
             tuple[str, bool]
         ] = []  # volume, and whether it is being replaced
 
-    async def check_project(self, target: VolumeTarget) -> None:
+    async def check_project_owns_volume(self, target: VolumeTarget) -> None:
         """Check that a volume belongs to the project that the caller was authorised for.
 
         Raises:
@@ -76,9 +81,9 @@ class VolumeTransfers:
         finally:
             self._active_transfers.remove((name, is_exclusive))
 
-    async def is_readable(self, target: VolumeTarget) -> bool:
+    async def is_directly_readable(self, target: VolumeTarget) -> bool:
         """Return whether a volume's files can be read without the engine."""
-        await self.check_project(target)
+        await self.check_project_owns_volume(target)
         with self.lock(target.name):
             try:
                 await self._locate_volume(target.name)
@@ -93,12 +98,12 @@ class VolumeTransfers:
         """
         if is_manifest:
             yield MANIFEST_HEADER
-        await self.check_project(target)
+        await self.check_project_owns_volume(target)
         with self.lock(target.name):
             location = await self._locate_volume(target.name)
             async with _run_worker("manifest" if is_manifest else "archive", location) as process:
                 assert process.stdout is not None
-                while piece := await process.stdout.read(PIECE_BYTES):
+                while piece := await process.stdout.read(CHUNK_BYTES):
                     yield piece
 
     async def replace(
@@ -126,7 +131,7 @@ class VolumeTransfers:
         location = await self._locate_volume(name)
         await self._check_unused(name)
         await self._remove_staging_directories(location)
-        staging, is_staged = staging_path(location.directory), False
+        staging, is_staged = new_staging_path(location.directory), False
         try:
             async with _run_worker("stage", location, staging) as process:
                 await _write_worker_stdin(process, archive)
@@ -147,7 +152,7 @@ class VolumeTransfers:
         """Keep the old files if a container has started just before the swap: it writes to them."""
         users: tuple[str, ...] = ()
         with contextlib.suppress(DrayError):  # an engine that is down starts none
-            users = await self._users(name)
+            users = await self._list_mounting_containers(name)
         if users:
             kept = old.replace(".dray-staging-", ".before-restore-")
             await asyncio.to_thread(os.rename, old, kept)
@@ -160,7 +165,7 @@ class VolumeTransfers:
     async def _remove_staging_directories(self, location: _VolumeLocation) -> None:
         """Remove staging directories, also those that a crash has left."""
         try:
-            if await asyncio.to_thread(find_leftovers, location.directory):
+            if await asyncio.to_thread(list_staging_directories, location.directory):
                 async with _run_worker("sweep", location):
                     pass
         except (DrayError, OSError) as error:
@@ -182,7 +187,7 @@ class VolumeTransfers:
             return False
         if target.made is None:
             raise NotFound(f"project {target.project} has no volume {target.name} on this node")
-        request = volume_request(target.made, target.project, cluster_id)
+        request = build_volume_request(target.made, target.project, cluster_id)
         if not is_in_engine(request.driver, request.driver_opts):
             raise FailedPrecondition(
                 f"the data of volume {target.name} is not stored by this node's Docker Engine",
@@ -193,20 +198,20 @@ class VolumeTransfers:
         return True
 
     async def _belongs_to_project(self, target: VolumeTarget) -> bool:
-        volumes = await self._runtime.volumes((LABEL_VOLUME_PROJECT, target.project))
+        volumes = await self._runtime.list_volumes((LABEL_VOLUME_PROJECT, target.project))
         return any(volume.name == target.name for volume in volumes)
 
     async def _locate_volume(self, name: str) -> _VolumeLocation:
-        mountpoint = await self._runtime.volume_directory(name)
-        directory = await asyncio.to_thread(find_directory, name, mountpoint)
-        return _VolumeLocation(directory, owner_offset(mountpoint))
+        mountpoint = await self._runtime.find_volume_directory(name)
+        directory = await asyncio.to_thread(resolve_volume_directory, name, mountpoint)
+        return _VolumeLocation(directory, parse_userns_offset(mountpoint))
 
-    async def _users(self, name: str) -> tuple[str, ...]:
-        volumes = (await self._runtime.storage(with_sizes=False)).volumes
+    async def _list_mounting_containers(self, name: str) -> tuple[str, ...]:
+        volumes = (await self._runtime.list_storage(with_sizes=False)).volumes
         return next((volume.users for volume in volumes if volume.name == name), ())
 
     async def _check_unused(self, name: str) -> None:
-        if users := await self._users(name):
+        if users := await self._list_mounting_containers(name):
             raise FailedPrecondition(f"{', '.join(users)} uses volume {name}", hint="stop it first")
 
 

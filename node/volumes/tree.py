@@ -17,31 +17,31 @@ from dataclasses import replace
 from typing import Final, Self
 
 from dray.errors import FailedPrecondition
-from dray.volume_archive.entries import Chunk, Entry, Kind, digest_content, display_path
-from dray.volume_archive.layout import EXTENTS_MAX
+from dray.volume_archive.entries import FileChunk, FileEntry, FileKind, digest_content, display_path
+from dray.volume_archive.layout import SPARSE_EXTENTS_MAX
 
 __all__ = [
-    "FILE_TYPES",
-    "Tree",
+    "FILE_TYPE_BY_KIND",
+    "FileTree",
     "find_extents",
-    "is_portable",
+    "is_portable_xattr",
     "read_chunks",
     "remove_tree",
     "wrap_file_errors",
-    "write_flags",
+    "write_chattr_flags",
 ]
 
 CHUNK_BYTES: Final = 1_048_576
-FILE_TYPES: Final = {
-    Kind.FILE: stat.S_IFREG,
-    Kind.DIRECTORY: stat.S_IFDIR,
-    Kind.SYMLINK: stat.S_IFLNK,
-    Kind.FIFO: stat.S_IFIFO,
-    Kind.SOCKET: stat.S_IFSOCK,
-    Kind.CHARACTER_DEVICE: stat.S_IFCHR,
-    Kind.BLOCK_DEVICE: stat.S_IFBLK,
+FILE_TYPE_BY_KIND: Final = {
+    FileKind.FILE: stat.S_IFREG,
+    FileKind.DIRECTORY: stat.S_IFDIR,
+    FileKind.SYMLINK: stat.S_IFLNK,
+    FileKind.FIFO: stat.S_IFIFO,
+    FileKind.SOCKET: stat.S_IFSOCK,
+    FileKind.CHARACTER_DEVICE: stat.S_IFCHR,
+    FileKind.BLOCK_DEVICE: stat.S_IFBLK,
 }
-_KIND_BY_FILE_TYPE: Final = {file_type: kind for kind, file_type in FILE_TYPES.items()}
+_KIND_BY_FILE_TYPE: Final = {file_type: kind for kind, file_type in FILE_TYPE_BY_KIND.items()}
 # The attributes of `chattr` that change behaviour; the others tune one kind of file system.
 _CHATTR_FLAG_BITS: Final = {
     "sync": 0x8,
@@ -68,21 +68,21 @@ def wrap_file_errors(action: str, path: str) -> Iterator[None]:
         raise FailedPrecondition(f"cannot {action} {display_path(path)}: {cause}") from error
 
 
-def is_portable(xattr: str) -> bool:
+def is_portable_xattr(xattr: str) -> bool:
     """Return whether an extended attribute is data; the node's policy or XFS derive the others."""
     return not xattr.startswith(("security.selinux", "security.evm", "trusted.SGI_ACL_"))
 
 
-class Tree:
+class FileTree:
     """A directory and all that is below it.
 
     Attributes:
-        owner_offset: The user and group that are root in containers, with `userns-remap`.
+        userns_offset: The user and group that are root in containers, with `userns-remap`.
     """
 
     def __init__(self, directory: str, owner_offset: tuple[int, int] = (0, 0)) -> None:
         """Open the directory."""
-        self.owner_offset = owner_offset
+        self.userns_offset = owner_offset
         self._root_fd = os.open(directory, _OPEN_DIRECTORY_FLAGS)
         self._parent_fd = os.dup(self._root_fd)
         self._parent_path = ""
@@ -96,7 +96,7 @@ class Tree:
         os.close(self._parent_fd)
         os.close(self._root_fd)
 
-    def locate(self, path: str, *, make_parents: bool = False) -> str:
+    def resolve_safe_path(self, path: str, *, make_parents: bool = False) -> str:
         """Return a short name for a path, valid until the next call; only its end may be a link."""
         parent_path, _, name = path.rpartition("/")
         if parent_path != self._parent_path:
@@ -114,9 +114,9 @@ class Tree:
         return f"/proc/self/fd/{self._parent_fd}/{name or '.'}"
 
     @contextlib.contextmanager
-    def open(self, path: str) -> Iterator[tuple[Entry, os.stat_result, int]]:
+    def open(self, path: str) -> Iterator[tuple[FileEntry, os.stat_result, int]]:
         """Give a file's entry, its status, and a descriptor: readable for a file or directory."""
-        location = self.locate(path)
+        location = self.resolve_safe_path(path)
         with contextlib.ExitStack() as stack:
             # Only what is known to be a file is really opened: opening a device has effects.
             descriptor = os.open(location, os.O_PATH | os.O_NOFOLLOW)
@@ -124,22 +124,22 @@ class Tree:
             status = os.fstat(descriptor)
             kind = _KIND_BY_FILE_TYPE[stat.S_IFMT(status.st_mode)]
             flags = 0
-            if kind in (Kind.FILE, Kind.DIRECTORY):
+            if kind in (FileKind.FILE, FileKind.DIRECTORY):
                 descriptor = os.open(f"/proc/self/fd/{descriptor}", os.O_RDONLY | os.O_NOATIME)
                 stack.callback(os.close, descriptor)
                 flags = _read_chattr_flags(descriptor)
-            uid, gid = status.st_uid - self.owner_offset[0], status.st_gid - self.owner_offset[1]
+            uid, gid = status.st_uid - self.userns_offset[0], status.st_gid - self.userns_offset[1]
             if min(uid, gid) < 0:
                 raise OSError(errno.EOVERFLOW, "its owner is outside of the engine's userns-remap")
-            entry = Entry(
+            entry = FileEntry(
                 path,
                 kind,
-                link=os.readlink("", dir_fd=descriptor) if kind is Kind.SYMLINK else "",
-                mode=0 if kind is Kind.SYMLINK else stat.S_IMODE(status.st_mode),
+                link=os.readlink("", dir_fd=descriptor) if kind is FileKind.SYMLINK else "",
+                mode=0 if kind is FileKind.SYMLINK else stat.S_IMODE(status.st_mode),
                 uid=uid,
                 gid=gid,
                 mtime_ns=status.st_mtime_ns,
-                size_bytes=status.st_size if kind is Kind.FILE else 0,
+                size_bytes=status.st_size if kind is FileKind.FILE else 0,
                 device=(os.major(status.st_rdev), os.minor(status.st_rdev)),
                 xattrs=_read_xattrs(location),
                 flags=tuple(name for name, bit in _CHATTR_FLAG_BITS.items() if flags & bit),
@@ -147,7 +147,7 @@ class Tree:
             )
             yield entry, status, descriptor
 
-    def walk(self) -> Iterator[tuple[Entry, int]]:
+    def walk(self) -> Iterator[tuple[FileEntry, int]]:
         """Yield each entry in a manifest's order, with a descriptor that is open until the next.
 
         Files that a running container removes meanwhile are left out.
@@ -160,23 +160,23 @@ class Tree:
                 with wrap_file_errors("read", path):
                     try:
                         entry, status, descriptor = stack.enter_context(self.open(path))
-                        names = os.listdir(descriptor) if entry.kind is Kind.DIRECTORY else []
+                        names = os.listdir(descriptor) if entry.kind is FileKind.DIRECTORY else []
                     except OSError as error:
                         if path and error.errno in _FILE_VANISHED_ERRNOS:
                             continue
                         raise
                 pending += (os.path.join(path, name) for name in sorted(names, reverse=True))
-                if entry.kind is not Kind.DIRECTORY and status.st_nlink > 1:
+                if entry.kind is not FileKind.DIRECTORY and status.st_nlink > 1:
                     # With the time, since a new file may reuse the inode of a removed one.
                     inode = (status.st_dev, status.st_ino, status.st_mtime_ns)
                     if (first := first_names.setdefault(inode, path)) != path:
-                        entry = Entry(path, Kind.HARD_LINK, first)
+                        entry = FileEntry(path, FileKind.HARD_LINK, first)
                 yield entry, descriptor
 
     @staticmethod
-    def add_digest(entry: Entry, descriptor: int) -> Entry:
+    def add_digest(entry: FileEntry, descriptor: int) -> FileEntry:
         """Return an entry with the digest of its content, if it is a regular file."""
-        if entry.kind is not Kind.FILE:
+        if entry.kind is not FileKind.FILE:
             return entry
         chunks = read_chunks(descriptor, find_extents(descriptor, entry.size_bytes))
         return replace(entry, digest=digest_content(chunks))
@@ -194,14 +194,14 @@ def find_extents(descriptor: int, size_bytes: int) -> list[tuple[int, int]]:
             if error.errno != errno.ENXIO:  # nothing but a hole is left
                 raise
             break
-        if len(extents) == EXTENTS_MAX - 1:
+        if len(extents) == SPARSE_EXTENTS_MAX - 1:
             end = size_bytes
         if start < end:
             extents.append((start, end - start))
     return extents
 
 
-def read_chunks(descriptor: int, extents: Iterable[tuple[int, int]]) -> Iterator[Chunk]:
+def read_chunks(descriptor: int, extents: Iterable[tuple[int, int]]) -> Iterator[FileChunk]:
     """Yield exactly the bytes of some extents; zeros for what a container has cut off meanwhile."""
     for start, length in extents:
         offset, end = start, start + length
@@ -212,7 +212,7 @@ def read_chunks(descriptor: int, extents: Iterable[tuple[int, int]]) -> Iterator
             offset += len(data)
 
 
-def write_flags(descriptor: int, names: Iterable[str]) -> None:
+def write_chattr_flags(descriptor: int, names: Iterable[str]) -> None:
     """Set these attributes of `chattr` and clear the others."""
     old = _read_chattr_flags(descriptor)
     new = old & ~sum(_CHATTR_FLAG_BITS.values()) | sum(
@@ -225,16 +225,16 @@ def write_flags(descriptor: int, names: Iterable[str]) -> None:
 def remove_tree(directory: str) -> None:
     """Remove a directory with all its files, also immutable ones."""
     directories = []
-    with Tree(directory) as tree:
+    with FileTree(directory) as tree:
         for entry, descriptor in tree.walk():
             if entry.flags:
-                write_flags(descriptor, ())
-            if entry.kind is Kind.DIRECTORY:
+                write_chattr_flags(descriptor, ())
+            if entry.kind is FileKind.DIRECTORY:
                 directories.append(entry.path)
             else:
-                os.unlink(tree.locate(entry.path))
+                os.unlink(tree.resolve_safe_path(entry.path))
         for path in reversed(directories[1:]):
-            os.rmdir(tree.locate(path))
+            os.rmdir(tree.resolve_safe_path(path))
     os.rmdir(directory)
 
 
@@ -256,5 +256,5 @@ def _read_xattrs(location: str) -> tuple[tuple[str, str], ...]:
         return ()
     return tuple(
         (name, os.getxattr(location, name, follow_symlinks=False).hex())
-        for name in sorted(filter(is_portable, names))
+        for name in sorted(filter(is_portable_xattr, names))
     )

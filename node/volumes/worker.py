@@ -13,15 +13,21 @@ import sys
 from typing import IO
 
 from dray.errors import DrayError, FailedPrecondition
-from dray.node.volumes.directories import find_leftovers
-from dray.node.volumes.staging import stage, swap
-from dray.node.volumes.tree import Tree, find_extents, read_chunks, remove_tree, wrap_file_errors
+from dray.node.volumes.directories import list_staging_directories
+from dray.node.volumes.staging import swap_directories, unpack_and_verify
+from dray.node.volumes.tree import (
+    FileTree,
+    find_extents,
+    read_chunks,
+    remove_tree,
+    wrap_file_errors,
+)
 from dray.volume_archive.writer import ArchiveWriter
 
 __all__ = ["main", "write_archive", "write_manifest"]
 
 
-def write_archive(tree: Tree, file: IO[bytes]) -> None:
+def write_archive(tree: FileTree, file: IO[bytes]) -> None:
     """Write all files of a tree as an archive."""
     writer = ArchiveWriter(file)
     for entry, descriptor in tree.walk():
@@ -31,7 +37,7 @@ def write_archive(tree: Tree, file: IO[bytes]) -> None:
     writer.finish()
 
 
-def write_manifest(tree: Tree, file: IO[bytes]) -> None:
+def write_manifest(tree: FileTree, file: IO[bytes]) -> None:
     """Write a manifest's line for each file of a tree."""
     for entry, descriptor in tree.walk():
         with wrap_file_errors("read", entry.path):
@@ -47,15 +53,15 @@ def main(action: str, directory: str, uid: str, gid: str, staging: str = "") -> 
         match action:
             case "archive" | "manifest":
                 write = write_archive if action == "archive" else write_manifest
-                with Tree(directory, offset) as tree:
+                with FileTree(directory, offset) as tree:
                     write(tree, sys.stdout.buffer)
             case "stage":
-                stage(sys.stdin.buffer, directory, staging, offset)
+                unpack_and_verify(sys.stdin.buffer, directory, staging, offset)
             case "swap":
-                swap(directory, staging)
+                swap_directories(directory, staging)
             case _:
                 assert action == "sweep"
-                for leftover in find_leftovers(directory):
+                for leftover in list_staging_directories(directory):
                     remove_tree(leftover)
     except (DrayError, OSError) as error:
         failure = _find_root_cause(error)

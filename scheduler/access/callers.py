@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from dray.access.authority import VerifiedCertificate, authority_ids, verify_issuer
+from dray.access.authority import VerifiedCertificate, read_ca_ids, verify_issuer
 from dray.access.identity import Identity, IdentityKind
 from dray.cluster.docker_sockets import access_of
 from dray.errors import PermissionDenied
@@ -14,13 +14,13 @@ from dray.scheduler.access.core.permissions import Caller
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Role, User
 
-__all__ = ["Callers"]
+__all__ = ["Authenticator"]
 
 _CACHED_CERTIFICATES_MAX: Final = 10_000  # certificates that are kept parsed
 _CERTIFICATE_TIME_PRECISION_S: Final = 1.0  # certificates have whole seconds
 
 
-class Callers:
+class Authenticator:
     """Identifies the callers of one scheduler."""
 
     def __init__(self, snapshot: Callable[[], Snapshot], *, has_authority: bool) -> None:
@@ -36,11 +36,11 @@ class Callers:
         self._verified_certificates: dict[bytes, tuple[VerifiedCertificate, bytes]] = {}
 
     @property
-    def has_authority(self) -> bool:
+    def has_ca(self) -> bool:
         """Whether the cluster has a CA, so that only nodes and users who joined have access."""
         return self._has_ca
 
-    def of(self, context: Any) -> Caller:
+    def authenticate(self, context: Any) -> Caller:
         """Return the authenticated caller of an RPC.
 
         Args:
@@ -63,7 +63,7 @@ class Callers:
         user = snapshot.users.get(signed.identity.name)
         if (
             user is not None
-            and signed.made_unix_s + _CERTIFICATE_TIME_PRECISION_S < user.valid_from_unix_s
+            and signed.issued_unix_s + _CERTIFICATE_TIME_PRECISION_S < user.valid_from_unix_s
         ):
             raise PermissionDenied(
                 f"this certificate of {user.name} is no longer accepted",
@@ -71,7 +71,7 @@ class Callers:
             )
         return Caller(signed.identity, user)
 
-    def authority_of(self, context: Any) -> str:
+    def issuer_ca_id(self, context: Any) -> str:
         """Return the id of the CA that signed a caller's certificate; empty without a cluster CA.
 
         Raises:
@@ -79,15 +79,15 @@ class Callers:
         """
         if not self._has_ca:
             return ""
-        return authority_ids(self._verify_certificate(context, self._get_snapshot())[1])[0]
+        return read_ca_ids(self._verify_certificate(context, self._get_snapshot())[1])[0]
 
-    def check_node(self, context: Any, node_id: NodeId) -> None:
+    def check_caller_is_node(self, context: Any, node_id: NodeId) -> None:
         """Check that a `NodeService` call comes from the node that it names.
 
         Raises:
             PermissionDenied: The caller is not that node, or its certificate is no longer accepted.
         """
-        identity = self.of(context).identity
+        identity = self.authenticate(context).identity
         if identity is None or identity == Identity(IdentityKind.NODE, node_id):
             return
         raise PermissionDenied(
@@ -96,7 +96,7 @@ class Callers:
             hint="`dray join ADDRESS --token …` gives the host its own certificate",
         )
 
-    def identify(self, request: Any, context: Any) -> Caller:
+    def authenticate_request(self, request: Any, context: Any) -> Caller:
         """Authenticate a `ClusterService` call, and record the caller in the request header.
 
         The header's caller is overwritten, unless another scheduler forwarded the call.
@@ -108,7 +108,7 @@ class Callers:
         Raises:
             PermissionDenied: The certificate is no longer accepted.
         """
-        caller = self.of(context)
+        caller = self.authenticate(context)
         if (
             request.header.for_task
             and caller.identity
@@ -165,5 +165,5 @@ class Callers:
             )
         if len(self._verified_certificates) >= _CACHED_CERTIFICATES_MAX:
             self._verified_certificates.clear()
-        verified = self._verified_certificates[presented] = (signed, trusted[signed.authority])
+        verified = self._verified_certificates[presented] = (signed, trusted[signed.issuer_index])
         return verified

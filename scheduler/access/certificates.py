@@ -10,22 +10,22 @@ from typing import Final
 from dray.access.authority import (
     CERTIFICATE_VALIDITY_S,
     SERVER_RENEWAL_INTERVAL_S,
-    Authority,
-    key_pem,
-    new_key,
+    CertificateAuthority,
+    generate_private_key,
+    private_key_to_pem,
 )
-from dray.access.ca_rotation import CaBundle, endorsements
-from dray.access.identity import SERVER_NAME, Identity, IdentityKind
+from dray.access.ca_rotation import CaBundle, cross_sign_successors
+from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
 from dray.clock import Clock
 from dray.errors import FailedPrecondition, Unavailable
 from dray.names import SchedulerId
 from dray.scheduler.access.core.ca_rotation import active_cas
 from dray.scheduler.api.core.sealing import Sealer
 from dray.scheduler.store.core.records import AuthorityRecord, SigningKey, TokenRecord
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 from dray.tls import Tls
 
-__all__ = ["Certificates", "decrypt_ca", "encrypt_ca", "reencrypt_cas"]
+__all__ = ["CertificateIssuer", "decrypt_ca", "encrypt_ca", "reencrypt_cas"]
 
 _POLL_INTERVAL_S: Final = 0.25  # delay until a new token is accepted
 _IDLE_POLL_INTERVAL_S: Final = 1.0  # delay until an expiry is noticed
@@ -33,22 +33,22 @@ _CLOCK_SKEW_MAX_S: Final = 60.0  # smaller corrections of the clock are ignored
 _RENEWAL_FRACTION: Final = 1 / 3  # of the validity of the scheduler's certificate
 
 
-def encrypt_ca(authority: Authority, sealer: Sealer, now_unix_s: float) -> SigningKey:
+def encrypt_ca(authority: CertificateAuthority, sealer: Sealer, now_unix_s: float) -> SigningKey:
     """Return a CA in its stored form, with the private key encrypted."""
-    private = key_pem(authority.key)
+    private = private_key_to_pem(authority.key)
     content, number = sealer.seal_bytes(private, authority.pem)
     return SigningKey(authority.pem, content, number, now_unix_s)
 
 
-def decrypt_ca(key: SigningKey, sealer: Sealer) -> Authority:
+def decrypt_ca(key: SigningKey, sealer: Sealer) -> CertificateAuthority:
     """Decrypt a stored CA.
 
     Raises:
         FailedPrecondition: This scheduler lacks the key that encrypted it.
     """
     name = "the cluster's CA"
-    private = sealer.open_bytes(key.private_key, key.certificate, key.sealed_by, name)
-    return Authority.from_pem(key.certificate, private)
+    private = sealer.unseal_bytes(key.private_key, key.certificate, key.sealed_by, name)
+    return CertificateAuthority.from_pem(key.certificate, private)
 
 
 def reencrypt_cas(record: AuthorityRecord, sealer: Sealer) -> AuthorityRecord:
@@ -70,26 +70,26 @@ class _SchedulerCertificate:
 
     Attributes:
         record: The cluster's CAs.
-        in_use: The activated CAs, the signing one first.
-        authority: The signing CA.
+        active_cas: The activated CAs, the signing one first.
+        signing_ca: The signing CA.
         certificate: The scheduler's certificate.
-        endorsements: Cross-signatures, for peers that trust only an older CA.
+        cross_signatures: Cross-signatures, for peers that trust only an older CA.
         private_key: The scheduler's private key.
-        made_unix_s: When the certificate was issued.
-        renew_unix_s: When to renew it.
+        issued_unix_s: When the certificate was issued.
+        renew_at_unix_s: When to renew it.
     """
 
     record: AuthorityRecord
-    in_use: tuple[SigningKey, ...]
-    authority: Authority
+    active_cas: tuple[SigningKey, ...]
+    signing_ca: CertificateAuthority
     certificate: bytes
-    endorsements: bytes
+    cross_signatures: bytes
     private_key: bytes
-    made_unix_s: float
-    renew_unix_s: float
+    issued_unix_s: float
+    renew_at_unix_s: float
 
 
-class Certificates:
+class CertificateIssuer:
     """The certificates that one scheduler issues and presents."""
 
     def __init__(
@@ -119,22 +119,28 @@ class Certificates:
         self._own_certificate = self._issue_own_certificate(record)
         self._token_certificates: tuple[bytes, ...] = ()
 
-    async def run(self, mirror: Mirror, clock: Clock) -> None:
+    async def run(self, mirror: StoreCache, clock: Clock) -> None:
         """Apply changes to the stored CAs and join tokens, until cancelled."""
         while True:
             seen = mirror.revision
             with contextlib.suppress(Unavailable):  # the store is being listed
                 snapshot = mirror.snapshot
-                self.follow(snapshot.authority, snapshot.tokens)
-            await mirror.rest(seen, clock, _POLL_INTERVAL_S, _IDLE_POLL_INTERVAL_S)
+                self.apply_changes(snapshot.authority, snapshot.tokens)
+            await mirror.sleep_until_next_poll(seen, clock, _POLL_INTERVAL_S, _IDLE_POLL_INTERVAL_S)
 
-    def follow(self, record: AuthorityRecord | None, tokens: Mapping[str, TokenRecord]) -> None:
+    def apply_changes(
+        self, record: AuthorityRecord | None, tokens: Mapping[str, TokenRecord]
+    ) -> None:
         """Apply changed CAs and tokens, and renew the scheduler's certificate when it is due."""
         now_unix_s, current = self._now_unix_s(), self._own_certificate
         record = record or current.record
-        has_changed = record != current.record or active_cas(record, now_unix_s) != current.in_use
+        has_changed = (
+            record != current.record or active_cas(record, now_unix_s) != current.active_cas
+        )
         # A certificate from before the clock was set back may not be valid yet.
-        is_current = current.made_unix_s - _CLOCK_SKEW_MAX_S <= now_unix_s < current.renew_unix_s
+        is_current = (
+            current.issued_unix_s - _CLOCK_SKEW_MAX_S <= now_unix_s < current.renew_at_unix_s
+        )
         if has_changed or not is_current:
             self._own_certificate = self._issue_own_certificate(record)
         self._token_certificates = tuple(
@@ -142,30 +148,30 @@ class Certificates:
         )
 
     @property
-    def authority(self) -> Authority:
+    def signing_ca(self) -> CertificateAuthority:
         """The signing CA."""
-        return self._own_certificate.authority
+        return self._own_certificate.signing_ca
 
     @property
-    def trusted(self) -> bytes:
+    def trust_bundle(self) -> bytes:
         """The PEM trust bundle for nodes and users: the signing CA and older ones."""
-        return b"".join(ca.certificate for ca in self._own_certificate.in_use)
+        return b"".join(ca.certificate for ca in self._own_certificate.active_cas)
 
-    def serving(self) -> Tls:
+    def server_tls(self) -> Tls:
         """Return the server-side TLS configuration: the certificate chain and trusted signers."""
         current = self._own_certificate
         trusted = (*(ca.certificate for ca in current.record.cluster), *self._token_certificates)
         return Tls(
-            current.certificate + current.endorsements, current.private_key, b"".join(trusted)
+            current.certificate + current.cross_signatures, current.private_key, b"".join(trusted)
         )
 
-    def calling(self) -> Tls:
+    def client_tls(self) -> Tls:
         """Return the TLS configuration for calls to other schedulers; it trusts no join token."""
         return Tls(
             self._own_certificate.certificate,
             self._own_certificate.private_key,
-            self.trusted,
-            SERVER_NAME,
+            self.trust_bundle,
+            SCHEDULER_TLS_SERVER_NAME,
         )
 
     def sign(self, request: bytes, identity: Identity) -> bytes:
@@ -175,16 +181,16 @@ class Certificates:
             InvalidRequest: The request is malformed.
         """
         now_unix_s = self._now_unix_s()
-        return self._own_certificate.authority.sign(
+        return self._own_certificate.signing_ca.sign_csr(
             request, identity, now_unix_s, valid_s=self._validity_s
         )
 
     @property
-    def has_store(self) -> bool:
+    def has_managed_etcd(self) -> bool:
         """Whether the cluster uses managed etcd."""
         return bool(self._own_certificate.record.store)
 
-    def store_authority(self) -> CaBundle:
+    def etcd_ca_bundle(self) -> CaBundle:
         """Return etcd's current CA, whose key only managers hold, and its predecessors.
 
         Raises:
@@ -196,15 +202,15 @@ class Certificates:
                 hint="join as a worker, and set up etcd and the scheduler like the existing ones",
             )
         cas = [decrypt_ca(key, self._sealer) for key in self._own_certificate.record.store]
-        return CaBundle.of(cas, self._now_unix_s())
+        return CaBundle.from_authorities(cas, self._now_unix_s())
 
     def _issue_own_certificate(self, record: AuthorityRecord) -> _SchedulerCertificate:
         now_unix_s = self._now_unix_s()
         active_keys = active_cas(record, now_unix_s)
         authorities = [decrypt_ca(stored, self._sealer) for stored in active_keys]
-        key = new_key()
+        key = generate_private_key()
         identity = Identity(IdentityKind.SCHEDULER, self._scheduler_id)
-        certificate = authorities[0].certify(
+        certificate = authorities[0].issue_certificate(
             key.public_key(), identity, now_unix_s, valid_s=self._validity_s
         )
         return _SchedulerCertificate(
@@ -212,8 +218,8 @@ class Certificates:
             active_keys,
             authorities[0],
             certificate,
-            endorsements(authorities, now_unix_s),
-            key_pem(key),
+            cross_sign_successors(authorities, now_unix_s),
+            private_key_to_pem(key),
             now_unix_s,
             now_unix_s + min(SERVER_RENEWAL_INTERVAL_S, self._validity_s * _RENEWAL_FRACTION),
         )

@@ -15,20 +15,20 @@ from dray.names import SchedulerId
 from dray.scheduler.access.core.secrets_keys import resolve_keys
 from dray.scheduler.api.core.sealing import Sealer
 from dray.scheduler.store.core.codec import decode_as, encode
-from dray.scheduler.store.core.keys import SEALING
+from dray.scheduler.store.core.keys import SECRET_KEY_ROTATION_KEY
 from dray.scheduler.store.core.records import SealingRecord
 from dray.scheduler.store.interface import Compare, CompareField, Put, Store, Txn
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 from dray.utils.atomic_files import write_file
 
-__all__ = ["SecretsKeys"]
+__all__ = ["SecretsKeySync"]
 
 _POLL_INTERVAL_S: Final = 0.25  # other schedulers may use a new key this soon
 _IDLE_POLL_INTERVAL_S: Final = 30.0
 _RETRY_INTERVAL_S: Final = 30.0  # after a failure to write the file
 
 
-class SecretsKeys:
+class SecretsKeySync:
     """The secrets encryption keys of one scheduler."""
 
     def __init__(
@@ -48,52 +48,58 @@ class SecretsKeys:
         self._scheduler_id = scheduler_id
         self._store = store
         self._log = log
-        self._written = sealer.keys
+        self._keys_in_file = sealer.keys
 
-    async def learn(self) -> None:
+    async def load_from_store(self) -> None:
         """Decrypt keys that were added while this scheduler was down.
 
         Raises:
             FailedPrecondition: All keys that it holds have been retired meanwhile.
             DrayError: The store does not respond.
         """
-        item = (await self._store.get(SEALING)).item
+        item = (await self._store.get(SECRET_KEY_ROTATION_KEY)).item
         if item is not None:
             self._load_keys(decode_as(item, SealingRecord))
 
-    async def run(self, mirror: Mirror, clock: Clock) -> None:
+    async def run(self, mirror: StoreCache, clock: Clock) -> None:
         """Follow the store until cancelled."""
         while True:
             seen, wait_max_s = mirror.revision, _IDLE_POLL_INTERVAL_S
             try:
                 snapshot = mirror.snapshot
                 if snapshot.sealing is not None:
-                    await self._sync_key_file(snapshot.sealing, snapshot.mod_revisions[SEALING])
+                    await self._sync_key_file(
+                        snapshot.sealing, snapshot.mod_revisions[SECRET_KEY_ROTATION_KEY]
+                    )
             except Unavailable:
                 wait_max_s = _POLL_INTERVAL_S  # the mirror is resyncing, or etcd is down
             except DrayError as error:
                 self._log.warning("the new secrets key is not in use", error=str(error))
                 await clock.sleep(_RETRY_INTERVAL_S)
-            await mirror.rest(seen, clock, _POLL_INTERVAL_S, wait_max_s)
+            await mirror.sleep_until_next_poll(seen, clock, _POLL_INTERVAL_S, wait_max_s)
 
     def _load_keys(self, record: SealingRecord) -> None:
         keys = resolve_keys(record, self._sealer.keys)
         if keys != self._sealer.keys:
-            self._sealer.take(keys)
+            self._sealer.set_keys(keys)
 
     async def _sync_key_file(self, record: SealingRecord, revision: StoreRevision) -> None:
         """Load the keys, write them to the key file, and acknowledge that in the store."""
         self._load_keys(record)
         keys = self._sealer.keys
-        if keys != self._written:
+        if keys != self._keys_in_file:
             await asyncio.to_thread(write_file, self._key_file, keys)
-            self._written = keys
+            self._keys_in_file = keys
             self._log.info("secrets keys written", path=str(self._key_file))
         if self._scheduler_id in record.holders:
             return
         acknowledged = dataclasses.replace(record, holders=(*record.holders, self._scheduler_id))
         # On a conflict with another scheduler, the next poll retries.
-        compare = Compare(SEALING, CompareField.MOD_REVISION, revision)
+        compare = Compare(SECRET_KEY_ROTATION_KEY, CompareField.MOD_REVISION, revision)
         await self._store.commit(
-            Txn((compare,), (Put(SEALING, encode(acknowledged)),), applies_once=True)
+            Txn(
+                (compare,),
+                (Put(SECRET_KEY_ROTATION_KEY, encode(acknowledged)),),
+                is_safe_to_retry=True,
+            )
         )

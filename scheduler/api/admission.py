@@ -7,15 +7,15 @@ import dataclasses
 
 from cryptography import x509
 
-from dray.access.authority import PublicKey, key_pem
-from dray.access.ca_rotation import cross_signed_chain
+from dray.access.authority import PublicKey, private_key_to_pem
+from dray.access.ca_rotation import build_cross_signed_chain
 from dray.access.identity import Identity, IdentityKind
-from dray.access.token import token_id_of
+from dray.access.token import compute_token_id
 from dray.api.v1 import cluster_pb2
 from dray.convert import from_proto
 from dray.errors import DrayError, InvalidRequest, PermissionDenied
 from dray.names import ID_BYTES, id_text
-from dray.scheduler.access.certificates import Certificates
+from dray.scheduler.access.certificates import CertificateIssuer
 from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.api.writes.core.cluster import access
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
@@ -34,12 +34,12 @@ from dray.views import (
     User,
 )
 
-__all__ = ["Admission"]
+__all__ = ["MembershipHandlers"]
 
 _PEM_BYTES_MAX = 4_096
 
 
-class Admission:
+class MembershipHandlers:
     """One scheduler's handlers of the membership RPCs."""
 
     def __init__(
@@ -52,7 +52,7 @@ class Admission:
 
     async def join(self, request: cluster_pb2.JoinRequest) -> HandlerResult:
         """Redeem a join token: issue a certificate to a node or a user."""
-        certificates = self._environment.issuer()
+        certificates = self._environment.require_issuer()
         snapshot = self._environment.mirror.snapshot
         caller = Identity.parse(request.header.caller)
         record = snapshot.tokens.get(caller.name) if caller else None
@@ -66,7 +66,7 @@ class Admission:
             access.check_node_name(snapshot, identity.name, name)
         reply = JoinResponse(
             certificate=certificates.sign(request.certificate_request, identity),
-            authorities=certificates.trusted,
+            authorities=certificates.trust_bundle,
             name=name,
             schedulers=snapshot.scheduler_addresses,
             now_unix_s=self._environment.clock.unix_s(),
@@ -78,7 +78,7 @@ class Admission:
                 return used
             return access.register_node(used, identity.name, name, call)
 
-        result = await self._writes.carry_out(request, draft)
+        result = await self._writes.commit_or_dry_run(request, draft)
         if token.kind is not TokenKind.MANAGER:
             return result
         # Added afterwards, because the reply is stored and must not contain keys.
@@ -91,7 +91,7 @@ class Admission:
         self, request: cluster_pb2.RenewCertificateRequest
     ) -> HandlerResult:
         """Issue a new certificate to the calling node or user."""
-        certificates = self._environment.issuer()
+        certificates = self._environment.require_issuer()
         caller = Identity.parse(request.header.caller)
         state = self._states.current()
         if caller is None or caller.kind not in (IdentityKind.NODE, IdentityKind.USER):
@@ -102,7 +102,7 @@ class Admission:
             )
         reply = RenewCertificateResponse(
             certificate=certificates.sign(request.certificate_request, caller),
-            authorities=certificates.trusted,
+            authorities=certificates.trust_bundle,
         )
         if caller.kind is IdentityKind.USER:
             with contextlib.suppress(DrayError):  # the timestamp is only informational
@@ -112,7 +112,7 @@ class Admission:
 
     async def create_token(self, request: cluster_pb2.CreateTokenRequest) -> HandlerResult:
         """Register a join token for nodes or a user."""
-        certificates = self._environment.issuer()
+        certificates = self._environment.require_issuer()
         caller = Identity.parse(request.header.caller)
         kind = _parse_token_kind(request.kind)
         snapshot = self._environment.mirror.snapshot
@@ -126,10 +126,10 @@ class Admission:
         uses_max = request.uses_max if request.HasField("uses_max") else None
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
-            signing = certificates.authority.pem
+            signing = certificates.signing_ca.pem
             return access.add_token(snapshot, record, signing, call, ttl_s=ttl_s, uses_max=uses_max)
 
-        return await self._writes.carry_out(request, draft)
+        return await self._writes.commit_or_dry_run(request, draft)
 
     async def list_tokens(self, _: cluster_pb2.ListTokensRequest) -> HandlerResult:
         """List the join tokens that are still valid."""
@@ -149,11 +149,11 @@ class Admission:
         def draft(snapshot: Snapshot, _: WriteContext) -> Draft:
             return access.remove_token(snapshot, request.token_id)
 
-        return await self._writes.carry_out(request, draft)
+        return await self._writes.commit_or_dry_run(request, draft)
 
     async def set_user(self, request: cluster_pb2.SetUserRequest) -> HandlerResult:
         """Add a user, or change a user's role and projects."""
-        self._environment.issuer()
+        self._environment.require_issuer()
         if not request.HasField("user"):
             raise InvalidRequest("user is missing", context={"field": "user"})
         wanted = from_proto(request.user, User, name="user")
@@ -161,7 +161,7 @@ class Admission:
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return access.set_user(snapshot, wanted, call)
 
-        return await self._writes.carry_out(request, draft)
+        return await self._writes.commit_or_dry_run(request, draft)
 
     async def list_users(self, request: cluster_pb2.ListUsersRequest) -> HandlerResult:
         """List the users by name; callers who are not admins see only themselves."""
@@ -181,7 +181,7 @@ class Admission:
         def draft(snapshot: Snapshot, _: WriteContext) -> Draft:
             return access.remove_user(snapshot, request.user)
 
-        return await self._writes.carry_out(request, draft)
+        return await self._writes.commit_or_dry_run(request, draft)
 
     def _check_may_create_token(
         self, caller: Identity | None, kind: TokenKind, snapshot: Snapshot
@@ -196,14 +196,14 @@ class Admission:
                 hint="workers join without `--manager`",
             )
 
-    def _build_manager_keys(self, certificates: Certificates) -> ManagerKeys:
-        bundle, etcd_chain = certificates.store_authority(), self._environment.shown_to_store()
+    def _build_manager_keys(self, certificates: CertificateIssuer) -> ManagerKeys:
+        bundle, etcd_chain = certificates.etcd_ca_bundle(), self._environment.etcd_client_chain()
         return ManagerKeys(
             self._environment.sealer.keys,
             bundle.pem,
-            key_pem(bundle.authority.key),
+            private_key_to_pem(bundle.signing_ca.key),
             self._environment.store_urls,
-            cross_signed_chain(bundle.authority, etcd_chain) if etcd_chain else b"",
+            build_cross_signed_chain(bundle.signing_ca, etcd_chain) if etcd_chain else b"",
         )
 
 
@@ -237,4 +237,4 @@ def _token_id_from_certificate(certificate: bytes) -> str:
         raise InvalidRequest("certificate is not PEM", context={"field": "certificate"}) from error
     if not isinstance(key, PublicKey):
         raise InvalidRequest("a token needs an ECDSA key", context={"field": "certificate"})
-    return token_id_of(key)
+    return compute_token_id(key)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from dray.access.authority import Authority
+from dray.access.authority import CertificateAuthority
 from dray.access.identity import Identity
 from dray.api.v1 import cluster_pb2
 from dray.names import NodeId
@@ -33,9 +33,9 @@ class CaHandlers:
         self._states = states
         self._writes = writes
 
-    async def get(self, _: cluster_pb2.GetAuthorityRequest) -> HandlerResult:
+    async def get_authority(self, _: cluster_pb2.GetAuthorityRequest) -> HandlerResult:
         """Return the trusted CAs, and the nodes, users and tokens that depend on an old one."""
-        self._environment.issuer()
+        self._environment.require_issuer()
         state = self._states.current()
         record = state.snapshot.authority
         assert record is not None, "certificates without a CA"
@@ -51,23 +51,27 @@ class CaHandlers:
         )
         return HandlerResult(reply, state)
 
-    async def replace(self, request: cluster_pb2.ReplaceAuthorityRequest) -> HandlerResult:
+    async def replace_authority(
+        self, request: cluster_pb2.ReplaceAuthorityRequest
+    ) -> HandlerResult:
         """Start a rotation: create a new cluster CA and a new etcd CA."""
-        self._environment.issuer()
+        self._environment.require_issuer()
         now_unix_s = self._environment.clock.unix_s()
         cluster_ca, etcd_ca = (
-            encrypt_ca(Authority.new(now_unix_s), self._environment.sealer, now_unix_s)
+            encrypt_ca(CertificateAuthority.new(now_unix_s), self._environment.sealer, now_unix_s)
             for _ in range(2)
         )
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
-            return ca_rotation.replace(snapshot, cluster_ca, etcd_ca, call)
+            return ca_rotation.add_signing_ca(snapshot, cluster_ca, etcd_ca, call)
 
-        return await self._writes.carry_out(request, draft)
+        return await self._writes.commit_or_dry_run(request, draft)
 
-    async def retire(self, request: cluster_pb2.RetireAuthoritiesRequest) -> HandlerResult:
+    async def retire_authorities(
+        self, request: cluster_pb2.RetireAuthoritiesRequest
+    ) -> HandlerResult:
         """Stop trusting all CAs except the signing one."""
-        self._environment.issuer()
+        self._environment.require_issuer()
         observed = self._node_observations()
         caller = Identity.parse(request.header.caller)
         name = caller.name if caller else ""
@@ -75,13 +79,13 @@ class CaHandlers:
         unhealthy = tuple(member.address for member in members if not member.healthy)
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
-            return ca_rotation.retire(
+            return ca_rotation.retire_old_cas(
                 snapshot, observed, call, caller=name, away=unhealthy, force=request.force
             )
 
-        return await self._writes.carry_out(request, draft)
+        return await self._writes.commit_or_dry_run(request, draft)
 
     def _node_observations(self) -> Mapping[NodeId, NodeObservation]:
         """Return the leader's view of nodes; these RPCs are always served by the leader."""
-        memory = self._states.current().memory
+        memory = self._states.current().leader_state
         return memory.observed.nodes if memory else {}

@@ -26,7 +26,7 @@ from dray.convert import (
     error_to_proto,
     to_proto,
 )
-from dray.daemon.log import CanonicalLine, canonical_line
+from dray.daemon.log import SummaryLogLine, log_summary_line
 from dray.errors import (
     AmbiguousWrite,
     DeadlineExceeded,
@@ -47,7 +47,7 @@ from dray.scheduler.api.context import (
     StateProvider,
     response_header,
 )
-from dray.scheduler.api.core.etcd_servers import etcd_disk_text
+from dray.scheduler.api.core.etcd_servers import etcd_disk_full_message
 from dray.scheduler.api.core.interfaces import LeaderInfo
 from dray.scheduler.store.core.snapshot import Snapshot
 
@@ -56,9 +56,9 @@ __all__ = [
     "ChannelFactory",
     "RpcMiddleware",
     "UnaryRpc",
-    "abort",
-    "forward",
-    "leader_error",
+    "abort_call",
+    "error_from_leader",
+    "forward_requests",
 ]
 
 FORWARD_TIMEOUT_S: Final = 3.0  # a new leader is elected within the lease TTL of 5 s
@@ -93,17 +93,17 @@ class UnaryRpc:
 
     Attributes:
         method: Its name.
-        answer: Handles it on this scheduler.
-        is_observed: Its response includes state that only the leader has.
+        handler: Handles it on this scheduler.
+        prefers_leader: Its response includes state that only the leader has.
         needs_leader: Without a leader it fails, instead of returning a partial response.
-        forward_s: The timeout when it is forwarded to the leader.
+        forward_timeout_s: The timeout when it is forwarded to the leader.
     """
 
     method: str
-    answer: Callable[[Any], Awaitable[HandlerResult]]
-    is_observed: bool = False
+    handler: Callable[[Any], Awaitable[HandlerResult]]
+    prefers_leader: bool = False
     needs_leader: bool = False
-    forward_s: float = FORWARD_TIMEOUT_S
+    forward_timeout_s: float = FORWARD_TIMEOUT_S
 
 
 class RpcMiddleware:
@@ -129,26 +129,26 @@ class RpcMiddleware:
         for channel in channels:
             await channel.close()
 
-    async def unary(self, call: UnaryRpc, request: Any, context: Any) -> Message:
+    async def handle_unary(self, call: UnaryRpc, request: Any, context: Any) -> Message:
         """Handle a unary call, or abort it with an `ErrorDetail`."""
         environment, is_forwarding = self._environment, False
         try:
-            with self.line(call.method, request, context):
+            with self.authorize_and_log(call.method, request, context):
                 leader = environment.remote_leader()
-                if call.needs_leader and leader is None and not environment.leads:
+                if call.needs_leader and leader is None and not environment.is_leader:
                     raise NotLeader("there is no leader", hint="try again in a moment")
-                wants_leader = call.is_observed or call.needs_leader or _is_dry_run(request)
+                wants_leader = call.prefers_leader or call.needs_leader or _is_dry_run(request)
                 if wants_leader and leader is not None:
                     is_forwarding = True
                     forwarded = await self._forward_to_leader(call, request, leader)
                     is_forwarding = False
                     if forwarded is not None:
                         return forwarded
-                await self._states.prepare()
-                result = await call.answer(request)
-                return _fit_message_limit(self.message(call.method, result))
+                await self._states.update_index()
+                result = await call.handler(request)
+                return _fit_message_limit(self.build_response(call.method, result))
         except DrayError as error:
-            is_local_failure = not is_forwarding and not environment.leads
+            is_local_failure = not is_forwarding and not environment.is_leader
             if (
                 environment.has_managed_etcd
                 and is_local_failure
@@ -156,17 +156,17 @@ class RpcMiddleware:
             ):
                 error.hint = "; ".join(filter(None, (error.hint, _QUORUM_HINT)))
             if isinstance(error, _STORE_UNAVAILABLE_ERRORS):
-                full = await asyncio.to_thread(environment.full_etcd_disk)
+                full = await asyncio.to_thread(environment.host_if_etcd_disk_full)
                 if full:
-                    error.hint = etcd_disk_text(full, is_own=environment.has_managed_etcd)
-            await abort(context, error)
+                    error.hint = etcd_disk_full_message(full, is_own=environment.has_managed_etcd)
+            await abort_call(context, error)
 
-    def message(self, method: str, answer: HandlerResult) -> Message:
+    def build_response(self, method: str, answer: HandlerResult) -> Message:
         """Return the reply to a call, with its header."""
         header = response_header(
             self._environment,
             answer.state.snapshot,
-            is_observed=answer.state.memory is not None,
+            is_observed=answer.state.leader_state is not None,
             warnings=answer.warnings,
         )
         reply = dataclasses.replace(answer.reply, header=header)
@@ -174,7 +174,9 @@ class RpcMiddleware:
         return to_proto(reply, reply_type)
 
     @contextlib.contextmanager
-    def line(self, method: str, request: Any, context: Any) -> Iterator[CanonicalLine]:
+    def authorize_and_log(
+        self, method: str, request: Any, context: Any
+    ) -> Iterator[SummaryLogLine]:
         """Authorize a call and check its header, and log one line when it ends.
 
         Raises:
@@ -182,7 +184,7 @@ class RpcMiddleware:
         """
         fields = _log_fields(request)
         environment = self._environment
-        with canonical_line(
+        with log_summary_line(
             environment.log,
             "call",
             environment.clock,
@@ -191,15 +193,17 @@ class RpcMiddleware:
             **fields,
         ) as line:
             caller = Caller()
-            if environment.callers is not None:
-                caller = environment.callers.identify(request, context)
+            if environment.authenticator is not None:
+                caller = environment.authenticator.authenticate_request(request, context)
             # A scheduler that forwards a call has already logged its user.
             if (identity := caller.identity) and identity.kind is not IdentityKind.SCHEDULER:
                 line.add(user=identity.name)
             header = request.header
             _check_header(environment.mirror.snapshot, header.cluster_id, header.version)
             node = getattr(request, "node", "")
-            authorize(caller, method, project_of(request), node if isinstance(node, str) else "")
+            authorize(
+                caller, method, project_of_request(request), node if isinstance(node, str) else ""
+            )
             yield line
 
     # --- the leader ---
@@ -217,13 +221,13 @@ class RpcMiddleware:
                 raise self._not_leader_error(leader)
             return None
         try:
-            return await self.ask_leader(call.method, request, call.forward_s, leader)
+            return await self.call_leader(call.method, request, call.forward_timeout_s, leader)
         except DrayError as error:
             if error.retryable and not call.needs_leader:
                 return None
             raise
 
-    async def ask_leader(
+    async def call_leader(
         self, method: str, request: Any, timeout_s: float, leader: LeaderInfo | None = None
     ) -> Message:
         """Return the leader's response to a unary call, made in the name of the request's caller.
@@ -235,28 +239,28 @@ class RpcMiddleware:
         if leader is None:
             raise NotLeader("there is no leader", hint="try again in a moment")
         reply_type: type[Message] = getattr(cluster_pb2, f"{method}Response")
-        open_call: Any = self.channel(leader.address).unary_unary(
+        open_call: Any = self.get_channel(leader.address).unary_unary(
             _METHOD_PREFIX + method,
             request_serializer=_serialize,
             response_deserializer=reply_type.FromString,
         )
         try:
-            reply: Message = await open_call(self.forwarded(request), timeout=timeout_s)
+            reply: Message = await open_call(self.mark_forwarded(request), timeout=timeout_s)
         except grpc.aio.AioRpcError as failure:
-            raise leader_error(failure) from failure
+            raise error_from_leader(failure) from failure
         return reply
 
-    def forwarded(self, request: Any) -> Any:
+    def mark_forwarded(self, request: Any) -> Any:
         """Return a request marked as forwarded, so that the leader does not forward it again."""
         marked = type(request)()
         marked.CopyFrom(request)
         marked.header.forwarded_by = id_bytes(self._environment.scheduler_id)
         return marked
 
-    def channel(self, address: HostPort) -> grpc.aio.Channel:
+    def get_channel(self, address: HostPort) -> grpc.aio.Channel:
         """Return the channel to another scheduler."""
         issuer = self._environment.certificates
-        certificate = issuer.calling().cert if issuer else b""
+        certificate = issuer.client_tls().cert if issuer else b""
         if (
             certificate != self._channel_certificate
         ):  # a channel that reconnects would present the old one
@@ -271,7 +275,7 @@ class RpcMiddleware:
 
     def open(self, address: HostPort, method: str, *, is_reply_stream: bool) -> Any:
         """Open a client-streaming call to another scheduler."""
-        channel = self.channel(address)
+        channel = self.get_channel(address)
         make: Any = channel.stream_stream if is_reply_stream else channel.stream_unary
         reply_type: type[Message] = getattr(cluster_pb2, f"{method}Response")
         return make(
@@ -280,7 +284,7 @@ class RpcMiddleware:
             response_deserializer=reply_type.FromString,
         )()
 
-    async def exchange(
+    async def forward_bidirectional(
         self, method: str, first: Any, requests: AsyncIterator[Any], leader: LeaderInfo
     ) -> AsyncIterator[Any]:
         """Forward a stream of requests to the leader, and yield its replies.
@@ -289,18 +293,20 @@ class RpcMiddleware:
             DrayError: The leader refused, or was lost.
         """
         call = self.open(leader.address, method, is_reply_stream=True)
-        pump = asyncio.create_task(forward(first, requests, call), name="forwarded requests")
+        pump = asyncio.create_task(
+            forward_requests(first, requests, call), name="forwarded requests"
+        )
         try:
             async for reply in call:
                 yield reply
         except grpc.aio.AioRpcError as failure:
-            raise leader_error(failure) from failure
+            raise error_from_leader(failure) from failure
         finally:
             call.cancel()
             pump.cancel()
             await asyncio.wait({pump})
 
-    async def stream_of_leader(
+    async def stream_from_leader(
         self, method: str, request: Any, leader: LeaderInfo
     ) -> AsyncIterator[Any]:
         """Yield the leader's replies to a call with one request.
@@ -309,17 +315,17 @@ class RpcMiddleware:
             DrayError: The leader refused, or was lost.
         """
         reply_type: type[Message] = getattr(cluster_pb2, f"{method}Response")
-        open_call: Any = self.channel(leader.address).unary_stream(
+        open_call: Any = self.get_channel(leader.address).unary_stream(
             _METHOD_PREFIX + method,
             request_serializer=_serialize,
             response_deserializer=reply_type.FromString,
         )
-        call = open_call(self.forwarded(request))
+        call = open_call(self.mark_forwarded(request))
         try:
             async for reply in call:
                 yield reply
         except grpc.aio.AioRpcError as failure:
-            raise leader_error(failure) from failure
+            raise error_from_leader(failure) from failure
         finally:
             call.cancel()
 
@@ -349,7 +355,7 @@ def _fit_message_limit(reply: Message) -> Message:
     return reply
 
 
-async def forward(first: Any, requests: AsyncIterator[Any], call: Any) -> None:
+async def forward_requests(first: Any, requests: AsyncIterator[Any], call: Any) -> None:
     """Send a client's messages to the leader until they end; the response reports failures."""
     try:
         await call.write(first)
@@ -361,7 +367,7 @@ async def forward(first: Any, requests: AsyncIterator[Any], call: Any) -> None:
             continue
 
 
-def leader_error(failure: grpc.aio.AioRpcError) -> DrayError:
+def error_from_leader(failure: grpc.aio.AioRpcError) -> DrayError:
     """Convert the leader's gRPC error to a DrayError."""
     detail = None
     for key, value in failure.trailing_metadata() or ():
@@ -377,7 +383,7 @@ def leader_error(failure: grpc.aio.AioRpcError) -> DrayError:
     return error
 
 
-async def abort(context: Any, error: DrayError) -> NoReturn:
+async def abort_call(context: Any, error: DrayError) -> NoReturn:
     """End a call with an error."""
     reported = error
     if error.code is ErrorCode.INTERNAL and not isinstance(error, InternalError):
@@ -450,7 +456,7 @@ def _log_fields(request: Any) -> dict[str, object]:
     return fields
 
 
-def project_of(request: Any) -> str:
+def project_of_request(request: Any) -> str:
     """Return the project that a call concerns; empty: none, or only its task's id is known."""
     for path in _PROJECT_FIELD_PATHS:
         value = request

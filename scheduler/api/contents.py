@@ -13,17 +13,17 @@ from dray.scheduler.store.core.records import ContentRecord, ProjectRecord
 from dray.scheduler.store.interface import Put, Txn
 from dray.views import SecretTime
 
-__all__ = ["Contents"]
+__all__ = ["ProjectContentStore"]
 
 
-class Contents:
+class ProjectContentStore:
     """Reads and stores project configs, secrets and credentials, decrypting on read."""
 
     def __init__(self, environment: ApiEnvironment) -> None:
         """Use the environment's store, and its sealer to decrypt secrets."""
         self._environment = environment
 
-    async def known(self, spec: ProjectSpec) -> StoredContents:
+    async def read_stored(self, spec: ProjectSpec) -> StoredContents:
         """Read a project's contents, and the current ones of others that it declares `external`."""
         snapshot = self._environment.mirror.snapshot
         record = snapshot.projects.get(spec.name)
@@ -49,11 +49,11 @@ class Contents:
             lookup_key: content for lookup_key, content in contents.items() if content is not None
         }
 
-    async def credentials(self, project: str, registry: str) -> bytes:
+    async def read_credentials(self, project: str, registry: str) -> bytes:
         """Return the credentials that a project has for a registry; empty: none."""
-        return await self.content(project, ContentKind.REGISTRY_AUTH, registry) or b""
+        return await self.read_content(project, ContentKind.REGISTRY_AUTH, registry) or b""
 
-    async def content(self, project: str, kind: ContentKind, key: str) -> bytes | None:
+    async def read_content(self, project: str, kind: ContentKind, key: str) -> bytes | None:
         """Return one content of a project; None: it has none of that key."""
         record = self._environment.mirror.snapshot.projects.get(project)
         for ref in record.contents if record else ():
@@ -64,7 +64,7 @@ class Contents:
                 return stored.content if stored else None
         return None
 
-    async def secret_times(self, project: ProjectRecord) -> tuple[SecretTime, ...]:
+    async def read_secret_times(self, project: ProjectRecord) -> tuple[SecretTime, ...]:
         """Return when each secret of a project was stored, without decrypting any."""
         times = []
         for ref in project.contents:
@@ -75,7 +75,7 @@ class Contents:
                 times.append(SecretTime(ref.key, decode_as(item, ContentRecord).created_unix_s))
         return tuple(times)
 
-    async def store(self, puts: Iterable[Put]) -> dict[str, StoreRevision]:
+    async def write_all(self, puts: Iterable[Put]) -> dict[str, StoreRevision]:
         """Store contents one by one, and return when each was stored, by key.
 
         Until a project refers to them they have no effect.
@@ -88,7 +88,7 @@ class Contents:
 
     async def _read_and_decrypt(self, key: str) -> ContentRecord | None:
         item = (await self._environment.store.get(key)).item
-        return self._environment.sealer.open(decode_as(item, ContentRecord)) if item else None
+        return self._environment.sealer.unseal(decode_as(item, ContentRecord)) if item else None
 
 
 def _external_configs_and_secrets(spec: ProjectSpec) -> set[tuple[ContentKind, str]]:

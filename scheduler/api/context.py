@@ -11,16 +11,16 @@ from dray.clock import Clock
 from dray.daemon.log import Logger
 from dray.errors import FailedPrecondition
 from dray.names import IdFactory, SchedulerId
-from dray.scheduler.access.callers import Callers
-from dray.scheduler.access.certificates import Certificates
+from dray.scheduler.access.callers import Authenticator
+from dray.scheduler.access.certificates import CertificateIssuer
 from dray.scheduler.api.core.interfaces import LeaderInfo, Leadership, RelayBroker
 from dray.scheduler.api.core.sealing import NO_SEALER, Sealer
-from dray.scheduler.api.core.state import State
+from dray.scheduler.api.core.state import ClusterState
 from dray.scheduler.planning.placement import PlacementRules
 from dray.scheduler.planning.reconcile import TaskIndex
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Store, StoreStatus
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 from dray.views import ResponseHeader
 
 __all__ = ["WARNINGS_MAX", "ApiEnvironment", "HandlerResult", "StateProvider", "response_header"]
@@ -47,21 +47,22 @@ class ApiEnvironment:
         ids: Generates ids for the tasks of previews.
         random_bytes: Generates salts and keys.
         sealer: Encrypts secrets in the store.
-        rules: The operator's placement rules, or None.
-        full_etcd_disk: Returns this host's name if the disk of its etcd is full; else "".
-        callers: Authenticates callers; None: access is unrestricted.
+        placement_rules: The operator's placement rules, or None.
+        host_if_etcd_disk_full: Returns this host's name if the disk of its etcd is full; else "".
+        authenticator: Authenticates callers; None: access is unrestricted.
         certificates: Issues the cluster's certificates; None: the cluster has no CA.
         store_urls: etcd's URLs, for nodes that join as managers.
-        writes_keys: Whether this scheduler can write its secrets key file.
-        remove_member: Removes a node's etcd member; None with external etcd.
-        shown_to_store: Returns this host's etcd client certificate chain, PEM; empty: none.
-        current_status: Returns the status of etcd's current members; None: the settings list them.
+        can_write_key_file: Whether this scheduler can write its secrets key file.
+        remove_etcd_member: Removes a node's etcd member; None with external etcd.
+        etcd_client_chain: Returns this host's etcd client certificate chain, PEM; empty: none.
+        etcd_members_status: Returns the status of etcd's current members; None: the settings list
+            them.
     """
 
     scheduler_id: SchedulerId
     version: str
     store: Store
-    mirror: Mirror
+    mirror: StoreCache
     leadership: Leadership
     relays: RelayBroker
     clock: Clock
@@ -69,31 +70,31 @@ class ApiEnvironment:
     ids: IdFactory
     random_bytes: Callable[[int], bytes]
     sealer: Sealer = NO_SEALER
-    rules: PlacementRules | None = None
-    full_etcd_disk: Callable[[], str] = str
-    callers: Callers | None = None
-    certificates: Certificates | None = None
+    placement_rules: PlacementRules | None = None
+    host_if_etcd_disk_full: Callable[[], str] = str
+    authenticator: Authenticator | None = None
+    certificates: CertificateIssuer | None = None
     store_urls: tuple[str, ...] = ()
-    writes_keys: bool = True
-    remove_member: Callable[[str], Awaitable[object]] | None = None
-    shown_to_store: Callable[[], bytes] = bytes
-    current_status: Callable[[], Awaitable[StoreStatus]] | None = None
+    can_write_key_file: bool = True
+    remove_etcd_member: Callable[[str], Awaitable[object]] | None = None
+    etcd_client_chain: Callable[[], bytes] = bytes
+    etcd_members_status: Callable[[], Awaitable[StoreStatus]] | None = None
 
     async def store_status(self) -> StoreStatus:
         """Return the status of every etcd server, including those that do not respond."""
-        return await (self.current_status or self.store.status)()
+        return await (self.etcd_members_status or self.store.status)()
 
     @property
     def has_managed_etcd(self) -> bool:
         """Whether etcd is managed by dray, with one server on each manager."""
-        return self.remove_member is not None
+        return self.remove_etcd_member is not None
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         """Whether this scheduler leads."""
-        return self.leadership.memory() is not None
+        return self.leadership.leader_state() is not None
 
-    def issuer(self) -> Certificates:
+    def require_issuer(self) -> CertificateIssuer:
         """Return the cluster's certificate issuer.
 
         Raises:
@@ -126,12 +127,12 @@ class HandlerResult:
     """
 
     reply: Any
-    state: State
+    state: ClusterState
     warnings: tuple[str, ...] = ()
 
 
 class StateProvider:
-    """Builds the `State` for a call, reusing the task index between calls."""
+    """Builds the `ClusterState` for a call, reusing the task index between calls."""
 
     def __init__(self, environment: ApiEnvironment) -> None:
         """Start without an index."""
@@ -140,7 +141,7 @@ class StateProvider:
         self._leader_task_index: TaskIndex | None = None
         self._index_lock = asyncio.Lock()
 
-    def current(self) -> State:
+    def current(self) -> ClusterState:
         """Return an immutable view of the current state.
 
         Raises:
@@ -149,12 +150,14 @@ class StateProvider:
         environment = self._environment
         snapshot = environment.mirror.snapshot
         index = self._newest_task_index()
-        if behind := index.behind(snapshot):
+        if behind := index.outdated_nodes(snapshot):
             index = self._task_index = index.copy()
             index.update(snapshot, behind)
-        return State(snapshot, index, environment.leadership.memory(), environment.clock.unix_s())
+        return ClusterState(
+            snapshot, index, environment.leadership.leader_state(), environment.clock.unix_s()
+        )
 
-    async def prepare(self) -> None:
+    async def update_index(self) -> None:
         """Index many changed assignments, and let other tasks run in between.
 
         After a start, or an election, `current` would hold the event loop for seconds.
@@ -163,7 +166,7 @@ class StateProvider:
             before = index = self._newest_task_index()
             while True:
                 snapshot = self._environment.mirror.snapshot
-                behind = index.behind(snapshot)
+                behind = index.outdated_nodes(snapshot)
                 if len(behind) <= _NODES_PER_YIELD:
                     break
                 index = index.copy() if index is before else index
@@ -172,18 +175,20 @@ class StateProvider:
             if index is not before:
                 self._task_index = index
 
-    async def beside(self, state: State, work: Callable[[State], T]) -> T:
+    async def run_in_thread_if_large(
+        self, state: ClusterState, work: Callable[[ClusterState], T]
+    ) -> T:
         """Run `work` on a state; in a thread if the cluster is large.
 
         The event loop also handles nodes' pings, so it must not block on counting a million tasks.
         """
-        if state.index.task_count <= _INLINE_TASKS_MAX:
+        if state.task_index.task_count <= _INLINE_TASKS_MAX:
             return work(state)
         return await asyncio.to_thread(work, state)
 
     def _newest_task_index(self) -> TaskIndex:
         """Return the index to update from: the leader's, if it has planned since the last call."""
-        memory = self._environment.leadership.memory()
+        memory = self._environment.leadership.leader_state()
         leader_index = memory.tasks if memory else None
         if leader_index is not None and leader_index is not self._leader_task_index:
             self._leader_task_index = self._task_index = leader_index

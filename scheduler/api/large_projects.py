@@ -1,7 +1,7 @@
 """Handles the streaming RPCs that apply and return projects too large for one gRPC message.
 
-They are applied by `WriteHandlers.apply`, like all others. Only one is received at a time, so that
-they cannot exhaust the scheduler's memory.
+They are applied by `WriteHandlers.apply_large_project`, like all others. Only one is received at a
+time, so that they cannot exhaust the scheduler's memory.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from dray.convert import from_proto, refuse_unknown_fields, to_proto
 from dray.convert.wire import (
     MESSAGE_BYTES_MAX,
     PAGE_ITEMS_MAX,
-    PART_BYTES,
     PROJECT_BYTES_MAX,
+    PROJECT_CHUNK_BYTES,
 )
 from dray.errors import DeadlineExceeded, DrayError, InvalidRequest, ResourceExhausted
 from dray.model import ProjectSpec, ServiceSpec
-from dray.scheduler.api.calls import RpcMiddleware, abort
+from dray.scheduler.api.calls import RpcMiddleware, abort_call
 from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.api.core.lookup import find_project, project_spec, services_of
 from dray.scheduler.api.reads.handlers import ReadHandlers
@@ -34,14 +34,14 @@ from dray.scheduler.api.writes.handlers import WriteHandlers, request_id_of
 from dray.scheduler.store.core.shared_environments import environment_bytes, environment_of
 from dray.views import GetProjectResponse
 
-__all__ = ["LargeProjects", "split_message"]
+__all__ = ["LargeProjectHandlers", "split_message"]
 
 UPLOAD_TIMEOUT_S: Final = 300.0  # per project; other uploads wait meanwhile
 _SERVICES_PER_YIELD: Final = 50  # services encoded between yields to the event loop
 M = TypeVar("M", bound=Message)
 
 
-class LargeProjects:
+class LargeProjectHandlers:
     """One scheduler's handlers of the RPCs that stream a project in parts."""
 
     def __init__(
@@ -60,48 +60,52 @@ class LargeProjects:
         self._writes = writes
         self._upload_lock = asyncio.Lock()
 
-    async def apply(self, requests: AsyncIterator[Any], context: Any) -> AsyncIterator[Any]:
+    async def apply_large_project(
+        self, requests: AsyncIterator[Any], context: Any
+    ) -> AsyncIterator[Any]:
         """Apply a project that arrives in parts, or preview the result."""
         try:
             first = (await read_opening_message(requests, "open")).open
-            with self._middleware.line("ApplyLargeProject", first, context):
+            with self._middleware.authorize_and_log("ApplyLargeProject", first, context):
                 header = first.header
                 leader = self._environment.remote_leader()
                 if first.write.dry_run and leader is not None and not header.forwarded_by:
                     opened = cluster_pb2.ApplyLargeProjectRequest(
-                        open=self._middleware.forwarded(first)
+                        open=self._middleware.mark_forwarded(first)
                     )
                     method = "ApplyLargeProject"
-                    async for reply in self._middleware.exchange(method, opened, requests, leader):
+                    async for reply in self._middleware.forward_bidirectional(
+                        method, opened, requests, leader
+                    ):
                         yield reply
                     return
                 async with self._upload_lock:
                     async with asyncio.timeout(UPLOAD_TIMEOUT_S):
                         spec, digest = await _receive_project(first, requests)
-                    await self._states.prepare()
+                    await self._states.update_index()
                     intent = WriteIntent(request_id_of(first.write), "ApplyProject", digest)
-                    result = await self._writes.apply(first, spec, intent)
-                response: Any = self._middleware.message("ApplyProject", result)
+                    result = await self._writes.apply_spec(first, spec, intent)
+                response: Any = self._middleware.build_response("ApplyProject", result)
             for part in split_message(response):
                 yield cluster_pb2.ApplyLargeProjectResponse(part=part)
         except TimeoutError:
             message = (
                 f"the project did not arrive within {UPLOAD_TIMEOUT_S:g} s; nothing was changed"
             )
-            await abort(context, DeadlineExceeded(message))
+            await abort_call(context, DeadlineExceeded(message))
         except DrayError as error:
             await drain_requests(requests, context)
-            await abort(context, error)
+            await abort_call(context, error)
 
-    async def get(self, request: Any, context: Any) -> AsyncIterator[Any]:
+    async def get_large_project(self, request: Any, context: Any) -> AsyncIterator[Any]:
         """Stream one project, a batch of services at a time."""
         try:
-            with self._middleware.line("GetLargeProject", request, context):
+            with self._middleware.authorize_and_log("GetLargeProject", request, context):
                 leader = self._environment.remote_leader()
                 if leader is not None and not request.header.forwarded_by:
                     has_started, method = False, "GetLargeProject"
                     try:
-                        async for reply in self._middleware.stream_of_leader(
+                        async for reply in self._middleware.stream_from_leader(
                             method, request, leader
                         ):
                             has_started = True
@@ -110,19 +114,19 @@ class LargeProjects:
                     except DrayError as error:
                         if has_started or not error.retryable:
                             raise  # otherwise it is served from the store
-                async for part in self._parts(request):
+                async for part in self._project_parts(request):
                     yield cluster_pb2.GetLargeProjectResponse(part=part)
         except DrayError as error:
-            await abort(context, error)
+            await abort_call(context, error)
 
-    async def get_small(self, request: cluster_pb2.GetProjectRequest) -> HandlerResult:
+    async def get_project(self, request: cluster_pb2.GetProjectRequest) -> HandlerResult:
         """Return one project, unless a size estimate shows that it exceeds one message."""
         state = self._states.current()
         records = services_of(state.snapshot, request.project).values()
         size_bytes = 0
         if not request.without_environment:
             size_bytes = sum(environment_bytes(environment_of(record)) for record in records)
-        if len(records) > PAGE_ITEMS_MAX or size_bytes > MESSAGE_BYTES_MAX - PART_BYTES:
+        if len(records) > PAGE_ITEMS_MAX or size_bytes > MESSAGE_BYTES_MAX - PROJECT_CHUNK_BYTES:
             raise ResourceExhausted(
                 f"project {request.project} is larger than one message",
                 hint="GetLargeProject returns it in parts; upgrade the client",
@@ -136,24 +140,24 @@ class LargeProjects:
             return dataclasses.replace(result, reply=reply)
         return result
 
-    async def _parts(self, request: Any) -> AsyncIterator[cluster_pb2.GetProjectResponse]:
+    async def _project_parts(self, request: Any) -> AsyncIterator[cluster_pb2.GetProjectResponse]:
         """Yield the parts of a project, letting other tasks run in between."""
-        await self._states.prepare()
+        await self._states.update_index()
         state = self._states.current()
         find_project(state.snapshot, request.project)
         spec = project_spec(state.snapshot, request.project)
         reply = GetProjectResponse(
-            project=state.project(request.project), spec=dataclasses.replace(spec, services=())
+            project=state.project_view(request.project), spec=dataclasses.replace(spec, services=())
         )
-        part: Any = self._middleware.message("GetProject", HandlerResult(reply, state))
-        remaining_bytes = PART_BYTES
+        part: Any = self._middleware.build_response("GetProject", HandlerResult(reply, state))
+        remaining_bytes = PROJECT_CHUNK_BYTES
         for number, service in enumerate(spec.services, 1):
             bare = _without_environment(service) if request.without_environment else service
             message = to_proto(bare, spec_pb2.ServiceSpec)
             remaining_bytes -= message.ByteSize()
             if remaining_bytes < 0:
                 yield part
-                part, remaining_bytes = cluster_pb2.GetProjectResponse(), PART_BYTES
+                part, remaining_bytes = cluster_pb2.GetProjectResponse(), PROJECT_CHUNK_BYTES
             part.spec.services.append(message)
             if number % _SERVICES_PER_YIELD == 0:
                 await asyncio.sleep(0)
@@ -199,7 +203,7 @@ def _without_environment(service: ServiceSpec) -> ServiceSpec:
 
 
 def split_message(message: M) -> Iterator[M]:
-    """Yield a message in parts of about `PART_BYTES`: its lists are cut, the rest is in the first.
+    """Yield a message in parts of about `PROJECT_CHUNK_BYTES`: its lists are cut, the rest is in the first.
 
     Merged, the parts are the message.
     """
@@ -208,12 +212,12 @@ def split_message(message: M) -> Iterator[M]:
     lists = [field.name for field, _ in message.ListFields() if field.is_repeated]
     for name in lists:
         part.ClearField(name)
-    remaining_bytes = PART_BYTES
+    remaining_bytes = PROJECT_CHUNK_BYTES
     for name in lists:
         for item in getattr(message, name):
             remaining_bytes -= item.ByteSize()
             if remaining_bytes < 0:
                 yield part
-                part, remaining_bytes = type(message)(), PART_BYTES
+                part, remaining_bytes = type(message)(), PROJECT_CHUNK_BYTES
             getattr(part, name).append(item)
     yield part

@@ -13,8 +13,8 @@ from dray.api.v1 import node_pb2, node_pb2_grpc
 from dray.errors import DrayError, PermissionDenied
 from dray.model import ClusterRecord
 from dray.names import id_bytes
-from dray.scheduler.access.callers import Callers
-from dray.scheduler.api.calls import abort
+from dray.scheduler.access.callers import Authenticator
+from dray.scheduler.api.calls import abort_call
 from dray.tls import Tls, client_channel
 
 __all__ = ["ManagerService", "compare_generations"]
@@ -25,7 +25,7 @@ class ManagerService(node_pb2_grpc.ManagerServiceServicer):
 
     def __init__(
         self,
-        callers: Callers,
+        callers: Authenticator,
         cluster: Callable[[], ClusterRecord],
         note_generation: Callable[[int, HostPort], Awaitable[None]],
     ) -> None:
@@ -43,13 +43,16 @@ class ManagerService(node_pb2_grpc.ManagerServiceServicer):
     ) -> node_pb2.CompareGenerationsResponse:
         """Exchange generations; see node.proto."""
         try:
-            identity, cluster = self._authenticator.of(context).identity, self._get_cluster()
+            identity, cluster = (
+                self._authenticator.authenticate(context).identity,
+                self._get_cluster(),
+            )
             is_scheduler = identity is not None and identity.kind is IdentityKind.SCHEDULER
             if not is_scheduler or request.cluster_id != id_bytes(cluster.cluster_id):
                 raise PermissionDenied("only schedulers of this cluster compare generations")
             await self._on_peer_generation(request.generation, parse_host_port(request.address))
         except DrayError as error:
-            await abort(context, error)
+            await abort_call(context, error)
         return node_pb2.CompareGenerationsResponse(generation=cluster.generation)
 
 

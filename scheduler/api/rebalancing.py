@@ -8,7 +8,7 @@ from dray.api.v1 import cluster_pb2
 from dray.convert import from_proto
 from dray.errors import InvalidRequest, NotLeader
 from dray.scheduler.api.context import HandlerResult, StateProvider
-from dray.scheduler.api.reads.preview import Previews
+from dray.scheduler.api.reads.preview import DryRunPlanner
 from dray.scheduler.api.writes.core.cluster import rebalancing
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.api.writes.handlers import WriteHandlers
@@ -25,22 +25,26 @@ MOVES_MAX: Final = 10_000
 class RebalancingHandlers:
     """One scheduler's handlers of the rebalancing RPCs."""
 
-    def __init__(self, states: StateProvider, writes: WriteHandlers, previews: Previews) -> None:
+    def __init__(
+        self, states: StateProvider, writes: WriteHandlers, previews: DryRunPlanner
+    ) -> None:
         """Store the dependencies; all changes go through `writes`."""
         self._states = states
         self._writes = writes
         self._previews = previews
 
-    async def plan(self, request: cluster_pb2.PlanRebalanceRequest) -> HandlerResult:
+    async def plan_rebalance(self, request: cluster_pb2.PlanRebalanceRequest) -> HandlerResult:
         """Return the moves that would rebalance the nodes, or empty some of them."""
         goal, moves_max = _parse_goal(request.goal, "goal"), _parse_moves_max(request)
         state = self._states.current()
-        if state.memory is None:
+        if state.leader_state is None:
             raise NotLeader("there is no leader to plan with", hint="try again in a moment")
-        reply = await self._previews.moves(state.memory, state.snapshot, goal, moves_max)
+        reply = await self._previews.preview_rebalance(
+            state.leader_state, state.snapshot, goal, moves_max
+        )
         return HandlerResult(reply, state)
 
-    async def get(self, _: cluster_pb2.GetRebalancingRequest) -> HandlerResult:
+    async def get_rebalancing(self, _: cluster_pb2.GetRebalancingRequest) -> HandlerResult:
         """Return the automatic rebalancing settings, and the progress of the last run."""
         state = self._states.current()
         record, moves = state.snapshot.rebalancing, state.snapshot.moves
@@ -51,7 +55,9 @@ class RebalancingHandlers:
         )
         return HandlerResult(reply, state)
 
-    async def update(self, request: cluster_pb2.UpdateRebalancingRequest) -> HandlerResult:
+    async def update_rebalancing(
+        self, request: cluster_pb2.UpdateRebalancingRequest
+    ) -> HandlerResult:
         """Start or stop a rebalancing run, or change the automatic rebalancing settings."""
         change = rebalancing.RebalancingChange(
             from_proto(request.settings, RebalanceSettings, name="settings")
@@ -63,9 +69,9 @@ class RebalancingHandlers:
         )
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
-            return rebalancing.update(snapshot, change, call)
+            return rebalancing.update_rebalancing(snapshot, change, call)
 
-        return await self._writes.carry_out(request, draft)
+        return await self._writes.commit_or_dry_run(request, draft)
 
 
 def _parse_goal(number: int, field: str) -> RebalanceGoal:

@@ -7,7 +7,7 @@ from dray.api.v1 import cluster_pb2
 from dray.errors import FailedPrecondition
 from dray.scheduler.access.core.secrets_keys import (
     describe_secrets_keys,
-    first_record,
+    initial_sealing_record,
     schedulers_missing_key,
     values_with_old_key,
 )
@@ -33,11 +33,11 @@ class SecretsKeyHandlers:
         self._states = states
         self._writes = writes
 
-    async def get(self, _: cluster_pb2.GetSecretsKeysRequest) -> HandlerResult:
+    async def get_secrets_keys(self, _: cluster_pb2.GetSecretsKeysRequest) -> HandlerResult:
         """Return the keys, and the progress of their rotation."""
         state = self._states.current()
         snapshot, sealer = state.snapshot, self._environment.sealer
-        record = snapshot.sealing or first_record(sealer)
+        record = snapshot.sealing or initial_sealing_record(sealer)
         reply = GetSecretsKeysResponse(
             keys=describe_secrets_keys(record),
             left=len(values_with_old_key(snapshot, record)),
@@ -45,9 +45,11 @@ class SecretsKeyHandlers:
         )
         return HandlerResult(reply, state)
 
-    async def rotate(self, request: cluster_pb2.RotateSecretsKeyRequest) -> HandlerResult:
+    async def rotate_secrets_key(
+        self, request: cluster_pb2.RotateSecretsKeyRequest
+    ) -> HandlerResult:
         """Create a new key, which becomes active once all schedulers have it."""
-        if not self._environment.writes_keys:
+        if not self._environment.can_write_key_file:
             raise FailedPrecondition(
                 "this scheduler may not write its file with the secrets key",
                 hint="docs/guides/external-etcd.md says how to replace it by hand",
@@ -55,11 +57,13 @@ class SecretsKeyHandlers:
         key = self._environment.random_bytes(KEY_BYTES)
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
-            return secrets_keys.rotate(snapshot, self._environment.sealer, key, call)
+            return secrets_keys.rotate_key(snapshot, self._environment.sealer, key, call)
 
-        return await self._writes.carry_out(request, draft)
+        return await self._writes.commit_or_dry_run(request, draft)
 
-    async def retire(self, request: cluster_pb2.RetireSecretsKeysRequest) -> HandlerResult:
+    async def retire_secrets_keys(
+        self, request: cluster_pb2.RetireSecretsKeysRequest
+    ) -> HandlerResult:
         """Remove all keys except the active one, once no manager needs another."""
         managers: tuple[str, ...] = ()
         if self._environment.has_managed_etcd:
@@ -67,6 +71,6 @@ class SecretsKeyHandlers:
             managers = tuple(parse_host_port(server.address).host for server in servers)
 
         def draft(snapshot: Snapshot, _: WriteContext) -> Draft:
-            return secrets_keys.retire(snapshot, self._environment.sealer, managers)
+            return secrets_keys.retire_old_keys(snapshot, self._environment.sealer, managers)
 
-        return await self._writes.carry_out(request, draft)
+        return await self._writes.commit_or_dry_run(request, draft)

@@ -9,21 +9,21 @@ import grpc
 from google.protobuf.message import Message
 
 from dray.api.v1 import cluster_pb2
-from dray.scheduler.api.admission import Admission
+from dray.scheduler.api.admission import MembershipHandlers
 from dray.scheduler.api.ca_handlers import CaHandlers
 from dray.scheduler.api.calls import ChannelFactory, RpcMiddleware, UnaryRpc
 from dray.scheduler.api.context import ApiEnvironment, StateProvider
-from dray.scheduler.api.large_projects import LargeProjects
-from dray.scheduler.api.reads.explain import Explanations
+from dray.scheduler.api.large_projects import LargeProjectHandlers
+from dray.scheduler.api.reads.explain import ExplainHandler
 from dray.scheduler.api.reads.handlers import ReadHandlers
-from dray.scheduler.api.reads.ingress import IngressCalls
+from dray.scheduler.api.reads.ingress import IngressHandler
 from dray.scheduler.api.reads.jobs import list_jobs
-from dray.scheduler.api.reads.node_queries import FORWARDED_QUERY_TIMEOUT_S, NodeQueries
-from dray.scheduler.api.reads.preview import Previews
+from dray.scheduler.api.reads.node_queries import FORWARDED_QUERY_TIMEOUT_S, NodeQueryHandlers
+from dray.scheduler.api.reads.preview import DryRunPlanner
 from dray.scheduler.api.rebalancing import RebalancingHandlers
 from dray.scheduler.api.secrets_keys import SecretsKeyHandlers
 from dray.scheduler.api.streams.relayed import StreamHandlers
-from dray.scheduler.api.streams.watch import Watches
+from dray.scheduler.api.streams.watch import WatchHandler
 from dray.scheduler.api.writes.commit import Committer
 from dray.scheduler.api.writes.handlers import WriteHandlers
 
@@ -43,13 +43,15 @@ class ClusterService:
         )
         self._middleware = RpcMiddleware(environment, states, channel_to)
         reads = ReadHandlers(environment, states)
-        previews = Previews(environment)
+        previews = DryRunPlanner(environment)
         writes = WriteHandlers(environment, states, commits, previews, self._middleware)
-        self._large_projects = LargeProjects(environment, states, self._middleware, reads, writes)
-        admission = Admission(environment, states, writes)
+        self._large_projects = LargeProjectHandlers(
+            environment, states, self._middleware, reads, writes
+        )
+        admission = MembershipHandlers(environment, states, writes)
         self._unary_rpcs = (
-            UnaryRpc("GetProject", self._large_projects.get_small, is_observed=True),
-            UnaryRpc("GetIngress", IngressCalls(states).get, is_observed=True),
+            UnaryRpc("GetProject", self._large_projects.get_project, prefers_leader=True),
+            UnaryRpc("GetIngress", IngressHandler(states).get_ingress, prefers_leader=True),
             *_state_rpcs(reads, writes),
             *_diagnostic_rpcs(environment, states, previews),
             *_membership_rpcs(admission),
@@ -60,7 +62,7 @@ class ClusterService:
             ),
         )
         self._stream_handlers = StreamHandlers(environment, states, self._middleware)
-        self._watch_handler = Watches(environment, states, self._middleware)
+        self._watch_handler = WatchHandler(environment, states, self._middleware)
 
     def add_to(self, server: grpc.aio.Server) -> None:
         """Register all calls with a server that is not started yet."""
@@ -69,10 +71,14 @@ class ClusterService:
             grpc.unary_stream_rpc_method_handler, self._watch_handler.watch, "Watch"
         )
         handlers["GetLargeProject"] = _grpc_method_handler(
-            grpc.unary_stream_rpc_method_handler, self._large_projects.get, "GetLargeProject"
+            grpc.unary_stream_rpc_method_handler,
+            self._large_projects.get_large_project,
+            "GetLargeProject",
         )
         handlers["ApplyLargeProject"] = _grpc_method_handler(
-            grpc.stream_stream_rpc_method_handler, self._large_projects.apply, "ApplyLargeProject"
+            grpc.stream_stream_rpc_method_handler,
+            self._large_projects.apply_large_project,
+            "ApplyLargeProject",
         )
         handlers["StreamLogs"] = _grpc_method_handler(
             grpc.unary_stream_rpc_method_handler, self._stream_handlers.stream_logs, "StreamLogs"
@@ -119,7 +125,7 @@ class ClusterService:
 
     def _unary_handler(self, call: UnaryRpc) -> Any:
         async def answer(request: Message, context: Any) -> Message:
-            return await self._middleware.unary(call, request, context)
+            return await self._middleware.handle_unary(call, request, context)
 
         return _grpc_method_handler(grpc.unary_unary_rpc_method_handler, answer, call.method)
 
@@ -143,39 +149,39 @@ def _state_rpcs(reads: ReadHandlers, writes: WriteHandlers) -> tuple[UnaryRpc, .
     """Return the unary calls that read and write the cluster's state."""
     return (
         UnaryRpc("GetClusterInfo", reads.get_cluster_info),
-        UnaryRpc("GetStatus", reads.get_status, is_observed=True),
+        UnaryRpc("GetStatus", reads.get_status, prefers_leader=True),
         UnaryRpc("RotateGossipKey", writes.rotate_gossip_key),
         UnaryRpc("UpdateCluster", writes.update_cluster),
         UnaryRpc("ApplyProject", writes.apply_project),
         UnaryRpc("GetConfig", reads.get_config),
-        UnaryRpc("ListProjects", reads.list_projects, is_observed=True),
+        UnaryRpc("ListProjects", reads.list_projects, prefers_leader=True),
         UnaryRpc("RemoveProject", writes.remove_project),
-        UnaryRpc("GetService", reads.get_service, is_observed=True),
-        UnaryRpc("ListServices", reads.list_services, is_observed=True),
+        UnaryRpc("GetService", reads.get_service, prefers_leader=True),
+        UnaryRpc("ListServices", reads.list_services, prefers_leader=True),
         UnaryRpc("ScaleServices", writes.scale_services),
         UnaryRpc("RestartServices", writes.restart_services),
         UnaryRpc("RunService", writes.run_service),
         UnaryRpc("StopRun", writes.stop_run),
-        UnaryRpc("ListJobs", lambda request: list_jobs(reads, request), is_observed=True),
-        UnaryRpc("ListRevisions", reads.list_revisions, is_observed=True),
+        UnaryRpc("ListJobs", lambda request: list_jobs(reads, request), prefers_leader=True),
+        UnaryRpc("ListRevisions", reads.list_revisions, prefers_leader=True),
         UnaryRpc("DiffRevisions", reads.diff_revisions),
         UnaryRpc("RevertService", writes.revert_service),
         UnaryRpc("RevertProject", writes.revert_project),
         UnaryRpc("PromoteService", writes.promote_service),
-        UnaryRpc("GetTask", reads.get_task, is_observed=True),
-        UnaryRpc("ListTasks", reads.list_tasks, is_observed=True),
-        UnaryRpc("GetNode", reads.get_node, is_observed=True),
-        UnaryRpc("ListNodes", reads.list_nodes, is_observed=True),
+        UnaryRpc("GetTask", reads.get_task, prefers_leader=True),
+        UnaryRpc("ListTasks", reads.list_tasks, prefers_leader=True),
+        UnaryRpc("GetNode", reads.get_node, prefers_leader=True),
+        UnaryRpc("ListNodes", reads.list_nodes, prefers_leader=True),
         UnaryRpc("UpdateNode", writes.update_node),
         UnaryRpc("MoveVolume", writes.move_volume),
-        UnaryRpc("RecoverVolume", writes.recover_volume, is_observed=True, needs_leader=True),
-        UnaryRpc("RemoveNode", writes.remove_node, is_observed=True),
-        UnaryRpc("RemoveOrphans", writes.remove_orphans, is_observed=True, needs_leader=True),
+        UnaryRpc("RecoverVolume", writes.recover_volume, prefers_leader=True, needs_leader=True),
+        UnaryRpc("RemoveNode", writes.remove_node, prefers_leader=True),
+        UnaryRpc("RemoveOrphans", writes.remove_orphans, prefers_leader=True, needs_leader=True),
         UnaryRpc("ListEvents", reads.list_events),
     )
 
 
-def _membership_rpcs(admission: Admission) -> tuple[UnaryRpc, ...]:
+def _membership_rpcs(admission: MembershipHandlers) -> tuple[UnaryRpc, ...]:
     """Return the RPCs for joining, tokens and users."""
     return (
         UnaryRpc("Join", admission.join),
@@ -192,9 +198,9 @@ def _membership_rpcs(admission: Admission) -> tuple[UnaryRpc, ...]:
 def _rebalancing_rpcs(calls: RebalancingHandlers) -> tuple[UnaryRpc, ...]:
     """Return the rebalancing RPCs."""
     return (
-        UnaryRpc("PlanRebalance", calls.plan, is_observed=True, needs_leader=True),
-        UnaryRpc("GetRebalancing", calls.get),
-        UnaryRpc("UpdateRebalancing", calls.update),
+        UnaryRpc("PlanRebalance", calls.plan_rebalance, prefers_leader=True, needs_leader=True),
+        UnaryRpc("GetRebalancing", calls.get_rebalancing),
+        UnaryRpc("UpdateRebalancing", calls.update_rebalancing),
     )
 
 
@@ -203,42 +209,42 @@ def _key_rotation_rpcs(
 ) -> tuple[UnaryRpc, ...]:
     """Return the key rotation RPCs. Only the leader knows which nodes depend on which CA."""
     return (
-        UnaryRpc("GetAuthority", authorities.get, needs_leader=True),
-        UnaryRpc("ReplaceAuthority", authorities.replace),
-        UnaryRpc("RetireAuthorities", authorities.retire, needs_leader=True),
-        UnaryRpc("GetSecretsKeys", secrets_keys.get),
-        UnaryRpc("RotateSecretsKey", secrets_keys.rotate),
-        UnaryRpc("RetireSecretsKeys", secrets_keys.retire),
+        UnaryRpc("GetAuthority", authorities.get_authority, needs_leader=True),
+        UnaryRpc("ReplaceAuthority", authorities.replace_authority),
+        UnaryRpc("RetireAuthorities", authorities.retire_authorities, needs_leader=True),
+        UnaryRpc("GetSecretsKeys", secrets_keys.get_secrets_keys),
+        UnaryRpc("RotateSecretsKey", secrets_keys.rotate_secrets_key),
+        UnaryRpc("RetireSecretsKeys", secrets_keys.retire_secrets_keys),
     )
 
 
 def _diagnostic_rpcs(
-    environment: ApiEnvironment, states: StateProvider, previews: Previews
+    environment: ApiEnvironment, states: StateProvider, previews: DryRunPlanner
 ) -> tuple[UnaryRpc, ...]:
     """Return the unary RPCs that need a plan from the leader, or a response from a node."""
-    explanations = Explanations(environment, states, previews)
-    queries = NodeQueries(environment, states)
+    explanations = ExplainHandler(environment, states, previews)
+    queries = NodeQueryHandlers(environment, states)
     return (
-        UnaryRpc("ExplainService", explanations.explain_service, is_observed=True),
+        UnaryRpc("ExplainService", explanations.explain_service, prefers_leader=True),
         UnaryRpc(
             "ListMembers",
             queries.list_members,
-            is_observed=True,
+            prefers_leader=True,
             needs_leader=True,
-            forward_s=FORWARDED_QUERY_TIMEOUT_S,
+            forward_timeout_s=FORWARDED_QUERY_TIMEOUT_S,
         ),
         UnaryRpc(
             "GetUsageHistory",
             queries.get_usage_history,
-            is_observed=True,
+            prefers_leader=True,
             needs_leader=True,
-            forward_s=FORWARDED_QUERY_TIMEOUT_S,
+            forward_timeout_s=FORWARDED_QUERY_TIMEOUT_S,
         ),
         UnaryRpc(
             "ExplainDns",
             queries.explain_dns,
-            is_observed=True,
+            prefers_leader=True,
             needs_leader=True,
-            forward_s=FORWARDED_QUERY_TIMEOUT_S,
+            forward_timeout_s=FORWARDED_QUERY_TIMEOUT_S,
         ),
     )

@@ -17,8 +17,8 @@ __all__ = [
     "STAGGER_S",
     "STARTUP_DELAY_S",
     "BackupState",
-    "is_due",
-    "stagger_index",
+    "is_backup_due",
+    "manager_stagger_index",
 ]
 
 STARTUP_DELAY_S: Final = 900.0  # a host that has just started has other work
@@ -33,43 +33,43 @@ class BackupState:
 
     Attributes:
         now_unix_s: Wall clock.
-        up_s: The scheduler's uptime.
-        tried_s: Time since the last attempt began; None: no attempt since startup.
-        made_unix_s: Wall-clock times of the existing backups.
-        keys_unix_s: Wall-clock time of the last change to their encryption key.
-        position: How many managers come before this one.
+        uptime_s: The scheduler's uptime.
+        since_last_attempt_s: Time since the last attempt began; None: no attempt since startup.
+        backup_times_unix_s: Wall-clock times of the existing backups.
+        key_changed_unix_s: Wall-clock time of the last change to their encryption key.
+        manager_index: How many managers come before this one.
     """
 
     now_unix_s: float
-    up_s: float
-    tried_s: float | None = None
-    made_unix_s: Collection[float] = ()
-    keys_unix_s: float = 0.0
-    position: int = 0
+    uptime_s: float
+    since_last_attempt_s: float | None = None
+    backup_times_unix_s: Collection[float] = ()
+    key_changed_unix_s: float = 0.0
+    manager_index: int = 0
 
 
-def is_due(state: BackupState, hour: int) -> bool:
+def is_backup_due(state: BackupState, hour: int) -> bool:
     """Return whether a backup is due now.
 
     Args:
         state: The inputs of the decision.
         hour: Hour of the day, in UTC, at which the first manager makes its backup.
     """
-    offset_s = state.position * STAGGER_S
-    if state.up_s < STARTUP_DELAY_S + offset_s:
+    offset_s = state.manager_index * STAGGER_S
+    if state.uptime_s < STARTUP_DELAY_S + offset_s:
         return False
-    if state.tried_s is not None and state.tried_s < RETRY_INTERVAL_S:
+    if state.since_last_attempt_s is not None and state.since_last_attempt_s < RETRY_INTERVAL_S:
         return False
     # Ignore backups dated in the future: the clock may have been wrong.
     newest = max(
-        (made_s for made_s in state.made_unix_s if made_s <= state.now_unix_s), default=0.0
+        (made_s for made_s in state.backup_times_unix_s if made_s <= state.now_unix_s), default=0.0
     )
     turn_unix_s = state.now_unix_s - offset_s
     first_s = hour * 3_600.0
     daily_unix_s = (turn_unix_s - first_s) // _DAY_S * _DAY_S + first_s
-    return any(newest < due_s <= turn_unix_s for due_s in (daily_unix_s, state.keys_unix_s))
+    return any(newest < due_s <= turn_unix_s for due_s in (daily_unix_s, state.key_changed_unix_s))
 
 
-def stagger_index(this_scheduler: SchedulerId, schedulers: Collection[SchedulerId]) -> int:
+def manager_stagger_index(this_scheduler: SchedulerId, schedulers: Collection[SchedulerId]) -> int:
     """Return how many of the cluster's schedulers come before this one."""
     return sum(scheduler_id < this_scheduler for scheduler_id in schedulers)

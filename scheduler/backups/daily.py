@@ -18,10 +18,10 @@ from dray.clock import Clock
 from dray.daemon.log import Logger
 from dray.errors import DrayError
 from dray.names import SchedulerId
-from dray.scheduler.backups.core import BackupState, is_due, stagger_index
+from dray.scheduler.backups.core import BackupState, is_backup_due, manager_stagger_index
 from dray.scheduler.commands import run_and_get_error
 from dray.scheduler.store.interface import Store
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 from dray.scheduler.store.registration import update_scheduler_record
 
 __all__ = ["BackupConfig", "DailyBackups", "backup_command"]
@@ -35,16 +35,16 @@ class BackupConfig:
     """The backup settings.
 
     Attributes:
-        folder: The backup directory; it is created if its parent exists.
-        hour: Hour of the day, in UTC.
-        keep: How many backups to keep.
-        key: The file with the encryption keys.
+        directory: The backup directory; it is created if its parent exists.
+        hour_utc: Hour of the day, in UTC.
+        keep_count: How many backups to keep.
+        key_file: The file with the encryption keys.
     """
 
-    folder: Path
-    hour: int
-    keep: int
-    key: Path
+    directory: Path
+    hour_utc: int
+    keep_count: int
+    key_file: Path
 
 
 def backup_command(config: BackupConfig) -> tuple[str, ...]:
@@ -54,11 +54,11 @@ def backup_command(config: BackupConfig) -> tuple[str, ...]:
     return (
         *dray,
         "backup",
-        str(config.folder),
+        str(config.directory),
         "--keep",
-        str(config.keep),
+        str(config.keep_count),
         "--key-file",
-        str(config.key),
+        str(config.key_file),
     )
 
 
@@ -70,7 +70,7 @@ class DailyBackups:
         config: BackupConfig,
         scheduler_id: SchedulerId,
         store: Store,
-        mirror: Mirror,
+        mirror: StoreCache,
         clock: Clock,
         log: Logger,
         argv: Sequence[str] = (),
@@ -113,9 +113,11 @@ class DailyBackups:
                     None if tried_at_s is None else now_s - tried_at_s,
                     made_unix_s,
                     keys_unix_s,
-                    stagger_index(self._scheduler_id, self._mirror.snapshot.schedulers.keys()),
+                    manager_stagger_index(
+                        self._scheduler_id, self._mirror.snapshot.schedulers.keys()
+                    ),
                 )
-                if is_due(state, self._config.hour):
+                if is_backup_due(state, self._config.hour_utc):
                     tried_at_s = now_s
                     await self._make_backup()
                 await self._store_last_error()
@@ -125,9 +127,9 @@ class DailyBackups:
     async def _make_backup(self) -> None:
         """Make a backup, and remember why it failed."""
         started_s = self._clock.monotonic_s()
-        self._last_error = await _run_backup(self._config.folder, self._backup_argv)
+        self._last_error = await _run_backup(self._config.directory, self._backup_argv)
         duration_ms = round((self._clock.monotonic_s() - started_s) * 1000)
-        fields = {"path": str(self._config.folder), "duration_ms": duration_ms}
+        fields = {"path": str(self._config.directory), "duration_ms": duration_ms}
         if self._last_error:
             self._log.warning("backup failed", error=self._last_error, **fields)
         else:
@@ -146,8 +148,8 @@ class DailyBackups:
 def _read_backup_and_key_mtimes(config: BackupConfig) -> tuple[list[float], float]:
     """Return the modification times of the existing backups, and that of the key file."""
     try:
-        made = [path.stat().st_mtime for path in config.folder.glob("dray-*Z.backup")]
-        return made, config.key.stat().st_mtime
+        made = [path.stat().st_mtime for path in config.directory.glob("dray-*Z.backup")]
+        return made, config.key_file.stat().st_mtime
     except OSError:  # the backup itself will say what is wrong
         return [], 0.0
 

@@ -12,7 +12,12 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
-from dray.access.authority import Authority, PrivateKey, key_pem, new_key
+from dray.access.authority import (
+    CertificateAuthority,
+    PrivateKey,
+    generate_private_key,
+    private_key_to_pem,
+)
 from dray.clock import Clock, sleep_in_step
 from dray.cluster.ingress import Acme
 from dray.daemon.log import Logger
@@ -20,7 +25,7 @@ from dray.errors import DrayError, FailedPrecondition, Unavailable
 from dray.model import ContentRef
 from dray.scheduler.api.core.sealing import Sealer
 from dray.scheduler.ingress.challenge_probe import find_unready_proxies
-from dray.scheduler.ingress.core.renewal import backoff_s, due_unix_s
+from dray.scheduler.ingress.core.renewal import renewal_due_unix_s, retry_backoff_s
 from dray.scheduler.ingress.core.routes import (
     LOCAL_ISSUER,
     RequiredCertificate,
@@ -32,9 +37,9 @@ from dray.scheduler.ingress.dns_records import DnsRecords
 from dray.scheduler.ingress.pem import (
     CertificateAndKey,
     issue_local_certificate,
+    jwk_thumbprint,
+    load_private_key,
     parse_certificate_secret,
-    private_key,
-    thumbprint,
     validity_period,
 )
 from dray.scheduler.store.core.codec import encode
@@ -50,18 +55,20 @@ from dray.scheduler.store.interface import (
     Store,
     Txn,
 )
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 
-__all__ = ["Certificates", "IssuerDependencies"]
+__all__ = ["CertificateIssuer", "IssuerDependencies"]
 
-EXPIRED_RETENTION_S: Final = 86_400.0  # a wrong clock can make a certificate look expired
+EXPIRED_CERTIFICATE_RETENTION_S: Final = (
+    86_400.0  # a wrong clock can make a certificate look expired
+)
 POLL_INTERVAL_S: Final = 0.5
 CONCURRENT_ORDERS_MAX: Final = 8
 ALL_PROXIES_TIMEOUT_S: Final = 20.0  # wait for all proxies, once one responds
 FIRST_PROXY_TIMEOUT_S: Final = 120.0  # wait for the first proxy, which may be pulling its image
 PROXY_POLL_INTERVAL_S: Final = 0.25
 STORE_RETRY_INTERVAL_S: Final = 5.0
-PROBLEM_LENGTH_MAX: Final = 500
+ERROR_MESSAGE_CHARS_MAX: Final = 500
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,26 +79,26 @@ class IssuerDependencies:
         store: Holds the certificates.
         mirror: The in-memory copy of the store.
         sealer: Encrypts private keys.
-        fence: A comparison that holds while this scheduler leads.
-        read_content: Reads project secrets.
-        proxies: Returns the addresses of the nodes that run a proxy.
-        records: Sets DNS-01 challenge records for wildcard names.
+        leader_fence: A comparison that holds while this scheduler leads.
+        read_secret: Reads project secrets.
+        get_proxy_addresses: Returns the addresses of the nodes that run a proxy.
+        dns_records: Sets DNS-01 challenge records for wildcard names.
         clock: The clock.
         log: Logs each certificate.
     """
 
     store: Store
-    mirror: Mirror
+    mirror: StoreCache
     sealer: Sealer
-    fence: Compare
-    read_content: Callable[[str, ContentRef], Awaitable[ContentRecord]]
-    proxies: Callable[[], tuple[str, ...]]
-    records: DnsRecords
+    leader_fence: Compare
+    read_secret: Callable[[str, ContentRef], Awaitable[ContentRecord]]
+    get_proxy_addresses: Callable[[], tuple[str, ...]]
+    dns_records: DnsRecords
     clock: Clock
     log: Logger
 
 
-class Certificates:
+class CertificateIssuer:
     """Issues and renews ingress certificates during one leader term."""
 
     def __init__(self, dependencies: IssuerDependencies) -> None:
@@ -124,7 +131,7 @@ class Certificates:
             request: at_s
             for host, request in required_certificates(snapshot).items()
             if host not in self._hosts_in_progress
-            and (at_s := due_unix_s(keys.get(host), request, now_unix_s)) <= now_unix_s
+            and (at_s := renewal_due_unix_s(keys.get(host), request, now_unix_s)) <= now_unix_s
         }
         return sorted(due, key=lambda request: due[request])[
             : CONCURRENT_ORDERS_MAX - len(self._hosts_in_progress)
@@ -159,8 +166,10 @@ class Certificates:
             if isinstance(outcome, DrayError):
                 record = _with_failed_attempt(old, request, outcome, now_unix_s)
             else:
-                record = deps.sealer.seal_key(outcome)
-                if due_unix_s(record, request) <= now_unix_s:  # it would be ordered again and again
+                record = deps.sealer.seal_ingress_key(outcome)
+                if (
+                    renewal_due_unix_s(record, request) <= now_unix_s
+                ):  # it would be ordered again and again
                     late = FailedPrecondition(
                         "the new certificate has already expired according to the managers' clock"
                     )
@@ -186,7 +195,7 @@ class Certificates:
         """
         deps = self._deps
         if request.secret is not None:
-            record = await deps.read_content(request.project, request.secret)
+            record = await deps.read_secret(request.project, request.secret)
             return parse_certificate_secret(record.content, request.host, deps.clock.unix_s())
         if request.project:
             raise FailedPrecondition("the secret with the certificate does not exist")
@@ -201,23 +210,29 @@ class Certificates:
 
         key, account = await self._get_or_register_acme_account(acme)
         if request.host[0] != "*":
-            await self._wait_for_proxies(request.host, thumbprint(key))
-        return await order_certificate(acme, key, account, request.host, deps.clock, deps.records)
+            await self._wait_for_proxies(request.host, jwk_thumbprint(key))
+        return await order_certificate(
+            acme, key, account, request.host, deps.clock, deps.dns_records
+        )
 
-    async def _get_or_create_local_ca(self) -> Authority:
+    async def _get_or_create_local_ca(self) -> CertificateAuthority:
         """Return the local CA for non-public names, creating it on first use."""
         deps = self._deps
         async with self._account_lock:
             stored = deps.mirror.snapshot.ingress_keys.get(IngressKey.AUTHORITY)
             now_unix_s = deps.clock.unix_s()
             if stored is None:
-                authority = Authority.new(now_unix_s)
+                authority = CertificateAuthority.new(now_unix_s)
             else:
-                old = Authority.from_pem(stored.public, deps.sealer.open_key(stored).private_key)
+                old = CertificateAuthority.from_pem(
+                    stored.public, deps.sealer.unseal_ingress_key(stored).private_key
+                )
                 if stored.begins_unix_s <= now_unix_s <= stored.ends_unix_s:
                     return old
-                authority = old.extended(now_unix_s)  # the same key: clients keep trusting it
-            pair = (authority.pem, key_pem(authority.key))
+                authority = old.with_extended_validity(
+                    now_unix_s
+                )  # the same key: clients keep trusting it
+            pair = (authority.pem, private_key_to_pem(authority.key))
             await self._encrypt_and_store_key(
                 IngressKey(
                     IngressKey.AUTHORITY, *pair, 0, LOCAL_ISSUER, *validity_period(authority.pem)
@@ -236,11 +251,16 @@ class Certificates:
         async with self._account_lock:
             stored = deps.mirror.snapshot.ingress_keys.get(IngressKey.ACCOUNT)
             if stored is not None and stored.issuer == issuer:
-                opened = deps.sealer.open_key(stored)
+                opened = deps.sealer.unseal_ingress_key(stored)
             else:
-                opened = IngressKey(IngressKey.ACCOUNT, b"", key_pem(new_key()), issuer=issuer)
+                opened = IngressKey(
+                    IngressKey.ACCOUNT,
+                    b"",
+                    private_key_to_pem(generate_private_key()),
+                    issuer=issuer,
+                )
                 await self._encrypt_and_store_key(opened)
-            key = private_key(opened.private_key)
+            key = load_private_key(opened.private_key)
             if not opened.public:
                 account = await register_account(acme, key)
                 opened = dataclasses.replace(opened, public=account.encode())
@@ -258,7 +278,7 @@ class Certificates:
         clock = self._deps.clock
         began_at_s = clock.monotonic_s()
         while True:
-            proxies = self._deps.proxies()
+            proxies = self._deps.get_proxy_addresses()
             unready = await find_unready_proxies(proxies, host, key_thumbprint)
             waited_s = clock.monotonic_s() - began_at_s
             if not proxies and waited_s >= ALL_PROXIES_TIMEOUT_S:
@@ -273,7 +293,7 @@ class Certificates:
             await clock.sleep(PROXY_POLL_INTERVAL_S)
 
     async def _encrypt_and_store_key(self, record: IngressKey) -> None:
-        sealed = self._deps.sealer.seal_key(record)
+        sealed = self._deps.sealer.seal_ingress_key(record)
         await self._commit_as_leader(Put(ingress_key(record.name), encode(sealed)))
 
     async def _delete_expired_certificates(self, snapshot: Snapshot) -> None:
@@ -285,10 +305,10 @@ class Certificates:
         now_s = self._deps.clock.monotonic_s()
         before, self._expired_since_s = self._expired_since_s, {}
         for name, key in snapshot.ingress_keys.items():
-            kept_until_s = max(key.ends_unix_s, key.failed_unix_s + backoff_s(key.failures))
+            kept_until_s = max(key.ends_unix_s, key.failed_unix_s + retry_backoff_s(key.failures))
             if name[0] != "@" and name not in needed and kept_until_s < now_unix_s:
                 since_s = self._expired_since_s[name] = before.get(name, now_s)
-                if not key.public or now_s - since_s >= EXPIRED_RETENTION_S:
+                if not key.public or now_s - since_s >= EXPIRED_CERTIFICATE_RETENTION_S:
                     await self._commit_as_leader(Delete(ingress_key(name)))
 
     async def _commit_as_leader(self, operation: Operation) -> None:
@@ -297,7 +317,7 @@ class Certificates:
         Raises:
             Unavailable: It does not lead any more.
         """
-        txn = Txn((self._deps.fence,), (operation,), applies_once=True)
+        txn = Txn((self._deps.leader_fence,), (operation,), is_safe_to_retry=True)
         outcome = await self._deps.store.commit(txn)
         if not isinstance(outcome, Committed):
             raise Unavailable("another scheduler leads")
@@ -316,7 +336,7 @@ def _with_failed_attempt(
     return dataclasses.replace(
         old,
         issuer=request.issuer,
-        problem=str(error).encode(errors="replace").decode()[:PROBLEM_LENGTH_MAX],
+        problem=str(error).encode(errors="replace").decode()[:ERROR_MESSAGE_CHARS_MAX],
         failures=old.failures + (not error.retryable),
         failed_unix_s=now_unix_s,
     )

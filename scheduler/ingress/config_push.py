@@ -13,16 +13,16 @@ from dray.errors import DrayError, FailedPrecondition
 from dray.names import NodeId
 from dray.scheduler.api.core.sealing import Sealer
 from dray.scheduler.ingress.core.routes import (
-    certificates_that_fit,
+    certificates_within_size_limit,
     ingress_targets,
     required_certificates,
 )
-from dray.scheduler.ingress.pem import private_key, thumbprint
+from dray.scheduler.ingress.pem import jwk_thumbprint, load_private_key
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.planning.reconcile import TaskIndex
 from dray.scheduler.store.core.records import IngressKey
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 
 __all__ = ["proxy_nodes", "push_proxy_configs"]
 
@@ -32,12 +32,12 @@ _EMPTY_CONFIG: Final = IngressConfig()
 
 def proxy_nodes(tasks: TaskIndex | None) -> frozenset[NodeId]:
     """Return the nodes that are assigned a proxy task."""
-    proxy_tasks = tasks.of_service(PROXY) if tasks is not None else ()
+    proxy_tasks = tasks.tasks_of_service(PROXY) if tasks is not None else ()
     return frozenset(placed.node_id for placed in proxy_tasks if not placed.task.stop)
 
 
 async def push_proxy_configs(
-    mirror: Mirror,
+    mirror: StoreCache,
     streams: NodeStreams,
     tasks: Callable[[], TaskIndex | None],
     sealer: Sealer,
@@ -64,7 +64,7 @@ async def push_proxy_configs(
             snapshot, assigned = mirror.snapshot, tasks()
             if assigned is None:  # a new leader has not planned yet, and knows of no proxy
                 continue
-            version = (snapshot.revision, streams.opened_count)
+            version = (snapshot.revision, streams.opened_stream_count)
             if version == last_version and assigned is last_tasks:
                 continue
             nodes = proxy_nodes(assigned)
@@ -76,8 +76,8 @@ async def push_proxy_configs(
             ):
                 config = _build_config(snapshot, sealer, log)
                 last_snapshot = snapshot
-            for node_id in streams.connected():
-                streams.tell_proxy(node_id, config if node_id in nodes else _EMPTY_CONFIG)
+            for node_id in streams.connected_nodes():
+                streams.send_ingress_config(node_id, config if node_id in nodes else _EMPTY_CONFIG)
             last_version, last_tasks = version, assigned
         except DrayError as error:  # the mirror is resyncing, or a key is missing
             if str(error) != last_error:
@@ -104,7 +104,7 @@ def _build_config(snapshot: Snapshot, sealer: Sealer, log: Logger) -> IngressCon
     stored = (snapshot.ingress_keys.get(name) for name in names)
     keys = _decrypt_keys([key for key in stored if key is not None and key.public], sealer, log)
     account = keys.pop(IngressKey.ACCOUNT, None)
-    routes, certificates = ingress_targets(snapshot), certificates_that_fit(keys.values())
+    routes, certificates = ingress_targets(snapshot), certificates_within_size_limit(keys.values())
     routes_lost = sum(len(service.spec.dray.ingress) for service in snapshot.services.values())
     routes_lost -= len(routes)
     if routes_lost or len(certificates) < len(keys):
@@ -113,7 +113,7 @@ def _build_config(snapshot: Snapshot, sealer: Sealer, log: Logger) -> IngressCon
     return IngressConfig(
         routes,
         certificates,
-        "" if account is None else thumbprint(private_key(account.private_key)),
+        "" if account is None else jwk_thumbprint(load_private_key(account.private_key)),
         is_served=True,
         has_access_log=logs_requests(snapshot.projects[PROXY.project].spec),
     )
@@ -130,7 +130,7 @@ def _decrypt_keys(keys: list[IngressKey], sealer: Sealer, log: Logger) -> dict[s
     damaged: list[FailedPrecondition] = []
     for key in keys:
         try:
-            decrypted[key.name] = sealer.open_key(key)
+            decrypted[key.name] = sealer.unseal_ingress_key(key)
         except FailedPrecondition as error:
             damaged.append(error)
     if damaged and not decrypted:

@@ -29,7 +29,7 @@ class DnsRecords:
         self._log = log
 
     @asynccontextmanager
-    async def record(self, name: str, value: str) -> AsyncIterator[None]:
+    async def temporary_txt_record(self, name: str, value: str) -> AsyncIterator[None]:
         """Create a TXT record, and remove it when the block exits.
 
         Args:

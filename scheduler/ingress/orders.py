@@ -3,7 +3,7 @@
 The proxies compute every challenge response from the account key's thumbprint, so an order sends
 them nothing and a new leader can simply restart it. Wildcard names use DNS-01 instead.
 
-Each call blocks a thread for at most `CALL_TIMEOUT_S`, so that none delays the end of a leader
+Each call blocks a thread for at most `ACME_CALL_TIMEOUT_S`, so that none delays the end of a leader
 term.
 """
 
@@ -26,16 +26,16 @@ from josepy.jwk import JWK, JWKEC
 from requests.adapters import HTTPAdapter
 
 from dray import __version__
-from dray.access.authority import PrivateKey, key_pem, new_key
+from dray.access.authority import PrivateKey, generate_private_key, private_key_to_pem
 from dray.clock import Clock
 from dray.cluster.ingress import Acme
 from dray.errors import DeadlineExceeded, FailedPrecondition
 from dray.scheduler.ingress.dns_records import DnsRecords
-from dray.scheduler.ingress.pem import CertificateAndKey, certificate_request
+from dray.scheduler.ingress.pem import CertificateAndKey, build_csr
 
 __all__ = ["order_certificate", "register_account"]
 
-CALL_TIMEOUT_S: Final = 10
+ACME_CALL_TIMEOUT_S: Final = 10
 ORDER_TIMEOUT_S: Final = 90.0  # for an order's validation, and again for its issuance
 POLL_INTERVAL_S: Final = 1.0
 _T = TypeVar("_T")
@@ -84,11 +84,9 @@ async def order_certificate(
         FailedPrecondition: The server refused or did not respond; the message quotes its error.
         DeadlineExceeded: The order timed out.
     """
-    certificate_key = new_key()
+    certificate_key = generate_private_key()
     with _open_acme_client(acme, key, account) as call:
-        order = await call(
-            lambda client: client.new_order(certificate_request(certificate_key, host))
-        )
+        order = await call(lambda client: client.new_order(build_csr(certificate_key, host)))
         for authorization in order.authorizations:
             if host[0] == "*":
                 await _solve_dns_challenge(call, authorization, JWKEC(key=key), clock, records)
@@ -104,7 +102,7 @@ async def order_certificate(
             deadline = datetime.datetime.fromtimestamp(clock.unix_s() + POLL_INTERVAL_S / 2)
             done = await call(partial(_poll_finalization, order, deadline))
             if done is not None:
-                return done.fullchain_pem.encode(), key_pem(certificate_key)
+                return done.fullchain_pem.encode(), private_key_to_pem(certificate_key)
     raise _non_retryable_timeout_error(
         f"the certificate was not issued within {ORDER_TIMEOUT_S:g} s"
     )
@@ -129,7 +127,7 @@ async def _solve_dns_challenge(
         return
     chall = _find_challenge(authorization, challenges.DNS01).chall
     name = chall.validation_domain_name(authorization.body.identifier.value)
-    async with records.record(name, chall.validation(key)):
+    async with records.temporary_txt_record(name, chall.validation(key)):
         await _solve_challenge(call, authorization, challenges.DNS01, key, clock)
 
 
@@ -214,7 +212,7 @@ def _poll_finalization(
 def _open_acme_client(acme: Acme, key: PrivateKey, account: str = "") -> Iterator[_AcmeCaller]:
     """Yield a function that runs ACME calls in a thread, one at a time."""
     network = ClientNetwork(
-        JWKEC(key=key), alg=ES256, user_agent=f"dray/{__version__}", timeout=CALL_TIMEOUT_S
+        JWKEC(key=key), alg=ES256, user_agent=f"dray/{__version__}", timeout=ACME_CALL_TIMEOUT_S
     )
     clients: list[ClientV2] = []
 

@@ -13,18 +13,23 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
-from dray.access.authority import Authority, PrivateKey, key_pem, new_key
-from dray.access.certificate_info import validity_of
+from dray.access.authority import (
+    CertificateAuthority,
+    PrivateKey,
+    generate_private_key,
+    private_key_to_pem,
+)
+from dray.access.certificate_info import read_validity
 from dray.errors import InvalidRequest
-from dray.scheduler.ingress.core.renewal import LOCAL_VALIDITY_S
+from dray.scheduler.ingress.core.renewal import LOCAL_CERTIFICATE_VALIDITY_S
 
 __all__ = [
     "CertificateAndKey",
-    "certificate_request",
+    "build_csr",
     "issue_local_certificate",
+    "jwk_thumbprint",
+    "load_private_key",
     "parse_certificate_secret",
-    "private_key",
-    "thumbprint",
     "validity_period",
 ]
 
@@ -49,21 +54,21 @@ CertificateAndKey = tuple[bytes, bytes]
 
 
 def issue_local_certificate(
-    authority: Authority, host: str, now_unix_s: float
+    authority: CertificateAuthority, host: str, now_unix_s: float
 ) -> CertificateAndKey:
     """Return a server certificate signed by the local CA, and its new key.
 
     It is backdated, so that clients accept it even if this clock has jumped ahead.
     """
-    key = new_key()
-    ca_made_unix_s = validity_of(authority.pem).made_unix_s
+    key = generate_private_key()
+    ca_made_unix_s = read_validity(authority.pem).issued_unix_s
     start_unix_s = min(now_unix_s, max(ca_made_unix_s, now_unix_s - _LOCAL_BACKDATING_MAX_S))
-    valid_s = now_unix_s + LOCAL_VALIDITY_S - start_unix_s
-    chain = authority.certify_host(key.public_key(), host, start_unix_s, valid_s=valid_s)
-    return chain, key_pem(key)
+    valid_s = now_unix_s + LOCAL_CERTIFICATE_VALIDITY_S - start_unix_s
+    chain = authority.issue_host_certificate(key.public_key(), host, start_unix_s, valid_s=valid_s)
+    return chain, private_key_to_pem(key)
 
 
-def certificate_request(key: PrivateKey, host: str) -> bytes:
+def build_csr(key: PrivateKey, host: str) -> bytes:
     """Return a PKCS #10 request (PEM) for a host name."""
     names = x509.SubjectAlternativeName([x509.DNSName(host)])
     builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
@@ -71,14 +76,14 @@ def certificate_request(key: PrivateKey, host: str) -> bytes:
     return request.public_bytes(serialization.Encoding.PEM)
 
 
-def private_key(pem: bytes) -> PrivateKey:
+def load_private_key(pem: bytes) -> PrivateKey:
     """Load a PEM private key that dray generated."""
     key = serialization.load_pem_private_key(pem, None)
     assert isinstance(key, PrivateKey)
     return key
 
 
-def thumbprint(key: PrivateKey) -> str:
+def jwk_thumbprint(key: PrivateKey) -> str:
     """Return the JWK thumbprint (RFC 7638) of an account key, used in challenge responses."""
     numbers = key.public_key().public_numbers()
     size = (ec.SECP256R1.key_size + 7) // 8

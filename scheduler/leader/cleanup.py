@@ -15,17 +15,17 @@ from dray.clock import Clock
 from dray.daemon.log import Logger
 from dray.errors import DrayError
 from dray.model import StoreRevision
-from dray.scheduler.store.core.keys import Kind, parse_key, prefix_of, project_key, vip_key
+from dray.scheduler.store.core.keys import KeyKind, parse_key, prefix_of, project_key, vip_key
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.staging import PART_KEYS_MAX, finish_staged_change
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Delete, Store, Txn
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 
-__all__ = ["CLEANUP_INTERVAL_S", "UNUSED_RETENTION_S", "GarbageTracker", "clean_up"]
+__all__ = ["CLEANUP_INTERVAL_S", "UNUSED_KEY_RETENTION_S", "GarbageTracker", "run_cleanup_loop"]
 
 CLEANUP_INTERVAL_S: Final = 10.0
-UNUSED_RETENTION_S: Final = 360.0  # longer than `CommitLimits.ahead_s`
-_STAGED_PREFIX: Final = prefix_of(Kind.STAGED)
+UNUSED_KEY_RETENTION_S: Final = 360.0  # longer than `CommitLimits.ahead_s`
+_STAGED_PREFIX: Final = prefix_of(KeyKind.STAGED_CHANGE)
 
 
 class GarbageTracker:
@@ -36,7 +36,7 @@ class GarbageTracker:
         self._unused_since_by_key: dict[str, tuple[StoreRevision, float]] = {}
         self._pending_change_ids: frozenset[str] = frozenset()
 
-    def unfinished(self, snapshot: Snapshot) -> list[str]:
+    def find_unfinished_changes(self, snapshot: Snapshot) -> list[str]:
         """Return the projects whose change was already unfinished in the previous snapshot."""
         before = self._pending_change_ids
         self._pending_change_ids = frozenset(
@@ -44,7 +44,9 @@ class GarbageTracker:
         )
         return [name for name, change in snapshot.pending.items() if change.change_id in before]
 
-    def due(self, snapshot: Snapshot, now_s: float) -> list[tuple[str, StoreRevision]]:
+    def find_deletable_keys(
+        self, snapshot: Snapshot, now_s: float
+    ) -> list[tuple[str, StoreRevision]]:
         """Return the keys to delete, with the revisions that they must still have.
 
         Args:
@@ -59,7 +61,7 @@ class GarbageTracker:
             if since[0] != revision:
                 since = (revision, now_s)
             self._unused_since_by_key[key] = since
-            if is_obsolete or now_s - since[1] >= UNUSED_RETENTION_S:
+            if is_obsolete or now_s - since[1] >= UNUSED_KEY_RETENTION_S:
                 deletable.append((key, revision))
         return deletable
 
@@ -90,24 +92,24 @@ def _is_older_than_project(snapshot: Snapshot, key: str) -> bool:
     return revision is not None and snapshot.mod_revisions[key] < revision
 
 
-async def clean_up(store: Store, mirror: Mirror, *, clock: Clock, log: Logger) -> None:
+async def run_cleanup_loop(store: Store, mirror: StoreCache, *, clock: Clock, log: Logger) -> None:
     """Clean up every `CLEANUP_INTERVAL_S` until cancelled."""
     tracker = GarbageTracker()
     while True:
         await clock.sleep(CLEANUP_INTERVAL_S)
         try:
             snapshot = mirror.snapshot
-            for project in tracker.unfinished(snapshot):
+            for project in tracker.find_unfinished_changes(snapshot):
                 await finish_staged_change(store, project)
                 log.info("change finished", project=project, reason="its writer left it unfinished")
-            due = tracker.due(snapshot, clock.monotonic_s())
+            due = tracker.find_deletable_keys(snapshot, clock.monotonic_s())
             for start in range(0, len(due), PART_KEYS_MAX):
                 batch = due[start : start + PART_KEYS_MAX]
                 compares = tuple(
                     Compare(key, CompareField.MOD_REVISION, revision) for key, revision in batch
                 )
                 deletes = tuple(Delete(key) for key, _ in batch)
-                response = await store.commit(Txn(compares, deletes, applies_once=True))
+                response = await store.commit(Txn(compares, deletes, is_safe_to_retry=True))
                 if isinstance(response, Committed):
                     log.info("unused keys deleted", count=len(batch))
         except DrayError as error:

@@ -3,7 +3,7 @@
 etcd keeps every old value until it is compacted, and refuses writes when its quota is full: then it
 grants no lease either, and no leader can be elected. So the leader compacts what is older than
 `HISTORY_RETENTION_S`, every `COMPACTION_INTERVAL_S`, and as soon as the database has grown by
-`GROWTH_BYTES`.
+`COMPACT_AFTER_GROWTH_BYTES`.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from dray.errors import DrayError
 from dray.model import StoreRevision
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.store.interface import Store, StoreStatus
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 
 __all__ = [
     "COMPACTION_INTERVAL_S",
-    "GROWTH_BYTES",
+    "COMPACT_AFTER_GROWTH_BYTES",
     "POLL_INTERVAL_S",
     "CompactionSchedule",
-    "compact_store",
+    "run_compaction_loop",
 ]
 
 POLL_INTERVAL_S: Final = 10.0
@@ -33,7 +33,7 @@ HISTORY_RETENTION_S: Final = (
     60.0  # a watch that was disconnected for this long continues without a new listing
 )
 HISTORY_RETENTION_MIN_S: Final = 10.0  # when the database has grown
-GROWTH_BYTES: Final = 268_435_456
+COMPACT_AFTER_GROWTH_BYTES: Final = 268_435_456
 
 
 class CompactionSchedule:
@@ -45,7 +45,9 @@ class CompactionSchedule:
         self._compacted_at_s: float | None = None
         self._size_at_compaction_bytes = 0
 
-    def due(self, revision: StoreRevision, size_bytes: int, now_s: float) -> StoreRevision | None:
+    def next_revision_to_compact(
+        self, revision: StoreRevision, size_bytes: int, now_s: float
+    ) -> StoreRevision | None:
         """Return the revision to compact up to now, or None.
 
         Args:
@@ -58,7 +60,7 @@ class CompactionSchedule:
         self._revision_samples.append((now_s, revision))
         if self._compacted_at_s is None:
             self._compacted_at_s, self._size_at_compaction_bytes = now_s, size_bytes
-        has_grown = size_bytes - self._size_at_compaction_bytes >= GROWTH_BYTES
+        has_grown = size_bytes - self._size_at_compaction_bytes >= COMPACT_AFTER_GROWTH_BYTES
         if not has_grown and now_s - self._compacted_at_s < COMPACTION_INTERVAL_S:
             return None
         keep_s = HISTORY_RETENTION_MIN_S if has_grown else HISTORY_RETENTION_S
@@ -70,8 +72,8 @@ class CompactionSchedule:
         return target
 
 
-async def compact_store(
-    store: Store, mirror: Mirror, *, metrics: Metrics, clock: Clock, log: Logger
+async def run_compaction_loop(
+    store: Store, mirror: StoreCache, *, metrics: Metrics, clock: Clock, log: Logger
 ) -> None:
     """Compact the store and watch its health until cancelled."""
     compaction = CompactionSchedule()
@@ -81,7 +83,9 @@ async def compact_store(
         metrics.observe_store(status)
         alarms = _log_new_alarms(status, alarms, log)
         size_bytes = max((member.size_bytes for member in status.members), default=0)
-        revision = compaction.due(mirror.revision, size_bytes, clock.monotonic_s())
+        revision = compaction.next_revision_to_compact(
+            mirror.revision, size_bytes, clock.monotonic_s()
+        )
         if revision is not None:
             try:
                 await store.compact(revision)

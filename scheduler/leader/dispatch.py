@@ -26,12 +26,12 @@ _YIELD_INTERVAL_S: Final = 0.005  # time between yields to the event loop
 class AssignmentSender(Protocol):
     """Sends assignments to nodes and remembers the newest of each, as `NodeStreams` does."""
 
-    def push(self, push: AssignmentPush) -> None:
+    def push_assignment(self, push: AssignmentPush) -> None:
         """Send a node its assignment, now or when it connects; the latest one wins."""
         ...
 
     @property
-    def pushes(self) -> Mapping[NodeId, AssignmentPush]:
+    def latest_assignments(self) -> Mapping[NodeId, AssignmentPush]:
         """The newest assignment of each node, which it was sent or gets when it connects."""
         ...
 
@@ -45,21 +45,23 @@ class Dispatcher:
         self._clock = clock
         self._last_snapshot: Snapshot | None = None
 
-    async def catch_up(self, snapshot: Snapshot) -> int:
+    async def push_missed_assignments(self, snapshot: Snapshot) -> int:
         """Send every node what it has not been sent yet; return the number of nodes.
 
         Args:
             snapshot: What is stored.
         """
-        due = _nodes_with_newer_assignment(snapshot, self._streams.pushes)
+        due = _nodes_with_newer_assignment(snapshot, self._streams.latest_assignments)
         if self._last_snapshot is not None:
             changed = _changed_projects(self._last_snapshot, snapshot)
-            due |= _nodes_running_changed_projects(snapshot, self._streams.pushes, changed)
+            due |= _nodes_running_changed_projects(
+                snapshot, self._streams.latest_assignments, changed
+            )
         await self._push_to_nodes(snapshot, sorted(due))
         self._last_snapshot = snapshot
         return len(due)
 
-    async def committed(
+    async def push_committed_assignments(
         self,
         snapshot: Snapshot,
         assignments: Iterable[Assignment],
@@ -87,7 +89,7 @@ class Dispatcher:
         for node_id in node_ids:
             push = build_assignment_push(snapshot, node_id)
             assert push is not None, node_id
-            self._streams.push(push)
+            self._streams.push_assignment(push)
             if self._clock.monotonic_s() >= yield_at_s:
                 await self._clock.sleep(0)
                 yield_at_s = self._clock.monotonic_s() + _YIELD_INTERVAL_S
@@ -134,7 +136,11 @@ def _nodes_running_changed_projects(
 
 def _canary_traffic_share(snapshot: Snapshot, key: ServiceKey) -> int | None:
     rollout = snapshot.rollouts.get(key)
-    return rollout.canary.share if rollout is not None and rollout.canary is not None else None
+    return (
+        rollout.canary.traffic_percent
+        if rollout is not None and rollout.canary is not None
+        else None
+    )
 
 
 def _changed_projects(before: Snapshot, after: Snapshot) -> set[str]:

@@ -37,4 +37,4 @@ async def commit_with_events(
         events_max=snapshot.cluster.limits.events_max,
     )
     for batch in operation_batches((*operations, *events)):
-        await store.commit(batch.txn(fences_of(snapshot, fence), snapshot.mod_revisions))
+        await store.commit(batch.build_txn(fences_of(snapshot, fence), snapshot.mod_revisions))

@@ -40,11 +40,11 @@ _MeasureFunction: TypeAlias = Callable[[], Awaitable[MetricValue]]
 
 @dataclass(slots=True)
 class _Measurement:
-    """A measurement's last result; it is repeated `MEASURE_INTERVAL_S` after `at_s` (monotonic)."""
+    """A measurement's last result; it is repeated `MEASURE_INTERVAL_S` after `started_at_s` (monotonic)."""
 
-    at_s: float
-    answer: MetricValue
-    is_open: bool = True  # still in progress
+    started_at_s: float
+    last_value: MetricValue
+    is_in_progress: bool = True  # still in progress
 
 
 class ExternalMetrics:
@@ -64,14 +64,14 @@ class ExternalMetrics:
         self._measurements: dict[tuple[ServiceKey, object], _Measurement] = {}
         self._semaphore = asyncio.Semaphore(_CONCURRENCY_MAX)
 
-    def forget(self) -> None:
+    def drop_unused_measurements(self) -> None:
         """Drop measurements that are no longer requested, because their service left or changed."""
         due_at_s = self._clock.monotonic_s() - 2 * MEASURE_INTERVAL_S
         for key, last in tuple(self._measurements.items()):
-            if last.at_s < due_at_s and not last.is_open:
+            if last.started_at_s < due_at_s and not last.is_in_progress:
                 del self._measurements[key]
 
-    def answers(
+    def poll_metric_values(
         self,
         key: ServiceKey,
         autoscale: Autoscale,
@@ -114,34 +114,35 @@ class ExternalMetrics:
     ) -> MetricValue:
         measurement, now_s = self._measurements.get((key, target)), self._clock.monotonic_s()
         if measurement is None or (
-            not measurement.is_open and now_s >= measurement.at_s + MEASURE_INTERVAL_S
+            not measurement.is_in_progress
+            and now_s >= measurement.started_at_s + MEASURE_INTERVAL_S
         ):
             last = (
                 MetricValue(problem="it has not been measured yet")
                 if measurement is None
-                else measurement.answer
+                else measurement.last_value
             )
             measurement = self._measurements[key, target] = _Measurement(now_s, last)
             group.create_task(
                 self._run_measurement(measurement, measure), name=f"measure of {key.service}"
             )
-        return measurement.answer
+        return measurement.last_value
 
     async def _run_measurement(self, measurement: _Measurement, measure: _MeasureFunction) -> None:
         async with self._semaphore:
             try:
                 async with asyncio.timeout(MEASURE_TIMEOUT_S):
-                    measurement.answer = await measure()
+                    measurement.last_value = await measure()
             except TimeoutError:
-                measurement.answer = MetricValue(
+                measurement.last_value = MetricValue(
                     problem=f"it timed out after {MEASURE_TIMEOUT_S:g} s"
                 )
             except DrayError as error:
-                measurement.answer = MetricValue(problem=str(error))
+                measurement.last_value = MetricValue(problem=str(error))
             except (OSError, ValueError, h11.ProtocolError) as error:
-                measurement.answer = MetricValue(problem=f"it cannot be measured: {error}")
+                measurement.last_value = MetricValue(problem=f"it cannot be measured: {error}")
             finally:
-                measurement.is_open = False
+                measurement.is_in_progress = False
 
     async def _measure_queue_length(
         self, target: QueueTarget, serving: AssignedTask | None

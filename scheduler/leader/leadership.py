@@ -13,16 +13,16 @@ from dray.names import NodeId, SchedulerId, TaskId
 from dray.scheduler.api.core.interfaces import LeaderInfo, LeaderState
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.planning.reconcile import TaskIndex
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 from dray.views import RoundStatus, ServiceScaling, Task
 
 __all__ = ["SchedulerLeadership"]
 
 
 class SchedulerLeadership:
-    """The `Leadership` of one scheduler. `begin` and `end` mark the terms that it leads itself."""
+    """The `Leadership` of one scheduler. `begin_term` and `end_term` mark the terms that it leads itself."""
 
-    def __init__(self, mirror: Mirror, scheduler_id: SchedulerId) -> None:
+    def __init__(self, mirror: StoreCache, scheduler_id: SchedulerId) -> None:
         """Start as a scheduler that does not lead.
 
         Args:
@@ -67,7 +67,7 @@ class SchedulerLeadership:
             record.version,
         )
 
-    def begin(self, streams: NodeStreams) -> None:
+    def begin_term(self, streams: NodeStreams) -> None:
         """Start a leader term with empty state."""
         self._streams = streams
         self._last_round = None
@@ -78,14 +78,14 @@ class SchedulerLeadership:
         self._tasks = None
         self._replaced_tasks = {}
         self._scaling_by_service = {}
-        self.refresh()
+        self.publish_state()
 
-    def end(self) -> None:
+    def end_term(self) -> None:
         """End the leader term."""
         self._streams = None
         self._set_state_and_notify(None)
 
-    def refresh(
+    def publish_state(
         self,
         last_round: RoundStatus | None = None,
         pending: Mapping[SlotKey, str] | None = None,
@@ -121,44 +121,44 @@ class SchedulerLeadership:
         self._set_state_and_notify(
             LeaderState(
                 observations.observed(),
-                usage=observations.usage(),
-                evidence=observations.evidence(),
+                usage=observations.task_usage(),
+                probe_evidence=observations.failed_probe_evidence(),
                 orphans=observations.orphans(),
-                pulls=observations.pulls(),
+                image_pulls=observations.image_pulls(),
                 pending_reasons=self._pending_reasons,
-                notes=self._notes_by_subject,
-                earlier=observations.earlier(),
+                planning_notes=self._notes_by_subject,
+                earlier_attempts=observations.earlier_attempts(),
                 last_round=self._last_round,
-                planned=self._planned_revision,
+                planned_revision=self._planned_revision,
                 problems=self._planning_problems,
                 tasks=self._tasks,
-                replaced=self._replaced_tasks,
+                replaced_tasks=self._replaced_tasks,
                 scaling=self._scaling_by_service,
-                unheard=observations.unheard(),
-                traffic=self._streams.traffic(),
+                silent_nodes=observations.silent_nodes(),
+                traffic=self._streams.traffic_rates(),
             )
         )
 
-    def note_scaling(self, scaling: Mapping[ServiceKey, ServiceScaling]) -> None:
+    def publish_scaling_state(self, scaling: Mapping[ServiceKey, ServiceScaling]) -> None:
         """Publish the autoscaling state of services."""
         self._scaling_by_service = scaling
-        self.refresh()
+        self.publish_state()
 
-    def conditions(self) -> dict[NodeCondition, int]:
+    def count_nodes_by_condition(self) -> dict[NodeCondition, int]:
         """Return the number of nodes in each condition; empty unless this scheduler leads."""
         if self._leader_state is None:
             return {}
         return Counter(node.condition for node in self._leader_state.observed.nodes.values())
 
-    def memory(self) -> LeaderState | None:
+    def leader_state(self) -> LeaderState | None:
         """Return the leader's in-memory state; None if this scheduler does not lead."""
         streams, memory = self._streams, self._leader_state
-        if streams and memory and streams.observations.unheard() != memory.unheard:
-            self.refresh()  # clients balance load by this, and cannot wait for the next round
+        if streams and memory and streams.observations.silent_nodes() != memory.silent_nodes:
+            self.publish_state()  # clients balance load by this, and cannot wait for the next round
         return self._leader_state
 
-    async def wait_memory(self, after: LeaderState | None) -> LeaderState | None:
-        """Return `memory()` once it is another object than `after`; None: it no longer leads."""
+    async def wait_for_state_change(self, after: LeaderState | None) -> LeaderState | None:
+        """Return `leader_state()` once it is another object than `after`; None: it no longer leads."""
         while self._leader_state is after:
             await self._state_changed.wait()
         return self._leader_state

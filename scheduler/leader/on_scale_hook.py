@@ -18,7 +18,7 @@ from dray.scheduler.commands import run_and_get_error
 from dray.scheduler.leader.event_commit import commit_with_events
 from dray.scheduler.planning.rebalance.node_autoscaling import NodeRecommendation, NodeRecommender
 from dray.scheduler.store.interface import Compare, Store
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 
 __all__ = ["OnScaleHook"]
 
@@ -35,7 +35,7 @@ class OnScaleHook:
         fence: Compare,
         *,
         store: Store,
-        mirror: Mirror,
+        mirror: StoreCache,
         memory: Callable[[], LeaderState | None],
         clock: Clock,
         log: Logger,
@@ -74,7 +74,7 @@ class OnScaleHook:
         if memory is None:
             return
         pending = memory.pending_reasons
-        recommendation = self._recommender.next(
+        recommendation = self._recommender.next_recommendation(
             self._mirror.snapshot, memory.observed, pending, now_s
         )
         if recommendation is not None:

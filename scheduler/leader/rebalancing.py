@@ -14,22 +14,28 @@ from dray.names import IdFactory
 from dray.scheduler.api.core.interfaces import LeaderState
 from dray.scheduler.leader.event_commit import commit_with_events
 from dray.scheduler.planning.placement import PlacementRules
-from dray.scheduler.planning.rebalance import RebalancingStep, advance_rebalancing, is_due
+from dray.scheduler.planning.rebalance import (
+    RebalancingStep,
+    advance_rebalancing,
+    is_rebalancing_due,
+)
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
-from dray.scheduler.planning.round.node_columns import NodeColumns
+from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import MOVES
+from dray.scheduler.store.core.keys import REBALANCING_STATUS_KEY
 from dray.scheduler.store.interface import Compare, Put, Store
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 
-__all__ = ["Rebalancing"]
+__all__ = ["RebalancingLoop"]
 
 STEP_INTERVAL_S: Final = 1.0
 STARTUP_DELAY_S: Final = 5.0  # by then a new leader has node reports, and has resumed stored moves
-PAUSE_FACTOR: Final = 5  # in a large cluster, pause this many times as long as a step takes
+PAUSE_TO_STEP_TIME_RATIO: Final = (
+    5  # in a large cluster, pause this many times as long as a step takes
+)
 
 
-class Rebalancing:
+class RebalancingLoop:
     """The rebalancing loop of one leader term."""
 
     def __init__(
@@ -37,7 +43,7 @@ class Rebalancing:
         fence: Compare,
         *,
         store: Store,
-        mirror: Mirror,
+        mirror: StoreCache,
         memory: Callable[[], LeaderState | None],
         ids: IdFactory,
         clock: Clock,
@@ -66,7 +72,7 @@ class Rebalancing:
         self._clock = clock
         self._log = log
         self._executor = executor
-        self._node_columns = NodeColumns(rules)
+        self._node_columns = ClusterViewBuilder(rules)
 
     async def run(self) -> None:
         """Take one step after another until cancelled."""
@@ -78,7 +84,9 @@ class Rebalancing:
                 await self._plan_and_store_moves()
             except DrayError as error:
                 self._log.warning("rebalancing step failed", error=str(error))
-            pause_s = max(STEP_INTERVAL_S, PAUSE_FACTOR * (self._clock.monotonic_s() - start_s))
+            pause_s = max(
+                STEP_INTERVAL_S, PAUSE_TO_STEP_TIME_RATIO * (self._clock.monotonic_s() - start_s)
+            )
 
     async def _plan_and_store_moves(self) -> None:
         """Plan the next moves and store them. After a write conflict, the next step plans again."""
@@ -90,7 +98,9 @@ class Rebalancing:
         if memory is None or memory.tasks is None:
             return  # nothing was planned yet in this term
         observed, tasks = memory.observed, memory.tasks
-        if not is_due(PlanningContext(snapshot, observed, now_unix_s, self._id_factory, {})):
+        if not is_rebalancing_due(
+            PlanningContext(snapshot, observed, now_unix_s, self._id_factory, {})
+        ):
             return
 
         def decide() -> RebalancingStep:
@@ -104,7 +114,7 @@ class Rebalancing:
         loop = asyncio.get_running_loop()
         result = await loop.run_in_executor(self._executor, decide)
         if result.record != snapshot.moves:
-            put = Put(MOVES, encode(result.record))
+            put = Put(REBALANCING_STATUS_KEY, encode(result.record))
             await commit_with_events(
                 self._store, snapshot, self._leader_fence, now_unix_s, (put,), result.events
             )

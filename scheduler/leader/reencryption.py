@@ -10,16 +10,16 @@ from dray.errors import DrayError
 from dray.scheduler.access.certificates import reencrypt_cas
 from dray.scheduler.access.core.secrets_keys import (
     activate_newest_key,
-    first_record,
+    initial_sealing_record,
     values_with_old_key,
 )
 from dray.scheduler.api.core.sealing import Sealer
 from dray.scheduler.store.core.codec import decode_as, encode
-from dray.scheduler.store.core.keys import AUTHORITY, SEALING, Kind, prefix_of
+from dray.scheduler.store.core.keys import CA_KEY, SECRET_KEY_ROTATION_KEY, KeyKind, prefix_of
 from dray.scheduler.store.core.records import AuthorityRecord, ContentRecord, IngressKey
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Put, Store, Txn
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 
 __all__ = ["reencrypt_secrets"]
 
@@ -28,7 +28,7 @@ _BATCH_SIZE: Final = 50  # values of up to 500 kB
 
 
 async def reencrypt_secrets(
-    store: Store, mirror: Mirror, sealer: Sealer, fence: Compare, clock: Clock, log: Logger
+    store: Store, mirror: StoreCache, sealer: Sealer, fence: Compare, clock: Clock, log: Logger
 ) -> None:
     """Activate a new key once all schedulers have it, then re-encrypt with it, until cancelled.
 
@@ -54,14 +54,14 @@ async def _activate_key_or_reencrypt_batch(
     """Activate the new key or re-encrypt one batch; the next step retries write conflicts."""
     record = activate_newest_key(snapshot)
     if record is not None:
-        revision = snapshot.mod_revisions[SEALING]
-        compare = Compare(SEALING, CompareField.MOD_REVISION, revision)
-        txn = Txn((fence, compare), (Put(SEALING, encode(record)),))
+        revision = snapshot.mod_revisions[SECRET_KEY_ROTATION_KEY]
+        compare = Compare(SECRET_KEY_ROTATION_KEY, CompareField.MOD_REVISION, revision)
+        txn = Txn((fence, compare), (Put(SECRET_KEY_ROTATION_KEY, encode(record)),))
         if isinstance(await store.commit(txn), Committed):
             log.info("a new key encrypts the secrets", number=record.sealing)
         return
-    record = snapshot.sealing or first_record(sealer)
-    if record.sealing != sealer.number:
+    record = snapshot.sealing or initial_sealing_record(sealer)
+    if record.sealing != sealer.active_key_number:
         return  # this scheduler has not loaded the active key yet
     names = values_with_old_key(snapshot, record)
     count = 0
@@ -76,11 +76,13 @@ async def _reencrypt_value(store: Store, name: str, sealer: Sealer, fence: Compa
     item = (await store.get(name)).item
     if item is None:
         return False
-    if name == AUTHORITY:
+    if name == CA_KEY:
         value = encode(reencrypt_cas(decode_as(item, AuthorityRecord), sealer))
-    elif name.startswith(prefix_of(Kind.INGRESS_KEY)):
-        value = encode(sealer.seal_key(sealer.open_key(decode_as(item, IngressKey))))
+    elif name.startswith(prefix_of(KeyKind.INGRESS_KEY)):
+        value = encode(
+            sealer.seal_ingress_key(sealer.unseal_ingress_key(decode_as(item, IngressKey)))
+        )
     else:
-        value = encode(sealer.seal(sealer.open(decode_as(item, ContentRecord))))
+        value = encode(sealer.seal(sealer.unseal(decode_as(item, ContentRecord))))
     compare = Compare(name, CompareField.MOD_REVISION, item.mod_revision)
     return isinstance(await store.commit(Txn((fence, compare), (Put(name, value),))), Committed)

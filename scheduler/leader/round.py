@@ -17,8 +17,8 @@ from dataclasses import dataclass, field, replace
 from typing import Final, cast
 
 from dray.clock import Clock
-from dray.daemon.log import CanonicalLine, Logger, canonical_line
-from dray.daemon.tasks import first_of
+from dray.daemon.log import Logger, SummaryLogLine, log_summary_line
+from dray.daemon.tasks import wait_for_first
 from dray.errors import AmbiguousWrite, DrayError
 from dray.model import Assignment, SlotKey, StoreRevision
 from dray.names import IdFactory
@@ -38,83 +38,84 @@ from dray.scheduler.planning.reconcile import (
     CreateTask,
     ForgetTask,
     MoveTask,
-    Observed,
-    Scope,
+    ObservedState,
+    PlanScope,
     StopTask,
+    StoreVerdict,
     TaskIndex,
-    VerdictPut,
     VolumeRemoval,
-    subject_of,
+    service_display_name,
 )
 from dray.scheduler.planning.reconcile.project_removal import VOLUME_REMOVAL_RETRY_S
 from dray.scheduler.planning.round.dirty_projects import DirtyProjects
 from dray.scheduler.planning.round.events import (
-    condition_events,
-    failure_event,
-    leader_event,
+    leader_elected_event,
+    node_condition_events,
     pending_reasons_and_events,
-    round_events,
+    planning_failure_event,
+    task_action_events,
 )
 from dray.scheduler.planning.round.failing_projects import FailingProjects
 from dray.scheduler.planning.round.failure_events import TaskFailureEvents, verdict_events
 from dray.scheduler.planning.round.fault_isolation import plan_with_fault_isolation
-from dray.scheduler.planning.round.node_columns import NodeColumns
+from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.planning.round.plan import RoundPlan, plan_round
 from dray.scheduler.planning.round.replaced_tasks import ReplacedTasks
 from dray.scheduler.planning.round.run_events import run_events
-from dray.scheduler.planning.round.steps import Step
+from dray.scheduler.planning.round.steps import AssignmentStep
 from dray.scheduler.planning.round.transactions import (
-    KEYS_MAX,
-    Batch,
+    BATCH_KEYS_MAX,
+    WriteBatch,
     fences_of,
     merge_batches,
     operation_batches,
     step_batches,
     verdict_batches,
 )
-from dray.scheduler.store.core.keys import LEADER, assignment_key
+from dray.scheduler.store.core.keys import LEADER_KEY, assignment_key
 from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.interface import Committed, Conflict, Put, Store, Txn
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 from dray.views import RoundStatus
 
 __all__ = ["DEBOUNCE_S", "FULL_ROUND_INTERVAL_S", "SchedulingLoop"]
 
 DEBOUNCE_S: Final = 0.02  # after a round; changes within this time are planned together
 FULL_ROUND_INTERVAL_S: Final = 60.0  # how often all projects are planned, changed or not
-FULL_ROUND_PAUSE_FACTOR: Final = (
+FULL_ROUND_PAUSE_TO_DURATION_RATIO: Final = (
     20  # in a large cluster, pause this many times as long as a full round takes
 )
-CONFLICTS_MAX: Final = 5  # of one round; the next one starts from the same state
-CATCH_UP_TIMEOUT_S: Final = 2.0  # for the mirror to reach the revision of a conflict
+CONFLICT_RETRIES_MAX: Final = 5  # of one round; the next one starts from the same state
+MIRROR_CATCH_UP_TIMEOUT_S: Final = 2.0  # for the mirror to reach the revision of a conflict
 # After failed rounds: longer than a round takes, but a short delay for a pending slot.
 FAILURE_BACKOFF: Final = Backoff(first_s=0.5, max_s=2.0)
 
 
-class _End(enum.Enum):
+class _CommitResult(enum.Enum):
     """How a commit ended."""
 
     DONE = 1
     CONFLICT = 2
-    DEPOSED = 3
+    LEADERSHIP_LOST = 3
 
 
 @dataclass(slots=True)
-class _Outcome:
+class _CommittedChanges:
     """The result of committing a plan.
 
     Attributes:
-        revisions: Mod revisions of keys: those written in this round, then the snapshot's.
-        revision: The store's revision after it.
-        steps: The steps that were carried out in this round.
-        pins: Volumes that were pinned.
+        mod_revisions_by_key: Mod revisions of keys: those written in this round, then the
+            snapshot's.
+        store_revision: The store's revision after it.
+        committed_steps: The steps that were carried out in this round.
+        new_volume_pins: Volumes that were pinned.
     """
 
-    revisions: ChainMap[str, StoreRevision]
-    revision: StoreRevision
-    steps: list[Step]
-    pins: dict[VolumeKey, VolumePin] = field(default_factory=dict)
+    mod_revisions_by_key: ChainMap[str, StoreRevision]
+    store_revision: StoreRevision
+    committed_steps: list[AssignmentStep]
+    new_volume_pins: dict[VolumeKey, VolumePin] = field(default_factory=dict)
 
 
 class SchedulingLoop:
@@ -125,7 +126,7 @@ class SchedulingLoop:
         term: LeaderTerm,
         *,
         store: Store,
-        mirror: Mirror,
+        mirror: StoreCache,
         streams: NodeStreams,
         executor: ThreadPoolExecutor,
         ids: IdFactory,
@@ -135,7 +136,7 @@ class SchedulingLoop:
         clock: Clock,
         log: Logger,
         rules: PlacementRules | None = None,
-        keys_max: int = KEYS_MAX,
+        keys_max: int = BATCH_KEYS_MAX,
     ) -> None:
         """Store the dependencies; `run` runs the rounds.
 
@@ -165,16 +166,16 @@ class SchedulingLoop:
         self._clock = clock
         self._log = log
         self._txn_keys_max = keys_max
-        self._node_columns = NodeColumns(rules)
+        self._node_columns = ClusterViewBuilder(rules)
         self._dirty_projects = DirtyProjects()
         self._failing_projects = FailingProjects()
         self._task_failure_events = TaskFailureEvents()
-        self.replaced = ReplacedTasks()
+        self.replaced_tasks = ReplacedTasks()
         self._planning_problems: tuple[str, ...] = ()
         self._next_full_round_at_s = 0.0  # infinite while a full round is in progress
         self._full_round_duration_s = 0.0
-        self._round_scope = Scope({}, frozenset())
-        self._step_batches: list[Batch] = []
+        self._round_scope = PlanScope({}, frozenset())
+        self._step_batches: list[WriteBatch] = []
         self._reported_step_count = 0  # steps of this round whose events are drafted
         self._dispatcher = Dispatcher(streams, clock)
         self._last_seen_revision = StoreRevision(-1)
@@ -188,25 +189,25 @@ class SchedulingLoop:
         self._volume_removal_sent_at_s: dict[VolumeRemoval, float] = {}
         self._wake_at_unix_s: float | None = None
         epoch = f"{term.epoch.generation}/{term.epoch.create_revision}"
-        self._unstored_events: list[EventDraft] = [leader_event(leader_name, epoch)]
+        self._unstored_events: list[EventDraft] = [leader_elected_event(leader_name, epoch)]
 
     @property
-    def pending(self) -> Mapping[SlotKey, str]:
+    def pending_reasons(self) -> Mapping[SlotKey, str]:
         """Why each unplaced slot got no node, in one sentence. Replaced, never mutated."""
         return self._pending_reasons
 
     @property
-    def notes(self) -> Mapping[str, str]:
+    def notes_by_subject(self) -> Mapping[str, str]:
         """What the last plan skipped or postponed, by subject ("shop/web"). Never mutated."""
         return self._notes_by_subject
 
     @property
-    def problems(self) -> tuple[str, ...]:
+    def planning_problems(self) -> tuple[str, ...]:
         """The projects and nodes that are skipped, with one sentence of reason each."""
         return self._planning_problems
 
     @property
-    def planned(self) -> StoreRevision | None:
+    def planned_revision(self) -> StoreRevision | None:
         """The store revision from which the last completed round was planned; None: none yet."""
         return self._planned_revision
 
@@ -222,7 +223,7 @@ class SchedulingLoop:
         while True:
             written = self._committed_revision
             try:
-                if await self._run_round(reason) is _End.DEPOSED:
+                if await self._run_round(reason) is _CommitResult.LEADERSHIP_LOST:
                     self._log.warning("commit was fenced off", reason="another scheduler leads")
                     await asyncio.Event().wait()  # until the election ends the term
             except DrayError as error:
@@ -239,50 +240,56 @@ class SchedulingLoop:
 
     async def _wait_for_trigger(self) -> str:
         """Wait for a reason for the next round, and return it."""
-        if self._dirty_projects.has_more:
+        if self._dirty_projects.has_queued_projects:
             return "more"
         pause_s = FULL_ROUND_INTERVAL_S
         if self._wake_at_unix_s is not None:
             pause_s = min(pause_s, max(0.0, self._wake_at_unix_s - self._clock.unix_s()))
-        done = await first_of(
+        done = await wait_for_first(
             self._streams.wait_changed(),
             self._mirror.wait_changed(self._last_seen_revision),
             self._clock.sleep(pause_s),
         )
         return "+".join(("reports", "store", "time")[index] for index in done)
 
-    async def _run_round(self, reason: str) -> _End:
+    async def _run_round(self, reason: str) -> _CommitResult:
         """Plan and commit, again after a conflict; log one line."""
         start_s = self._clock.monotonic_s()
         conflicts = 0
-        done: list[Step] = []
+        done: list[AssignmentStep] = []
         self._reported_step_count = 0
         self._on_round_status(None)
-        with canonical_line(self._log, "round", self._clock, reason=reason) as line:
+        with log_summary_line(self._log, "round", self._clock, reason=reason) as line:
             while True:
                 await self._mirror.wait_revision(self._committed_revision)
                 snapshot = self._mirror.snapshot
                 self._last_seen_revision = snapshot.revision
-                await self._dispatcher.catch_up(snapshot)
+                await self._dispatcher.push_missed_assignments(snapshot)
                 planned = await self._plan_round(snapshot)
                 revisions = ChainMap({}, cast("dict[str, StoreRevision]", snapshot.mod_revisions))
-                outcome = _Outcome(revisions, snapshot.revision, done)
+                outcome = _CommittedChanges(revisions, snapshot.revision, done)
                 end = await self._commit_plan(planned, outcome)
-                if end is not _End.CONFLICT or conflicts == CONFLICTS_MAX:
+                if end is not _CommitResult.CONFLICT or conflicts == CONFLICT_RETRIES_MAX:
                     break
                 conflicts += 1
-                await self._wait_for_mirror(outcome.revision)
+                await self._wait_for_mirror(outcome.store_revision)
             status = _round_status(planned, outcome, self._clock, start_s, conflicts, reason)
             _add_log_fields(line, planned, status, outcome)
-        if end is _End.DONE:
+        if end is _CommitResult.DONE:
             self._notes_by_subject = self._merge_notes(planned)
             self._planned_revision = planned.snapshot.revision
-            self._tasks = self._dirty_projects.tasks()
-            timed = planned.plan.timed
-            self._dirty_projects.done(self._round_scope, planned.waiting, planned.left, timed=timed)
-            if self._next_full_round_at_s == math.inf and not self._dirty_projects.is_sweeping:
+            self._tasks = self._dirty_projects.copy_task_index()
+            timed = planned.plan.projects_with_wakeup
+            self._dirty_projects.record_committed_round(
+                self._round_scope, planned.pending_slots, planned.deferred_projects, timed=timed
+            )
+            if (
+                self._next_full_round_at_s == math.inf
+                and not self._dirty_projects.is_full_pass_in_progress
+            ):
                 pause_s = max(
-                    FULL_ROUND_INTERVAL_S, FULL_ROUND_PAUSE_FACTOR * self._full_round_duration_s
+                    FULL_ROUND_INTERVAL_S,
+                    FULL_ROUND_PAUSE_TO_DURATION_RATIO * self._full_round_duration_s,
                 )
                 self._next_full_round_at_s = self._clock.monotonic_s() + pause_s
         self._metrics.observe_round(status)
@@ -292,14 +299,14 @@ class SchedulingLoop:
     async def _plan_round(self, snapshot: Snapshot) -> RoundPlan:
         """Return the plan, made in the worker thread."""
         if self._tasks is not None:
-            self._streams.observations.traffic.learn(self._tasks.task)
+            self._streams.observations.traffic.resolve_revisions(self._tasks.find_task)
         now_unix_s = self._streams.read_clock()
         observed = self._streams.observations.observed()
         is_full = self._clock.monotonic_s() >= self._next_full_round_at_s
         wake_at_unix_s = self._wake_at_unix_s
         is_time = wake_at_unix_s is not None and now_unix_s >= wake_at_unix_s
 
-        def plan_part(stored: Snapshot, scope: Scope) -> tuple[RoundPlan, list[Batch]]:
+        def plan_part(stored: Snapshot, scope: PlanScope) -> tuple[RoundPlan, list[WriteBatch]]:
             planned = plan_round(
                 stored,
                 observed,
@@ -316,24 +323,26 @@ class SchedulingLoop:
 
         start_s = self._clock.monotonic_s()
 
-        def plan() -> tuple[Scope, Scope, list[str], RoundPlan, list[Batch]]:
-            due = self._dirty_projects.scope(snapshot, observed, is_full=is_full, is_time=is_time)
-            included = self._failing_projects.without(due, snapshot, start_s)
-            suspects = self._failing_projects.suspects
+        def plan() -> tuple[PlanScope, PlanScope, list[str], RoundPlan, list[WriteBatch]]:
+            due = self._dirty_projects.next_round_scope(
+                snapshot, observed, is_full=is_full, is_time=is_time
+            )
+            included = self._failing_projects.exclude_from_scope(due, snapshot, start_s)
+            suspects = self._failing_projects.project_names
             parts = plan_with_fault_isolation(plan_part, snapshot, included, suspects)
             return (due, included, list(self._node_problems(snapshot, observed)), *parts)
 
         loop = asyncio.get_running_loop()
         result = await loop.run_in_executor(self._executor, plan)
         self._round_scope, included, nodes, planned, self._step_batches = result
-        for failure in self._failing_projects.note(
+        for failure in self._failing_projects.record_failures(
             included, planned.plan.failures, snapshot, start_s
         ):
             self._log.error(
                 "project cannot be planned", project=failure.project, exc_info=failure.error
             )
-            self._unstored_events.append(failure_event(failure))
-        self._planning_problems = (*self._failing_projects.problems, *nodes)
+            self._unstored_events.append(planning_failure_event(failure))
+        self._planning_problems = (*self._failing_projects.problem_messages, *nodes)
         wake_times = [planned.plan.wake_at_unix_s, None if is_time else wake_at_unix_s]
         self._wake_at_unix_s = min(
             (wake_time for wake_time in wake_times if wake_time is not None), default=None
@@ -343,38 +352,41 @@ class SchedulingLoop:
         self._full_round_duration_s += self._clock.monotonic_s() - start_s
         return planned
 
-    def _node_problems(self, snapshot: Snapshot, observed: Observed) -> Iterator[str]:
+    def _node_problems(self, snapshot: Snapshot, observed: ObservedState) -> Iterator[str]:
         """Yield a message per node that gets no new tasks because of a bad report or record."""
         for node_id, record in snapshot.nodes.items():
-            node, error = observed.nodes.get(node_id), self._node_columns.problems.get(node_id)
-            if node is not None and node.unread:
-                reason = f"one of its reports cannot be read ({node.unread})"
+            node, error = (
+                observed.nodes.get(node_id),
+                self._node_columns.errors_by_node.get(node_id),
+            )
+            if node is not None and node.unreadable_report_error:
+                reason = f"one of its reports cannot be read ({node.unreadable_report_error})"
             elif error is not None:
                 reason = f"its reported data is invalid ({error!r:.200})"
-            elif node is not None and node.refused:
-                reason = f"it refused its assignment ({node.refused:.200})"
+            elif node is not None and node.assignment_rejection:
+                reason = f"it refused its assignment ({node.assignment_rejection:.200})"
             else:
                 continue
             yield f"node {record.name} gets no new tasks, and keeps what it runs: {reason}"
 
-    async def _commit_plan(self, planned: RoundPlan, outcome: _Outcome) -> _End:
+    async def _commit_plan(self, planned: RoundPlan, outcome: _CommittedChanges) -> _CommitResult:
         """Write verdicts, then steps, then events; send nodes what is written at once."""
         snapshot = planned.snapshot
         verdicts = verdict_batches(snapshot, planned.plan.verdicts)
         for batch in merge_batches(verdicts, self._step_batches):
-            if (end := await self._commit_batch(planned, batch, outcome)) is not _End.DONE:
+            if (end := await self._commit_batch(planned, batch, outcome)) is not _CommitResult.DONE:
                 return end
-        if (end := await self._remove_volumes(planned)) is not _End.DONE:
+        if (end := await self._remove_volumes(planned)) is not _CommitResult.DONE:
             return end
         return await self._store_events(planned, outcome)
 
-    async def _remove_volumes(self, planned: RoundPlan) -> _End:
+    async def _remove_volumes(self, planned: RoundPlan) -> _CommitResult:
         """Tell nodes to remove the volumes of removed projects, if this is still the leader.
 
         Deleted data does not come back, so the fence is checked although nothing is written.
         """
         now_s = self._clock.monotonic_s()
-        removals = planned.plan.removals
+        removals = planned.plan.volume_removals
         known = self._volume_removal_sent_at_s
         due = [
             removal
@@ -393,42 +405,52 @@ class SchedulingLoop:
             removal: known.get(removal, now_s) for removal in removals
         }
         self._volume_removal_sent_at_s |= dict.fromkeys(due, now_s)
-        return _End.DONE
+        return _CommitResult.DONE
 
-    async def _commit_batch(self, planned: RoundPlan, batch: Batch, outcome: _Outcome) -> _End:
+    async def _commit_batch(
+        self, planned: RoundPlan, batch: WriteBatch, outcome: _CommittedChanges
+    ) -> _CommitResult:
         """Commit one batch, note its result, and send its assignments."""
         fences = fences_of(planned.snapshot, self._term.fence)
         values = {put.key: put.value for put in batch.operations if isinstance(put, Put)}
         for assignment in batch.assignments:
             key = assignment_key(assignment.node_id)
-            self._mirror.expect(key, values[key], assignment)
-        response = await self._commit_txn(batch.txn(fences, outcome.revisions))
-        outcome.revision = response.revision
+            self._mirror.expect_assignment_write(key, values[key], assignment)
+        response = await self._commit_txn(batch.build_txn(fences, outcome.mod_revisions_by_key))
+        outcome.store_revision = response.revision
         if isinstance(response, Conflict):
             return self._classify_conflict(response)
         for operation in batch.operations:
-            outcome.revisions[operation.key] = StoreRevision(0)  # gone, unless it was put
-        outcome.revisions.update(dict.fromkeys(batch.keys, response.revision))
-        outcome.steps += batch.steps
+            outcome.mod_revisions_by_key[operation.key] = StoreRevision(
+                0
+            )  # gone, unless it was put
+        outcome.mod_revisions_by_key.update(dict.fromkeys(batch.put_keys, response.revision))
+        outcome.committed_steps += batch.steps
         self._metrics.observe_tasks(**_action_counts(batch.steps))
-        self.replaced.note(planned.snapshot, planned.observed, batch.steps, self._clock.unix_s())
+        self.replaced_tasks.record_steps(
+            planned.snapshot, planned.observed, batch.steps, self._clock.unix_s()
+        )
         for step in batch.steps:
-            outcome.pins.update({VolumeKey(p.project, p.volume): p for _, p in step.pins})
+            outcome.new_volume_pins.update(
+                {VolumeKey(p.project, p.volume): p for _, p in step.volume_pins}
+            )
         written = [replace(stored, mod_revision=response.revision) for stored in batch.assignments]
         await self._push_assignments(planned, written, outcome)
-        return _End.DONE
+        return _CommitResult.DONE
 
     async def _push_assignments(
-        self, planned: RoundPlan, written: list[Assignment], outcome: _Outcome
+        self, planned: RoundPlan, written: list[Assignment], outcome: _CommittedChanges
     ) -> None:
         if written:
             rollouts = {
                 change.verdict.service: change.verdict
                 for change in planned.plan.verdicts
-                if isinstance(change, VerdictPut) and isinstance(change.verdict, RolloutVerdict)
+                if isinstance(change, StoreVerdict) and isinstance(change.verdict, RolloutVerdict)
             }
             snapshot = planned.snapshot
-            await self._dispatcher.committed(snapshot, written, outcome.pins, rollouts)
+            await self._dispatcher.push_committed_assignments(
+                snapshot, written, outcome.new_volume_pins, rollouts
+            )
 
     async def _commit_txn(self, txn: Txn) -> Committed | Conflict:
         """Commit; if the response is lost, wait until the mirror shows the result, then raise."""
@@ -436,7 +458,7 @@ class SchedulingLoop:
         try:
             response = await self._store.commit(txn)
         except AmbiguousWrite:
-            reading = await self._store.get(LEADER)
+            reading = await self._store.get(LEADER_KEY)
             await self._wait_for_mirror(reading.revision)
             raise
         self._metrics.observe_commit(self._clock.monotonic_s() - start_s)
@@ -444,26 +466,26 @@ class SchedulingLoop:
             # An empty transaction returns the store's newest revision, which no mirror may ever
             # see.
             self._committed_revision = response.revision
-        self._mirror.check_revision(response.revision, before)
+        self._mirror.check_for_restore(response.revision, before)
         return response
 
-    def _classify_conflict(self, conflict: Conflict) -> _End:
+    def _classify_conflict(self, conflict: Conflict) -> _CommitResult:
         """Return whether a conflict means that this scheduler no longer leads."""
         fence = self._term.fence
-        for item in conflict.current:
+        for item in conflict.current_items:
             if item.key == fence.key and item.create_revision == fence.revision:
-                return _End.CONFLICT
-        return _End.DEPOSED
+                return _CommitResult.CONFLICT
+        return _CommitResult.LEADERSHIP_LOST
 
     async def _wait_for_mirror(self, revision: StoreRevision) -> None:
-        """Wait at most `CATCH_UP_TIMEOUT_S` until the mirror reaches a revision."""
+        """Wait at most `MIRROR_CATCH_UP_TIMEOUT_S` until the mirror reaches a revision."""
         try:
-            async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
+            async with asyncio.timeout(MIRROR_CATCH_UP_TIMEOUT_S):
                 await self._mirror.wait_revision(revision)
         except TimeoutError:
             self._log.warning("mirror is behind", revision=revision)
 
-    async def _store_events(self, planned: RoundPlan, outcome: _Outcome) -> _End:
+    async def _store_events(self, planned: RoundPlan, outcome: _CommittedChanges) -> _CommitResult:
         """Store the events of what was requested, reported and done since the last round."""
         snapshot = planned.snapshot
         drafts = [*self._unstored_events]
@@ -471,12 +493,14 @@ class SchedulingLoop:
             drafts += desired_state_events(self._previous_snapshot, snapshot)
             drafts += verdict_events(self._previous_snapshot, snapshot)
             drafts += run_events(self._previous_snapshot, snapshot)
-        drafts += condition_events(snapshot, self._streams.take_changes())
+        drafts += node_condition_events(snapshot, self._streams.take_condition_changes())
         now_s, attempts = self._clock.monotonic_s(), planned.observed.attempts
-        drafts += self._task_failure_events.events(attempts, self._dirty_projects.slot_of, now_s)
-        fresh_steps = outcome.steps[self._reported_step_count :]
-        self._reported_step_count = len(outcome.steps)
-        drafts += round_events(planned, fresh_steps[:EVENT_DRAFTS_MAX])
+        drafts += self._task_failure_events.collect_new_events(
+            attempts, self._dirty_projects.slot_of, now_s
+        )
+        fresh_steps = outcome.committed_steps[self._reported_step_count :]
+        self._reported_step_count = len(outcome.committed_steps)
+        drafts += task_action_events(planned, fresh_steps[:EVENT_DRAFTS_MAX])
         pending, fresh = pending_reasons_and_events(planned, self._pending_reasons)
         if _have_all_nodes_connected(planned):
             drafts += fresh
@@ -490,10 +514,10 @@ class SchedulingLoop:
             events_max=snapshot.cluster.limits.events_max,
         )
         for batch in operation_batches(puts):
-            if (end := await self._commit_batch(planned, batch, outcome)) is not _End.DONE:
+            if (end := await self._commit_batch(planned, batch, outcome)) is not _CommitResult.DONE:
                 return end
         self._unstored_events = []
-        return _End.DONE
+        return _CommitResult.DONE
 
     def _pending_reasons_outside_scope(self, snapshot: Snapshot) -> dict[SlotKey, str]:
         """Return the pending slots that this round did not plan, of services that still exist."""
@@ -510,12 +534,12 @@ class SchedulingLoop:
         planned_services = self._round_scope.services
         assert planned_services is not None, "a round has a scope"
         others = planned.snapshot.services.keys() - planned_services
-        kept = {subject_of(key) for key in others} & self._notes_by_subject.keys()
+        kept = {service_display_name(key) for key in others} & self._notes_by_subject.keys()
         notes = {subject: self._notes_by_subject[subject] for subject in kept}
         for note in planned.plan.notes:
             before = notes.get(note.subject)
             notes[note.subject] = f"{before}; {note.message}" if before else note.message
-        return notes | self._failing_projects.notes()
+        return notes | self._failing_projects.notes_by_service()
 
 
 def _have_all_nodes_connected(planned: RoundPlan) -> bool:
@@ -526,7 +550,7 @@ def _have_all_nodes_connected(planned: RoundPlan) -> bool:
 
 def _round_status(
     planned: RoundPlan,
-    outcome: _Outcome,
+    outcome: _CommittedChanges,
     clock: Clock,
     start_s: float,
     conflicts: int,
@@ -535,30 +559,30 @@ def _round_status(
     return RoundStatus(
         clock.unix_s(),
         clock.monotonic_s() - start_s,
-        **_action_counts(outcome.steps),
-        unplaced=planned.unplaced,
+        **_action_counts(outcome.committed_steps),
+        unplaced=planned.unplaced_count,
         conflicts=conflicts,
         reason=reason,
     )
 
 
-def _action_counts(steps: Sequence[Step]) -> dict[str, int]:
+def _action_counts(steps: Sequence[AssignmentStep]) -> dict[str, int]:
     """Return the numbers of tasks created, stopped and moved."""
     done = Counter(type(step.action) for step in steps)
     return {"created": done[CreateTask], "stopped": done[StopTask], "moved": done[MoveTask]}
 
 
 def _add_log_fields(
-    line: CanonicalLine, planned: RoundPlan, status: RoundStatus, outcome: _Outcome
+    line: SummaryLogLine, planned: RoundPlan, status: RoundStatus, outcome: _CommittedChanges
 ) -> None:
     """Add what was committed, and the size of the plan, to the log line."""
     line.add(
-        **planned.plan.fields(),
+        **planned.plan.log_fields(),
         created=status.created,
         stopped=status.stopped,
         moved=status.moved,
-        forgotten=sum(isinstance(step.action, ForgetTask) for step in outcome.steps),
+        forgotten=sum(isinstance(step.action, ForgetTask) for step in outcome.committed_steps),
         unplaced=status.unplaced,
         conflicts=status.conflicts,
-        revision=outcome.revision,
+        revision=outcome.store_revision,
     )

@@ -20,21 +20,21 @@ from dray.scheduler.api.core.interfaces import LeaderState, RelayBroker
 from dray.scheduler.leader.election.driver import LeaderTerm
 from dray.scheduler.leader.external_metrics import ExternalMetrics
 from dray.scheduler.planning.reconcile import AssignedTask
-from dray.scheduler.planning.reconcile.damage import damage_of
+from dray.scheduler.planning.reconcile.damage import find_corrupt_records
 from dray.scheduler.planning.round.transactions import fences_of, operation_batches
 from dray.scheduler.planning.scaling import (
     ScalingState,
     decide_replicas,
     describe_recommendation,
+    first_serving_task,
     recommend_replicas,
-    serving_task,
 )
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import scaling_key
 from dray.scheduler.store.core.records import ScalingVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Committed, Delete, Operation, Put, Store
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 from dray.views import ScalingWish, ServiceScaling
 
 __all__ = ["POLL_INTERVAL_S", "ScalingLoop"]
@@ -51,7 +51,7 @@ class ScalingLoop:
         term: LeaderTerm,
         *,
         store: Store,
-        mirror: Mirror,
+        mirror: StoreCache,
         memory: Callable[[], LeaderState | None],
         relays: RelayBroker,
         prometheus_hosts: Sequence[str] = (),
@@ -109,14 +109,16 @@ class ScalingLoop:
             autoscale, replicas = record.spec.dray.autoscale, record.spec.mode.replicas
             assert autoscale is not None, key
             tasks, observed = memory.tasks.get(key, {}), memory.observed
-            serving = serving_task(tasks, observed)
+            serving = first_serving_task(tasks, observed)
             find_serving_task = partial(_serving_task_of, snapshot, memory, key.project)
-            answers = self._external_metrics.answers(
+            answers = self._external_metrics.poll_metric_values(
                 key, autoscale, serving, find_serving_task, group
             )
             traffic = memory.traffic
             per_s = (
-                traffic.of_service(key) if traffic.passed_s and autoscale.requests_target else None
+                traffic.service_request_rate(key)
+                if traffic.window_s and autoscale.requests_target
+                else None
             )
             recommendations = recommend_replicas(
                 record, tasks, observed, memory.usage, answers, per_s, self._clock.unix_s()
@@ -133,7 +135,7 @@ class ScalingLoop:
                 autoscale.replicas_min,
                 autoscale.replicas_max,
                 state.replicas,
-                state.held,
+                state.highest_recent_recommendation,
                 recommendations,
             )
             if state.replicas != replicas:
@@ -141,7 +143,7 @@ class ScalingLoop:
                 operations[decision.key] = decision
         await self._commit_decisions(snapshot, operations.values())
         self._scaling_states = states
-        self._external_metrics.forget()
+        self._external_metrics.drop_unused_measurements()
         self._on_scaling_status(statuses)
 
     def _build_decision_put(
@@ -168,7 +170,7 @@ class ScalingLoop:
         """Store decisions; the next poll repeats those that conflict."""
         fences = fences_of(snapshot, self._term.fence)
         for batch in operation_batches(operations):
-            response = await self._store.commit(batch.txn(fences, snapshot.mod_revisions))
+            response = await self._store.commit(batch.build_txn(fences, snapshot.mod_revisions))
             if isinstance(response, Committed):
                 self._last_written_revision = response.revision
 
@@ -185,12 +187,12 @@ def _serving_task_of(
     if key not in snapshot.services:
         raise KeyError(key)
     tasks = {} if memory.tasks is None else memory.tasks.get(key, {})
-    return serving_task(tasks, memory.observed)
+    return first_serving_task(tasks, memory.observed)
 
 
 def _autoscaled_services(snapshot: Snapshot) -> Iterator[tuple[ServiceKey, ServiceRecord]]:
     """Yield the autoscaled services, except those that are switched off or unreadable."""
-    unreadable = damage_of(snapshot).projects
+    unreadable = find_corrupt_records(snapshot).corrupt_key_by_project
     for key, record in snapshot.services.items():
         mode = record.spec.mode
         if record.spec.dray.autoscale is None or mode.kind is not ServiceModeKind.REPLICATED:
@@ -201,7 +203,7 @@ def _autoscaled_services(snapshot: Snapshot) -> Iterator[tuple[ServiceKey, Servi
 
 def _stale_decision_deletes(snapshot: Snapshot) -> Iterator[Delete]:
     """Yield the deletion of decisions on services that are gone, or have a newer revision."""
-    unreadable = damage_of(snapshot).projects
+    unreadable = find_corrupt_records(snapshot).corrupt_key_by_project
     for key, verdict in snapshot.scalings.items():
         if key.project in unreadable:
             continue

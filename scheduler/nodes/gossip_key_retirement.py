@@ -16,14 +16,16 @@ from dray.errors import DrayError, Unavailable
 from dray.model import NodeCondition
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import KEYRING
+from dray.scheduler.store.core.keys import GOSSIP_KEYRING_KEY
 from dray.scheduler.store.core.records import KeyringRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Put, Store, Txn
 
-__all__ = ["HELD_S", "retire_gossip_keys"]
+__all__ = ["RETIREMENT_DELAY_S", "retire_gossip_keys"]
 
-HELD_S: Final = 10.0  # the keyring must be unchanged, and nodes connected, for this long
+RETIREMENT_DELAY_S: Final = (
+    10.0  # the keyring must be unchanged, and nodes connected, for this long
+)
 _POLL_INTERVAL_S: Final = 1.0
 
 
@@ -47,7 +49,7 @@ async def retire_gossip_keys(
             continue
         if snapshot.keyring != ring or not _are_all_connected_or_down(snapshot, streams):
             ring, since_s = snapshot.keyring, clock.monotonic_s()
-        elif clock.monotonic_s() - since_s >= HELD_S:
+        elif clock.monotonic_s() - since_s >= RETIREMENT_DELAY_S:
             try:
                 await _delete_old_keys(store, snapshot, log)
             except DrayError as error:
@@ -56,7 +58,7 @@ async def retire_gossip_keys(
 
 def _are_all_connected_or_down(snapshot: Snapshot, streams: NodeStreams) -> bool:
     """Return whether each node has a stream, or is down."""
-    missing = snapshot.nodes.keys() - set(streams.connected())
+    missing = snapshot.nodes.keys() - set(streams.connected_nodes())
     if not missing:
         return True
     observed = streams.observations.observed().nodes
@@ -68,7 +70,9 @@ def _are_all_connected_or_down(snapshot: Snapshot, streams: NodeStreams) -> bool
 
 async def _delete_old_keys(store: Store, snapshot: Snapshot, log: Logger) -> None:
     kept = tuple(key for key in snapshot.keyring if key.primary)
-    compare = Compare(KEYRING, CompareField.MOD_REVISION, snapshot.mod_revisions[KEYRING])
-    put = Put(KEYRING, encode(KeyringRecord(kept)))
-    if isinstance(await store.commit(Txn((compare,), (put,), applies_once=True)), Committed):
+    compare = Compare(
+        GOSSIP_KEYRING_KEY, CompareField.MOD_REVISION, snapshot.mod_revisions[GOSSIP_KEYRING_KEY]
+    )
+    put = Put(GOSSIP_KEYRING_KEY, encode(KeyringRecord(kept)))
+    if isinstance(await store.commit(Txn((compare,), (put,), is_safe_to_retry=True)), Committed):
         log.info("replaced gossip keys deleted", count=len(snapshot.keyring) - len(kept))

@@ -13,23 +13,23 @@ from dray.names import NodeId
 from dray.scheduler.api.core.interfaces import RelayBroker
 from dray.views import ImageLookup
 
-__all__ = ["ImageCopies"]
+__all__ = ["ImageCopier"]
 
-COPIES_MAX: Final = 4  # at a time: every byte passes through the leader
-SILENCE_TIMEOUT_S: Final = 300.0  # an engine packs a whole image before it sends the first byte
+CONCURRENT_COPIES_MAX: Final = 4  # at a time: every byte passes through the leader
+READ_TIMEOUT_S: Final = 300.0  # an engine packs a whole image before it sends the first byte
 
 _IMAGE_MISSING_CODES: Final = (ErrorCode.NOT_FOUND, ErrorCode.UNIMPLEMENTED)
 
 
-class ImageCopies:
+class ImageCopier:
     """The copies of images that this scheduler relays."""
 
     def __init__(self, relays: RelayBroker) -> None:
         """Start without copies."""
         self._relays = relays
-        self._slots = asyncio.Semaphore(COPIES_MAX)
+        self._copy_semaphore = asyncio.Semaphore(CONCURRENT_COPIES_MAX)
 
-    async def archive(
+    async def stream_archive(
         self, sources: Iterable[tuple[NodeId, ImageLookup]]
     ) -> AsyncGenerator[bytes, None]:
         """Yield the archive from the first node that has the image.
@@ -43,7 +43,7 @@ class ImageCopies:
             has_begun = False
             try:
                 async with (
-                    self._slots,
+                    self._copy_semaphore,
                     contextlib.aclosing(self._read_from_node(node_id, lookup)) as pieces,
                 ):
                     async for piece in pieces:
@@ -64,10 +64,10 @@ class ImageCopies:
             output = relay.output()
             while True:
                 try:
-                    async with asyncio.timeout(SILENCE_TIMEOUT_S):
+                    async with asyncio.timeout(READ_TIMEOUT_S):
                         piece = await anext(output, None)
                 except TimeoutError:
-                    raise Unavailable(f"a node sent nothing for {SILENCE_TIMEOUT_S:g} s") from None
+                    raise Unavailable(f"a node sent nothing for {READ_TIMEOUT_S:g} s") from None
                 if piece is None:
                     return
                 if not isinstance(piece, bytes):

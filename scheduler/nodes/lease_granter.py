@@ -41,7 +41,7 @@ class SingletonLeaseGranter:
         self._requests: dict[NodeId, tuple[_ReplySink, GrantRequest, float]] = {}
         self._has_requests = asyncio.Event()
 
-    def ask(self, node_id: NodeId, link: _ReplySink, request: GrantRequest) -> None:
+    def enqueue_request(self, node_id: NodeId, link: _ReplySink, request: GrantRequest) -> None:
         """Queue a node's request, replacing a pending one."""
         self._requests[node_id] = (link, request, self._clock.monotonic_s())
         self._has_requests.set()
@@ -59,9 +59,9 @@ class SingletonLeaseGranter:
             requests, self._requests = self._requests, {}
             if await self._confirm_leadership(store, fence):
                 for node_id, (link, request, at_s) in requests.items():
-                    reply = self._leases.answer(node_id, request, at_s)
+                    reply = self._leases.handle_request(node_id, request, at_s)
                     if any(not grant.wait_s for grant in reply.grants):
-                        self._observations.granted(node_id, at_s)
+                        self._observations.record_lease_granted(node_id, at_s)
                     link.put(reply)
             await self._clock.sleep(BATCH_WINDOW_S)
 
@@ -69,7 +69,7 @@ class SingletonLeaseGranter:
         """Return whether this scheduler certainly led when this was called."""
         try:
             async with asyncio.timeout(LEADER_CHECK_TIMEOUT_S):
-                response = await store.commit(Txn((fence,), (), applies_once=True))
+                response = await store.commit(Txn((fence,), (), is_safe_to_retry=True))
         except (DrayError, TimeoutError):
             return False
         return isinstance(response, Committed)

@@ -13,7 +13,7 @@ from dray.errors import DrayError, Unavailable
 from dray.names import NodeId
 from dray.scheduler.nodes.roles import scheduler_hosts
 from dray.scheduler.nodes.streams import NodeStreams
-from dray.scheduler.store.core.keys import MOVING
+from dray.scheduler.store.core.keys import MIGRATION_TARGET_KEY
 from dray.scheduler.store.core.records import MoveRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Store, Txn
@@ -39,7 +39,9 @@ async def announce_migration(
             if (move := snapshot.moving) is None:
                 continue
             waiting = [
-                node_id for node_id in streams.connected() if sent_tokens.get(node_id) != move.token
+                node_id
+                for node_id in streams.connected_nodes()
+                if sent_tokens.get(node_id) != move.token
             ]
             notified = [
                 node_id for node_id in waiting if _send_rejoin(snapshot, move, streams, node_id)
@@ -47,9 +49,9 @@ async def announce_migration(
             sent_tokens |= dict.fromkeys(notified, move.token)
             log.info("nodes notified of the migration", address=move.scheduler, count=len(notified))
             await clock.sleep(_POLL_INTERVAL_S)  # let messages in flight arrive
-            revision = snapshot.mod_revisions[MOVING]
-            compare = Compare(MOVING, CompareField.MOD_REVISION, revision)
-            await store.commit(Txn((compare,), (Delete(MOVING),)))
+            revision = snapshot.mod_revisions[MIGRATION_TARGET_KEY]
+            compare = Compare(MIGRATION_TARGET_KEY, CompareField.MOD_REVISION, revision)
+            await store.commit(Txn((compare,), (Delete(MIGRATION_TARGET_KEY),)))
         except Unavailable:  # the mirror is resyncing
             continue
         except DrayError as error:
@@ -60,7 +62,7 @@ def _send_rejoin(
     snapshot: Snapshot, move: MoveRecord, streams: NodeStreams, node_id: NodeId
 ) -> bool:
     """Ask a node to rejoin, unless it is the destination; return whether the message was queued."""
-    info, destination = streams.observations.info(node_id), parse_host_port(move.scheduler)
+    info, destination = streams.observations.node_info(node_id), parse_host_port(move.scheduler)
     if info is None or info.advertise_address == destination.host:
         return False
     record = snapshot.nodes.get(node_id)
@@ -69,4 +71,4 @@ def _send_rejoin(
     has_role = record is not None and record.is_manager
     is_manager = has_role or not identifiers.isdisjoint(scheduler_hosts(snapshot))
     token = move.manager_token if is_manager else move.token
-    return streams.rejoin(node_id, Rejoin(destination, token, is_manager))
+    return streams.send_rejoin(node_id, Rejoin(destination, token, is_manager))

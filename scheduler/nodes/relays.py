@@ -34,7 +34,7 @@ from dray.views import (
     UsageHistory,
 )
 
-__all__ = ["RELAYS_MAX", "RELAY_OPEN_TIMEOUT_S", "NodeRelay", "Relays"]
+__all__ = ["RELAYS_MAX", "RELAY_OPEN_TIMEOUT_S", "NodeRelay", "NodeRelayBroker"]
 
 RELAYS_MAX: Final = 512  # open at once on this scheduler
 RELAY_OPEN_TIMEOUT_S: Final = 5.0
@@ -63,7 +63,7 @@ class NodeRelay:
             self._has_ended = True
             self._closed.set()
 
-    async def opened(self) -> None:
+    async def wait_until_open(self) -> None:
         """Wait for the node."""
         await asyncio.shield(self._grpc_context)
 
@@ -126,7 +126,7 @@ class NodeRelay:
         )
 
 
-class Relays:
+class NodeRelayBroker:
     """Opens relays to nodes while this scheduler leads: a `api.core.interfaces.RelayBroker`."""
 
     def __init__(
@@ -181,7 +181,7 @@ class Relays:
         """
         relay = self._pending_by_id.pop(hello.relay_id, None)
         node_id = NodeId(id_text(hello.node_id))
-        life = self._get_streams().observations.life(node_id)
+        life = self._get_streams().observations.incarnation_of(node_id)
         if relay is None or relay.node_id != node_id or life != hello.life:
             raise PermissionDenied("this relay was not requested, or is open already")
         return relay
@@ -194,7 +194,7 @@ class Relays:
     async def _wait_until_open(self, relay: NodeRelay) -> None:
         try:
             async with asyncio.timeout(RELAY_OPEN_TIMEOUT_S):
-                await relay.opened()
+                await relay.wait_until_open()
         except TimeoutError:
             raise Unavailable(
                 f"node {relay.node_name} did not open the relay within {RELAY_OPEN_TIMEOUT_S:g} s",

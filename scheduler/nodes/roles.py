@@ -20,7 +20,7 @@ from dray.names import NodeId
 from dray.scheduler.nodes.core.observations import Observations
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import LEADER, node_key
+from dray.scheduler.store.core.keys import LEADER_KEY, node_key
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Put, Store, Txn
 
@@ -44,7 +44,7 @@ class RoleTracker:
         self._no_scheduler_since_s: dict[NodeId, float] = {}
         self._sole_node_id: NodeId | None = None  # a manager only for being the only node
 
-    def changed(
+    def find_role_changes(
         self, snapshot: Snapshot, observations: Observations, now_s: float
     ) -> list[NodeRecord]:
         """Return the updated records of nodes that became managers or stopped being managers.
@@ -65,7 +65,7 @@ class RoleTracker:
         }
         updated = []
         for node_id, record in snapshot.nodes.items():
-            info = observations.info(node_id)
+            info = observations.node_info(node_id)
             if info is None:
                 continue
             has_scheduler = info.advertise_address in hosts or record.name in hosts
@@ -112,7 +112,7 @@ async def sync_node_roles(
     """Write the role of each node whenever it changes, until cancelled."""
     roles = RoleTracker()
     fence = Compare(
-        LEADER, CompareField.CREATE_REVISION, StoreRevision(streams.epoch.create_revision)
+        LEADER_KEY, CompareField.CREATE_REVISION, StoreRevision(streams.epoch.create_revision)
     )
     last_version: tuple[object, ...] = ()
     while True:
@@ -121,15 +121,17 @@ async def sync_node_roles(
             snapshot = snapshot_now()
             version = (
                 snapshot.revision,
-                streams.opened_count,
+                streams.opened_stream_count,
                 clock.monotonic_s() // _RECHECK_INTERVAL_S,
             )
             if version == last_version:
                 continue
-            for record in roles.changed(snapshot, streams.observations, clock.monotonic_s()):
+            for record in roles.find_role_changes(
+                snapshot, streams.observations, clock.monotonic_s()
+            ):
                 key = node_key(record.node_id)
                 unchanged = Compare(key, CompareField.MOD_REVISION, snapshot.mod_revisions[key])
-                txn = Txn((fence, unchanged), (Put(key, encode(record)),), applies_once=True)
+                txn = Txn((fence, unchanged), (Put(key, encode(record)),), is_safe_to_retry=True)
                 if isinstance(await store.commit(txn), Committed):
                     role = "manager" if record.is_manager else "worker"
                     log.info("role of a node changed", node=record.name, role=role)

@@ -22,7 +22,7 @@ from dray.api.v1 import node_pb2, node_pb2_grpc, state_pb2
 from dray.clock import Clock, sleep_in_step
 from dray.cluster import node_messages as m
 from dray.convert import WIRE_MINOR, from_proto, to_proto
-from dray.convert.node_messages import DOWN, UP
+from dray.convert.node_messages import LEADER_TO_NODE_CONVERTER, NODE_TO_LEADER_CONVERTER
 from dray.daemon.log import Logger
 from dray.errors import (
     AmbiguousWrite,
@@ -41,7 +41,7 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId, SchedulerId, TaskId, id_bytes, id_text
-from dray.scheduler.access.callers import Callers
+from dray.scheduler.access.callers import Authenticator
 from dray.scheduler.access.core.ca_rotation import active_cas, ca_id_of
 from dray.scheduler.api.core.interfaces import Leadership
 from dray.scheduler.nodes.core.admission import (
@@ -53,12 +53,12 @@ from dray.scheduler.nodes.core.admission import (
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.nodes.core.image_sources import image_sources
 from dray.scheduler.nodes.gossip_key_retirement import retire_gossip_keys
-from dray.scheduler.nodes.image_copies import ImageCopies
+from dray.scheduler.nodes.image_copies import ImageCopier
 from dray.scheduler.nodes.loop_throttle import LoopThrottle
 from dray.scheduler.nodes.migration_notice import announce_migration
-from dray.scheduler.nodes.relays import RELAY_OPEN_TIMEOUT_S, Relays
+from dray.scheduler.nodes.relays import RELAY_OPEN_TIMEOUT_S, NodeRelayBroker
 from dray.scheduler.nodes.roles import sync_node_roles
-from dray.scheduler.nodes.streams import Link, NodeStreams
+from dray.scheduler.nodes.streams import NodeConnection, NodeStreams
 from dray.scheduler.planning.catch import call_catching_errors
 from dray.scheduler.store.core.keys import removed_node_key
 from dray.scheduler.store.core.records import ContentRecord
@@ -71,18 +71,18 @@ HELLO_TIMEOUT_S: Final = 5.0
 WRITE_TIMEOUT_S: Final = 30.0  # a node that does not read for this long is disconnected
 ELECTION_WAIT_TIMEOUT_S: Final = 2.0  # a node waits here this long for the next leader
 ELECTION_POLL_INTERVAL_S: Final = 0.1
-CONFIGURE_INTERVAL_S: Final = 0.5
-REGISTER_TRIES_MAX: Final = 5
-ADMISSIONS_MAX: Final = 32  # nodes that are registered and welcomed at once
-SEEDS_MAX: Final = 16
+CONFIG_PUSH_INTERVAL_S: Final = 0.5
+REGISTER_ATTEMPTS_MAX: Final = 5
+CONCURRENT_ADMISSIONS_MAX: Final = 32  # nodes that are registered and welcomed at once
+GOSSIP_SEEDS_MAX: Final = 16
 REMOVED_NODES_MAX: Final = 1_000  # nodes removed in this term that others are told about
 
-ReadContent: TypeAlias = Callable[[str, ContentRef], Awaitable[ContentRecord]]
+ContentReader: TypeAlias = Callable[[str, ContentRef], Awaitable[ContentRecord]]
 """Reads the content of a project, decrypted.
 
 Raises `NotFound` when it is no longer kept.
 """
-NoteLeader: TypeAlias = Callable[[WitnessEvidence, Epoch], None]
+LeaderProbeCallback: TypeAlias = Callable[[WitnessEvidence, Epoch], None]
 """Receives a node's probe result for the host of the leader of that epoch."""
 
 
@@ -96,7 +96,7 @@ class SchedulerIdentity:
 
 
 class NodeService(node_pb2_grpc.NodeServiceServicer):
-    """Serves nodes. `begin` and `end` mark the terms of this scheduler."""
+    """Serves nodes. `begin_term` and `end_term` mark the terms of this scheduler."""
 
     def __init__(
         self,
@@ -106,8 +106,8 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         snapshot: Callable[[], Snapshot],
         wait_revision: Callable[[StoreRevision], Awaitable[None]],
         leadership: Leadership,
-        read_content: ReadContent,
-        note_leader: NoteLeader,
+        read_content: ContentReader,
+        note_leader: LeaderProbeCallback,
         random_bits: Callable[[int], int],
         clock: Clock,
         log: Logger,
@@ -137,17 +137,17 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         self._log = log
         self._streams: NodeStreams | None = None
         self._loop_throttle = LoopThrottle()
-        self._admission_semaphore = asyncio.Semaphore(ADMISSIONS_MAX)
+        self._admission_semaphore = asyncio.Semaphore(CONCURRENT_ADMISSIONS_MAX)
         self._cached_node_records: Mapping[NodeId, NodeRecord] = {}
         self._cached_node_ids: frozenset[NodeId] = frozenset()
         self._reserved_subnets: set[int] = (
             set()
         )  # subnets, by position, of nodes that are being registered
-        self._authenticator: Callers | None = None
-        self.relays = Relays(self._current_streams, random_bits=random_bits, clock=clock)
-        self._image_copies = ImageCopies(self.relays)
+        self._authenticator: Authenticator | None = None
+        self.relays = NodeRelayBroker(self._current_streams, random_bits=random_bits, clock=clock)
+        self._image_copies = ImageCopier(self.relays)
 
-    def add_to(self, server: grpc.aio.Server, callers: Callers | None = None) -> None:
+    def add_to(self, server: grpc.aio.Server, callers: Authenticator | None = None) -> None:
         """Register all RPCs with a server that is not started yet.
 
         Args:
@@ -164,7 +164,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         """The streams of this scheduler's term; None: it does not lead."""
         return self._streams
 
-    def begin(self, epoch: Epoch) -> NodeStreams:
+    def begin_term(self, epoch: Epoch) -> NodeStreams:
         """Lead from now on: nodes may connect."""
         assert self._streams is None, "the last term has not ended"
         snapshot = self._get_snapshot()
@@ -198,7 +198,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
                 self._cached_node_records, self._cached_node_ids = nodes, frozenset(nodes)
         return self._cached_node_ids
 
-    def end(self) -> None:
+    def end_term(self) -> None:
         """End the term: every stream ends with the new leader's address, if it is known."""
         if self._streams is not None:
             self._streams.close(self._not_leader_message())
@@ -255,20 +255,22 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             await self._write(context, self._not_leader_message(), None)
             return
         node = hello.node
-        if original := await streams.find_original(node.node_id, node.boot_id, _peer_host(context)):
+        if original := await streams.find_original_of_clone(
+            node.node_id, node.boot_id, _peer_host(context)
+        ):
             text = f"this host is a copy of {node.name}, which runs at {original}"
             await self._write(context, m.Refused(m.RefusedReason.CLONE, text, 30.0), None)
             return
         async with self._admission_semaphore:
             opened = await self._admit_and_open(hello, streams)
-        if not isinstance(opened, Link):
+        if not isinstance(opened, NodeConnection):
             await self._write(context, opened, None)
             return
-        opened.host = _peer_host(context)
+        opened.peer_host = _peer_host(context)
         try:
             await self._pump_messages(context, opened, streams)
         finally:
-            streams.closed(opened)
+            streams.handle_stream_closed(opened)
 
     async def CheckIdentity(self, request: Any, context: Any) -> node_pb2.CheckIdentityResponse:
         """Tell a starting host whether another one runs under its node id."""
@@ -281,7 +283,9 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         except DrayError as error:
             await context.abort(grpc.StatusCode(_grpc_status(error)), str(error))
             raise
-        original = await streams.find_original(node_id, request.boot_id, _peer_host(context))
+        original = await streams.find_original_of_clone(
+            node_id, request.boot_id, _peer_host(context)
+        )
         return node_pb2.CheckIdentityResponse(original_address=original)
 
     async def _wait_for_election(self, hello: m.Hello) -> NodeStreams | None:
@@ -307,7 +311,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
 
     async def _admit_and_open(
         self, hello: m.Hello, streams: NodeStreams
-    ) -> Link | m.Refused | m.NotLeader:
+    ) -> NodeConnection | m.Refused | m.NotLeader:
         """Return the stream of a node that may connect, or the refusal."""
         try:
             admitted = await self._admit(hello, streams)
@@ -330,7 +334,9 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         try:
             async with asyncio.timeout(HELLO_TIMEOUT_S):
                 request = await context.read()
-            hello = None if request is grpc.aio.EOF else UP.from_proto(request)
+            hello = (
+                None if request is grpc.aio.EOF else NODE_TO_LEADER_CONVERTER.from_proto(request)
+            )
             if isinstance(hello, m.Hello):
                 cluster_id = id_text(request.cluster_id) if request.cluster_id else ""
                 return check_cluster_id(hello, cluster_id, self._get_snapshot().cluster) or hello
@@ -343,7 +349,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
     @property
     def _has_ca(self) -> bool:
         """Whether the cluster has a CA, so that nodes are authenticated."""
-        return self._authenticator is not None and self._authenticator.has_authority
+        return self._authenticator is not None and self._authenticator.has_ca
 
     def _authenticate_hello(self, hello: m.Hello, context: Any) -> m.Hello | m.Refused:
         """Return the Hello, or a refusal if the caller is not the node that it names."""
@@ -353,7 +359,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             self._log.warning("node refused", node_id=hello.node.node_id, reason=error.message)
             return m.Refused(m.RefusedReason.NOT_REGISTERED, str(error), retry_after_s=30.0)
         self._record_leader_probe(hello)
-        authority_id = self._authenticator.authority_of(context) if self._authenticator else ""
+        authority_id = self._authenticator.issuer_ca_id(context) if self._authenticator else ""
         node = replace(hello.node, authority_id=authority_id, wire_minor=hello.wire_minor)
         return replace(hello, node=node)
 
@@ -364,7 +370,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             PermissionDenied: It is not.
         """
         if self._authenticator is not None:
-            self._authenticator.check_node(context, node_id)
+            self._authenticator.check_caller_is_node(context, node_id)
 
     async def _admit(
         self, hello: m.Hello, streams: NodeStreams
@@ -374,7 +380,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             was_removed = await self._was_removed(hello)
         except DrayError:
             return m.NotLeader()  # the store is unavailable: the node retries
-        for _ in range(REGISTER_TRIES_MAX):
+        for _ in range(REGISTER_ATTEMPTS_MAX):
             snapshot = self._get_snapshot()
             refused = check_hello(hello, snapshot.cluster, streams.epoch, self._identity.version)
             now_unix_s = self._clock.unix_s()
@@ -392,7 +398,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             if isinstance(result, m.Refused) or result.txn is None:
                 return result
             try:
-                with self._reserve_subnet(result.subnet):
+                with self._reserve_subnet(result.subnet_number):
                     if await self._register(result.txn):
                         self._log.info(
                             "node registered", node=result.record.name, node_id=hello.node.node_id
@@ -436,24 +442,28 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         except TimeoutError:
             return
 
-    async def _pump_messages(self, context: Any, link: Link, streams: NodeStreams) -> None:
+    async def _pump_messages(
+        self, context: Any, link: NodeConnection, streams: NodeStreams
+    ) -> None:
         """Carry messages both ways until one side ends the stream."""
         async with asyncio.TaskGroup() as group:
             reading = group.create_task(self._read_messages(context, link, streams), name="read")
             await self._write_messages(context, link, streams.epoch)
             reading.cancel()
 
-    async def _read_messages(self, context: Any, link: Link, streams: NodeStreams) -> None:
+    async def _read_messages(
+        self, context: Any, link: NodeConnection, streams: NodeStreams
+    ) -> None:
         """Handle a node's messages until it ends the stream; unreadable ones are skipped."""
         while (request := await context.read()) is not grpc.aio.EOF:
             async with self._loop_throttle:
                 error = call_catching_errors(partial(_decode_and_dispatch, streams, link, request))
                 if error is not None:
-                    streams.unread(link, error)
-        streams.closed(link)
+                    streams.handle_unreadable_message(link, error)
+        streams.handle_stream_closed(link)
 
-    async def _write_messages(self, context: Any, link: Link, epoch: Epoch) -> None:
-        while (message := await link.next()) is not None:
+    async def _write_messages(self, context: Any, link: NodeConnection, epoch: Epoch) -> None:
+        while (message := await link.next_message()) is not None:
             is_last = isinstance(message, m.Refused | m.NotLeader)
             try:
                 async with asyncio.timeout(WRITE_TIMEOUT_S):
@@ -465,7 +475,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
                 return
 
     async def _write(self, context: Any, message: m.Down, epoch: Epoch | None) -> None:
-        response = DOWN.to_proto(
+        response = LEADER_TO_NODE_CONVERTER.to_proto(
             message,
             cluster_id=id_bytes(self._get_snapshot().cluster.cluster_id),
             epoch=None if epoch is None else to_proto(epoch, state_pb2.Epoch),
@@ -522,16 +532,16 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         registered: frozenset[NodeId] = frozenset()
         removed: tuple[NodeId, ...] = ()
         while True:
-            await sleep_in_step(self._clock, CONFIGURE_INTERVAL_S)
+            await sleep_in_step(self._clock, CONFIG_PUSH_INTERVAL_S)
             try:
                 snapshot = self._get_snapshot()
             except Unavailable:  # the mirror is resyncing
                 continue
             authorities = self._trusted_ca_ids(snapshot)
-            version = (snapshot.revision, streams.opened_count, authorities)
+            version = (snapshot.revision, streams.opened_stream_count, authorities)
             if version == last_version:
                 continue
-            last_version, connected = version, streams.connected()
+            last_version, connected = version, streams.connected_nodes()
             is_same = last_sent is not None and last_sent[1:] == (connected, authorities)
             if (
                 last_sent is None
@@ -549,7 +559,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
                         config = m.NodeConfig(
                             record, snapshot.keyring, (), schedulers, removed, authorities
                         )
-                        streams.configure(node_id, config)
+                        streams.send_node_config(node_id, config)
 
     # ---- contents and relays
 
@@ -569,7 +579,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         node_id = NodeId(id_text(request.node_id))
         _check_connected(streams, node_id, request.life)
         ref = from_proto(request.content, ContentRef, name="content")
-        push = streams.pushes.get(node_id)
+        push = streams.latest_assignments.get(node_id)
         allowed = {
             (parts.project, content)
             for parts in (push.projects if push else ())
@@ -589,16 +599,18 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             streams = self._current_streams()
             _check_connected(streams, node_id, request.life)
             observations = streams.observations
-            infos = filter(None, map(observations.info, streams.connected()))
+            infos = filter(None, map(observations.node_info, streams.connected_nodes()))
             platforms = {info.node_id: info.platform for info in infos}
             observed = observations.observed()
             engines_down = {
-                peer for peer, node in observed.nodes.items() if node.engine_away_since_unix_s
+                peer
+                for peer, node in observed.nodes.items()
+                if node.engine_unresponsive_since_unix_s
             }
             sources = image_sources(
                 self._get_snapshot(), observed.attempts, platforms, node_id, task_id, engines_down
             )
-            async with contextlib.aclosing(self._image_copies.archive(sources)) as pieces:
+            async with contextlib.aclosing(self._image_copies.stream_archive(sources)) as pieces:
                 async for piece in pieces:
                     await context.write(node_pb2.CopyImageResponse(archive=piece))
         except DrayError as error:
@@ -627,7 +639,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
 def _check_connected(streams: NodeStreams, node_id: NodeId, life: int) -> None:
     """Refuse a call from an incarnation of a node that has no stream."""
     observations = streams.observations
-    if not observations.is_up(node_id) or observations.life(node_id) != life:
+    if not observations.is_connected(node_id) or observations.incarnation_of(node_id) != life:
         name = streams.node_name_of(node_id)
         raise PermissionDenied(f"node {name} is not connected with boot number {life}")
 
@@ -638,8 +650,8 @@ def _peer_host(context: Any) -> str:
     return unquote(peer).partition(":")[2].rpartition(":")[0].strip("[]")
 
 
-def _decode_and_dispatch(streams: NodeStreams, link: Link, request: Any) -> None:
-    message = UP.from_proto(request)
+def _decode_and_dispatch(streams: NodeStreams, link: NodeConnection, request: Any) -> None:
+    message = NODE_TO_LEADER_CONVERTER.from_proto(request)
     if message is not None:
         streams.receive(link, message)
 
@@ -660,8 +672,8 @@ def _grpc_status(error: DrayError) -> Any:
 
 def _gossip_seeds(streams: NodeStreams, joining: NodeId) -> tuple[HostPort, ...]:
     """Return connected members for joining gossip: those after the node in the ring of ids."""
-    ring = streams.connected_after(joining, SEEDS_MAX)
-    infos = [streams.observations.info(node_id) for node_id in ring]
+    ring = streams.connected_nodes_after(joining, GOSSIP_SEEDS_MAX)
+    infos = [streams.observations.node_info(node_id) for node_id in ring]
     return tuple(HostPort(info.advertise_address, info.gossip_port) for info in infos if info)
 
 

@@ -33,7 +33,7 @@ from dray.cluster.node_messages import (
     Welcome,
 )
 from dray.daemon.log import Logger
-from dray.daemon.tasks import first_of
+from dray.daemon.tasks import wait_for_first
 from dray.errors import Unavailable
 from dray.model import Epoch
 from dray.names import NodeId, TaskId
@@ -42,45 +42,45 @@ from dray.scheduler.nodes.core.observations import ConditionChange, Observations
 from dray.scheduler.nodes.core.outbox import Outbox
 from dray.scheduler.nodes.core.sessions import (
     TICK_INTERVAL_S,
-    Assigned,
-    Closed,
+    AssignmentCommitted,
     ConditionsChanged,
     Effect,
     EndStream,
     Event,
-    Opened,
-    Received,
+    MessageReceived,
     RoundNeeded,
     SendAssignment,
     SendMessage,
     Sessions,
-    Ticked,
+    StreamClosed,
+    StreamOpened,
+    TimerTicked,
 )
 from dray.scheduler.nodes.core.traffic import TrafficRates
 from dray.scheduler.nodes.lease_granter import SingletonLeaseGranter
 
-__all__ = ["CHANGES_KEPT_MAX", "Link", "NodeStreams"]
+__all__ = ["PENDING_CHANGES_MAX", "NodeConnection", "NodeStreams"]
 
 TICK_PAUSE_FACTOR: Final = 4.0  # pause this many times as long as a tick takes, for large clusters
-TICK_MAX_S: Final = 0.3
+TICK_INTERVAL_MAX_S: Final = 0.3
 IDLE_TICK_INTERVAL_S: Final = (
     1.0  # while every node is ready; bounds the delay in noticing a removal
 )
 CLONE_CHECK_TIMEOUT_S: Final = 3.0  # for a node to show that it runs; below the timeout of a Hello
-CLOCK_STEP_S: Final = 10.0  # a smaller change of the wall clock is not treated as a step
+CLOCK_STEP_MIN_S: Final = 10.0  # a smaller change of the wall clock is not treated as a step
 DECODE_ERROR_CHARS_MAX: Final = 200  # characters of the error of an unreadable report
-CHANGES_KEPT_MAX: Final = 20_000  # changes of condition that no round has taken yet
+PENDING_CHANGES_MAX: Final = 20_000  # changes of condition that no round has taken yet
 
 
-class Link:
+class NodeConnection:
     """The sending side of one stream: its unsent messages, and whether it is to end."""
 
     def __init__(self, stream: int) -> None:
         """Start with nothing to send."""
-        self.stream = stream
-        self.host = ""  # IP address that the stream comes from
-        self.config: NodeConfig | None = None
-        self.ingress: IngressConfig | None = None
+        self.stream_number = stream
+        self.peer_host = ""  # IP address that the stream comes from
+        self.last_config: NodeConfig | None = None
+        self.last_ingress_config: IngressConfig | None = None
         self.activity = asyncio.Event()  # set by each message of the node, and by the stream's end
         self._outbox = Outbox()
         self._has_output = asyncio.Event()
@@ -104,10 +104,10 @@ class Link:
             self._is_ending, self._final_message = True, message
             self._has_output.set()
 
-    async def next(self) -> Down | None:
+    async def next_message(self) -> Down | None:
         """Return the next message to send, waiting for one; None: the stream is to end."""
         while True:
-            message = self._outbox.take()
+            message = self._outbox.pop_next()
             if message is not None:
                 return message
             if self._is_ending:
@@ -123,8 +123,9 @@ class NodeStreams:
     Attributes:
         epoch: The term.
         observations: What nodes reported.
-        granting: Grants leases to nodes that run singletons.
-        opened_count: The number of streams opened so far; polling loops use it to detect new ones.
+        lease_granter: Grants leases to nodes that run singletons.
+        opened_stream_count: The number of streams opened so far; polling loops use it to detect new
+            ones.
     """
 
     def __init__(
@@ -153,14 +154,14 @@ class NodeStreams:
         self.node_name_of = node_name_of
         started_s = clock.monotonic_s()
         self.observations = Observations(started_s, expected)
-        self.granting = SingletonLeaseGranter(self.observations, started_s, clock)
+        self.lease_granter = SingletonLeaseGranter(self.observations, started_s, clock)
         self._sessions = Sessions(self.observations, started_s)
         self._clock = clock
         self._log = log
         self._get_registered_nodes = registered
-        self.opened_count = 0
+        self.opened_stream_count = 0
         self._stream_numbers = iter(numbers) if numbers else itertools.count(1)
-        self._connections: dict[int, Link] = {}
+        self._connections: dict[int, NodeConnection] = {}
         self._round_needed = asyncio.Event()
         self._tick_needed = asyncio.Event()  # a node's condition may change
         self._condition_changes: list[ConditionChange] = []
@@ -177,25 +178,27 @@ class NodeStreams:
                 await self._wait_while_idle()
             else:
                 await self._clock.sleep(
-                    min(max(TICK_INTERVAL_S, TICK_PAUSE_FACTOR * took_s), TICK_MAX_S)
+                    min(max(TICK_INTERVAL_S, TICK_PAUSE_FACTOR * took_s), TICK_INTERVAL_MAX_S)
                 )
 
     async def _wait_while_idle(self) -> None:
         """Wait for `IDLE_TICK_INTERVAL_S`, or until something is to be judged."""
         self._tick_needed.clear()
-        await first_of(sleep_in_step(self._clock, IDLE_TICK_INTERVAL_S), self._tick_needed.wait())
+        await wait_for_first(
+            sleep_in_step(self._clock, IDLE_TICK_INTERVAL_S), self._tick_needed.wait()
+        )
 
     def tick(self) -> None:
         """Update what changes with time alone; due every `TICK_INTERVAL_S`."""
         now_unix_s = self.read_clock()
-        self.observations.forget_clones(now_unix_s)
-        self._handle_event(Ticked(self._get_registered_nodes(), now_unix_s))
+        self.observations.expire_clone_faults(now_unix_s)
+        self._handle_event(TimerTicked(self._get_registered_nodes(), now_unix_s))
 
     def read_clock(self) -> float:
         """Return the wall clock; if it has jumped, first shift all observed times with it."""
         now_unix_s = self._clock.unix_s()
         before_s, self._boot_unix_s = self._boot_unix_s, now_unix_s - self._clock.boottime_s()
-        if abs(step_s := self._boot_unix_s - before_s) >= CLOCK_STEP_S:
+        if abs(step_s := self._boot_unix_s - before_s) >= CLOCK_STEP_MIN_S:
             self._log.warning("the clock was set", duration_ms=round(step_s * 1000))
             self.observations.shift_clock(step_s)
             for link in self._connections.values():
@@ -205,7 +208,7 @@ class NodeStreams:
 
     # ---- streams
 
-    def open(self, hello: Hello, welcome: Welcome, push: AssignmentPush | None) -> Link:
+    def open(self, hello: Hello, welcome: Welcome, push: AssignmentPush | None) -> NodeConnection:
         """Open a node's new stream.
 
         Raises:
@@ -213,14 +216,16 @@ class NodeStreams:
         """
         if self._has_term_ended:
             raise Unavailable("this scheduler no longer leads")
-        self.opened_count += 1
-        link = Link(next(self._stream_numbers))
-        link.config = welcome.config
-        self._connections[link.stream] = link
-        self._handle_event(Opened(link.stream, hello, welcome, push, self.read_clock()))
+        self.opened_stream_count += 1
+        link = NodeConnection(next(self._stream_numbers))
+        link.last_config = welcome.config
+        self._connections[link.stream_number] = link
+        self._handle_event(
+            StreamOpened(link.stream_number, hello, welcome, push, self.read_clock())
+        )
         return link
 
-    async def find_original(self, node_id: NodeId, boot_id: str, address: str) -> str:
+    async def find_original_of_clone(self, node_id: NodeId, boot_id: str, address: str) -> str:
         """Detect a cloned host: return the address of another host that runs as the same node.
 
         A stream from another boot may be left over from before a power cut, so it must answer a
@@ -235,51 +240,51 @@ class NodeStreams:
         Returns:
             The original's IP address; empty: no other host runs as this node.
         """
-        link, info = self._connection_of(node_id), self.observations.info(node_id)
+        link, info = self._connection_of(node_id), self.observations.node_info(node_id)
         if link is None or info is None or not boot_id or info.boot_id in ("", boot_id):
             return ""
-        if address == info.advertise_address != link.host:
+        if address == info.advertise_address != link.peer_host:
             text = f"this host is a copy of {info.name}, which is back at {address}"
             link.end(Refused(RefusedReason.CLONE, text, retry_after_s=30.0))
-            self.closed(link)
+            self.handle_stream_closed(link)
             return ""
         link.activity.clear()
         link.put(Ping(0))  # the pings of `Sessions` count from 1
-        await first_of(link.activity.wait(), self._clock.sleep(CLONE_CHECK_TIMEOUT_S))
+        await wait_for_first(link.activity.wait(), self._clock.sleep(CLONE_CHECK_TIMEOUT_S))
         if not link.activity.is_set() or self._connection_of(node_id) is not link:
             return ""
         message = (
             f"a copy of this node's disk was started at {address}, and runs no tasks: run "
             "`dray leave` there, then `dray join`"
         )
-        self.observations.note_clone(node_id, message, self._clock.unix_s())
+        self.observations.record_clone_fault(node_id, message, self._clock.unix_s())
         self._log.warning("copy of a node refused", node=info.name, address=address)
         self._round_needed.set()
         return info.advertise_address
 
-    def receive(self, link: Link, message: Up) -> None:
+    def receive(self, link: NodeConnection, message: Up) -> None:
         """Handle a message of a node."""
         link.activity.set()
-        node_id = self._sessions.node_of(link.stream)
+        node_id = self._sessions.node_of(link.stream_number)
         if isinstance(message, GrantRequest) and node_id is not None:
-            self.granting.ask(node_id, link, message)
-        self._handle_event(Received(link.stream, message, self.read_clock()))
+            self.lease_granter.enqueue_request(node_id, link, message)
+        self._handle_event(MessageReceived(link.stream_number, message, self.read_clock()))
 
-    def unread(self, link: Link, error: Exception) -> None:
+    def handle_unreadable_message(self, link: NodeConnection, error: Exception) -> None:
         """Note that a message of a node cannot be read; it is skipped, and the stream continues."""
-        node_id = self._sessions.node_of(link.stream)
+        node_id = self._sessions.node_of(link.stream_number)
         reason = " ".join(str(error).split())[:DECODE_ERROR_CHARS_MAX] or type(error).__name__
-        if node_id is None or not self.observations.note_unreadable_report(node_id, reason):
+        if node_id is None or not self.observations.record_unreadable_report(node_id, reason):
             return
         self._log.error("report cannot be read", node_id=node_id, exc_info=error)
         self._round_needed.set()
 
-    def closed(self, link: Link) -> None:
+    def handle_stream_closed(self, link: NodeConnection) -> None:
         """Note that a stream has ended; repeating it is harmless."""
         link.end()
         link.activity.set()
-        if self._connections.pop(link.stream, None) is not None:
-            self._handle_event(Closed(link.stream))
+        if self._connections.pop(link.stream_number, None) is not None:
+            self._handle_event(StreamClosed(link.stream_number))
 
     def close(self, message: Down) -> None:
         """End the term: every stream ends with this message."""
@@ -290,47 +295,55 @@ class NodeStreams:
 
     # ---- what the leader sends
 
-    def push(self, push: AssignmentPush) -> None:
+    def push_assignment(self, push: AssignmentPush) -> None:
         """Send a node its assignment, now or when it connects; the latest one wins.
 
         Args:
             push: Its `specs` hold every revision that its tasks run.
         """
-        self._handle_event(Assigned(push))
+        self._handle_event(AssignmentCommitted(push))
 
-    def configure(self, node_id: NodeId, config: NodeConfig) -> None:
+    def send_node_config(self, node_id: NodeId, config: NodeConfig) -> None:
         """Send a node its configuration, if it differs from the last one on its stream.
 
         Gossip's seeds are not compared: only a node that joins needs them.
         """
         link = self._connection_of(node_id)
-        if link is None or (link.config is not None and _is_same_config(link.config, config)):
+        if link is None or (
+            link.last_config is not None and _is_same_config(link.last_config, config)
+        ):
             return
-        link.config = config
+        link.last_config = config
         link.put(config)
 
-    def tell_proxy(self, node_id: NodeId, config: IngressConfig) -> None:
+    def send_ingress_config(self, node_id: NodeId, config: IngressConfig) -> None:
         """Send a node its proxy configuration, if it differs from the last one on its stream."""
         link = self._connection_of(node_id)
-        if link is not None and link.ingress != config:
-            link.ingress = config
+        if link is not None and link.last_ingress_config != config:
+            link.last_ingress_config = config
             link.put(config)
 
-    def connected(self) -> list[NodeId]:
+    def connected_nodes(self) -> list[NodeId]:
         """Return the nodes with a stream that is up, by id."""
-        return [node_id for node_id in self._sessions.nodes() if self._connection_of(node_id)]
+        return [
+            node_id
+            for node_id in self._sessions.nodes_with_stream()
+            if self._connection_of(node_id)
+        ]
 
-    def connected_after(self, node_id: NodeId, count: int) -> list[NodeId]:
+    def connected_nodes_after(self, node_id: NodeId, count: int) -> list[NodeId]:
         """Return up to `count` other nodes with a stream that is up, next in the ring of ids."""
         others = (
-            other_id for other_id in self._sessions.after(node_id) if self._connection_of(other_id)
+            other_id
+            for other_id in self._sessions.nodes_after_in_ring(node_id)
+            if self._connection_of(other_id)
         )
         return list(itertools.islice(others, count))
 
     @property
-    def pushes(self) -> Mapping[NodeId, AssignmentPush]:
+    def latest_assignments(self) -> Mapping[NodeId, AssignmentPush]:
         """The newest assignment of each node, which it was sent or gets when it connects."""
-        return self._sessions.pushes
+        return self._sessions.latest_assignments
 
     async def remove_orphans(self, node_id: NodeId, task_ids: tuple[TaskId, ...]) -> None:
         """Tell a node to remove orphaned containers.
@@ -346,7 +359,7 @@ class NodeStreams:
         if link is not None:
             link.put(RemoveVolumes(project, names))
 
-    def rejoin(self, node_id: NodeId, message: Rejoin) -> bool:
+    def send_rejoin(self, node_id: NodeId, message: Rejoin) -> bool:
         """Tell a node to join the cluster again; return whether it has a stream."""
         link = self._connection_of(node_id)
         if link is not None:
@@ -368,18 +381,18 @@ class NodeStreams:
         await self._round_needed.wait()
         self._round_needed.clear()
 
-    def traffic(self) -> TrafficRates:
+    def traffic_rates(self) -> TrafficRates:
         """Return the requests that the ingress proxies served in the last minute."""
         return self.observations.traffic.rates(self._clock.monotonic_s())
 
-    def take_changes(self) -> tuple[ConditionChange, ...]:
-        """Return the changes of condition since the last call, at most `CHANGES_KEPT_MAX`."""
+    def take_condition_changes(self) -> tuple[ConditionChange, ...]:
+        """Return the changes of condition since the last call, at most `PENDING_CHANGES_MAX`."""
         changes, self._condition_changes = tuple(self._condition_changes), []
         return changes
 
     # ---- inside
 
-    def _connection_of(self, node_id: NodeId) -> Link | None:
+    def _connection_of(self, node_id: NodeId) -> NodeConnection | None:
         stream = self._sessions.stream_of(node_id)
         return None if stream is None else self._connections.get(stream)
 
@@ -395,8 +408,9 @@ class NodeStreams:
         link.put(message)
 
     def _handle_event(self, event: Event) -> None:
-        if isinstance(event, Opened | Closed) or (
-            isinstance(event, Received) and isinstance(event.message, EvidenceReport | Goodbye)
+        if isinstance(event, StreamOpened | StreamClosed) or (
+            isinstance(event, MessageReceived)
+            and isinstance(event.message, EvidenceReport | Goodbye)
         ):
             self._tick_needed.set()
         for effect in self._sessions.handle(event, self._clock.monotonic_s()):
@@ -419,7 +433,7 @@ class NodeStreams:
                 self._record_changes(changes)
 
     def _record_changes(self, changes: tuple[ConditionChange, ...]) -> None:
-        self._condition_changes = [*self._condition_changes, *changes][-CHANGES_KEPT_MAX:]
+        self._condition_changes = [*self._condition_changes, *changes][-PENDING_CHANGES_MAX:]
         self._round_needed.set()
         for change in changes:
             self._log.info(

@@ -14,10 +14,10 @@ from dray.model import ResourceReservations, StringMap
 from dray.scheduler.planning.placement import NodeClass
 from dray.units import parse_bytes, parse_cpus
 
-__all__ = ["node_classes"]
+__all__ = ["parse_node_classes"]
 
-PERCENT_MIN: Final = 100
-PERCENT_MAX: Final = 1000
+OVERCOMMIT_PERCENT_MIN: Final = 100
+OVERCOMMIT_PERCENT_MAX: Final = 1000
 """Overcommitting more than tenfold is probably a typo."""
 
 PIDS_MAX: Final = 4_194_304
@@ -26,7 +26,7 @@ PIDS_MAX: Final = 4_194_304
 _RULE_NAMES: Final = "cpu, memory, reserve_cpus, reserve_memory, reserve_disk, reserve_pids"
 
 
-def node_classes(rules_by_class: StringMap) -> tuple[NodeClass, ...]:
+def parse_node_classes(rules_by_class: StringMap) -> tuple[NodeClass, ...]:
     """Return the classes, in order.
 
     Args:
@@ -58,32 +58,40 @@ def _parse_class(name: str, text: str) -> NodeClass:
 
 def _with_rule(node_class: NodeClass, rule: str, value: str) -> NodeClass:
     """Return the class with one more rule."""
-    reserve = node_class.reserve
+    reserve = node_class.system_reserved
     match rule:
         case "cpu":
-            return replace(node_class, cpu_percent=_parse_percent(value))
+            return replace(node_class, cpu_overcommit_percent=_parse_percent(value))
         case "memory":
-            return replace(node_class, memory_percent=_parse_percent(value))
+            return replace(node_class, memory_overcommit_percent=_parse_percent(value))
         case "reserve_cpus":
-            return replace(node_class, reserve=replace(reserve, cpu_millis=parse_cpus(value)))
+            return replace(
+                node_class, system_reserved=replace(reserve, cpu_millis=parse_cpus(value))
+            )
         case "reserve_memory":
-            return replace(node_class, reserve=replace(reserve, memory_bytes=parse_bytes(value)))
+            return replace(
+                node_class, system_reserved=replace(reserve, memory_bytes=parse_bytes(value))
+            )
         case "reserve_disk":
-            return replace(node_class, reserve=replace(reserve, disk_bytes=parse_bytes(value)))
+            return replace(
+                node_class, system_reserved=replace(reserve, disk_bytes=parse_bytes(value))
+            )
         case "reserve_pids":
-            return replace(node_class, reserve=_with_reserved_pids(reserve, value))
+            return replace(node_class, system_reserved=_with_reserved_pids(reserve, value))
         case _:
             raise InvalidRequest(f"unknown rule; the rules are {_RULE_NAMES}")
 
 
 def _parse_percent(text: str) -> int:
     number = text.removesuffix("%")
-    if not (number.isascii() and number.isdecimal() and len(number) <= len(str(PERCENT_MAX))):
+    if not (
+        number.isascii() and number.isdecimal() and len(number) <= len(str(OVERCOMMIT_PERCENT_MAX))
+    ):
         raise InvalidRequest(f"{text!r} is not an integer percentage, such as 150%")
     percent = int(number)
-    if not PERCENT_MIN <= percent <= PERCENT_MAX:
+    if not OVERCOMMIT_PERCENT_MIN <= percent <= OVERCOMMIT_PERCENT_MAX:
         raise InvalidRequest(
-            f"{percent}% is not within {PERCENT_MIN}% (no overcommit) to {PERCENT_MAX}%; "
+            f"{percent}% is not within {OVERCOMMIT_PERCENT_MIN}% (no overcommit) to {OVERCOMMIT_PERCENT_MAX}%; "
             "to offer less, use the reserve_ rules"
         )
     return percent

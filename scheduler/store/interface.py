@@ -6,12 +6,12 @@ Callers may rely only on these guarantees of etcd's v3 API:
 - One total order. Every commit that changes something gets the next revision; readers never see a
   partial revision.
 - Compare-and-swap. A `Txn` applies atomically, if all of its compares hold at one revision.
-- A watch loses and repeats nothing: after `Changes` of revision r every later change arrives once,
-  in order, or the watch ends with `Compacted`. A lost connection is repaired inside the adapter and
-  does not end the watch.
+- A watch loses and repeats nothing: after `RevisionChanges` of revision r every later change
+  arrives once, in order, or the watch ends with `Compacted`. A lost connection is repaired inside
+  the adapter and does not end the watch.
 - The adapter retries a write only if it was provably not applied, or is idempotent: `revoke_lease`,
-  `compact`, `grant_lease` (an extra lease expires), and a `Txn` marked `applies_once`. Otherwise it
-  raises `AmbiguousWrite`.
+  `compact`, `grant_lease` (an extra lease expires), and a `Txn` marked `is_safe_to_retry`.
+  Otherwise it raises `AmbiguousWrite`.
 """
 
 from __future__ import annotations
@@ -30,20 +30,20 @@ __all__ = [
     "TXN_BYTES_MAX",
     "TXN_KEYS_MAX",
     "Change",
-    "Changes",
     "Committed",
     "Compacted",
     "Compare",
     "CompareField",
     "Conflict",
     "Delete",
+    "GetResult",
     "Item",
     "LeaseId",
     "LeaseLost",
-    "Listing",
+    "ListResult",
     "Operation",
     "Put",
-    "Reading",
+    "RevisionChanges",
     "Store",
     "StoreMember",
     "StoreStatus",
@@ -77,7 +77,7 @@ class Item:
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class GetResult:
     """The result of reading one key: the item or None, and the store's revision at the time."""
 
     item: Item | None
@@ -85,7 +85,7 @@ class Reading:
 
 
 @dataclass(frozen=True, slots=True)
-class Listing:
+class ListResult:
     """All items below a prefix, sorted by key, and the revision at which all of them were read."""
 
     items: tuple[Item, ...]
@@ -138,14 +138,14 @@ class Txn:
     Attributes:
         compares: At most `TXN_KEYS_MAX` and one (the fence).
         operations: At most `TXN_KEYS_MAX`, no key twice, at most `TXN_BYTES_MAX` in all.
-        applies_once: It is safe to retry after a lost response: either one of its compares fails
-            once it is applied, or it is idempotent. A `Conflict` may then be caused by the first
-            attempt; the caller can tell from the current values, or need not care.
+        is_safe_to_retry: It is safe to retry after a lost response: either one of its compares
+            fails once it is applied, or it is idempotent. A `Conflict` may then be caused by the
+            first attempt; the caller can tell from the current values, or need not care.
     """
 
     compares: tuple[Compare, ...]
     operations: tuple[Operation, ...]
-    applies_once: bool = False
+    is_safe_to_retry: bool = False
 
     def __post_init__(self) -> None:
         """Check etcd's limits; a failure is a bug in the caller's batching."""
@@ -182,11 +182,11 @@ class Conflict:
 
     Attributes:
         revision: Revision of the store at the comparison.
-        current: The compared keys as they were then, those that exist, sorted by key.
+        current_items: The compared keys as they were then, those that exist, sorted by key.
     """
 
     revision: StoreRevision
-    current: tuple[Item, ...]
+    current_items: tuple[Item, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,7 +198,7 @@ class Change:
 
 
 @dataclass(frozen=True, slots=True)
-class Changes:
+class RevisionChanges:
     """All changes below a prefix that one revision made, in the order of the transaction."""
 
     revision: StoreRevision
@@ -267,11 +267,11 @@ class Store(Protocol):
     method has a timeout, and fails over from an unresponsive server to the next.
     """
 
-    async def get(self, key: str) -> Reading:
+    async def get(self, key: str) -> GetResult:
         """Return one key as it is now (linearizable)."""
         ...
 
-    async def list(self, prefix: str) -> Listing:
+    async def list(self, prefix: str) -> ListResult:
         """Return all keys that start with `prefix`, read in pages at one revision.
 
         Raises:
@@ -290,17 +290,17 @@ class Store(Protocol):
 
     def watch(
         self, prefix: str, *, after: StoreRevision
-    ) -> AbstractAsyncContextManager[AsyncIterator[Changes]]:
+    ) -> AbstractAsyncContextManager[AsyncIterator[RevisionChanges]]:
         """Follow all changes below `prefix` that come after a revision.
 
         Args:
             prefix: Keys that start with it.
-            after: Changes of this and earlier revisions are not delivered; `Listing.revision` fits
-                exactly.
+            after: Changes of this and earlier revisions are not delivered; `ListResult.revision`
+                fits exactly.
 
         Returns:
-            A context that owns the watch; its iterator yields `Changes` in revision order, each
-            once, and waits when there are none. Giving up a wait loses nothing. It is for one
+            A context that owns the watch; its iterator yields `RevisionChanges` in revision order,
+            each once, and waits when there are none. Giving up a wait loses nothing. It is for one
             reader. Leaving the context ends the watch; after `close` the iterator stops.
 
         Raises:

@@ -7,7 +7,7 @@ nothing while nothing has changed. Leader and API read the same copy.
 - After `Compacted` (also of a store restored from a backup) everything is listed again. The old
   copy is served until the new one is complete.
 - A value that cannot be read is left out (`Snapshot.damaged`) and logged once.
-- A caller whose response has a revision below the copy's calls `check_revision`: the store was
+- A caller whose response has a revision below the copy's calls `check_for_restore`: the store was
   restored to an older state, and the copy is discarded at once.
 """
 
@@ -23,12 +23,12 @@ from dray.daemon.log import Logger
 from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
 from dray.model import Assignment, StoreRevision
 from dray.retry import Backoff
-from dray.scheduler.store.core.keys import MOVED, ROOT, Kind, ParsedKey
+from dray.scheduler.store.core.keys import KEY_ROOT, MIGRATED_MARKER_KEY, KeyKind, ParsedKey
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.tables import DecodedChange, StoreTables, decode_change
-from dray.scheduler.store.interface import Change, Changes, Compacted, Store
+from dray.scheduler.store.interface import Change, Compacted, RevisionChanges, Store
 
-__all__ = ["NO_CLUSTER_HINT", "Mirror"]
+__all__ = ["NO_CLUSTER_HINT", "StoreCache"]
 
 NO_CLUSTER_HINT: Final = (
     "create it with `dray init`, once, with the same --etcd; if that was done, the "
@@ -37,13 +37,15 @@ NO_CLUSTER_HINT: Final = (
 _RELIST_BACKOFF: Final = Backoff(
     first_s=0.1, max_s=1.0
 )  # between failed listings; etcd may be down
-EXPECTED_MAX: Final = 10_000  # announced assignments that the watch has not delivered yet
+EXPECTED_ASSIGNMENTS_MAX: Final = (
+    10_000  # announced assignments that the watch has not delivered yet
+)
 _YIELD_INTERVAL_S: Final = (
     0.005  # decoding yields to other tasks this often: 2,000,000 tasks take seconds
 )
 
 
-class Mirror:
+class StoreCache:
     """The in-memory cache of the store. Created once; `run` is a supervised loop."""
 
     def __init__(self, store: Store, *, clock: Clock, rng: random.Random, log: Logger) -> None:
@@ -93,7 +95,9 @@ class Mirror:
             await self._change_event.wait()
         return self.snapshot
 
-    async def rest(self, seen: StoreRevision, clock: Clock, least_s: float, most_s: float) -> None:
+    async def sleep_until_next_poll(
+        self, seen: StoreRevision, clock: Clock, least_s: float, most_s: float
+    ) -> None:
         """Pause a polling loop until the copy changes, or for at most `most_s`.
 
         The loop reacts at once after a quiet period, and polls every `least_s` while the store
@@ -129,7 +133,7 @@ class Mirror:
         while self._revision < revision:
             await self._change_event.wait()
 
-    def expect(self, key: str, value: bytes, assignment: Assignment) -> None:
+    def expect_assignment_write(self, key: str, value: bytes, assignment: Assignment) -> None:
         """Announce an assignment that is about to be written, so that it need not be decoded again.
 
         Args:
@@ -137,11 +141,11 @@ class Mirror:
             value: Its bytes; if the watch delivers different ones, they are decoded as usual.
             assignment: What they hold; its mod revision is ignored.
         """
-        if len(self._expected_assignments) >= EXPECTED_MAX:
+        if len(self._expected_assignments) >= EXPECTED_ASSIGNMENTS_MAX:
             self._expected_assignments.clear()
         self._expected_assignments[key] = (value, assignment)
 
-    def check_revision(self, revision: StoreRevision, before: StoreRevision) -> None:
+    def check_for_restore(self, revision: StoreRevision, before: StoreRevision) -> None:
         """Detect a restore from backup by comparing a response's revision with the copy's.
 
         If it is below the copy's revision from before the call, the copy is discarded and
@@ -188,12 +192,12 @@ class Mirror:
         """Replace the copy by what the store holds now."""
         start_s = self._clock.monotonic_s()
         self._restore_detected.clear()
-        listing = await self._store.list(ROOT)
+        listing = await self._store.list(KEY_ROOT)
         changes = tuple(Change(item.key, item) for item in listing.items)
         view = StoreTables()
         view.apply(await self._decode_changes(changes))
         if not view.has_cluster:
-            has_migrated = any(item.key == MOVED for item in listing.items)
+            has_migrated = any(item.key == MIGRATED_MARKER_KEY for item in listing.items)
             raise _migrated_error() if has_migrated else _no_cluster_error()
         self._publish_tables(view, listing.revision)
         self._log.info(
@@ -218,12 +222,12 @@ class Mirror:
             await asyncio.wait({watch_task, restore_task})
 
     async def _watch_changes(self, revision: StoreRevision) -> None:
-        async with self._store.watch(ROOT, after=revision) as watch:
+        async with self._store.watch(KEY_ROOT, after=revision) as watch:
             async for changes in watch:
                 await self._apply_changes(changes)
         raise Unavailable("the store was closed")
 
-    async def _apply_changes(self, changes: Changes) -> None:
+    async def _apply_changes(self, changes: RevisionChanges) -> None:
         """Apply the changes of one revision together."""
         decoded = await self._decode_changes(changes.changes)
         if not self._restore_detected.is_set():
@@ -241,7 +245,7 @@ class Mirror:
             decoded = self._take_expected_assignment(change) or decode_change(change)
             if decoded is not None:
                 result.append(decoded)
-                if decoded.damage:
+                if decoded.decode_error:
                     self._log_damage(decoded)
             if self._clock.monotonic_s() >= yield_at_s:
                 await self._clock.sleep(0)
@@ -251,16 +255,16 @@ class Mirror:
     def _log_damage(self, change: DecodedChange) -> None:
         """Log a value that cannot be read, once per write."""
         revision = change.item.mod_revision if change.item else StoreRevision(0)
-        if self._logged_damage_revisions.get(change.name) != revision:
-            self._logged_damage_revisions[change.name] = revision
-            self._log.error("stored value damaged", reason=change.damage, revision=revision)
+        if self._logged_damage_revisions.get(change.raw_key) != revision:
+            self._logged_damage_revisions[change.raw_key] = revision
+            self._log.error("stored value damaged", reason=change.decode_error, revision=revision)
 
     def _take_expected_assignment(self, change: Change) -> DecodedChange | None:
-        """Return a change that `expect` announced; None if it did not, or the bytes differ."""
+        """Return a change that `expect_assignment_write` announced; None if it did not, or the bytes differ."""
         value, assignment = self._expected_assignments.pop(change.key, (b"", None))
         if assignment is None or change.item is None or change.item.value != value:
             return None
-        key = ParsedKey(Kind.ASSIGNMENT, (assignment.node_id,))
+        key = ParsedKey(KeyKind.ASSIGNMENT, (assignment.node_id,))
         updated = replace(assignment, mod_revision=change.item.mod_revision)
         return DecodedChange(key, change.key, change.item, updated)
 

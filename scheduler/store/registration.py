@@ -9,14 +9,14 @@ from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import scheduler_key
 from dray.scheduler.store.core.records import SchedulerRecord
 from dray.scheduler.store.interface import Compare, CompareField, Put, Store, Txn
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 
 __all__ = ["update_scheduler_record"]
 
 
 async def update_scheduler_record(
     store: Store,
-    mirror: Mirror,
+    mirror: StoreCache,
     scheduler_id: SchedulerId,
     change: Callable[[SchedulerRecord], SchedulerRecord],
 ) -> None:
@@ -34,4 +34,4 @@ async def update_scheduler_record(
         return
     is_unchanged = Compare(key, CompareField.MOD_REVISION, item.mod_revision)
     put = Put(key, encode(change(decode_as(item, SchedulerRecord))), item.lease)
-    await store.commit(Txn((is_unchanged,), (put,), applies_once=True))
+    await store.commit(Txn((is_unchanged,), (put,), is_safe_to_retry=True))

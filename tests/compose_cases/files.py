@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from dray.compose import LoadRequest, Problem, Rejected
-from dray.compose.canonical.config import Canonical, read_project
-from dray.compose.parse.tree import plain
+from dray.compose.canonical.config import CanonicalProject, read_project
+from dray.compose.parse.tree import strip_marks
 from dray.compose.types import FileSystem
 from dray.model import string_map
 
@@ -49,7 +49,7 @@ class MemoryFiles:
         return path in self._files
 
 
-def canonicalise(request: LoadRequest, files: FileSystem) -> Canonical | Rejected:
+def canonicalise(request: LoadRequest, files: FileSystem) -> CanonicalProject | Rejected:
     """Return the canonical form of a project, or its problems if it has any."""
     reading = read_project(request, files)
     if reading.problems or reading.canonical is None:
@@ -62,7 +62,7 @@ def _load(
     names: tuple[str, ...],
     environment: Mapping[str, str],
     options: Mapping[str, Any],
-) -> Canonical | Rejected:
+) -> CanonicalProject | Rejected:
     given = files if isinstance(files, Mapping) else {"compose.yaml": files}
     request = LoadRequest(
         tuple(f"{FOLDER}/{name}" for name in names),
@@ -77,10 +77,10 @@ def canonical_of(
     *names: str,
     environment: Mapping[str, str] | None = None,
     **options: Any,
-) -> Canonical:
+) -> CanonicalProject:
     """Return what files come to; they must be right."""
     result = _load(files, names or ("compose.yaml",), environment or {}, options)
-    assert isinstance(result, Canonical), "\n".join(map(str, result.problems))
+    assert isinstance(result, CanonicalProject), "\n".join(map(str, result.problems))
     return result
 
 
@@ -91,7 +91,7 @@ def config_of(
     **options: Any,
 ) -> Any:
     """Return the config of files as plain values."""
-    return plain(canonical_of(files, *names, environment=environment, **options).config)
+    return strip_marks(canonical_of(files, *names, environment=environment, **options).config)
 
 
 def service_of(

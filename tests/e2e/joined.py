@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from dray.cluster.ports import PEER_PORT, STORE_PORT
-from dray.host.layout import Layout
-from dray.host.supervision.daemons import daemons_of
+from dray.host.layout import HostLayout
+from dray.host.supervision.daemons import list_daemons
 from tests.e2e.cluster import Cluster, running
 from tests.e2e.machines import machines
 from tests.lab import Host, Lab
@@ -21,7 +21,7 @@ from tests.lab.etcd import EtcdCluster, Member
 
 __all__ = ["JoinedCluster", "formed_cluster", "joined_cluster_on"]
 
-LAYOUT: Final = Layout()
+LAYOUT: Final = HostLayout()
 
 
 class JoinedEtcd(EtcdCluster):
@@ -29,7 +29,7 @@ class JoinedEtcd(EtcdCluster):
 
     def __init__(self, directory: Path, managers: Sequence[Host]) -> None:
         """Describe it; `start` starts it."""
-        own = LAYOUT.store_identity
+        own = LAYOUT.etcd_tls_files
         shown = {"--cert": own.cert, "--key": own.key, "--cacert": own.ca}
         super().__init__(
             len(managers),
@@ -49,7 +49,7 @@ class JoinedEtcd(EtcdCluster):
                 name=host.name,
                 endpoint=f"{host.address}:{STORE_PORT}",
                 peer_url=f"https://{host.address}:{PEER_PORT}",
-                data=LAYOUT.store_data,
+                data=LAYOUT.etcd_data_directory,
                 host=host,
             )
             for index, host in enumerate(hosts)
@@ -57,7 +57,7 @@ class JoinedEtcd(EtcdCluster):
 
     def command(self, member: Member) -> list[str]:
         """Return what starts a member: the same on all."""
-        etcd, *_ = daemons_of(LAYOUT)
+        etcd, *_ = list_daemons(LAYOUT)
         return list(etcd.command)
 
 
@@ -66,11 +66,11 @@ class JoinedCluster(Cluster):
 
     def scheduler_flags(self, host: Host) -> tuple[str, ...]:
         """Return where a scheduler has its settings."""
-        return "--config", str(LAYOUT.scheduler_settings)
+        return "--config", str(LAYOUT.scheduler_settings_file)
 
     def node_flags(self, host: Host) -> tuple[str, ...]:
         """Return where a node daemon has its settings."""
-        return "--config", str(LAYOUT.node_settings)
+        return "--config", str(LAYOUT.node_settings_file)
 
     @property
     def access(self) -> dict[str, str]:

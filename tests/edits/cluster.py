@@ -29,24 +29,24 @@ from dray.names import NodeId, RequestId, TaskId
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.container_request import (
     AttemptSpec,
-    container_request,
-    file_requests,
-    non_cluster_network,
+    build_container_request,
+    list_file_requests,
+    resolve_non_cluster_network,
 )
-from dray.node.agent.core.placeholders import placeholders, with_placeholders
-from dray.node.agent.core.publication import service_facts
+from dray.node.agent.core.placeholders import build_placeholder_values, expand_placeholders
+from dray.node.agent.core.published_endpoints import build_service_facts
 from dray.node.agent.core.task import TaskState
-from dray.node.core.volumes import volume_plan
-from dray.node.network.core.table.isolation import LocalTask, local_task
+from dray.node.core.volumes import plan_volumes
+from dray.node.network.core.table.isolation import TaskFirewallInfo, build_task_firewall_info
 from dray.node.runtime.interface import ContainerNetwork, Refused, VolumeRequest
 from dray.scheduler.api.core.interfaces import LeaderState
-from dray.scheduler.api.core.state import State
+from dray.scheduler.api.core.state import ClusterState
 from dray.scheduler.api.writes.core import projects as writes
 from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.api.writes.core.rules.contents import plan_contents
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
-from dray.scheduler.planning.reconcile import NodeObservation, Observed, TaskIndex
-from dray.scheduler.planning.round.node_columns import NodeColumns
+from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
+from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.planning.round.transactions import step_batches, verdict_batches
 from dray.scheduler.store.core import keys
@@ -84,7 +84,7 @@ class Container:
     spec: ContainerSpec
     volumes: Mapping[str, VolumeRequest]
     files: Mapping[str, bytes]
-    network: LocalTask | None
+    network: TaskFirewallInfo | None
     ports: tuple[PublishedPort, ...]
 
 
@@ -107,7 +107,7 @@ class Cluster:
         self._data = MemoryData(lambda: self.now_unix_s)
         self._view = StoreTables()
         self._seen = StoreRevision(0)
-        self._fleet = NodeColumns()
+        self._fleet = ClusterViewBuilder()
         self._index = TaskIndex()
         self._ids = CountingIds()
         self._calls = 0
@@ -117,7 +117,7 @@ class Cluster:
         self._nodes = {node_id(number): _Node(node_id(number)) for number in numbers}
         records = [a_node(each, labels={"zone": "a" if each < NODES else "b"}) for each in numbers]
         puts = [Put(keys.node_key(each.node_id), encode(each)) for each in records]
-        self._commit((), (Put(keys.CLUSTER, encode(ClusterRecord(CLUSTER_ID))), *puts))
+        self._commit((), (Put(keys.CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID))), *puts))
 
     # ---- what users do and see
 
@@ -139,7 +139,7 @@ class Cluster:
         wanted = writes.ApplyRequest(spec, contents.refs, remove_absent_services=True)
         self._calls += 1
         in_use = self._in_use
-        call = WriteContext(RequestId(an_id(self._calls)), self.now_unix_s, in_use=in_use)
+        call = WriteContext(RequestId(an_id(self._calls)), self.now_unix_s, revisions_in_use=in_use)
         for put in contents.puts:
             self._commit((), (put,))
         draft = writes.apply_project(self.snapshot(), wanted, call)
@@ -184,7 +184,7 @@ class Cluster:
                           container_id="c", address="10.192.0.9")
                 for each in node.containers.values()
             ]  # fmt: skip
-            published = service_facts(node.share, states, "192.0.2.1")
+            published = build_service_facts(node.share, states, "192.0.2.1")
             found += [published[service]] if service in published else []
         return found
 
@@ -192,7 +192,7 @@ class Cluster:
 
     def _in_use(self, key: ServiceKey) -> set[int]:
         self._index.update(self.snapshot())
-        return {held.task.service_revision for held in self._index.of_service(key)}
+        return {held.task.service_revision for held in self._index.tasks_of_service(key)}
 
     def _content(self, project: str, kind: ContentKind, key: str, digest: bytes) -> ContentRecord:
         item = self._data.item(keys.content_key(project, kind, key, digest))
@@ -207,19 +207,19 @@ class Cluster:
             self._view.apply(each for each in found if each is not None)
         self._seen = StoreRevision(self._data.revision)
 
-    def _observed(self) -> Observed:
+    def _observed(self) -> ObservedState:
         nodes = {
             each.node_id: NodeObservation(
                 NodeCondition.READY,
                 0.0,
                 replace(an_info(number), node_id=each.node_id),
-                has_all_attempts=True,
+                has_reported_all_attempts=True,
                 volumes=frozenset(each.volumes),
-                has_all_volumes=True,
+                has_reported_all_volumes=True,
             )
             for number, each in enumerate(self._nodes.values(), 1)
         }
-        return Observed(nodes, dict(self._attempts))
+        return ObservedState(nodes, dict(self._attempts))
 
     def _round(self) -> None:
         """Plan, commit, and let the nodes do what they are told."""
@@ -230,7 +230,7 @@ class Cluster:
         )  # fmt: skip
         self._notes = {note.subject: note.message for note in planned.plan.notes}
         self._notes |= {
-            f"{slot.project}/{slot.service}.{slot.slot}": each.advice or str(each.refusals)
+            f"{slot.project}/{slot.service}.{slot.slot}": each.explanation or str(each.refusals)
             for each in planned.placement.unplaced
             for slot in each.slots
         }
@@ -273,26 +273,26 @@ class Cluster:
 
     def _run(self, node: _Node, share: AssignedTasks, task: TaskAssignment) -> Container | str:
         """Return the container of a task, or why there is none."""
-        entry, parts = share.entry(task), share.parts(task.slot.project)
+        entry, parts = share.get_spec_entry(task), share.get_project_parts(task.slot.project)
         given = AttemptSpec(CLUSTER_ID, node.node_id, task, entry, parts, 1)
-        work = with_placeholders(given, placeholders(given, "linux/amd64"))
+        work = expand_placeholders(given, build_placeholder_values(given, "linux/amd64"))
         if isinstance(work, Refused):
             return work.message
-        entry, parts = work.entry, work.parts
-        plan = volume_plan(entry.template.container.mounts, parts, CLUSTER_ID)
+        entry, parts = work.spec_entry, work.project_parts
+        plan = plan_volumes(entry.template.container.mounts, parts, CLUSTER_ID)
         if isinstance(plan, Refused):
             return plan.message
-        if missing := [name for name in plan.need if name not in node.volumes]:
+        if missing := [name for name in plan.required_names if name not in node.volumes]:
             return f"volume {missing[0]} is not on this node"
-        for request in plan.make:
+        for request in plan.to_create:
             node.volumes.setdefault(request.name, request)
-        wanted = file_requests(work)
+        wanted = list_file_requests(work)
         if isinstance(wanted, Refused):
             return wanted.message
-        network = non_cluster_network(work, {}) or ContainerNetwork(
+        network = resolve_non_cluster_network(work, {}) or ContainerNetwork(
             "dray", ipv4_address="10.192.0.9"
         )
-        made = container_request(work, network, mounts=plan.mounts, shared={})
+        made = build_container_request(work, network, mounts=plan.mounts, shared={})
         files = {
             each.mount.target: self._content(
                 parts.project, each.content.kind, each.content.key, each.content.digest
@@ -305,20 +305,20 @@ class Cluster:
             if mount.source in node.volumes
         }
         spec = replace(made.spec, mounts=entry.template.container.mounts)
-        is_own = non_cluster_network(work, {}) is not None
-        local = None if is_own else local_task("10.192.0.9", entry.template, parts)
+        is_own = resolve_non_cluster_network(work, {}) is not None
+        local = None if is_own else build_task_firewall_info("10.192.0.9", entry.template, parts)
         return Container(node.node_id, task, spec, volumes, files, local, entry.ports)
 
     def _amiss(self, project: str) -> str:
         """Return why users are not told yet that all services have converged; empty: they are."""
         snapshot = self.snapshot()
         self._index.update(snapshot)
-        memory = LeaderState(self._observed(), notes=self._notes)
-        state = State(snapshot, self._index, memory, self.now_unix_s)
+        memory = LeaderState(self._observed(), planning_notes=self._notes)
+        state = ClusterState(snapshot, self._index, memory, self.now_unix_s)
         for key, record in sorted(snapshot.services.items()):
             if key.project != project:
                 continue
-            service = state.service(record)
+            service = state.service_view(record)
             if not service.is_converged:
                 told = [f"{name}: {note}" for name, note in self._notes.items()]
                 return f"{key.service}: {'; '.join([*service.problems, *told]) or 'unknown'}"

@@ -137,8 +137,8 @@ def _of_service(
             on = [networks[attachment.network] for attachment in task.networks]
             if set(each.network.networks) != {network.name for network in on}:
                 yield f"it is on {each.network.networks}"
-            if each.network.may_leave != (not on or any(not one.internal for one in on)):
-                yield f"may leave the cluster: {each.network.may_leave}"
+            if each.network.allows_egress != (not on or any(not one.internal for one in on)):
+                yield f"may leave the cluster: {each.network.allows_egress}"
         held = {(p.target, p.published) for p in each.ports if p.mode is PublishMode.HOST}
         if held != {(p.target, p.published) for p in service.ports if p.mode is PublishMode.HOST}:
             yield f"it holds the ports {held}"

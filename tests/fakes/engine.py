@@ -25,9 +25,9 @@ from typing import Final, TypeAlias
 
 from dray.errors import DeadlineExceeded, InvalidRequest, Unavailable
 from dray.model import Health, Healthcheck, HealthcheckKind, MountKind, StringMap
-from dray.node.runtime.core.last_output import describe_check_failure
-from dray.node.runtime.core.signals import SIGNALLED_EXIT_CODE
-from dray.node.runtime.docker.core.create_request import create_body, volumes_needed
+from dray.node.runtime.core.output_tail import describe_check_failure
+from dray.node.runtime.core.signals import SIGNAL_EXIT_CODE_BASE
+from dray.node.runtime.docker.core.create_request import build_create_body, list_required_volumes
 from dray.node.runtime.interface import (
     Container,
     ContainerRequest,
@@ -35,12 +35,12 @@ from dray.node.runtime.interface import (
     LogChunk,
     LogStream,
     MountedVolume,
-    Refusal,
+    RefusalKind,
     Refused,
     RuntimeEvent,
     RuntimeEventKind,
 )
-from dray.node.runtime.listener import RECONNECTED, Listener
+from dray.node.runtime.listener import RECONNECTED_EVENT, EventListener
 
 __all__ = ["Call", "FakeContainer", "FakeEngine", "FakeProgram", "Files", "image_digest"]
 
@@ -75,7 +75,7 @@ class FakeProgram:
     output: tuple[tuple[LogStream, bytes], ...] = ()
     ignores: frozenset[str] = frozenset()
     signal_exit_code: int | None = None
-    refusal: Refusal | None = None
+    refusal: RefusalKind | None = None
     copies_input: bool = False
     shows_size: bool = False
 
@@ -161,7 +161,7 @@ class FakeContainer:
             ipv4_address=self.request.network.ipv4_address if self.is_running else "",
             check_failure=self.check_failure,
             volumes=self.volumes,
-            has_task_volumes=self.request.has_task_volumes,
+            has_task_scoped_volumes=self.request.has_task_scoped_volumes,
         )
 
 
@@ -219,7 +219,7 @@ class FakeEngine:
         self._reach = _Reach.HERE
         self._made = 0
         self._refusals: defaultdict[Call, deque[Refused]] = defaultdict(deque)
-        self._listeners: set[Listener] = set()
+        self._listeners: set[EventListener] = set()
         self._changed = asyncio.Event()
 
     # ---- faults and changes ----------------------------------------------------------------------
@@ -240,7 +240,7 @@ class FakeEngine:
             self._end_all(137)
         self._reach = _Reach.HERE
         for listener in self._listeners:
-            listener.put(RECONNECTED)
+            listener.put(RECONNECTED_EVENT)
         self.wake()
 
     def reboot(self) -> None:
@@ -319,11 +319,11 @@ class FakeEngine:
         waiting = self._refusals[call]
         return waiting.popleft() if waiting else None
 
-    def listen(self, listener: Listener) -> None:
+    def listen(self, listener: EventListener) -> None:
         """Send events to a listener from now on."""
         self._listeners.add(listener)
 
-    def leave(self, listener: Listener) -> None:
+    def leave(self, listener: EventListener) -> None:
         """Send no more events to a listener."""
         self._listeners.discard(listener)
 
@@ -337,7 +337,7 @@ class FakeEngine:
 
     def create(self, request: ContainerRequest) -> FakeContainer | Refused:
         """Create a container, with the checks of a real engine in the same order."""
-        made = create_body(request)
+        made = build_create_body(request)
         if isinstance(made, Refused):
             return made
         refused = self._refusal(request)
@@ -372,25 +372,25 @@ class FakeEngine:
 
     def _refusal(self, request: ContainerRequest) -> Refused | None:
         spec, image = request.spec, request.spec.image
-        for name in volumes_needed(spec):
+        for name in list_required_volumes(spec):
             if name not in self.volumes:
-                return Refused(Refusal.VOLUME_MISSING, f"volume {name} is not on this node")
+                return Refused(RefusalKind.VOLUME_MISSING, f"volume {name} is not on this node")
         if not _NAME.fullmatch(request.name):
-            return Refused(Refusal.INVALID, f"Invalid container name ({request.name})")
+            return Refused(RefusalKind.INVALID, f"Invalid container name ({request.name})")
         if any(container.request.name == request.name for container in self.containers.values()):
             text = f'The container name "/{request.name}" is already in use by container'
-            return Refused(Refusal.NAME_TAKEN, text, retryable=True)
+            return Refused(RefusalKind.NAME_TAKEN, text, retryable=True)
         local = self.images.get(image.reference)
         if local is None:
-            return Refused(Refusal.IMAGE_NOT_FOUND, f"No such image: {image.reference}")
+            return Refused(RefusalKind.IMAGE_NOT_FOUND, f"No such image: {image.reference}")
         if image.platform not in ("", local):
             text = f"{image.reference} is {local}, not {image.platform}"
-            return Refused(Refusal.WRONG_PLATFORM, text)
+            return Refused(RefusalKind.WRONG_PLATFORM, text)
         for mount in spec.mounts:
             is_kept = mount.bind is not None and not mount.bind.create_host_path
             if mount.kind is MountKind.BIND and is_kept and mount.source not in self.host_paths:
                 text = f"bind source path does not exist: {mount.source}"
-                return Refused(Refusal.MOUNT_MISSING, text)
+                return Refused(RefusalKind.MOUNT_MISSING, text)
         return None
 
     def start(self, container: FakeContainer) -> Refused | None:
@@ -418,18 +418,18 @@ class FakeEngine:
             return Refused(container.program.refusal, text)
         network = container.request.network
         if network.name not in self.networks and not network.name.startswith("container:"):
-            return Refused(Refusal.NETWORK_MISSING, f"network {network.name} not found")
+            return Refused(RefusalKind.NETWORK_MISSING, f"network {network.name} not found")
         for other in self.containers.values():
             if other is container or not other.is_running:
                 continue
             theirs = other.request.network
             if network.ipv4_address and network.ipv4_address == theirs.ipv4_address:
-                return Refused(Refusal.ADDRESS_TAKEN, "Address already in use", retryable=True)
+                return Refused(RefusalKind.ADDRESS_TAKEN, "Address already in use", retryable=True)
             taken = {(port.host_ip, port.published, port.protocol) for port in theirs.ports}
             for port in network.ports:
                 if (port.host_ip, port.published, port.protocol) in taken:
                     text = f"Bind for {port.host_ip}:{port.published} failed: port is taken"
-                    return Refused(Refusal.PORT_TAKEN, text, retryable=True)
+                    return Refused(RefusalKind.PORT_TAKEN, text, retryable=True)
         return None
 
     def kill(self, container: FakeContainer, name: str) -> None:
@@ -443,10 +443,10 @@ class FakeEngine:
         if not container.is_running:
             return
         if number == signal.SIGKILL:
-            self._end(container, SIGNALLED_EXIT_CODE + number)
+            self._end(container, SIGNAL_EXIT_CODE_BASE + number)
         elif signal.Signals(number).name not in program.ignores:
             code = program.signal_exit_code
-            self._end(container, SIGNALLED_EXIT_CODE + number if code is None else code)
+            self._end(container, SIGNAL_EXIT_CODE_BASE + number if code is None else code)
 
     def remove(self, container: FakeContainer) -> None:
         """Stop and remove a container."""
@@ -467,7 +467,7 @@ class FakeEngine:
         return [
             container
             for container in self.containers.values()
-            if name in volumes_needed(container.request.spec)
+            if name in list_required_volumes(container.request.spec)
             or any(mount.name == name for mount in container.volumes)
         ]
 

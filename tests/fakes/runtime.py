@@ -19,32 +19,32 @@ from dray.images import is_meant
 from dray.model import Health, ImageOptions, PullPolicy, StringMap, string_map
 from dray.names import ClusterId
 from dray.node.core.volumes import LABEL_VOLUME_KEY, LABEL_VOLUME_PROJECT
-from dray.node.runtime.core.signals import SIGNALLED_EXIT_CODE, signal_number
-from dray.node.runtime.core.volumes import clash, is_outdated
+from dray.node.runtime.core.signals import SIGNAL_EXIT_CODE_BASE, signal_number
+from dray.node.runtime.core.volumes import find_volume_conflict, needs_recreation
 from dray.node.runtime.interface import (
-    VOLUME_PATH,
+    HELPER_VOLUME_PATH,
     Container,
     ContainerRequest,
     ContainerState,
     ContainerUsage,
-    Created,
+    CreateResult,
     EngineInfo,
     ExecRequest,
     ExecSession,
     LogChunk,
     LogQuery,
     LogStream,
-    Pulled,
     PullProgress,
-    Refusal,
+    PullResult,
+    RefusalKind,
     Refused,
     RegistryCredentials,
     RuntimeEvent,
-    Started,
+    StartResult,
     Volume,
     VolumeRequest,
 )
-from dray.node.runtime.listener import Listener
+from dray.node.runtime.listener import EventListener
 from dray.views import ImageInfo, ImageLookup, StorageAnswer, StoredImage, StoredVolume
 from tests.fakes.engine import (
     Call,
@@ -114,7 +114,7 @@ class FakeExec:
         """End the command by a signal."""
         number = signal_number(signal)
         if not self._code.done():
-            self._code.set_result(SIGNALLED_EXIT_CODE + number)
+            self._code.set_result(SIGNAL_EXIT_CODE_BASE + number)
             await self._input.put(b"")
 
     async def exit_code(self) -> int:
@@ -133,7 +133,7 @@ class FakeRuntime:
 
     def __init__(self, engine: FakeEngine) -> None:
         self._engine = engine
-        self._listeners: set[Listener] = set()
+        self._listeners: set[EventListener] = set()
         self._is_closed = False
 
     async def _get_engine(self) -> FakeEngine:
@@ -167,7 +167,7 @@ class FakeRuntime:
         *,
         credentials: RegistryCredentials | None = None,
         progress: Callable[[PullProgress], None] | None = None,
-    ) -> Pulled | Refused:
+    ) -> PullResult | Refused:
         """Make an image available on the node, according to its pull policy."""
         engine = await self._get_engine()
         refused = engine.next_refusal(Call.PULL)
@@ -177,42 +177,46 @@ class FakeRuntime:
         local = engine.images.get(reference)
         fits = local is not None and image.platform in ("", local)
         if fits and image.pull_policy in (PullPolicy.MISSING, PullPolicy.NEVER):
-            return Pulled(image_digest(reference), fetched=False, platform=local or "")
+            return PullResult(image_digest(reference), was_downloaded=False, platform=local or "")
         if image.pull_policy is PullPolicy.NEVER:
-            kind = Refusal.IMAGE_NOT_FOUND if local is None else Refusal.WRONG_PLATFORM
+            kind = RefusalKind.IMAGE_NOT_FOUND if local is None else RefusalKind.WRONG_PLATFORM
             return Refused(kind, f"{reference} is not on this node, and its pull policy is never")
         tagged, _, digest = reference.partition("@")
         offered = engine.registry.get(tagged if digest == image_digest(tagged) else reference)
         if offered is None:
-            return Refused(Refusal.IMAGE_NOT_FOUND, f"manifest for {reference} not found")
+            return Refused(RefusalKind.IMAGE_NOT_FOUND, f"manifest for {reference} not found")
         if image.platform not in ("", offered):
-            return Refused(Refusal.WRONG_PLATFORM, f"{reference} is not made for {image.platform}")
+            return Refused(
+                RefusalKind.WRONG_PLATFORM, f"{reference} is not made for {image.platform}"
+            )
         if progress is not None:
             progress(PullProgress(0, 0, 0, 0, has_sizes=False))
             progress(PullProgress(0, 1, 0, _LAYER_BYTES))
             progress(PullProgress(1, 1, _LAYER_BYTES, _LAYER_BYTES))
         engine.images[reference] = offered
-        return Pulled(image_digest(reference), fetched=not fits, platform=offered)
+        return PullResult(image_digest(reference), was_downloaded=not fits, platform=offered)
 
     # ---- container lifecycle
 
-    async def create(self, request: ContainerRequest) -> Created | Refused:
+    async def create(self, request: ContainerRequest) -> CreateResult | Refused:
         """Create a container without starting it."""
         engine = await self._get_engine()
         created = engine.next_refusal(Call.CREATE) or engine.create(request)
         return (
-            created if isinstance(created, Refused) else Created(created.container_id, engine.drops)
+            created
+            if isinstance(created, Refused)
+            else CreateResult(created.container_id, engine.drops)
         )
 
-    async def start(self, container_id: str) -> Started | Refused:
+    async def start(self, container_id: str) -> StartResult | Refused:
         """Start a created container; does nothing if it has run."""
         container = await self._find(container_id)
         if container is None:
-            return Refused(Refusal.NOT_FOUND, f"No such container: {container_id}")
+            return Refused(RefusalKind.NOT_FOUND, f"No such container: {container_id}")
         if container.state is not ContainerState.CREATED:
-            return Started(container_id)
+            return StartResult(container_id)
         refused = self._engine.next_refusal(Call.START) or self._engine.start(container)
-        return refused or Started(container_id)
+        return refused or StartResult(container_id)
 
     async def stop(self, container_id: str, *, signal: str, grace_s: float) -> None:
         """Send the signal, wait for the grace period, then kill."""
@@ -248,7 +252,7 @@ class FakeRuntime:
                 container = await self._find(container_id)
         return None if container is None else container.seen()
 
-    async def was_oom(self, container_id: str) -> bool:
+    async def was_oom_killed(self, container_id: str) -> bool:
         """Return whether a test marked the container as OOM-killed."""
         container = await self._find(container_id)
         return container is not None and container.seen().oom_killed
@@ -260,7 +264,7 @@ class FakeRuntime:
         container = await self._find(container_id)
         return None if container is None else container.seen()
 
-    async def containers(
+    async def list_containers(
         self, cluster_id: ClusterId, *, but: Collection[str] = ()
     ) -> tuple[Container, ...]:
         """Return all containers of the cluster but some, sorted by name."""
@@ -273,9 +277,9 @@ class FakeRuntime:
         ]
         return tuple(sorted(ours, key=lambda container: container.name))
 
-    async def running(self, cluster_id: ClusterId) -> Mapping[str, Health]:
+    async def list_running_health(self, cluster_id: ClusterId) -> Mapping[str, Health]:
         """Return the health of the cluster's running containers by id."""
-        containers = await self.containers(cluster_id)
+        containers = await self.list_containers(cluster_id)
         alive = (ContainerState.RUNNING, ContainerState.PAUSED)
         return {
             container.container_id: container.health
@@ -283,7 +287,7 @@ class FakeRuntime:
             if container.state in alive
         }
 
-    async def usage(self, container_ids: tuple[str, ...]) -> tuple[ContainerUsage, ...]:
+    async def read_usage(self, container_ids: tuple[str, ...]) -> tuple[ContainerUsage, ...]:
         """Return the resource use of running containers."""
         engine = await self._get_engine()
         running = [engine.containers.get(container_id) for container_id in container_ids]
@@ -297,7 +301,7 @@ class FakeRuntime:
     async def events(self) -> AsyncIterator[AsyncIterator[RuntimeEvent]]:
         """Follow the events of containers from now on."""
         engine = await self._get_engine()
-        listener = Listener("")
+        listener = EventListener("")
         self._listeners.add(listener)
         engine.listen(listener)
         try:
@@ -384,11 +388,11 @@ class FakeRuntime:
         digests = (name.partition("@")[2],) if "@" in name else ()
         return ImageInfo(image_id=image_digest(name), digests=digests)
 
-    async def image_volumes(self, reference: str) -> tuple[str, ...] | Refused:
+    async def list_image_volumes(self, reference: str) -> tuple[str, ...] | Refused:
         """Return the paths that a local image declares with `VOLUME`."""
         engine = await self._get_engine()
         if reference not in engine.images:
-            return Refused(Refusal.IMAGE_NOT_FOUND, f"No such image: {reference}")
+            return Refused(RefusalKind.IMAGE_NOT_FOUND, f"No such image: {reference}")
         return engine.image_volumes.get(reference, ())
 
     async def resolve_image(
@@ -398,7 +402,7 @@ class FakeRuntime:
         tagged, _, digest = reference.partition("@")
         if tagged in (await self._get_engine()).registry and digest in ("", image_digest(tagged)):
             return image_digest(tagged)
-        return Refused(Refusal.IMAGE_NOT_FOUND, f"manifest for {reference} not found")
+        return Refused(RefusalKind.IMAGE_NOT_FOUND, f"manifest for {reference} not found")
 
     @contextlib.asynccontextmanager
     async def save_image(self, image_id: str) -> AsyncIterator[AsyncIterator[bytes]]:
@@ -440,7 +444,7 @@ class FakeRuntime:
 
     # ---- storage ---------------------------------------------------------------------------------
 
-    async def storage(self, *, with_sizes: bool) -> StorageAnswer:
+    async def list_storage(self, *, with_sizes: bool) -> StorageAnswer:
         """Return all images and volumes of the engine; its files have no size."""
         engine = await self._get_engine()
         specs = [
@@ -481,7 +485,7 @@ class FakeRuntime:
             container.request.spec.image.reference in references
             for container in engine.containers.values()
         ):
-            return Refused(Refusal.OTHER, f"conflict: {name} is in use", retryable=True)
+            return Refused(RefusalKind.OTHER, f"conflict: {name} is in use", retryable=True)
         for reference in references:
             del engine.images[reference]
         return None
@@ -493,11 +497,11 @@ class FakeRuntime:
 
     @contextlib.asynccontextmanager
     async def open_volume(self, name: str) -> AsyncIterator[str]:
-        """Give the id of a container that has a volume at `VOLUME_PATH`, for archives."""
+        """Give the id of a container that has a volume at `HELPER_VOLUME_PATH`, for archives."""
         engine = await self._get_engine()
         if name not in engine.volumes:
             raise NotFound(f"there is no volume {name} on this node")
-        files = engine.volume_files.setdefault(name, {"/": None, VOLUME_PATH: None})
+        files = engine.volume_files.setdefault(name, {"/": None, HELPER_VOLUME_PATH: None})
         container_id = f"{name}:{id(files)}"
         engine.opened[container_id] = files
         try:
@@ -510,7 +514,9 @@ class FakeRuntime:
     async def ensure_volume(self, request: VolumeRequest) -> Refused | None:
         """Create a volume if it does not exist, or has no data and was made with other options."""
         engine = await self._get_engine()
-        if request.name in engine.volumes and is_outdated(_volume(engine, request.name), request):
+        if request.name in engine.volumes and needs_recreation(
+            _volume(engine, request.name), request
+        ):
             refused = await self.remove_volume(request.name)
             if refused is not None:
                 return refused
@@ -518,14 +524,14 @@ class FakeRuntime:
             engine.volumes[request.name] = request.driver
             engine.volume_labels[request.name] = request.labels
             engine.volume_options[request.name] = request.driver_opts
-        return clash(_volume(engine, request.name), request)
+        return find_volume_conflict(_volume(engine, request.name), request)
 
     async def label_volume(self, name: str, labels: StringMap) -> None:
         """Add labels to an existing volume."""
         known = (await self._get_engine()).volume_labels
         known[name] = string_map(dict(known.get(name, ())) | dict(labels))
 
-    async def volume_directory(self, name: str) -> str:
+    async def find_volume_directory(self, name: str) -> str:
         """Return the directory that a test has given a volume; empty: none."""
         engine = await self._get_engine()
         if name not in engine.volumes:
@@ -536,7 +542,7 @@ class FakeRuntime:
         """Return whether a volume of that name is on this node."""
         return name in (await self._get_engine()).volumes
 
-    async def volumes(self, label: tuple[str, str]) -> tuple[Volume, ...]:
+    async def list_volumes(self, label: tuple[str, str]) -> tuple[Volume, ...]:
         """Return the volumes with this label and value, sorted by name."""
         engine = await self._get_engine()
         return tuple(
@@ -549,7 +555,7 @@ class FakeRuntime:
         """Remove a volume with its data; refused while a container mounts it."""
         engine = await self._get_engine()
         if engine.users(name):
-            return Refused(Refusal.OTHER, f"remove {name}: volume is in use", retryable=True)
+            return Refused(RefusalKind.OTHER, f"remove {name}: volume is in use", retryable=True)
         engine.volumes.pop(name, None)
         engine.volume_labels.pop(name, None)
         engine.volume_options.pop(name, None)
@@ -560,7 +566,7 @@ class FakeRuntime:
         """End all streams; containers keep running. It may be repeated."""
         self._is_closed = True
         for listener in self._listeners:
-            listener.end()
+            listener.close()
         self._engine.wake()
 
 

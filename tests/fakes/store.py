@@ -23,20 +23,20 @@ from dray.errors import AmbiguousWrite, DrayError, InvalidRequest, ResourceExhau
 from dray.model import StoreRevision
 from dray.scheduler.store.interface import (
     Change,
-    Changes,
     Committed,
     Compacted,
     Compare,
     CompareField,
     Conflict,
     Delete,
+    GetResult,
     Item,
     LeaseId,
     LeaseLost,
-    Listing,
+    ListResult,
     Operation,
     Put,
-    Reading,
+    RevisionChanges,
     StoreMember,
     StoreStatus,
     Txn,
@@ -96,7 +96,7 @@ class MemoryData:
         self._now = now
         self._items: dict[str, Item] = {}
         self._keys: list[str] = []  # of `_items`, sorted
-        self._history: list[Changes] = []  # after `compacted`
+        self._history: list[RevisionChanges] = []  # after `compacted`
         self._leases: dict[LeaseId, _Lease] = {}
         self._last_lease = 0
         self._watches: list[_MemoryWatch] = []
@@ -201,7 +201,7 @@ class MemoryData:
         del self._history[: self._position_after(self.compacted)]
         self._wake()
 
-    def changes_after(self, revision: StoreRevision) -> list[Changes]:
+    def changes_after(self, revision: StoreRevision) -> list[RevisionChanges]:
         """Return the history after a revision that is not compacted away."""
         return self._history[self._position_after(revision) :]
 
@@ -244,7 +244,7 @@ class MemoryData:
                 changes.append(self._delete(operation.key))
         if changes:
             self.revision = revision
-            self._history.append(Changes(revision, tuple(changes)))
+            self._history.append(RevisionChanges(revision, tuple(changes)))
             self._wake()
 
     def _put(self, put: Put, revision: StoreRevision) -> Change:
@@ -304,17 +304,17 @@ class MemoryStore:
         """Queue a failure for the next commit; each call affects one more commit."""
         self._faults.append(fault)
 
-    async def get(self, key: str) -> Reading:
+    async def get(self, key: str) -> GetResult:
         """Return one key as it is now."""
         data = await self._connect()
-        reading = Reading(data.item(key), data.revision)
+        reading = GetResult(data.item(key), data.revision)
         await asyncio.sleep(0)
         return reading
 
-    async def list(self, prefix: str) -> Listing:
+    async def list(self, prefix: str) -> ListResult:
         """Return all keys that start with `prefix`."""
         data = await self._connect()
-        listing = Listing(tuple(data.items(prefix)), data.revision)
+        listing = ListResult(tuple(data.items(prefix)), data.revision)
         await asyncio.sleep(0)
         return listing
 
@@ -333,7 +333,7 @@ class MemoryStore:
     @asynccontextmanager
     async def watch(
         self, prefix: str, *, after: StoreRevision
-    ) -> AsyncIterator[AsyncIterator[Changes]]:
+    ) -> AsyncIterator[AsyncIterator[RevisionChanges]]:
         """Follow all changes below `prefix` that come after a revision."""
         watch = _MemoryWatch(self._data, self, prefix, after)
         self._watches.add(watch)
@@ -404,7 +404,7 @@ def _error_of(fault: CommitFault) -> DrayError:
             return ResourceExhausted("the store is full")
 
 
-class _MemoryWatch(AsyncIterator[Changes]):
+class _MemoryWatch(AsyncIterator[RevisionChanges]):
     """One watch: its position in the history, and changes buffered before a compaction.
 
     Attributes:
@@ -419,14 +419,14 @@ class _MemoryWatch(AsyncIterator[Changes]):
         self._client = client
         self._prefix = prefix
         self._after = after  # everything up to here was taken
-        self._ready: deque[Changes] = deque()
+        self._ready: deque[RevisionChanges] = deque()
         self._is_ahead = False
         self._is_ended = False
 
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> Changes:
+    async def __anext__(self) -> RevisionChanges:
         while not self._is_ended:
             self.news.clear()
             if not self._client.is_cut_off:
@@ -451,7 +451,7 @@ class _MemoryWatch(AsyncIterator[Changes]):
                 change for change in changes.changes if change.key.startswith(self._prefix)
             )
             if matching:
-                self._ready.append(Changes(changes.revision, matching))
+                self._ready.append(RevisionChanges(changes.revision, matching))
         self._after = data.revision
 
     def note_restore(self) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dray.compose.treatment.lookup import ROWS
+from dray.compose.treatment.lookup import KEY_SUPPORT_TABLE
 from tests.manual import __main__ as manual
 
 
@@ -23,7 +23,7 @@ def test_every_compose_key_is_found() -> None:
     sections = ("services.*.", "networks.*.", "volumes.*.", "configs.*.", "secrets.*.")
     names = {
         row.path.removeprefix(section)
-        for row in ROWS
+        for row in KEY_SUPPORT_TABLE
         for section in sections
         if row.path.startswith(section)
     }

@@ -14,12 +14,12 @@ from typing import Final
 import pytest
 
 from dray.daemon.settings import DaemonSettings
-from dray.daemon.tasks import STOP_GRACE_S
+from dray.daemon.tasks import SHUTDOWN_GRACE_PERIOD_S
 from dray.docker_api.serving import CONNECTIONS_MAX
-from dray.host.core.units import unit_text
-from dray.host.layout import Layout
-from dray.host.supervision.daemons import daemons_of
-from dray.host.supervision.services import PACKAGED_UNITS
+from dray.host.core.units import render_unit_file
+from dray.host.layout import HostLayout
+from dray.host.supervision.daemons import list_daemons
+from dray.host.supervision.services import PACKAGED_UNITS_DIRECTORY
 from dray.node.settings import NodeSettings
 from dray.scheduler.settings import SchedulerSettings
 from tests.house import tree
@@ -33,7 +33,7 @@ README: Final = (tree.TOP / "README.md").read_text()
 BY_HAND: Final = (tree.TOP / "docs/guides/external-etcd.md").read_text()  # who copies the units
 
 
-DAEMONS: Final = {daemon.name: daemon for daemon in daemons_of(Layout())}
+DAEMONS: Final = {daemon.name: daemon for daemon in list_daemons(HostLayout())}
 
 
 def unit(program: str) -> RawConfigParser:
@@ -51,9 +51,9 @@ def parsed(text: str) -> RawConfigParser:
 
 def installed(name: str) -> str:
     """Return the unit of a daemon as `dray init` installs it."""
-    (packaged,) = PACKAGED_UNITS.rglob(f"dray-{name}.service")
+    (packaged,) = PACKAGED_UNITS_DIRECTORY.rglob(f"dray-{name}.service")
     program, *arguments = DAEMONS[name].command
-    return unit_text(packaged.read_text(), (shutil.which(program) or program, *arguments))
+    return render_unit_file(packaged.read_text(), (shutil.which(program) or program, *arguments))
 
 
 def settings(program: str) -> DaemonSettings:
@@ -87,7 +87,7 @@ def test_a_unit_starts_its_daemon_again_and_lets_it_end(program: str) -> None:
     assert command.startswith("/opt/dray/")
     assert "/opt/dray" in README
     assert service["Restart"] == "always"
-    assert float(service["TimeoutStopSec"]) >= STOP_GRACE_S + 30.0
+    assert float(service["TimeoutStopSec"]) >= SHUTDOWN_GRACE_PERIOD_S + 30.0
 
 
 @pytest.mark.parametrize("program", SETTINGS)
@@ -135,7 +135,7 @@ def test_etcd_is_never_given_up() -> None:
     assert etcd["Service"]["Restart"] == drop_in["Service"]["Restart"] == "always"
     assert etcd["Service"]["Type"] == "exec"  # its start waits for no other member
     assert etcd["Unit"]["Before"] == "dray-node.service dray-scheduler.service"
-    assert Path("/var/lib", etcd["Service"]["StateDirectory"]) == Layout().manager
+    assert Path("/var/lib", etcd["Service"]["StateDirectory"]) == HostLayout().manager_directory
 
 
 def test_dockers_api_is_served_where_nodes_look_for_it() -> None:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Protocol
 
-from dray.access.authority import Authority, key_pem, new_key
+from dray.access.authority import CertificateAuthority, generate_private_key, private_key_to_pem
 from dray.clock import SystemClock
 from tests.lab.process import Process, spawn
 from tests.lab.wait import wait_for
@@ -78,10 +78,14 @@ def acme_server(
         http_port: The port that it asks there.
     """
     now_unix_s = SystemClock().unix_s()
-    server, key, made = AcmeServer(host, folder), new_key(), Authority.new(now_unix_s)
+    server, key, made = (
+        AcmeServer(host, folder),
+        generate_private_key(),
+        CertificateAuthority.new(now_unix_s),
+    )
     server.authority.write_bytes(made.pem)
-    (folder / "key.pem").write_bytes(key_pem(key))
-    certificate = made.certify_host(key.public_key(), host.address, now_unix_s)
+    (folder / "key.pem").write_bytes(private_key_to_pem(key))
+    certificate = made.issue_host_certificate(key.public_key(), host.address, now_unix_s)
     (folder / "certificate.pem").write_bytes(certificate)
     settings = {
         "listenAddress": f"{host.address}:{_PORT}",

@@ -6,7 +6,7 @@ import argparse
 from collections import Counter
 from typing import Final
 
-from dray.cli.app import GROUPS, VERBS, _build_full_parser, _module
+from dray.cli.app import VERB_HELP_GROUPS, VERBS, _build_full_parser, _module
 from dray.cli.command_line.examples import format_examples
 from tests.manual.markdown import table
 
@@ -19,7 +19,7 @@ def all_commands() -> str:
     """Return a section for each command, in the groups of `dray --help`."""
     shared = _shared()
     parts = []
-    for title, verbs in GROUPS.items():
+    for title, verbs in VERB_HELP_GROUPS.items():
         parts.append(f"## {title} commands\n")
         parts += [_section(verb, shared) for verb in verbs]
     return "\n".join(parts)

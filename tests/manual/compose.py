@@ -10,9 +10,14 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from dray.compose.changes.diff import compose_path_of
-from dray.compose.changes.effects import Consequence, row_of
-from dray.compose.changes.effects import Row as Effect
-from dray.compose.treatment.lookup import ROWS, VALUE_ROWS, KeySupport, Treatment
+from dray.compose.changes.effects import ChangeRule as Effect
+from dray.compose.changes.effects import TaskImpact, find_change_rule
+from dray.compose.treatment.lookup import (
+    KEY_SUPPORT_TABLE,
+    VALUE_SUPPORT_TABLE,
+    KeySupport,
+    SupportStatus,
+)
 from dray.model import ProjectSpec
 from tests.manual.markdown import table
 
@@ -59,17 +64,17 @@ def changes() -> str:
 
 def treatment(row: KeySupport) -> tuple[str, str]:
     """Return what becomes of a key, in a word, and what else there is to say."""
-    if row.treatment is Treatment.MEANINGLESS:
+    if row.status is SupportStatus.IGNORED:
         return "no effect", row.reason
-    if row.treatment is Treatment.REFUSED:
-        return "refused", f"{row.reason}; {row.instead}"
+    if row.status is SupportStatus.UNSUPPORTED:
+        return "refused", f"{row.reason}; {row.alternative}"
     return "works", row.reason
 
 
 def _key_lines(prefix: str) -> Iterator[tuple[str, ...]]:
     """Yield the keys of a section, without those that are treated as the key around them."""
     shown: dict[str, tuple[str, str]] = {}
-    for row in sorted(ROWS, key=lambda row: row.path):
+    for row in sorted(KEY_SUPPORT_TABLE, key=lambda row: row.path):
         key = row.path.removeprefix(prefix)
         is_here = row.path.startswith(prefix) if prefix else row.path.split(".")[0] in _OF_FILE
         if not is_here or "x-dray" in key or row.path.endswith(_UNLISTED):
@@ -88,10 +93,10 @@ def _around(key: str) -> Iterator[str]:
 
 
 def _value_lines() -> Iterator[tuple[str, ...]]:
-    for row in VALUE_ROWS:
+    for row in VALUE_SUPPORT_TABLE:
         path = f"{row.path}.{row.key}" if row.key else row.path
         values = ", ".join(f"`{value}`" for value in row.values)
-        yield f"`{path.removeprefix('services.*.')}`", values, *treatment(row.row)
+        yield f"`{path.removeprefix('services.*.')}`", values, *treatment(row.support)
 
 
 # ---- changes
@@ -124,7 +129,7 @@ def effects() -> dict[str, Effect]:
     found = {}
     for path in model_fields():
         if path not in _NOT_IN_FILES:
-            found[_key(path)] = row_of(path)
+            found[_key(path)] = find_change_rule(path)
     return found
 
 
@@ -145,7 +150,7 @@ def _change_lines() -> Iterator[tuple[str, str]]:
     all_effects = effects()
     keys: dict[str, list[str]] = defaultdict(list)
     for key, effect in all_effects.items():
-        if "x-dray" in key or effect.consequence in (Consequence.NEW_TASK, Consequence.REFUSED):
+        if "x-dray" in key or effect.consequence in (TaskImpact.NEW_TASK, TaskImpact.REFUSED):
             continue
         shortest = key
         for above in _around(key):

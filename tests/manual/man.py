@@ -6,7 +6,7 @@ import argparse
 from collections.abc import Iterator
 from typing import Any, Final
 
-from dray.cli.app import GROUPS, _build_full_parser
+from dray.cli.app import VERB_HELP_GROUPS, _build_full_parser
 from dray.cli.command_line.examples import format_examples
 from dray.cli.exit_status import ExitCode
 from tests.manual.commands import _COMMON, _lines, _name, _text, _usage, paragraphs_of
@@ -70,7 +70,7 @@ def page() -> str:
     """Return the page."""
     commands = "".join(
         f".SH {title.upper()} COMMANDS\n{''.join(map(_command, verbs))}"
-        for title, verbs in GROUPS.items()
+        for title, verbs in VERB_HELP_GROUPS.items()
     )
     shared = "".join(_entry(*line) for line in _common())
     statuses = "".join(_entry(str(code.value), text) for code, text in _STATUSES.items())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dray.cli.ui.core.commands import COMMAND_GROUPS, key_name
+from dray.cli.ui.core.commands import COMMAND_GROUPS, key_display_name
 from tests.manual.markdown import table
 
 __all__ = ["keys"]
@@ -14,9 +14,9 @@ def keys() -> str:
     for title, commands in COMMAND_GROUPS.items():
         rows = [
             (
-                " ".join(f"`{key_name(key)}`" for key in each.keys.split()),
+                " ".join(f"`{key_display_name(key)}`" for key in each.keys.split()),
                 f"`{each.name}`",
-                each.text,
+                each.description,
             )
             for each in commands
         ]

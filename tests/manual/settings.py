@@ -6,7 +6,7 @@ import inspect
 import re
 from typing import Final
 
-from dray.cli.settings import _IN_FILE, _VARIABLES, CliSettings
+from dray.cli.settings import _CONFIG_FILE_KEYS, _ENV_VARIABLE_BY_SETTING, CliSettings
 from dray.daemon.settings import DaemonSettings
 from dray.node.settings import NodeSettings
 from dray.scheduler.settings import SchedulerSettings
@@ -46,10 +46,10 @@ def of_command() -> str:
         (
             f"`{_COMMAND_FLAGS[name]}`" if name in _COMMAND_FLAGS else "",
             f"`{variable}`",
-            f"`{name}`" if name in _IN_FILE else "",
+            f"`{name}`" if name in _CONFIG_FILE_KEYS else "",
             texts[_COMMAND_FIELDS.get(name, name)],
         )
-        for name, variable in _VARIABLES.items()
+        for name, variable in _ENV_VARIABLE_BY_SETTING.items()
     ]
     return table(("flag", "variable", "in the file", "meaning"), lines)
 

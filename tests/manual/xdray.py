@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from dray.compose.changes.effects import Consequence
-from dray.compose.schema.xdray_keys import PROJECT_KEYS, SERVICE_KEYS, KeySpec, Kind
+from dray.compose.changes.effects import TaskImpact
+from dray.compose.schema.xdray_keys import PROJECT_KEYS, SERVICE_KEYS, KeySpec, XDrayValueKind
 from tests.manual.compose import effects
 from tests.manual.markdown import table
 
@@ -27,10 +27,10 @@ def _table(words: tuple[KeySpec, ...]) -> str:
 def _lines(prefix: str, words: tuple[KeySpec, ...]) -> Iterator[tuple[str, ...]]:
     for word in words:
         path = f"{prefix}{word.name}"
-        yield f"`{path}`", _takes(word), word.means, "" if prefix else _on_change(word.name)
+        yield f"`{path}`", _takes(word), word.description, "" if prefix else _on_change(word.name)
         if word.name != "anti_affinity":  # same keys as affinity
-            item = "[]" if word.kind is Kind.RULES else ""
-            yield from _lines(f"{path}{item}.", word.words)
+            item = "[]" if word.kind is XDrayValueKind.STRING_OR_MAPPING_LIST else ""
+            yield from _lines(f"{path}{item}.", word.nested_keys)
 
 
 def _on_change(word: str) -> str:
@@ -39,39 +39,39 @@ def _on_change(word: str) -> str:
     name = f"x-dray.{word.removeprefix('anti_')}"
     for key, effect in effects().items():
         if key == name or key.startswith(f"{name}."):
-            is_replaced = effect.consequence is Consequence.NEW_TASK
+            is_replaced = effect.consequence is TaskImpact.NEW_TASK
             return "are replaced" if is_replaced else f"keep running; {effect.remark}"
     return ""
 
 
 def _range(word: KeySpec) -> str:
     """Return the bounds of a number in decimal notation."""
-    low, high = (f"{bound:,f}".rstrip("0").rstrip(".") for bound in (word.low, word.high))
+    low, high = (f"{bound:,f}".rstrip("0").rstrip(".") for bound in (word.minimum, word.maximum))
     return low if low == high else f"{low} to {high}"
 
 
 def _takes(word: KeySpec) -> str:
     needed = ", required" if word.required else ""
     match word.kind:
-        case Kind.FLAG:
+        case XDrayValueKind.BOOLEAN:
             return "true or false" + needed
-        case Kind.WHOLE | Kind.NUMBER:
+        case XDrayValueKind.INTEGER | XDrayValueKind.NUMBER:
             return _range(word) + needed
-        case Kind.CHOICE:
+        case XDrayValueKind.CHOICE:
             return " or ".join(f"`{choice}`" for choice in word.choices) + needed
-        case Kind.TEXT:
+        case XDrayValueKind.STRING:
             return "a string" + needed
-        case Kind.SIZE:
+        case XDrayValueKind.SIZE:
             return "a size, such as `10g`"
-        case Kind.TEXTS:
+        case XDrayValueKind.STRING_LIST:
             return "a list of strings"
-        case Kind.WHOLES:
+        case XDrayValueKind.INTEGER_LIST:
             return f"a list of integers, {_range(word)}"
-        case Kind.LABELS:
+        case XDrayValueKind.LABELS:
             return "a mapping of strings"
-        case Kind.MAPPING:
+        case XDrayValueKind.MAPPING:
             return "a mapping"
-        case Kind.TEXT_OR_MAPPING:
+        case XDrayValueKind.STRING_OR_MAPPING:
             return "a string or a mapping"
-        case Kind.RULES:
+        case XDrayValueKind.STRING_OR_MAPPING_LIST:
             return "a list of names or mappings"

@@ -49,7 +49,7 @@ class World:
 
     def __post_init__(self) -> None:
         """Make the cluster."""
-        self.commit((), (Put(keys.CLUSTER, encode(ClusterRecord(CLUSTER_ID))),))
+        self.commit((), (Put(keys.CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID))),))
 
     def commit(self, compares: tuple[object, ...], operations: tuple[Operation, ...]) -> None:
         """Commit what must not be in the way of anything."""
@@ -59,7 +59,7 @@ class World:
     def snapshot(self) -> Snapshot:
         """Return what is stored."""
         view = StoreTables()
-        items = list(self.data.items(keys.ROOT))
+        items = list(self.data.items(keys.KEY_ROOT))
         found = [decode_change(Change(item.key, item)) for item in items]
         view.apply(each for each in found if each is not None)
         return view.snapshot(StoreRevision(self.data.revision))
@@ -67,7 +67,9 @@ class World:
     def call(self) -> WriteContext:
         """Return a new call, in which nothing runs."""
         self.calls += 1
-        return WriteContext(RequestId(an_id(self.calls)), float(self.calls), in_use=lambda _: set())
+        return WriteContext(
+            RequestId(an_id(self.calls)), float(self.calls), revisions_in_use=lambda _: set()
+        )
 
     def carry_out(self, draft_of: Drafting) -> Draft | None:
         """Draft and commit; None when it is refused."""
@@ -78,7 +80,7 @@ class World:
             return None
         self.commit(draft.compares, draft.operations)
         after = self.snapshot()
-        assert after.services == draft.after.services, "the draft told something else"
+        assert after.services == draft.snapshot_after.services, "the draft told something else"
         self.check(before, after)
         return draft
 
@@ -201,7 +203,7 @@ def _drop(world: World, project: str) -> None:
     record = world.snapshot().projects.get(project)
     if record is None or not record.is_removing:
         return
-    prefix = keys.prefix_of(keys.Kind.REVISION, project)
+    prefix = keys.prefix_of(keys.KeyKind.REVISION, project)
     gone = [keys.project_key(project), *(item.key for item in world.data.items(prefix))]
     world.commit((), tuple(Delete(key) for key in gone))
     world.numbers = {k: number for k, number in world.numbers.items() if k.project != project}

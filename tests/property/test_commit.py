@@ -8,22 +8,27 @@ from hypothesis import strategies as st
 from dray.model import Epoch, ServiceRevision, SlotKey, StoreRevision, TaskAssignment
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile import ActionReason, CreateTask
-from dray.scheduler.planning.round.steps import AddEdit, DropEdit, Step, StopEdit
+from dray.scheduler.planning.round.steps import (
+    AddTaskEdit,
+    AssignmentStep,
+    RemoveTaskEdit,
+    StopTaskEdit,
+)
 from dray.scheduler.planning.round.transactions import (
-    BYTES_MAX,
-    KEYS_MAX,
-    Batch,
+    BATCH_BYTES_MAX,
+    BATCH_KEYS_MAX,
+    WriteBatch,
     fences_of,
     step_batches,
 )
-from dray.scheduler.store.core.keys import LEADER, assignment_key, volume_key
+from dray.scheduler.store.core.keys import LEADER_KEY, assignment_key, volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import TXN_BYTES_MAX, Compare, CompareField
 from tests.builders import a_snapshot, a_task, node_id, task_id
 
 EPOCH = Epoch(1, 9)
-FENCE = Compare(LEADER, CompareField.CREATE_REVISION, StoreRevision(9))
+FENCE = Compare(LEADER_KEY, CompareField.CREATE_REVISION, StoreRevision(9))
 NODES = st.integers(1, 200)
 
 
@@ -39,24 +44,26 @@ def an_action(number: int) -> CreateTask:
 
 
 @st.composite
-def plans(draw: st.DrawFn) -> tuple[Snapshot, list[Step]]:
+def plans(draw: st.DrawFn) -> tuple[Snapshot, list[AssignmentStep]]:
     """Return a snapshot and steps about it: creations, stops, removals and moves."""
     where = draw(st.lists(NODES, max_size=60))
     tasks: dict[int, list[TaskAssignment]] = {}
     for number, node in enumerate(where):
         tasks.setdefault(node, []).append(a_task(number, slot_of(number)))
-    steps: list[Step] = []
+    steps: list[AssignmentStep] = []
     for number, node in enumerate(where):
         old = task_id(number)
         new = a_task(1_000 + number, slot_of(number), epoch=EPOCH)
         match draw(st.integers(0, 3)):
             case 0:
-                steps.append(Step(an_action(number), (StopEdit(node_id(node), old),)))
+                steps.append(AssignmentStep(an_action(number), (StopTaskEdit(node_id(node), old),)))
             case 1:
-                steps.append(Step(an_action(number), (DropEdit(node_id(node), old),)))
+                steps.append(
+                    AssignmentStep(an_action(number), (RemoveTaskEdit(node_id(node), old),))
+                )
             case 2:
-                edits = (DropEdit(node_id(node), old), AddEdit(node_id(draw(NODES)), new))
-                steps.append(Step(an_action(number), edits))
+                edits = (RemoveTaskEdit(node_id(node), old), AddTaskEdit(node_id(draw(NODES)), new))
+                steps.append(AssignmentStep(an_action(number), edits))
             case _:
                 pass
     for number in range(2_000, 2_000 + draw(st.integers(0, 150))):
@@ -64,20 +71,20 @@ def plans(draw: st.DrawFn) -> tuple[Snapshot, list[Step]]:
         pin = VolumePin("shop", f"v{number}", target)
         pins = ((volume_key("shop", f"v{number}"), pin),) if draw(st.booleans()) else ()
         added = a_task(number, slot_of(number), epoch=EPOCH)
-        steps.append(Step(an_action(number), (AddEdit(target, added),), pins))
+        steps.append(AssignmentStep(an_action(number), (AddTaskEdit(target, added),), pins))
     return a_snapshot(tasks=tasks), draw(st.permutations(steps))
 
 
-def applied(stored: dict[NodeId, dict[TaskId, bool]], step: Step) -> None:
+def applied(stored: dict[NodeId, dict[TaskId, bool]], step: AssignmentStep) -> None:
     """Apply a step to what is stored: whether each task is to end, by node."""
     for edit in step.edits:
         tasks = stored.setdefault(edit.node_id, {})
         match edit:
-            case AddEdit(_, task):
+            case AddTaskEdit(_, task):
                 tasks[task.task_id] = task.stop
-            case StopEdit(_, ended):
+            case StopTaskEdit(_, ended):
                 tasks[ended] = True
-            case DropEdit(_, dropped):
+            case RemoveTaskEdit(_, dropped):
                 del tasks[dropped]
 
 
@@ -89,10 +96,10 @@ def state_of(snapshot: Snapshot) -> dict[NodeId, dict[TaskId, bool]]:
     }
 
 
-def check_limits(batch: Batch, snapshot: Snapshot) -> None:
+def check_limits(batch: WriteBatch, snapshot: Snapshot) -> None:
     """Check that a batch makes a transaction that etcd takes."""
-    txn = batch.txn(fences_of(snapshot, FENCE), snapshot.mod_revisions)
-    assert len(txn.operations) <= KEYS_MAX
+    txn = batch.build_txn(fences_of(snapshot, FENCE), snapshot.mod_revisions)
+    assert len(txn.operations) <= BATCH_KEYS_MAX
     assert txn.size_bytes <= TXN_BYTES_MAX
     assert txn.compares[0] == FENCE
     assert {each.key for each in txn.operations} <= {each.key for each in txn.compares}
@@ -100,14 +107,16 @@ def check_limits(batch: Batch, snapshot: Snapshot) -> None:
 
 @settings(max_examples=30)
 @given(plans())
-def test_every_prefix_of_the_batches_is_whole_steps(plan: tuple[Snapshot, list[Step]]) -> None:
+def test_every_prefix_of_the_batches_is_whole_steps(
+    plan: tuple[Snapshot, list[AssignmentStep]],
+) -> None:
     """After each transaction the assignments are those after its steps; each step is done once.
 
     So a slot that moves is never stored twice, nor lost, wherever the round stops.
     """
     snapshot, steps = plan
     stored, expected = state_of(snapshot), state_of(snapshot)
-    done: list[Step] = []
+    done: list[AssignmentStep] = []
     for batch in step_batches(snapshot, steps, EPOCH):
         check_limits(batch, snapshot)
         for step in batch.steps:
@@ -124,11 +133,11 @@ def test_every_prefix_of_the_batches_is_whole_steps(plan: tuple[Snapshot, list[S
 
 @settings(max_examples=30)
 @given(plans())
-def test_ends_come_before_beginnings(plan: tuple[Snapshot, list[Step]]) -> None:
+def test_ends_come_before_beginnings(plan: tuple[Snapshot, list[AssignmentStep]]) -> None:
     """What frees room is committed no later than what may need it."""
     snapshot, steps = plan
     order = [step for batch in step_batches(snapshot, steps, EPOCH) for step in batch.steps]
-    begins = [any(isinstance(edit, AddEdit) for edit in step.edits) for step in order]
+    begins = [any(isinstance(edit, AddTaskEdit) for edit in step.edits) for step in order]
     assert begins == sorted(begins)
 
 
@@ -137,19 +146,19 @@ def test_a_node_that_dies_with_all_its_tasks_fits() -> None:
     tasks = [a_task(number, slot_of(number)) for number in range(508)]
     snapshot = a_snapshot(tasks={1: tasks})
     steps = [
-        Step(
+        AssignmentStep(
             an_action(number),
             (
-                DropEdit(node_id(1), task_id(number)),
-                AddEdit(node_id(2 + number), a_task(5_000 + number, slot_of(number))),
+                RemoveTaskEdit(node_id(1), task_id(number)),
+                AddTaskEdit(node_id(2 + number), a_task(5_000 + number, slot_of(number))),
             ),
         )
         for number in range(508)
     ]
     batches = list(step_batches(snapshot, steps, EPOCH))
-    assert len(batches) == -(-508 // (KEYS_MAX - 1))
+    assert len(batches) == -(-508 // (BATCH_KEYS_MAX - 1))
     for batch in batches:
-        assert assignment_key(node_id(1)) in batch.keys
+        assert assignment_key(node_id(1)) in batch.put_keys
         check_limits(batch, snapshot)
 
 
@@ -167,10 +176,11 @@ def test_full_nodes_are_bounded_by_bytes() -> None:
     }
     snapshot = a_snapshot(tasks=tasks)
     steps = [
-        Step(an_action(node), (StopEdit(node_id(node), tasks[node][0].task_id),)) for node in tasks
+        AssignmentStep(an_action(node), (StopTaskEdit(node_id(node), tasks[node][0].task_id),))
+        for node in tasks
     ]
     batches = list(step_batches(snapshot, steps, EPOCH))
     assert len(batches) > 1
     for batch in batches:
         check_limits(batch, snapshot)
-        assert batch.txn((), {}).size_bytes <= BYTES_MAX
+        assert batch.build_txn((), {}).size_bytes <= BATCH_BYTES_MAX

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dray.compose import LoadRequest, Rejected
-from dray.compose.canonical.yaml_output import yaml_text
-from dray.compose.parse.interpolate import InterpolationError, substitute
+from dray.compose.canonical.yaml_output import dump_config_yaml
+from dray.compose.parse.interpolate import InterpolationError, substitute_variables
 from tests.compose_cases.files import MemoryFiles, canonical_of, canonicalise, config_of
 
 _NAMES = st.from_regex(r"[a-z][a-z0-9_-]{0,8}", fullmatch=True)
@@ -70,15 +70,15 @@ def _text(project: Any) -> str:
 def test_normalising_twice_changes_nothing(project: dict[str, Any]) -> None:
     """What was printed is taken again, and printed the same."""
     once = config_of(_text(project))
-    assert config_of(yaml_text(once)) == once
+    assert config_of(dump_config_yaml(once)) == once
 
 
 @given(_PROJECTS)
 def test_a_round_trip_through_yaml_keeps_the_meaning(project: dict[str, Any]) -> None:
     """Block style and JSON mean the same, and so does what was read and written again."""
     expected = config_of(_text(project))
-    assert config_of(yaml_text(project)) == expected
-    assert config_of(yaml_text(expected)) == expected
+    assert config_of(dump_config_yaml(project)) == expected
+    assert config_of(dump_config_yaml(expected)) == expected
 
 
 @given(_PROJECTS, st.booleans())
@@ -106,13 +106,13 @@ def test_merging_with_itself_keeps_names(project: dict[str, Any]) -> None:
 def test_text_without_a_dollar_is_not_touched(text: str) -> None:
     """Interpolation leaves what has no variable alone."""
     variables: dict[str, str] = {}
-    assert substitute(text, variables.get) == text
+    assert substitute_variables(text, variables.get) == text
 
 
 @given(_TEXTS)
 def test_escaped_text_comes_back(text: str) -> None:
     """Doubling every dollar sign gives the text itself, whatever it is."""
-    assert substitute(text.replace("$", "$$"), {"A": "x"}.get) == text
+    assert substitute_variables(text.replace("$", "$$"), {"A": "x"}.get) == text
 
 
 @given(st.text(alphabet="${}:-?+AB_ \n", max_size=40))
@@ -120,7 +120,7 @@ def test_any_template_ends(template: str) -> None:
     """Any text is replaced or refused, never anything else."""
     variables: dict[str, str] = {"A": "x", "B": ""}
     try:
-        result = substitute(template, variables.get)
+        result = substitute_variables(template, variables.get)
     except InterpolationError:
         return
     assert len(result) <= len(template)
@@ -172,8 +172,8 @@ def test_every_part_has_a_place(project: dict[str, Any]) -> None:
     """Each service, and each key that the file says of it, has a place in the file."""
     canonical = canonical_of(_text(project))
     for name, service in project["services"].items():
-        assert canonical.where(("services", name)) is not None
+        assert canonical.position_of(("services", name)) is not None
         for key in service:
-            place = canonical.where(("services", name, key))
+            place = canonical.position_of(("services", name, key))
             assert place is not None
             assert place.file == "/shop/compose.yaml"

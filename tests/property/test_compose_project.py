@@ -7,7 +7,7 @@ from typing import Any, Final
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from dray.compose.treatment.lookup import ROWS
+from dray.compose.treatment.lookup import KEY_SUPPORT_TABLE
 from tests.compose_views import a_config, project_of
 
 _TEXT: Final = st.text("abcz09._-", min_size=1, max_size=8)
@@ -117,7 +117,7 @@ def test_the_order_of_keys_does_not_matter(
 def test_nothing_is_dropped_in_silence(service: dict[str, Any], top: dict[str, Any]) -> None:
     """Every key is read, refused, at fault or listed as ignored; the walk finds none left over."""
     result = project_of(a_config(service, **top))
-    unknown = [each for each in result.refusals if "does not know this key" in each.message]
+    unknown = [each for each in result.unsupported_keys if "does not know this key" in each.message]
     assert unknown == []
 
 
@@ -130,7 +130,7 @@ def test_an_unknown_key_is_always_refused(service: dict[str, Any], data: st.Data
     place = data.draw(st.sampled_from(places))
     place["no_such_key"] = data.draw(_TEXT)
     result = project_of(config)
-    told = [*result.refusals, *result.faults, *result.problems]
+    told = [*result.unsupported_keys, *result.deploy_errors, *result.load_errors]
     assert any(each.path.endswith("no_such_key") for each in told)
 
 
@@ -140,9 +140,9 @@ def test_without_refused_keys_nothing_is_refused(service: dict[str, Any]) -> Non
     config = a_config(service)
     strict = project_of(config)
     lenient = project_of(config, allow_ignored=True)
-    assert lenient.refusals == ()
-    left_out = {each.path for each in lenient.ignored}
-    assert {each.path for each in strict.refusals} <= left_out
+    assert lenient.unsupported_keys == ()
+    left_out = {each.path for each in lenient.ignored_keys}
+    assert {each.path for each in strict.unsupported_keys} <= left_out
 
 
 @given(st.dictionaries(st.sampled_from([*_SERVICE, "gpus", "secrets", "build"]), _ANY))
@@ -154,7 +154,7 @@ def test_no_value_breaks_the_conversion(service: dict[str, Any]) -> None:
 
 _PATHS: Final = [
     row.path.replace("[]", ".[]").split(".")
-    for row in ROWS
+    for row in KEY_SUPPORT_TABLE
     if "." in row.path or row.path == "x-dray"
 ]
 
@@ -183,5 +183,5 @@ def test_no_value_of_any_key_breaks_the_conversion(told: list[tuple[list[str], A
         _put(config, steps, value)
     if isinstance(config["services"], dict):
         result = project_of(config)
-        assert [each for each in result.faults if not each.message] == []
+        assert [each for each in result.deploy_errors if not each.message] == []
         assert project_of(config) == result

@@ -38,12 +38,14 @@ def test_every_normalised_project_converts_with_every_key_accounted_for() -> Non
     for path in paths:
         config: dict[str, Any] = json.loads(path.read_text())
         result = project_of(config)
-        assert result.problems == (), path
-        lost = [each for each in result.refusals if "does not know this key" in each.message]
+        assert result.load_errors == (), path
+        lost = [
+            each for each in result.unsupported_keys if "does not know this key" in each.message
+        ]
         assert lost == [], path
         assert config["services"].keys() <= {each.name for each in result.project.services}, path
         lenient = project_of(config, allow_ignored=True)
-        assert lenient.refusals == (), path
+        assert lenient.unsupported_keys == (), path
 
 
 @NEEDS_CORPUS

@@ -7,7 +7,7 @@ from typing import Any
 
 from hypothesis import given
 
-from dray.compose.changes.diff import Effect, diff_projects
+from dray.compose.changes.diff import ServiceEffect, diff_projects
 from dray.model import RestartPolicy, ServiceSpec
 from tests.compose_views import a_config, project_of
 from tests.property.test_compose_project import SERVICES, TOP
@@ -30,7 +30,7 @@ def test_only_a_new_task_replaces_containers(old: dict[str, Any], new: dict[str,
     before, after = (project_of(a_config(each)).project for each in (old, new))
     effects = [each.effect for each in diff_projects(before, after).services]
     is_replaced = _replacing(before.services[0]) != _replacing(after.services[0])
-    assert (effects == [Effect.REPLACED]) == is_replaced
+    assert (effects == [ServiceEffect.REPLACED]) == is_replaced
 
 
 def _replacing(service: ServiceSpec) -> object:

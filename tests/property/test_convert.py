@@ -25,7 +25,7 @@ from dray.convert import (
     refuse_unknown_fields,
     to_proto,
 )
-from dray.convert.codec import VIEWED
+from dray.convert.codec import VIEW_DESCRIPTORS
 from dray.errors import DrayError, InvalidRequest
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId, id_text
 
@@ -47,7 +47,7 @@ def values_of(name: str) -> st.SearchStrategy[object]:
     """
     cls: typing.Any = CLASSES.get(name) or getattr(views, name)
     hints = typing.get_type_hints(cls)
-    protos = (CONVERTED.get(name) or VIEWED[name]).fields_by_name
+    protos = (CONVERTED.get(name) or VIEW_DESCRIPTORS[name]).fields_by_name
     fields = {
         field.name: _field(cls, hints[field.name], protos[field.name])
         for field in dataclasses.fields(cls)

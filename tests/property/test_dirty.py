@@ -21,11 +21,11 @@ from dray.model import (
     TaskAssignment,
 )
 from dray.names import NodeId, RandomIds, TaskId
-from dray.scheduler.planning.reconcile import NodeObservation, Observed, TaskIndex, reconcile
+from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex, reconcile
 from dray.scheduler.planning.round.dirty_projects import DirtyProjects
-from dray.scheduler.planning.round.node_columns import NodeColumns
+from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.planning.round.plan import plan_round
-from dray.scheduler.planning.round.steps import AddEdit, DropEdit, Step
+from dray.scheduler.planning.round.steps import AddTaskEdit, AssignmentStep, RemoveTaskEdit
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.utils.sharded_map import ShardedMap
 from tests.builders import (
@@ -55,13 +55,13 @@ class World:
         self.attempts: ShardedMap[TaskId, AttemptReport] = ShardedMap()
         self.infos = {number: an_info(number, cpus=2) for number in self.conditions}
 
-    def observed(self) -> Observed:
+    def observed(self) -> ObservedState:
         """Return what is observed now."""
         nodes = {
             node_id(number): NodeObservation(condition, 0.0, self.infos[number])
             for number, condition in self.conditions.items()
         }
-        return Observed(nodes, self.attempts.view())
+        return ObservedState(nodes, self.attempts.view())
 
     def change(self, **tables: object) -> None:
         """Put other tables into the snapshot, one revision on."""
@@ -82,7 +82,7 @@ class World:
             revisions[(key, record.revision)] = record
         self.change(services=services, revisions=revisions)
 
-    def carry_out(self, steps: Iterable[Step]) -> None:
+    def carry_out(self, steps: Iterable[AssignmentStep]) -> None:
         """Apply steps to the assignments."""
         held = {
             each: {task.task_id: task for task in assignment.tasks}
@@ -94,9 +94,9 @@ class World:
                 touched.add(edit.node_id)
                 tasks = held.setdefault(edit.node_id, {})
                 match edit:
-                    case AddEdit(_, task):
+                    case AddTaskEdit(_, task):
                         tasks[task.task_id] = task
-                    case DropEdit(_, task_id):
+                    case RemoveTaskEdit(_, task_id):
                         tasks.pop(task_id, None)
                     case _:
                         tasks[edit.task_id] = replace(tasks[edit.task_id], stop=True)
@@ -166,14 +166,14 @@ def test_looking_at_what_changed_finds_all_that_is_to_be_done(
     But for slots that wait for room: they are looked at again when something may have made some.
     """
     world = World()
-    dirty, fleet = DirtyProjects(), NodeColumns()
+    dirty, fleet = DirtyProjects(), ClusterViewBuilder()
     ids = RandomIds(random.Random(1).getrandbits)
     waiting: set[SlotKey] = set()
     for event in events:
         tell(world, event)
         for _ in range(3):
             observed = world.observed()
-            scope = dirty.scope(world.snapshot, observed, is_full=False, is_time=False)
+            scope = dirty.next_round_scope(world.snapshot, observed, is_full=False, is_time=False)
             part = plan_round(
                 world.snapshot,
                 observed,
@@ -193,8 +193,13 @@ def test_looking_at_what_changed_finds_all_that_is_to_be_done(
                 waiting = {each for each in waiting if each.service_key not in looked}
             else:
                 waiting = set()
-            waiting.update(part.waiting)
-            dirty.done(scope, part.waiting, part.left, timed=part.plan.timed)
+            waiting.update(part.pending_slots)
+            dirty.record_committed_round(
+                scope,
+                part.pending_slots,
+                part.deferred_projects,
+                timed=part.plan.projects_with_wakeup,
+            )
 
 
 TWO_PROJECTS_GO: list[tuple[object, ...]] = [
@@ -217,13 +222,13 @@ def test_rounds_of_limited_size_come_to_the_same_end(
 ) -> None:
     """A part at a time, each within its limits, until all is done that can be, and no longer."""
     world = World()
-    dirty, fleet = DirtyProjects(tasks_max), NodeColumns()
+    dirty, fleet = DirtyProjects(tasks_max), ClusterViewBuilder()
     ids = RandomIds(random.Random(1).getrandbits)
     for event, is_full in zip(events, full, strict=False):
         tell(world, event)
         for number in range(60):
             observed = world.observed()
-            scope = dirty.scope(
+            scope = dirty.next_round_scope(
                 world.snapshot, observed, is_full=is_full and not number, is_time=False
             )
             assert scope.services is not None
@@ -241,13 +246,23 @@ def test_rounds_of_limited_size_come_to_the_same_end(
             )
             assert len(planned.steps) <= steps_max
             world.carry_out(planned.steps)
-            dirty.done(scope, planned.waiting, planned.left, timed=planned.plan.timed)
-            if not planned.steps and not dirty.has_more:
+            dirty.record_committed_round(
+                scope,
+                planned.pending_slots,
+                planned.deferred_projects,
+                timed=planned.plan.projects_with_wakeup,
+            )
+            if not planned.steps and not dirty.has_queued_projects:
                 break
         else:
             raise AssertionError("rounds without an end")
         whole = plan_round(
-            world.snapshot, world.observed(), NodeColumns(), epoch=EPOCH, now_unix_s=0.0, ids=ids
+            world.snapshot,
+            world.observed(),
+            ClusterViewBuilder(),
+            epoch=EPOCH,
+            now_unix_s=0.0,
+            ids=ids,
         )
         assert not whole.steps
 
@@ -265,17 +280,19 @@ def within(world: World, projects: set[str], tasks_max: int) -> bool:
 def test_a_node_that_changes_has_its_turn_before_a_large_deployment() -> None:
     """Projects that were asked for earlier, and do not fit into this round, come after it."""
     world = World()
-    dirty, fleet = DirtyProjects(tasks_max=2), NodeColumns()
+    dirty, fleet = DirtyProjects(tasks_max=2), ClusterViewBuilder()
     ids = RandomIds(random.Random(1).getrandbits)
 
     def look() -> set[str]:
         observed = world.observed()
-        scope = dirty.scope(world.snapshot, observed, is_full=False, is_time=False)
+        scope = dirty.next_round_scope(world.snapshot, observed, is_full=False, is_time=False)
         planned = plan_round(
             world.snapshot, observed, fleet, epoch=EPOCH, now_unix_s=0.0, ids=ids, scope=scope
         )
         world.carry_out(planned.steps)
-        dirty.done(scope, planned.waiting, planned.left, timed=frozenset())
+        dirty.record_committed_round(
+            scope, planned.pending_slots, planned.deferred_projects, timed=frozenset()
+        )
         return {key.project for key in scope.services or ()}
 
     world.ask("shop", "web", 1, 1)
@@ -285,7 +302,7 @@ def test_a_node_that_changes_has_its_turn_before_a_large_deployment() -> None:
     for name in ("x", "y", "z"):
         world.ask(name, "web", 2, 1)
     assert look() == {"x"}
-    assert dirty.has_more
+    assert dirty.has_queued_projects
     world.conditions[next(n for n in world.conditions if node_id(n) == home)] = NodeCondition.DOWN
     assert "shop" in look()
     seen: list[str] = []
@@ -297,19 +314,21 @@ def test_a_node_that_changes_has_its_turn_before_a_large_deployment() -> None:
 def test_who_waits_for_room_is_looked_at_when_there_may_be_some() -> None:
     """A slot that found no node is not looked at while nothing changes, and is when a node has."""
     world = World()
-    dirty, fleet = DirtyProjects(), NodeColumns()
+    dirty, fleet = DirtyProjects(), ClusterViewBuilder()
     ids = RandomIds(random.Random(1).getrandbits)
     world.ask("shop", "web", 4 * NODES + 1, 1)  # a node has room for four
 
     def look() -> tuple[int, int]:
         observed = world.observed()
-        scope = dirty.scope(world.snapshot, observed, is_full=False, is_time=False)
+        scope = dirty.next_round_scope(world.snapshot, observed, is_full=False, is_time=False)
         planned = plan_round(
             world.snapshot, observed, fleet, epoch=EPOCH, now_unix_s=0.0, ids=ids, scope=scope
         )
         world.carry_out(planned.steps)
-        dirty.done(scope, planned.waiting, planned.left, timed=frozenset())
-        return len(planned.steps), len(planned.waiting)
+        dirty.record_committed_round(
+            scope, planned.pending_slots, planned.deferred_projects, timed=frozenset()
+        )
+        return len(planned.steps), len(planned.pending_slots)
 
     assert look() == (4 * NODES, 1)
     assert look() == (0, 1), "its service's tasks have changed"

@@ -16,23 +16,23 @@ from hypothesis import strategies as st
 
 from dray.model import Endpoint, Health, MemberState, ServiceKey
 from dray.node.dns.core.cache import ResponseCache
-from dray.node.dns.core.feed import DeltaEncoder, ViewReplica, members_of
-from dray.node.dns.core.resolver import Answer, Forward, resolve
+from dray.node.dns.core.feed import DeltaEncoder, ViewReplica, extract_zone_members
+from dray.node.dns.core.resolver import EncodedResponse, ForwardDecision, resolve
 from dray.node.dns.core.upstream import (
-    Question,
-    Rejected,
-    accept,
+    RejectionReason,
+    UpstreamQuestion,
     adapt_response,
-    question_bytes,
-    question_of,
+    encode_upstream_query,
+    to_upstream_question,
+    validate_response,
 )
 from dray.node.dns.core.wire import (
     UDP_BYTES_MIN,
-    Malformed,
+    MalformedQuery,
     Query,
-    limit_bytes,
+    find_ttl_offsets,
+    max_udp_response_bytes,
     parse_query,
-    ttl_offsets,
 )
 from dray.node.dns.core.zone import HOST_CLIENT, DnsClient, Zone
 from tests.dns_world import World, an_asker, an_endpoint, query_bytes, texts
@@ -80,7 +80,7 @@ def test_queries_are_read_as_dnspython_writes_them(
     data = wanted.to_wire()
     query = parse_query(data)
     assert isinstance(query, Query)
-    assert query.ident == ident
+    assert query.message_id == ident
     assert query.is_recursion_desired
     assert [label.encode("latin-1") for label in query.labels] == [
         label.lower() for label in name.labels[:-1]
@@ -88,7 +88,7 @@ def test_queries_are_read_as_dnspython_writes_them(
     assert query.rtype == dns.rdatatype.from_text(rtype)
     assert (query.edns is None) is (payload is None)
     if query.edns is not None:
-        assert (query.edns.size_bytes, query.edns.is_dnssec) == (payload, is_dnssec)
+        assert (query.edns.udp_payload_bytes, query.edns.is_dnssec_ok) == (payload, is_dnssec)
 
 
 @given(st.binary(max_size=80), st.booleans())
@@ -99,20 +99,20 @@ def test_any_bytes_are_read_or_told(tail: bytes, has_header: bool) -> None:
     if isinstance(found, Query):
         message = dns.message.from_wire(data, ignore_trailing=True, continue_on_error=True)
         assert message.question[0].rdtype == found.rtype
-    elif found.answer is not None:
-        assert found.answer[:2] == data[:2]
-        assert dns.message.from_wire(found.answer).flags & dns.flags.QR
+    elif found.error_response is not None:
+        assert found.error_response[:2] == data[:2]
+        assert dns.message.from_wire(found.error_response).flags & dns.flags.QR
 
 
 @given(st.binary(max_size=100))
 def test_any_bytes_have_ttls_or_not(data: bytes) -> None:
     """Where the TTLs are is found without reading beyond the end, whatever the bytes."""
-    found = ttl_offsets(data)
+    found = find_ttl_offsets(data)
     assert found is None or all(12 <= at <= len(data) - 4 for at in found)
 
 
 @st.composite
-def responses(draw: st.DrawFn) -> tuple[Question, bytes]:
+def responses(draw: st.DrawFn) -> tuple[UpstreamQuestion, bytes]:
     """Give a question and something like an answer to it, perhaps with bytes changed."""
     name = draw(NAMES)
     rtype = draw(st.sampled_from(["A", "TXT", "MX"]))
@@ -129,25 +129,25 @@ def responses(draw: st.DrawFn) -> tuple[Question, bytes]:
         data[draw(st.integers(0, len(data) - 1))] = draw(st.integers(0, 255))
     parsed = parse_query(query.to_wire())
     assert isinstance(parsed, Query)
-    return question_of(parsed), bytes(data)
+    return to_upstream_question(parsed), bytes(data)
 
 
 @given(responses(), st.none() | st.integers(0, 65_535))
 def test_any_answer_of_an_upstream_is_taken_or_not(
-    given: tuple[Question, bytes], payload: int | None
+    given: tuple[UpstreamQuestion, bytes], payload: int | None
 ) -> None:
     """Whatever an upstream sends, it is passed over or told on as a message that fits the query."""
     question, data = given
-    kept = accept(question, 7, data, "192.0.2.53")
-    if isinstance(kept, Rejected):
+    kept = validate_response(question, 7, data, "192.0.2.53")
+    if isinstance(kept, RejectionReason):
         return
-    wanted = dns.message.from_wire(question_bytes(question, 4711))
+    wanted = dns.message.from_wire(encode_upstream_query(question, 4711))
     if payload is not None:
         wanted.use_edns(0, 0, payload)
     query = parse_query(wanted.to_wire())
     assert isinstance(query, Query)
-    told = adapt_response(kept, query, 5, limit_bytes(query))
-    assert len(told) <= limit_bytes(query)
+    told = adapt_response(kept, query, 5, max_udp_response_bytes(query))
+    assert len(told) <= max_udp_response_bytes(query)
     message = dns.message.from_wire(told)
     assert wanted.is_response(message)
     assert all(rrset.ttl <= 5 for rrset in (*message.answer, *message.authority))
@@ -204,11 +204,11 @@ def carry_out(world: World, change: tuple[object, ...]) -> None:
         world.set_member(node, state)
 
 
-def answer_of(zone: Zone, data: bytes, asker: DnsClient) -> Answer | Forward:
+def answer_of(zone: Zone, data: bytes, asker: DnsClient) -> EncodedResponse | ForwardDecision:
     """Return what a zone answers to a query over UDP."""
     query = parse_query(data)
     assert isinstance(query, Query)
-    return resolve(query, zone, asker, random.Random(1), limit_bytes(query))
+    return resolve(query, zone, asker, random.Random(1), max_udp_response_bytes(query))
 
 
 @settings(max_examples=15)
@@ -220,18 +220,18 @@ def test_kept_answers_are_never_stale(steps: list[tuple[object, ...]]) -> None:
     world.zone.update(world.view())
     for step in steps:
         for asker, data in itertools.product(ASKERS, ASKED):
-            if data[2:] not in cache.ready(asker):
+            if data[2:] not in cache.get_response_table(asker):
                 answer = answer_of(world.zone, data, asker)
-                if isinstance(answer, Answer):
+                if isinstance(answer, EncodedResponse):
                     cache.put(asker, data[2:], answer)
         carry_out(world, step)
-        cache.forget(world.zone.update(world.view()).keys)
+        cache.invalidate_zone_keys(world.zone.update(world.view()).zone_keys)
         clean = World().zone
         clean.update(world.view())
         for asker in ASKERS:
-            for kept, variants in cache.ready(asker).items():
+            for kept, variants in cache.get_response_table(asker).items():
                 now = answer_of(clean, b"\0\0" + kept, asker)
-                assert isinstance(now, Answer), (asker, kept)
+                assert isinstance(now, EncodedResponse), (asker, kept)
                 told = dns.message.from_wire(b"\0\0" + next(variants))
                 wanted = dns.message.from_wire(b"\0\0" + now.variants[0][2:])
                 assert told.rcode() == wanted.rcode(), (asker, kept)
@@ -253,11 +253,14 @@ def test_a_mirror_is_as_good_as_the_view(steps: list[tuple[object, ...]]) -> Non
         newer = world.view()
         changed = newer.changed_since(view.sequence)
         assert changed is not None
-        mirror.set_members(members_of(newer))
-        far.take(mirror, [mirror.put(sent.update(newer, each)) for each in sorted(changed)])
-        far.refresh_nodes()
+        mirror.set_members(extract_zone_members(newer))
+        far.update_services(
+            mirror,
+            [mirror.apply_update(sent.encode_update(newer, each)) for each in sorted(changed)],
+        )
+        far.invalidate_node_names()
         world.zone.update(newer)
-        world.zone.refresh_nodes()
+        world.zone.invalidate_node_names()
         view = newer
         asked = [*ASKED, query_bytes("b.node.dray.internal")]
         for asker, data in itertools.product(ASKERS, asked):
@@ -289,11 +292,11 @@ def test_every_answer_is_well_formed(
         if payload is not None:
             wanted.use_edns(0, 0, payload)
         query = parse_query(wanted.to_wire())
-        assert not isinstance(query, Malformed)
-        answer = resolve(query, world.zone, asker, random.Random(1), limit_bytes(query))
-        if isinstance(answer, Answer):
+        assert not isinstance(query, MalformedQuery)
+        answer = resolve(query, world.zone, asker, random.Random(1), max_udp_response_bytes(query))
+        if isinstance(answer, EncodedResponse):
             for variant in answer.variants:
-                assert len(variant) <= max(UDP_BYTES_MIN, limit_bytes(query))
+                assert len(variant) <= max(UDP_BYTES_MIN, max_udp_response_bytes(query))
                 message = dns.message.from_wire(variant)
                 assert message.question == wanted.question
                 assert wanted.is_response(message)

@@ -11,25 +11,25 @@ from dray.scheduler.leader.election.core import (
     Campaign,
     CampaignFailed,
     CampaignWon,
-    DeathProved,
     Effect,
-    ElectionMachine,
+    ElectionConfig,
+    ElectionStateMachine,
     EndTerm,
     EpochSeen,
     Event,
-    Grant,
+    GrantLease,
+    LeaderProvedDead,
     LeaseEnded,
     LeaseGranted,
+    LeaseGrantFailed,
+    LeaseRenewalFailed,
     LeaseRenewed,
-    NotGranted,
-    NotRenewed,
-    Parameters,
-    Renew,
-    Revoke,
-    Revoked,
+    RenewLease,
+    RevokeAttempted,
+    RevokeLease,
     Role,
+    SchedulerStopping,
     StartTerm,
-    Stopping,
     StoreObserved,
     TermEnded,
     Tick,
@@ -58,28 +58,32 @@ LEADERS = st.builds(
     REVISIONS,
     st.integers(1, 2),
 )
-ANSWERS: dict[type[Effect], type[Event]] = {Grant: NotGranted, Renew: NotRenewed, Revoke: Revoked}
+ANSWERS: dict[type[Effect], type[Event]] = {
+    GrantLease: LeaseGrantFailed,
+    RenewLease: LeaseRenewalFailed,
+    RevokeLease: RevokeAttempted,
+}
 EVENTS = st.one_of(
     st.just(Tick()),
     st.builds(StoreObserved, st.none() | LEADERS, st.integers(1, 2), REVISIONS),
     st.builds(LeaseGranted, LEASES, st.just(float(TTL_S)), st.floats(0, 40)),
     st.builds(LeaseRenewed, LEASES, st.just(float(TTL_S)), st.floats(0, 40)),
-    st.just(NotGranted()),
-    st.just(NotRenewed()),
+    st.just(LeaseGrantFailed()),
+    st.just(LeaseRenewalFailed()),
     st.builds(LeaseEnded, LEASES),
     st.builds(CampaignWon, LEASES, st.integers(1, 2), REVISIONS),
     st.builds(CampaignFailed, REVISIONS),
-    st.builds(DeathProved, REVISIONS, st.just("proved")),
-    st.just(Revoked()),
+    st.builds(LeaderProvedDead, REVISIONS, st.just("proved")),
+    st.just(RevokeAttempted()),
     st.builds(EpochSeen, st.builds(Epoch, st.integers(1, 2), REVISIONS)),
     st.just(TermEnded()),
-    st.just(Stopping()),
+    st.just(SchedulerStopping()),
 )
 
 # The key that it sees is on its lease, but below an epoch that it has seen: it gives both up.
 OWN_KEY_OF_AN_OLD_TERM: list[Event] = [
     StoreObserved(a_leader(IDS[0], 2, 1, 2), 1, StoreRevision(1)),
-    Revoked(),
+    RevokeAttempted(),
     LeaseGranted(LeaseId(1), 5.0, 0.0),
     StoreObserved(a_leader(IDS[0], 1, 1, 1), 1, StoreRevision(1)),
 ]
@@ -92,7 +96,7 @@ def test_terms_never_overlap_and_end_with_the_lease(steps: list[tuple[Event, flo
     Nothing is asked for while it is on its way, no campaign is made against a leader that is seen,
     and no term outlives its lease or a higher epoch.
     """
-    machine = ElectionMachine(Parameters(IDS[0], TTL_S))
+    machine = ElectionStateMachine(ElectionConfig(IDS[0], TTL_S))
     now_s = 0.0
     is_leading = is_ending = is_stopping = False
     highest = Epoch(0, 0)
@@ -104,7 +108,7 @@ def test_terms_never_overlap_and_end_with_the_lease(steps: list[tuple[Event, flo
             highest = max(highest, event.epoch)
         if isinstance(event, TermEnded):
             is_ending = False
-        is_stopping = is_stopping or isinstance(event, Stopping)
+        is_stopping = is_stopping or isinstance(event, SchedulerStopping)
         for effect in machine.handle(event, now_s):
             match effect:
                 case StartTerm():
@@ -121,43 +125,47 @@ def test_terms_never_overlap_and_end_with_the_lease(steps: list[tuple[Event, flo
                     assert not is_leading
                     assert not is_ending
                     assert highest <= Epoch(shown.generation, shown.revision)
-                    assert machine.position <= Epoch(shown.generation, shown.revision)
+                    assert machine.highest_store_position <= Epoch(shown.generation, shown.revision)
                 case _:
                     pass
         assert is_leading == (machine.role is Role.LEADING)
         if is_leading:
-            assert machine.valid_until_s > now_s
+            assert machine.lease_valid_until_s > now_s
             assert highest <= machine.epoch
 
 
 @given(st.lists(EVENTS, max_size=30))
 def test_a_machine_never_falls_asleep(events: list[Event]) -> None:
     """Unless it stops, something is on its way or there is a time to wake up at."""
-    machine = ElectionMachine(Parameters(IDS[0], TTL_S))
+    machine = ElectionStateMachine(ElectionConfig(IDS[0], TTL_S))
     asked: set[type[Effect]] = set()
     for event in events:
-        if isinstance(event, Stopping):
+        if isinstance(event, SchedulerStopping):
             return
         asked -= {effect for effect, answer in ANSWERS.items() if isinstance(event, answer)}
         if isinstance(event, LeaseGranted):
-            asked.discard(Grant)
+            asked.discard(GrantLease)
         asked |= {type(effect) for effect in machine.handle(event, 0.0)}
-        assert machine.wake_at_s is not None or Grant in asked
+        assert machine.next_tick_at_s is not None or GrantLease in asked
 
 
 @given(st.lists(EVENTS, max_size=30))
 @example(
-    [LeaseGranted(LeaseId(1), 5.0, 0.0), CampaignWon(LeaseId(1), 1, StoreRevision(1)), Stopping()]
+    [
+        LeaseGranted(LeaseId(1), 5.0, 0.0),
+        CampaignWon(LeaseId(1), 1, StoreRevision(1)),
+        SchedulerStopping(),
+    ]
 )
 @example(OWN_KEY_OF_AN_OLD_TERM)
 def test_time_that_has_come_leads_somewhere(events: list[Event]) -> None:
     """Waking up at the time that was named does not name the same time again: no busy loop."""
-    machine = ElectionMachine(Parameters(IDS[0], TTL_S))
+    machine = ElectionStateMachine(ElectionConfig(IDS[0], TTL_S))
     for event in events:
         machine.handle(event, 0.0)
     wakes = 0
     now_s = 0.0
-    while (wake_at_s := machine.wake_at_s) is not None and wakes < 50:
+    while (wake_at_s := machine.next_tick_at_s) is not None and wakes < 50:
         if wake_at_s > now_s:
             now_s = wake_at_s
         elif wakes:

@@ -48,7 +48,7 @@ def contents(store: FactStore) -> object:
     """Return everything that a store holds true, tombstones included."""
     view = store.view()
     return (
-        {name: store.facts_of(node_id(name)).facts for name in NODES},
+        {name: store.get_node_facts(node_id(name)).facts for name in NODES},
         [(service, view.endpoints(service)) for service in view.services()],
         store.bucket_digests,
     )
@@ -78,7 +78,7 @@ def test_stores_that_exchange_all_are_equal(ours: list[Fact], theirs: list[Fact]
     one, other = store_of(ours), store_of(theirs)
     for source, target in ((one, other), (other, one)):
         for name in NODES:
-            for fact in source.facts_of(node_id(name)).facts.values():
+            for fact in source.get_node_facts(node_id(name)).facts.values():
                 target.merge(fact, 0.0)
     assert contents(one) == contents(other)
 
@@ -109,24 +109,24 @@ def test_sums_are_what_is_there(changes: list[object], is_pruned: bool) -> None:
     if is_pruned:
         store.drop_tombstones(1.0)
     for name in NODES:
-        held = store.facts_of(node_id(name))
+        held = store.get_node_facts(node_id(name))
         living = [fact for fact in held.facts.values() if fact.value is not None]
         digest = 0
         for fact in living:
             digest ^= fact_hash(fact)
-        assert (held.digest, held.living) == (digest, len(living))
+        assert (held.digest, held.live_fact_count) == (digest, len(living))
         assert held.size_bytes == sum(len(f.key.name) + len(f.value or b"") for f in living)
-    assert store.tombstones == sum(
+    assert store.tombstone_count == sum(
         fact.value is None
         for name in NODES
-        for fact in store.facts_of(node_id(name)).facts.values()
+        for fact in store.get_node_facts(node_id(name)).facts.values()
     )
     fresh = FactStore()
     for name in NODES:
         known = store.member(node_id(name))
         assert known is not None
         fresh.put_member(known)
-        for fact in store.facts_of(node_id(name)).facts.values():
+        for fact in store.get_node_facts(node_id(name)).facts.values():
             fresh.merge(fact, 0.0)
     assert fresh.bucket_digests == store.bucket_digests
     assert store.digest == functools.reduce(operator.xor, store.bucket_digests)

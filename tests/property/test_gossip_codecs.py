@@ -30,43 +30,43 @@ from dray.names import NodeId, TaskId, id_text
 from dray.node.gossip.core.facts.packing import (
     FACT_NAME_BYTES_MAX,
     FACT_VALUE_BYTES_MAX,
-    pack_service,
+    decode_service_facts,
+    encode_service_facts,
+    parse_service_fact_name,
     service_fact_name,
-    service_of_fact,
-    unpack_service,
 )
-from dray.node.gossip.core.interface import DATAGRAM_BYTES_MAX, Address
+from dray.node.gossip.core.interface import DATAGRAM_BYTES_MAX, GossipAddress
 from dray.node.gossip.core.members.rumours import GOSSIPED_STATES, Rumour
-from dray.node.gossip.core.wire.binary import Malformed, Reader, WireError, Writer
+from dray.node.gossip.core.wire.binary import BinaryReader, BinaryWriter, MalformedData, WireError
 from dray.node.gossip.core.wire.datagrams import (
-    decode,
-    decode_streamed,
-    encode,
-    encode_piece,
+    decode_datagram,
+    decode_stream_message,
+    encode_datagram,
+    encode_fact_fragment,
     encode_rumour,
 )
 from dray.node.gossip.core.wire.messages import (
-    BUCKETS,
-    PIECE_BYTES_MAX,
-    PIECES_MAX,
+    DIGEST_BUCKET_COUNT,
+    FRAGMENT_BYTES_MAX,
+    FRAGMENTS_PER_FACT_MAX,
     Ack,
     Datagram,
-    FactPiece,
+    FactFragment,
     FactRange,
-    Gossip,
     MemberEntry,
     Message,
     Nack,
+    PiggybackOnly,
     Ping,
     PingRequest,
-    Pull,
+    PullRequest,
     PullRequired,
     PullResponse,
-    Sender,
+    SenderHeader,
     SyncBuckets,
     SyncFacts,
     SyncMembers,
-    Verify,
+    VerifySuspect,
     WrongTarget,
 )
 
@@ -81,7 +81,7 @@ u64 = st.integers(0, 2**64 - 1)
 lives = st.integers(1, 2**63 - 1)
 ip4 = st.ip_addresses(v=4).map(str)
 ip6 = st.ip_addresses(v=6).map(str)
-addresses = st.builds(Address, st.one_of(ip4, ip6), st.integers(1, 65_535))
+addresses = st.builds(GossipAddress, st.one_of(ip4, ip6), st.integers(1, 65_535))
 
 ports = st.integers(0, 65_535)
 endpoints = st.builds(
@@ -148,15 +148,15 @@ rumours = st.one_of(
 keys = st.builds(FactKey, nodes, st.text("a:/b", max_size=FACT_NAME_BYTES_MAX))
 versions = st.builds(FactVersion, lives, u64)
 pieces = st.one_of(
-    st.builds(FactPiece, keys, versions, st.just(0), st.just(1), st.none()),
-    st.integers(1, PIECES_MAX).flatmap(
+    st.builds(FactFragment, keys, versions, st.just(0), st.just(1), st.none()),
+    st.integers(1, FRAGMENTS_PER_FACT_MAX).flatmap(
         lambda count: st.builds(
-            FactPiece,
+            FactFragment,
             keys,
             versions,
             st.integers(0, count - 1),
             st.just(count),
-            st.binary(max_size=PIECE_BYTES_MAX),
+            st.binary(max_size=FRAGMENT_BYTES_MAX),
         )
     ),
 )
@@ -166,13 +166,15 @@ messages: st.SearchStrategy[Message] = st.one_of(
     st.builds(PingRequest, u32, nodes, addresses),
     st.builds(Nack, u32),
     st.builds(WrongTarget, u32),
-    st.builds(Verify, nodes, lives, u32),
-    st.just(Gossip()),
+    st.builds(VerifySuspect, nodes, lives, u32),
+    st.just(PiggybackOnly()),
     st.just(PullRequired()),
-    st.lists(u64, min_size=BUCKETS, max_size=BUCKETS).map(tuple).map(SyncBuckets),
+    st.lists(u64, min_size=DIGEST_BUCKET_COUNT, max_size=DIGEST_BUCKET_COUNT)
+    .map(tuple)
+    .map(SyncBuckets),
     st.builds(
         SyncMembers,
-        st.integers(0, BUCKETS - 1),
+        st.integers(0, DIGEST_BUCKET_COUNT - 1),
         st.one_of(st.none(), nodes),
         st.one_of(st.none(), nodes),
         st.lists(st.builds(MemberEntry, nodes, lives, u32, u64), max_size=20).map(tuple),
@@ -194,7 +196,7 @@ messages: st.SearchStrategy[Message] = st.one_of(
         st.booleans(),
     ),
 )
-senders = st.builds(Sender, nodes, lives, u32, st.text("ab-", max_size=63), addresses)
+senders = st.builds(SenderHeader, nodes, lives, u32, st.text("ab-", max_size=63), addresses)
 
 
 def order(endpoint: Endpoint) -> Any:
@@ -210,41 +212,41 @@ def ordered(facts: ServiceFacts) -> ServiceFacts:
 @given(services)
 def test_services_round_trip(facts: ServiceFacts) -> None:
     """What is said of a service comes back; the order of endpoints does not change the bytes."""
-    packed = pack_service(facts)
+    packed = encode_service_facts(facts)
     assert isinstance(packed, bytes)
     turned = dataclasses.replace(facts, endpoints=facts.endpoints[::-1])
-    assert pack_service(turned) == packed
-    unpacked = unpack_service(KEY, packed)
+    assert encode_service_facts(turned) == packed
+    unpacked = decode_service_facts(KEY, packed)
     assert isinstance(unpacked, ServiceFacts)
     assert ordered(unpacked) == ordered(facts)
 
 
 @given(st.binary(max_size=200))
 def test_services_from_junk(data: bytes) -> None:
-    """Any bytes give a `Malformed`, or facts that pack to the same bytes; nothing is raised."""
-    unpacked = unpack_service(KEY, data)
-    if not isinstance(unpacked, Malformed):
-        assert pack_service(unpacked) == data
+    """Any bytes give a `MalformedData`, or facts that pack to the same bytes; nothing is raised."""
+    unpacked = decode_service_facts(KEY, data)
+    if not isinstance(unpacked, MalformedData):
+        assert encode_service_facts(unpacked) == data
 
 
 @given(services, st.data())
 def test_services_from_damaged_bytes(facts: ServiceFacts, data: st.DataObject) -> None:
     """A flipped bit or a cut end never raises, and never gives two meanings to one fact."""
-    packed = pack_service(facts)
+    packed = encode_service_facts(facts)
     assert isinstance(packed, bytes)
     damaged = bytearray(packed[: data.draw(st.integers(0, len(packed)))])
     if damaged:
         damaged[data.draw(st.integers(0, len(damaged) - 1))] ^= 1 << data.draw(st.integers(0, 7))
-    unpacked = unpack_service(KEY, bytes(damaged))
-    if not isinstance(unpacked, Malformed):
-        assert pack_service(unpacked) == bytes(damaged)
+    unpacked = decode_service_facts(KEY, bytes(damaged))
+    if not isinstance(unpacked, MalformedData):
+        assert encode_service_facts(unpacked) == bytes(damaged)
 
 
 @given(short, short)
 def test_fact_names_round_trip(project: str, service: str) -> None:
     """A service's fact is recognised as that service's, unless a name holds a slash or nothing."""
     key = ServiceKey(project, service)
-    found = service_of_fact(service_fact_name(key))
+    found = parse_service_fact_name(service_fact_name(key))
     if project and service and "/" not in project + service:
         assert found == key
     else:
@@ -253,81 +255,81 @@ def test_fact_names_round_trip(project: str, service: str) -> None:
 
 @given(st.binary(min_size=8, max_size=8), senders, u64, messages, st.lists(rumours, max_size=4))
 def test_datagrams_round_trip(
-    tag: bytes, sender: Sender, digest: int, message: Message, news: list[Rumour]
+    tag: bytes, sender: SenderHeader, digest: int, message: Message, news: list[Rumour]
 ) -> None:
     """Any message with any rumours comes back, in order."""
-    room = DATAGRAM_BYTES_MAX - len(encode(tag, sender, digest, message))
+    room = DATAGRAM_BYTES_MAX - len(encode_datagram(tag, sender, digest, message))
     items = [encode_rumour(rumour) for rumour in news]
     while sum(map(len, items)) > room:
         items.pop()
         news.pop()
-    data = encode(tag, sender, digest, message, items)
-    assert decode(data) == Datagram(tag, sender, digest, message, tuple(news))
+    data = encode_datagram(tag, sender, digest, message, items)
+    assert decode_datagram(data) == Datagram(tag, sender, digest, message, tuple(news))
 
 
 @given(senders, pieces)
-def test_a_piece_fits_beside_any_sender(sender: Sender, piece: FactPiece) -> None:
+def test_a_piece_fits_beside_any_sender(sender: SenderHeader, piece: FactFragment) -> None:
     """The largest piece of a fact fits a datagram of the longest sender, and comes back."""
-    data = encode(bytes(8), sender, 0, Gossip(), [encode_piece(piece)])
-    datagram = decode(data)
+    data = encode_datagram(bytes(8), sender, 0, PiggybackOnly(), [encode_fact_fragment(piece)])
+    datagram = decode_datagram(data)
     assert isinstance(datagram, Datagram)
     assert datagram.items == (piece,)
 
 
 @given(st.binary(max_size=DATAGRAM_BYTES_MAX + 10))
 def test_datagrams_from_junk(data: bytes) -> None:
-    """Any bytes give a datagram or a `Malformed`; never an exception."""
-    assert isinstance(decode(data), Datagram | Malformed)
+    """Any bytes give a datagram or a `MalformedData`; never an exception."""
+    assert isinstance(decode_datagram(data), Datagram | MalformedData)
 
 
 @given(senders, messages, st.lists(st.one_of(rumours, pieces), max_size=2), st.data())
 def test_datagrams_from_damaged_bytes(
-    sender: Sender, message: Message, news: list[Rumour | FactPiece], data: st.DataObject
+    sender: SenderHeader, message: Message, news: list[Rumour | FactFragment], data: st.DataObject
 ) -> None:
     """A datagram cut anywhere, with a byte changed, never raises."""
-    encoded = encode(bytes(8), sender, 1, message)
+    encoded = encode_datagram(bytes(8), sender, 1, message)
     for item in news:
-        packed = encode_rumour(item) if isinstance(item, Rumour) else encode_piece(item)
+        packed = encode_rumour(item) if isinstance(item, Rumour) else encode_fact_fragment(item)
         encoded += packed if len(encoded) + len(packed) <= DATAGRAM_BYTES_MAX else b""
     damaged = bytearray(encoded[: data.draw(st.integers(1, len(encoded)))])
     damaged[data.draw(st.integers(0, len(damaged) - 1))] = data.draw(st.integers(0, 255))
-    assert isinstance(decode(bytes(damaged)), Datagram | Malformed)
+    assert isinstance(decode_datagram(bytes(damaged)), Datagram | MalformedData)
 
 
 entries = st.lists(st.builds(MemberEntry, nodes, lives, u32, u64), max_size=60).map(tuple)
 streamed: st.SearchStrategy[Message] = st.one_of(
-    st.builds(Pull, st.one_of(st.none(), nodes), entries),
+    st.builds(PullRequest, st.one_of(st.none(), nodes), entries),
     st.builds(PullResponse, st.one_of(st.none(), nodes)),
 )
 
 
 @given(senders, streamed, st.lists(st.one_of(rumours, pieces), max_size=6))
 def test_streamed_messages_round_trip(
-    sender: Sender, message: Message, news: list[Rumour | FactPiece]
+    sender: SenderHeader, message: Message, news: list[Rumour | FactFragment]
 ) -> None:
     """What travels on streams comes back, beyond a datagram's size, and is none in a datagram."""
-    items = [encode_rumour(i) if isinstance(i, Rumour) else encode_piece(i) for i in news]
-    data = encode(bytes(8), sender, 3, message, items)
-    assert decode_streamed(data) == Datagram(bytes(8), sender, 3, message, tuple(news))
-    assert isinstance(decode(data), Malformed)
+    items = [encode_rumour(i) if isinstance(i, Rumour) else encode_fact_fragment(i) for i in news]
+    data = encode_datagram(bytes(8), sender, 3, message, items)
+    assert decode_stream_message(data) == Datagram(bytes(8), sender, 3, message, tuple(news))
+    assert isinstance(decode_datagram(data), MalformedData)
 
 
 @given(st.binary(max_size=3_000))
 def test_streamed_messages_from_junk(data: bytes) -> None:
-    """Any bytes give a message or a `Malformed`; never an exception."""
-    assert isinstance(decode_streamed(data), Datagram | Malformed)
+    """Any bytes give a message or a `MalformedData`; never an exception."""
+    assert isinstance(decode_stream_message(data), Datagram | MalformedData)
 
 
 @given(u64)
 def test_numbers_have_one_form(value: int) -> None:
     """A number comes back from its shortest form, and a padded form is refused."""
-    writer = Writer()
-    writer.uvarint(value)
-    data = writer.take()
-    assert Reader(data).uvarint(2**64 - 1) == value
+    writer = BinaryWriter()
+    writer.write_uvarint(value)
+    data = writer.to_bytes()
+    assert BinaryReader(data).read_uvarint(2**64 - 1) == value
     padded = data[:-1] + bytes([data[-1] | 0x80]) + b"\x00"
     try:
-        Reader(padded).uvarint(2**64 - 1)
+        BinaryReader(padded).read_uvarint(2**64 - 1)
     except WireError:
         return
     raise AssertionError("two forms of one number")
@@ -336,10 +338,10 @@ def test_numbers_have_one_form(value: int) -> None:
 @given(st.one_of(ip4, ip6))
 def test_addresses_have_one_form(host: str) -> None:
     """An address comes back as the text that it was, in 5 or 17 bytes."""
-    writer = Writer()
-    writer.address(host)
+    writer = BinaryWriter()
+    writer.write_ip_address(host)
     assert len(writer) == 1 + len(ipaddress.ip_address(host).packed)
-    assert Reader(writer.take()).address() == host
+    assert BinaryReader(writer.to_bytes()).read_ip_address() == host
 
 
 def test_a_full_node_fits_its_facts() -> None:
@@ -357,6 +359,8 @@ def test_a_full_node_fits_its_facts() -> None:
         )
         for slot in range(508)
     )
-    packed = pack_service(ServiceFacts(ServiceRevision(1), "10.224.0.1", endpoints=endpoints))
+    packed = encode_service_facts(
+        ServiceFacts(ServiceRevision(1), "10.224.0.1", endpoints=endpoints)
+    )
     assert isinstance(packed, bytes)
     assert len(packed) <= FACT_VALUE_BYTES_MAX

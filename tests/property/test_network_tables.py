@@ -8,14 +8,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dray.model import EndpointView, Health, MemberState
-from dray.node.network.core.table.isolation import LocalTask, local_entries
+from dray.node.network.core.table.isolation import TaskFirewallInfo, build_isolation_entries
 from dray.node.network.core.table.load_balancing import (
     NodePort,
     arrange_backends,
-    membership_entries,
-    service_table,
+    build_network_membership_entries,
+    build_service_entries,
 )
-from dray.node.network.core.table.state import TableState
+from dray.node.network.core.table.state import NftTableState
 from tests.unit.node.network.builders import LAYOUT, facts, view
 from tests.unit.node.network.nft_model import Nft
 
@@ -40,37 +40,39 @@ def test_changes_lead_where_a_new_table_starts(
     changes: list[tuple[int, list[EndpointView], bool, bool]],
 ) -> None:
     """Element by element the table comes to hold what one that is written whole would hold."""
-    tables, nft = TableState(LAYOUT), Nft()
-    nft.carry_out(tables.rebuild_text())
-    tables.written()
+    tables, nft = NftTableState(LAYOUT), Nft()
+    nft.carry_out(tables.render_rebuild_transaction())
+    tables.mark_written()
     places: dict[int, tuple[str, ...]] = {}
     for number, views, affinity, is_written in changes:
         vip = f"10.224.0.{number}"
         port = NodePort("tcp", "", 8000 + number // 2, 80)  # two services each want one
         static = (("a", "10.5.0.9"),) if number % 2 else ()  # several services want it
         known = replace(facts(vip, affinity=affinity), static=static)
-        table = service_table(
+        table = build_service_entries(
             known,
             views,
             [port],
             LAYOUT,
             places.get(number, ()),
         )
-        places[number] = table.places
-        tables.put(f"service {number}", table.entries)
-        tables.put(f"members {number}", membership_entries(known, views, {"a"}, LAYOUT))
-        task = LocalTask(f"10.192.2.{number + 2}", "02:42:00:00:00:01", ("a",), affinity)
-        tables.put("task", local_entries(task, tables))
+        places[number] = table.backend_order
+        tables.set_owner_entries(f"service {number}", table.entries)
+        tables.set_owner_entries(
+            f"members {number}", build_network_membership_entries(known, views, {"a"}, LAYOUT)
+        )
+        task = TaskFirewallInfo(f"10.192.2.{number + 2}", "02:42:00:00:00:01", ("a",), affinity)
+        tables.set_owner_entries("task", build_isolation_entries(task, tables))
         if is_written:
-            nft.carry_out(tables.change_text())
-            tables.written()
-    nft.carry_out(tables.change_text())
-    tables.written()
-    assert tables.change_text() == ""
+            nft.carry_out(tables.render_update_transaction())
+            tables.mark_written()
+    nft.carry_out(tables.render_update_transaction())
+    tables.mark_written()
+    assert tables.render_update_transaction() == ""
     fresh = Nft()
-    fresh.carry_out(tables.rebuild_text())
-    tables.written()
-    fresh.carry_out(tables.change_text())
+    fresh.carry_out(tables.render_rebuild_transaction())
+    tables.mark_written()
+    fresh.carry_out(tables.render_update_transaction())
     for name, elements in nft.elements.items():
         assert fresh.elements.get(name, {}) == elements, name
 

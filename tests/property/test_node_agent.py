@@ -14,7 +14,7 @@ from pathlib import Path
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dray.node.runtime.interface import Refusal, Refused
+from dray.node.runtime.interface import RefusalKind, Refused
 from tests.fakes.engine import Call
 from tests.node_machine import MEMORY, Machine, settle
 
@@ -57,7 +57,7 @@ async def act(machine: Machine, verb: str, what: object) -> None:
         await machine.share(what)
     elif verb == "refuse":
         assert isinstance(what, Call)
-        machine.engine.refuse(what, Refused(Refusal.OTHER, "no"))
+        machine.engine.refuse(what, Refused(RefusalKind.OTHER, "no"))
     elif verb == "crash":
         assert isinstance(what, int)
         machine.crash(what)

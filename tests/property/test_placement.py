@@ -38,7 +38,7 @@ from dray.scheduler.planning.placement import (
     PlacementRules,
     RunningTasks,
     TaskGroup,
-    cluster_view,
+    build_cluster_view,
     place,
 )
 from dray.units import parse_cpus
@@ -230,7 +230,7 @@ def group_lists(draw: st.DrawFn) -> tuple[TaskGroup, ...]:
         wanted = slots + draw(st.sampled_from([0, 1, 2, 20]))
         group = a_group(spec, slots, replicas_wanted=wanted, pinned_to=pinned)
         cut = draw(st.integers(0, slots))
-        group = replace(group, gang=draw(st.sampled_from(["", "", "", "shop"])))
+        group = replace(group, gang_name=draw(st.sampled_from(["", "", "", "shop"])))
         groups += [replace(group, slots=group.slots[:cut]), replace(group, slots=group.slots[cut:])]
     return tuple(groups)
 
@@ -246,7 +246,7 @@ def test_every_guarantee_holds(
     cluster: tuple[PlacementNode, ...], groups: tuple[TaskGroup, ...]
 ) -> None:
     """Never over-committed, nothing violated, nothing lost, refused only when no node will do."""
-    result = place(cluster_view(cluster), groups)
+    result = place(build_cluster_view(cluster), groups)
     oracle.check(cluster, groups, result)
 
 
@@ -258,11 +258,11 @@ def test_the_order_of_nodes_means_nothing(
 ) -> None:
     """The same cluster gives the same answer, twice and in any order, and is left as it was."""
     shuffled = data.draw(st.permutations(cluster))
-    view = cluster_view(cluster)
+    view = build_cluster_view(cluster)
     free = view.free.copy()
     first = place(view, groups)
     assert place(view, groups) == first
-    assert place(cluster_view(shuffled), groups) == first
+    assert place(build_cluster_view(shuffled), groups) == first
     assert np.array_equal(view.free, free)
 
 
@@ -283,7 +283,7 @@ def test_replicas_spread_evenly_over_zones_with_room(
         placement=Placement(spread_over=("node.labels.zone",)),
         dray=ServiceExtensions(policy=policy),
     )
-    result = place(cluster_view(cluster), (a_group(spec, replicas),))
+    result = place(build_cluster_view(cluster), (a_group(spec, replicas),))
     zone_of = dict(zip((node.node_id for node in cluster), zones_of_nodes, strict=True))
     counts = dict.fromkeys(zones_of_nodes, 0)
     for placed in result.placed:
@@ -296,7 +296,7 @@ def test_replicas_spread_evenly_over_zones_with_room(
     cluster=clusters,
     groups=group_lists(),
     percent=st.tuples(st.integers(100, 400), st.integers(100, 400)),
-    reserve=st.builds(
+    system_reserved=st.builds(
         ResourceReservations,
         st.integers(0, 3),
         st.integers(0, 3),
@@ -320,7 +320,9 @@ def test_a_class_of_nodes_is_other_capacities(
         replace(node, capacity=_given_out(node.capacity, percent, reserve)) if row % 2 else node
         for row, node in enumerate(labelled)
     ]
-    assert place(cluster_view(labelled, rules), groups) == place(cluster_view(same), groups)
+    assert place(build_cluster_view(labelled, rules), groups) == place(
+        build_cluster_view(same), groups
+    )
 
 
 CPUS = re.compile(
@@ -368,8 +370,8 @@ def test_a_smaller_amount_that_is_named_fits_and_is_the_largest_that_does(
 ) -> None:
     """Whoever writes it into the file has all tasks placed that were said to fit, and no less."""
     cluster, spec = case
-    unplaced = place(cluster_view(cluster), [a_group(spec, waiting)]).unplaced
-    told = CPUS.search(unplaced[0].advice) if unplaced else None
+    unplaced = place(build_cluster_view(cluster), [a_group(spec, waiting)]).unplaced
+    told = CPUS.search(unplaced[0].explanation) if unplaced else None
     assume(told is not None)
     assert told is not None
     left = len(unplaced[0].slots)
@@ -395,23 +397,23 @@ def _left_with(
         nodes = [_with_smaller(node, after) for node in cluster]
         waiting += sum(_own(one) - _own(other) for one, other in zip(cluster, nodes, strict=True))
     smaller = replace(spec, task=replace(spec.task, reservations=after))
-    result = place(cluster_view(nodes), [a_group(smaller, waiting)])
+    result = place(build_cluster_view(nodes), [a_group(smaller, waiting)])
     return sum(len(each.slots) for each in result.unplaced)
 
 
 def _own(node: PlacementNode) -> int:
-    return sum(share.count for share in node.running if share.service == a_key("web"))
+    return sum(share.count for share in node.running_tasks if share.service == a_key("web"))
 
 
 def _with_smaller(node: PlacementNode, after: ResourceReservations) -> PlacementNode:
     """Return a node whose tasks of the service ask for other amounts, less those without room."""
-    others = [share for share in node.running if share.service != a_key("web")]
+    others = [share for share in node.running_tasks if share.service != a_key("web")]
     free = node.capacity.cpu_millis - sum(
         share.count * share.reservations.cpu_millis for share in others
     )
     fit = min(_own(node), max(free, 0) // after.cpu_millis)
     own = [RunningTasks(a_key("web"), fit, after)] if fit else []
-    return replace(node, running=(*others, *own))
+    return replace(node, running_tasks=(*others, *own))
 
 
 def _given_out(

@@ -23,7 +23,7 @@ from dray.scheduler.planning.reconcile import (
     ActionReason,
     CreateTask,
     MoveTask,
-    Observed,
+    ObservedState,
     StopTask,
     reconcile,
 )
@@ -121,8 +121,8 @@ def test_nothing_is_concluded_when_nothing_is_known(world: World) -> None:
     """Without reports only what was asked changes anything: no end, no loss is assumed."""
     snapshot = world.snapshot()
     ids = CountingIds()
-    plan = reconcile(snapshot, Observed(), 0.0, ids)
-    check_plan(snapshot, Observed(), plan, ids.given)
+    plan = reconcile(snapshot, ObservedState(), 0.0, ids)
+    check_plan(snapshot, ObservedState(), plan, ids.given)
     for action in plan.actions:
         if isinstance(action, MoveTask):
             assert action.reason is ActionReason.NEW_REVISION

@@ -28,12 +28,12 @@ from dray.scheduler.store.core.assignments import pack_assignment, unpack_assign
 from dray.scheduler.store.core.codec import (
     RECORD_CLASSES,
     DamagedValue,
-    Stored,
+    StoredValue,
     decode,
     decode_as,
     encode,
 )
-from dray.scheduler.store.core.keys import Kind, parse_key
+from dray.scheduler.store.core.keys import KeyKind, parse_key
 from dray.scheduler.store.interface import Item
 from dray.scheduler.store.v1 import records_pb2
 from tests.property.test_convert import values_of as model_values
@@ -105,7 +105,7 @@ def _field(hint: typing.Any, proto: FieldDescriptor) -> st.SearchStrategy[typing
     return scalars[hint]
 
 
-def stored(key: str, value: Stored) -> Item:
+def stored(key: str, value: StoredValue) -> Item:
     """Return the item that holds a value."""
     return Item(key, encode(value), StoreRevision(3), StoreRevision(7))
 
@@ -133,16 +133,16 @@ def test_a_damaged_assignment_is_read_or_refused(
 @pytest.mark.parametrize("kind", sorted(RECORD_CLASSES, key=str))
 @settings(max_examples=8)
 @given(data=st.data())
-def test_every_kind_of_value_comes_back_as_it_was(kind: Kind, data: st.DataObject) -> None:
+def test_every_kind_of_value_comes_back_as_it_was(kind: KeyKind, data: st.DataObject) -> None:
     """Encoding and decoding is the identity for the class of every kind of key."""
     cls = RECORD_CLASSES[kind]
-    value: Stored
+    value: StoredValue
     if cls is Assignment:
         value = data.draw(assignments())
     elif cls.__module__ == records.__name__:
         value = data.draw(record_values(cls))
     else:
-        value = typing.cast("Stored", data.draw(model_values(cls.__name__)))
+        value = typing.cast("StoredValue", data.draw(model_values(cls.__name__)))
     assert decode_as(stored("/dray/v1/x", value), cls) == value
 
 
@@ -154,7 +154,7 @@ def test_records_and_messages_mirror_each_other() -> None:
 @given(
     project=PARTS,
     service=PARTS,
-    number=st.integers(0, keys.NUMBER_MAX),
+    number=st.integers(0, keys.KEY_NUMBER_MAX),
     digest=st.binary(min_size=1, max_size=4),
 )
 def test_every_key_is_read_back(project: str, service: str, number: int, digest: bytes) -> None:
@@ -162,25 +162,25 @@ def test_every_key_is_read_back(project: str, service: str, number: int, digest:
     key = ServiceKey(project, service)
     padded = f"{number:010d}"
     expected = {
-        keys.project_key(project): (Kind.PROJECT, (project,)),
-        keys.service_key(key): (Kind.SERVICE, (project, service)),
+        keys.project_key(project): (KeyKind.PROJECT, (project,)),
+        keys.service_key(key): (KeyKind.SERVICE, (project, service)),
         keys.revision_key(key, ServiceRevision(number)): (
-            Kind.REVISION,
+            KeyKind.REVISION,
             (project, service, padded),
         ),
         keys.content_key(project, ContentKind.SECRET, service, digest): (
-            Kind.CONTENT,
+            KeyKind.CONTENT,
             (project, "secret", service, digest.hex()),
         ),
-        keys.job_key(SlotKey(project, service, number)): (Kind.JOB, (project, service, padded)),
-        keys.volume_key(project, service): (Kind.VOLUME, (project, service)),
-        keys.rollout_key(key): (Kind.ROLLOUT, (project, service)),
-        keys.cron_key(key): (Kind.CRON, (project, service)),
-        keys.scaling_key(key): (Kind.SCALING, (project, service)),
-        keys.run_key(key, number): (Kind.RUN, (project, service, padded)),
-        keys.vip_key(project): (Kind.VIP, (project,)),
-        keys.node_name_key(project): (Kind.NODE_NAME, (project,)),
-        keys.subnet_key(number): (Kind.SUBNET, (padded,)),
+        keys.job_key(SlotKey(project, service, number)): (KeyKind.JOB, (project, service, padded)),
+        keys.volume_key(project, service): (KeyKind.VOLUME, (project, service)),
+        keys.rollout_key(key): (KeyKind.ROLLOUT, (project, service)),
+        keys.cron_key(key): (KeyKind.CRON, (project, service)),
+        keys.scaling_key(key): (KeyKind.SCALING, (project, service)),
+        keys.run_key(key, number): (KeyKind.RUN, (project, service, padded)),
+        keys.vip_key(project): (KeyKind.VIP, (project,)),
+        keys.node_name_key(project): (KeyKind.NODE_NAME, (project,)),
+        keys.subnet_key(number): (KeyKind.SUBNET, (padded,)),
     }
     for text, (kind, parts) in expected.items():
         parsed = parse_key(text)
@@ -192,7 +192,7 @@ def test_every_key_is_read_back(project: str, service: str, number: int, digest:
 @given(NAMES, PARTS, PARTS)
 def test_a_prefix_holds_exactly_its_own_keys(project: str, service: str, other: str) -> None:
     """No project's prefix is the beginning of another project's keys."""
-    prefix = keys.prefix_of(Kind.SERVICE, project)
+    prefix = keys.prefix_of(KeyKind.SERVICE, project)
     assert keys.service_key(ServiceKey(project, service)).startswith(prefix)
     is_same = keys.service_key(ServiceKey(other, service)).startswith(prefix)
     assert is_same == (other == project)
@@ -201,8 +201,8 @@ def test_a_prefix_holds_exactly_its_own_keys(project: str, service: str, other: 
 @given(st.text(max_size=40))
 def test_a_key_of_nobody_is_about_nothing(text: str) -> None:
     """Random text below the root and elsewhere never raises."""
-    assert parse_key(text) is None or text.startswith(keys.ROOT)
-    parsed = parse_key(keys.ROOT + text)
+    assert parse_key(text) is None or text.startswith(keys.KEY_ROOT)
+    parsed = parse_key(keys.KEY_ROOT + text)
     assert parsed is None or all(parsed.parts)
 
 
@@ -211,7 +211,7 @@ def test_a_key_of_a_newer_version_is_left_alone() -> None:
     item = Item("/dray/v1/wonders/1", b"\xff", StoreRevision(1), StoreRevision(1))
     assert decode(item) is None
     with pytest.raises(DamagedValue, match="/dray/v1/cluster"):
-        decode(dataclasses.replace(item, key=keys.CLUSTER))
+        decode(dataclasses.replace(item, key=keys.CLUSTER_KEY))
 
 
 def test_a_full_node_takes_less_than_30_kb() -> None:

@@ -8,10 +8,16 @@ from typing import Final
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dray.templates.execute import LENGTH_MAX
-from dray.templates.swarm import Placeholders, TemplateProblem, ValueScope, fill, value_scope
+from dray.templates.execute import OUTPUT_LENGTH_MAX
+from dray.templates.swarm import (
+    PlaceholderValues,
+    TemplateProblem,
+    ValueScope,
+    expand_placeholders,
+    value_scope,
+)
 
-VALUES: Final = Placeholders("shop", "web", (("a", "1"),), 1, "t1", "n1", "node1")
+VALUES: Final = PlaceholderValues("shop", "web", (("a", "1"),), 1, "t1", "n1", "node1")
 PIECES: Final = (
     *(".Task.Slot", ".Task.ID", ".Node.Hostname", ".Service.Name", ".Service.Labels", ".", "$"),
     *("$x", ":=", "=", "|", ",", "(", ")", "if", "else", "end", "range", "with", "break"),
@@ -27,8 +33,8 @@ templates = st.lists(actions | st.text(max_size=4), max_size=8).map("".join)
 @given(templates | st.text())
 def test_a_template_is_filled_in_or_refused(text: str) -> None:
     """Nothing else comes of it, and the result has a bound."""
-    found = fill(text, VALUES.given)
-    assert isinstance(found, TemplateProblem) or len(found) <= LENGTH_MAX
+    found = expand_placeholders(text, VALUES.root_value)
+    assert isinstance(found, TemplateProblem) or len(found) <= OUTPUT_LENGTH_MAX
     if "{{" not in text:
         assert found == text
 
@@ -39,6 +45,10 @@ def test_tasks_that_are_said_to_have_the_same_text_have_it(text: str) -> None:
     other = replace(VALUES, task_id="t2", node_id="n2", node_name="node2")
     if value_scope(text) is ValueScope.TASK:
         return
-    assert fill(text, VALUES.given) == fill(text, other.given)
+    assert expand_placeholders(text, VALUES.root_value) == expand_placeholders(
+        text, other.root_value
+    )
     if value_scope(text) is ValueScope.SERVICE:
-        assert fill(text, VALUES.given) == fill(text, replace(other, slot=2).given)
+        assert expand_placeholders(text, VALUES.root_value) == expand_placeholders(
+            text, replace(other, slot=2).root_value
+        )

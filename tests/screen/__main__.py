@@ -46,12 +46,14 @@ async def draw(name: str, keys: str) -> None:
     app = ClusterApp(session, client, clock=ManualClock(unix_s=NOW_S))  # type: ignore[arg-type]
     async with app.run_test(size=SIZE) as pilot:
         await pilot.pause(WAIT_S)
-        use = dict(session.use)
+        use = dict(session.usage_by_key)
         for turn in range(60):
             share = 0.6 + (turn * 7919 % 40) / 100  # looks like work, and is the same every time
-            session.use = {key: (int(cpu * share), memory) for key, (cpu, memory) in use.items()}
-            session.sample()
-        session.use = use
+            session.usage_by_key = {
+                key: (int(cpu * share), memory) for key, (cpu, memory) in use.items()
+            }
+            session.record_usage_sample()
+        session.usage_by_key = use
         for key in keys.split():
             await pilot.press(key)
             await pilot.pause(0.05)

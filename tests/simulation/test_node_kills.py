@@ -43,18 +43,18 @@ from dray.model import (
 )
 from dray.names import ClusterId
 from dray.node.agent.core.assignment import AssignedTasks
-from dray.node.agent.disk.data_directory import Disk
+from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.runtime.interface import (
     Container,
     ContainerRequest,
-    Created,
+    CreateResult,
     ExecRequest,
     ExecSession,
-    Pulled,
     PullProgress,
+    PullResult,
     Refused,
     RegistryCredentials,
-    Started,
+    StartResult,
     VolumeRequest,
 )
 from tests.fakes.engine import FakeEngine
@@ -111,7 +111,7 @@ class Death:
         self._loop.call_soon_threadsafe(self.came.set)
 
 
-class MortalDisk(Disk):
+class MortalDisk(DataDirectory):
     """A disk on which a dead daemon writes nothing."""
 
     def __init__(self, folder: Path, death: Death) -> None:
@@ -121,11 +121,11 @@ class MortalDisk(Disk):
 
     def write_assignment(self, assigned: AssignedTasks) -> None:
         """Keep what the node should run."""
-        self._step("write_assignment", lambda: Disk.write_assignment(self, assigned))
+        self._step("write_assignment", lambda: DataDirectory.write_assignment(self, assigned))
 
     def write_tasks(self, data: bytes) -> None:
         """Keep what is known of the tasks."""
-        self._step("write_tasks", lambda: Disk.write_tasks(self, data))
+        self._step("write_tasks", lambda: DataDirectory.write_tasks(self, data))
 
     def _step(self, name: str, write: Callable[[], None]) -> None:
         number = self._death.begin(name)
@@ -149,7 +149,7 @@ class MortalRuntime(FakeRuntime):
         *,
         credentials: RegistryCredentials | None = None,
         progress: Callable[[PullProgress], None] | None = None,
-    ) -> Pulled | Refused:
+    ) -> PullResult | Refused:
         """Bring an image to the node."""
         pulling = super().pull(image, credentials=credentials, progress=progress)
         return await self._step("pull", pulling)
@@ -158,11 +158,11 @@ class MortalRuntime(FakeRuntime):
         """Make a volume."""
         return await self._step("ensure_volume", super().ensure_volume(request))
 
-    async def create(self, request: ContainerRequest) -> Created | Refused:
+    async def create(self, request: ContainerRequest) -> CreateResult | Refused:
         """Make a container."""
         return await self._step("create", super().create(request))
 
-    async def start(self, container_id: str) -> Started | Refused:
+    async def start(self, container_id: str) -> StartResult | Refused:
         """Start a container."""
         return await self._step("start", super().start(container_id))
 
@@ -209,7 +209,7 @@ class Broken(enum.Enum):
 class NamesAnew(MortalRuntime):
     """Makes every container under a name of its own: who comes next does not find it."""
 
-    async def create(self, request: ContainerRequest) -> Created | Refused:
+    async def create(self, request: ContainerRequest) -> CreateResult | Refused:
         """Make a container."""
         name = f"{request.name}-{len(self._engine.containers)}"
         return await super().create(replace(request, name=name))
@@ -223,10 +223,10 @@ class SeesNothing(FakeRuntime):
         super().__init__(engine)
         self._made: set[str] = set()
 
-    async def create(self, request: ContainerRequest) -> Created | Refused:
+    async def create(self, request: ContainerRequest) -> CreateResult | Refused:
         """Make a container, which is shown."""
         made = await super().create(request)
-        if isinstance(made, Created):
+        if isinstance(made, CreateResult):
             self._made |= {made.container_id, request.name}
         return made
 
@@ -236,13 +236,13 @@ class SeesNothing(FakeRuntime):
             return None
         return await super().inspect(container_id, seen_within_s=seen_within_s)
 
-    async def containers(
+    async def list_containers(
         self, cluster_id: ClusterId, *, but: Collection[str] = ()
     ) -> tuple[Container, ...]:
         """Return none."""
         return ()
 
-    async def running(self, cluster_id: ClusterId) -> Mapping[str, Health]:
+    async def list_running_health(self, cluster_id: ClusterId) -> Mapping[str, Health]:
         """Return none."""
         return {}
 
@@ -284,7 +284,7 @@ class MortalMachine(Machine):
         kind = SeesNothing if self.broken is Broken.ADOPTION else FakeRuntime
         self.connect = lambda: kind(self.engine)
 
-    def disk(self) -> Disk:
+    def disk(self) -> DataDirectory:
         """Return the disk of a new daemon."""
         if self.death is None:
             return super().disk()

@@ -2,15 +2,25 @@
 
 from dataclasses import replace
 
-from dray.access.authority import Authority, key_pem, new_key, validity_of
+from dray.access.authority import (
+    CertificateAuthority,
+    generate_private_key,
+    private_key_to_pem,
+    read_validity,
+)
 from dray.access.identity import Identity, IdentityKind
 from dray.addresses import HostPort
 from dray.cli.access import renewal
-from dray.cli.access.contexts import Contexts
+from dray.cli.access.contexts import ContextStore
 from dray.cli.access.saved_context import SavedContext
 from dray.names import TaskId
-from dray.node.network.core.ipam import Allocated, allocate, empty_pool, release
-from dray.node.resources.core.clock_check import ClockCheck
+from dray.node.network.core.ipam import (
+    AddressAllocation,
+    allocate_address,
+    empty_pool,
+    quarantine_task_address,
+)
+from dray.node.resources.core.clock_skew import ClockSkewEstimator
 from dray.scheduler.api.writes.core.cluster.access import add_token, certificate_issued_txn
 from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.store.core.codec import encode
@@ -26,24 +36,28 @@ AHEAD_S = NOW_S + 70 * 86_400.0
 
 def test_a_login_that_was_renewed_too_early_works_again(tmp_path):
     """A command on a manager renews it with the manager's clock."""
-    authority, key, contexts = Authority.new(NOW_S), new_key(), Contexts(tmp_path)
+    authority, key, contexts = (
+        CertificateAuthority.new(NOW_S),
+        generate_private_key(),
+        ContextStore(tmp_path),
+    )
     good, early = (
-        authority.certify(key.public_key(), Identity(IdentityKind.USER, "admin"), time_s)
+        authority.issue_certificate(key.public_key(), Identity(IdentityKind.USER, "admin"), time_s)
         for time_s in (NOW_S, AHEAD_S)
     )
     saved = SavedContext("one", (HostPort("127.0.0.1", 7400),))
     saved = contexts.save(
-        saved, certificate=good, private_key=key_pem(key), authorities=authority.pem
+        saved, certificate=good, private_key=private_key_to_pem(key), authorities=authority.pem
     )
-    saved = replace(saved, ends_unix_s=validity_of(early).ends_unix_s)
-    contexts.renewed(saved, certificate=early, authorities=authority.pem)
-    assert contexts.fall_back(saved, AHEAD_S) == saved
+    saved = replace(saved, cert_expires_unix_s=read_validity(early).expires_unix_s)
+    contexts.save_renewed_certificate(saved, certificate=early, authorities=authority.pem)
+    assert contexts.restore_previous_certificate(saved, AHEAD_S) == saved
 
-    assert renewal.is_misdated(saved, NOW_S)
-    restored = contexts.fall_back(saved, NOW_S)
+    assert renewal.is_outside_validity_period(saved, NOW_S)
+    restored = contexts.restore_previous_certificate(saved, NOW_S)
     assert restored == contexts.read("one")
-    assert restored.cert.read_bytes() == good
-    assert not renewal.is_misdated(restored, NOW_S)
+    assert restored.cert_path.read_bytes() == good
+    assert not renewal.is_outside_validity_period(restored, NOW_S)
 
 
 def test_a_new_token_deletes_none_that_only_looks_expired():
@@ -53,7 +67,7 @@ def test_a_new_token_deletes_none_that_only_looks_expired():
     new = TokenRecord(JoinToken("b", TokenKind.WORKER), b"b")
     call = WriteContext(request_id=an_id(1), now_unix_s=AHEAD_S)
     draft = add_token(snapshot, new, b"", call, ttl_s=None, uses_max=None)
-    assert draft.after.tokens.keys() == {"a", "b"}
+    assert draft.snapshot_after.tokens.keys() == {"a", "b"}
 
 
 def test_a_user_who_was_added_too_early_can_log_in():
@@ -67,15 +81,15 @@ def test_a_user_who_was_added_too_early_can_log_in():
 def test_addresses_released_under_a_wrong_clock_are_used_again():
     """Otherwise the node could start no task until the clock reaches that time."""
     pool = empty_pool("10.0.0.0/28")
-    while isinstance(result := allocate(pool, TaskId("old"), AHEAD_S), Allocated):
-        pool = release(result.pool, TaskId("old"), AHEAD_S)
-    assert isinstance(allocate(pool, TaskId("new"), NOW_S), Allocated)
+    while isinstance(result := allocate_address(pool, TaskId("old"), AHEAD_S), AddressAllocation):
+        pool = quarantine_task_address(result.pool, TaskId("old"), AHEAD_S)
+    assert isinstance(allocate_address(pool, TaskId("new"), NOW_S), AddressAllocation)
 
 
 def test_the_clock_fault_ends_with_the_first_message_after_the_correction():
     """A calm leader sends few messages."""
-    check = ClockCheck()
-    check.heard(AHEAD_S, 100.0)
-    assert check.fault(100.0, NOW_S)
-    check.heard(NOW_S + 40.0, 140.0)
-    assert not check.fault(140.0, NOW_S + 40.0)
+    check = ClockSkewEstimator()
+    check.add_sample(AHEAD_S, 100.0)
+    assert check.describe_skew(100.0, NOW_S)
+    check.add_sample(NOW_S + 40.0, 140.0)
+    assert not check.describe_skew(140.0, NOW_S + 40.0)

@@ -8,21 +8,26 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from dray.cli.swarm.core.listing import Stack, SwarmSnapshot, stack_of
-from dray.cli.swarm.core.local_data import Data, data_constraints, find_service_data, is_global
+from dray.cli.swarm.core.local_data import (
+    ServiceData,
+    build_data_constraints,
+    find_service_data,
+    is_global_service,
+)
 from dray.cli.swarm.core.node_mapping import SwarmNode, translate_constraints
-from dray.cli.swarm.core.tidy import simplify_compose_file
-from dray.docker_api.core.compose_conversion import ComposeFileBuilder, KnownNames
-from dray.docker_api.core.names import ProjectNames
+from dray.cli.swarm.core.simplify import simplify_compose_file
+from dray.cli.swarm.core.snapshot import Stack, SwarmSnapshot, get_stack_name
+from dray.docker_api.core.compose_conversion import ComposeFileBuilder, ResourceNamesBySection
+from dray.docker_api.core.names import ProjectResources
 from dray.docker_api.core.requests import get_object, get_objects, get_string, get_string_map
 from dray.docker_api.core.values import Json
 from dray.errors import InvalidRequest, NotFound
 from dray.model import ConfigSpec, NetworkSpec, SecretSpec, VolumeSpec
 from dray.templates.swarm import has_placeholders
 
-__all__ = ["ENDED_PROFILE", "StackFiles", "entry_name", "stack_files"]
+__all__ = ["COMPLETED_SERVICES_PROFILE", "StackFiles", "generate_stack_files", "get_resource_name"]
 
-ENDED_PROFILE: Final = "ended"
+COMPLETED_SERVICES_PROFILE: Final = "ended"
 """The profile of services that completed in the Swarm, so that `dray up` skips them."""
 
 _ENCRYPTED_OPTION: Final = "encrypted"
@@ -37,20 +42,20 @@ class StackFiles:
     """A stack as files.
 
     Attributes:
-        compose: The Compose file.
-        configs: Contents of the files beside it, by path.
+        compose_file: The Compose file.
+        config_contents_by_path: Contents of the files beside it, by path.
     """
 
-    compose: Json
-    configs: Mapping[str, bytes] = field(default_factory=dict)
+    compose_file: Json
+    config_contents_by_path: Mapping[str, bytes] = field(default_factory=dict)
 
 
-def entry_name(listed: Json) -> str:
+def get_resource_name(listed: Json) -> str:
     """Return the name of a network, config or secret."""
     return get_string(get_object(listed, "Spec") or listed, "Name")
 
 
-def stack_files(
+def generate_stack_files(
     stack: Stack,
     listing: SwarmSnapshot,
     machines: Collection[SwarmNode],
@@ -73,26 +78,26 @@ def stack_files(
         _build_project_names(stack, listing), _index_resource_names(listing)
     )
     services: dict[str, Json] = {}
-    data_by_service: dict[str, Data] = {}
+    data_by_service: dict[str, ServiceData] = {}
     for name, service in stack.services.items():
         data_by_service[name] = find_service_data(service, listing)
         spec = _build_migrated_spec(service, listing, machines, strangers)
         try:
-            definition = builder.file(name, spec)["services"][name]
+            definition = builder.build_file(name, spec)["services"][name]
         except (InvalidRequest, NotFound) as error:
             raise InvalidRequest(f"service {stack.project}/{name}: {error.message}") from error
         if name in ended:
-            definition["profiles"] = [ENDED_PROFILE]
+            definition["profiles"] = [COMPLETED_SERVICES_PROFILE]
         if (
             "networks" not in definition and "network_mode" not in definition
         ):  # it reaches no other service
             definition["networks"] = {f"{name}-alone": {}}
-            builder.sections.setdefault("networks", {})[f"{name}-alone"] = {}
+            builder.top_level_sections.setdefault("networks", {})[f"{name}-alone"] = {}
         services[name] = definition
-    configs = _extract_configs(builder.sections, listing)
-    _declare_networks(builder.sections, stack, listing)
-    _declare_volumes(builder.sections, stack, data_by_service)
-    file = {"name": stack.project, "services": services, **builder.sections}
+    configs = _extract_configs(builder.top_level_sections, listing)
+    _declare_networks(builder.top_level_sections, stack, listing)
+    _declare_volumes(builder.top_level_sections, stack, data_by_service)
+    file = {"name": stack.project, "services": services, **builder.top_level_sections}
     return StackFiles(simplify_compose_file(file), configs)
 
 
@@ -112,10 +117,10 @@ def _build_migrated_spec(
         spec["EndpointSpec"] = endpoint | {"Ports": ports}
     template = dict(get_object(spec, "TaskTemplate"))
     placement = dict(get_object(template, "Placement"))
-    pins = data_constraints(service, listing)
+    pins = build_data_constraints(service, listing)
     translated = translate_constraints([*(placement.get("Constraints") or ()), *pins], machines)
     data = find_service_data(service, listing)
-    if data.is_local and len(data.homes) > 1 and not is_global(service):
+    if data.is_node_local and len(data.node_ids) > 1 and not is_global_service(service):
         translated += [f"node.hostname != {node_name}" for node_name in dray_only_nodes]
     template["Placement"] = placement | {"Constraints": list(dict.fromkeys(translated))}
     spec["TaskTemplate"] = template
@@ -125,7 +130,7 @@ def _build_migrated_spec(
 # --- what services refer to ---
 
 
-def _index_resource_names(listing: SwarmSnapshot) -> KnownNames:
+def _index_resource_names(listing: SwarmSnapshot) -> ResourceNamesBySection:
     by_section: dict[str, dict[str, str]] = {}
     sections = {
         "networks": listing.networks,
@@ -135,12 +140,12 @@ def _index_resource_names(listing: SwarmSnapshot) -> KnownNames:
     for section, entries in sections.items():
         names = by_section[section] = {}
         for entry in entries:
-            name = entry_name(entry)
+            name = get_resource_name(entry)
             names[get_string(entry, "ID") or get_string(entry, "Id")] = names[name] = name
     return by_section
 
 
-def _build_project_names(stack: Stack, listing: SwarmSnapshot) -> ProjectNames:
+def _build_project_names(stack: Stack, listing: SwarmSnapshot) -> ProjectResources:
     """Return the resources that the stack's services may use, by their keys in the file."""
     mounts = (
         mount
@@ -148,12 +153,14 @@ def _build_project_names(stack: Stack, listing: SwarmSnapshot) -> ProjectNames:
         for mount in get_objects(_get_container_spec(service), "Mounts")
         if get_string(mount, "Type") == "volume" and get_string(mount, "Source")
     )
-    own_networks = [network for network in listing.networks if stack_of(network) == stack.name]
-    return ProjectNames(
+    own_networks = [
+        network for network in listing.networks if get_stack_name(network) == stack.name
+    ]
+    return ProjectResources(
         stack.project,
         {
             key: NetworkSpec(key, name)
-            for key, name in _assign_compose_keys(stack, map(entry_name, own_networks))
+            for key, name in _assign_compose_keys(stack, map(get_resource_name, own_networks))
         },
         {
             key: VolumeSpec(key, name)
@@ -161,11 +168,11 @@ def _build_project_names(stack: Stack, listing: SwarmSnapshot) -> ProjectNames:
         },
         {
             key: ConfigSpec(key, name)
-            for key, name in _assign_compose_keys(stack, map(entry_name, listing.configs))
+            for key, name in _assign_compose_keys(stack, map(get_resource_name, listing.configs))
         },
         {
             key: SecretSpec(key, name)
-            for key, name in _assign_compose_keys(stack, map(entry_name, listing.secrets))
+            for key, name in _assign_compose_keys(stack, map(get_resource_name, listing.secrets))
         },
     )
 
@@ -205,7 +212,7 @@ def _declare_networks(
     sections: Mapping[str, dict[str, Json]], stack: Stack, listing: SwarmSnapshot
 ) -> None:
     """Define the stack's own networks; others stay external unless internal or encrypted."""
-    listed = {entry_name(network): network for network in listing.networks}
+    listed = {get_resource_name(network): network for network in listing.networks}
     entries = sections.get("networks", {})
     for key, entry in entries.items():
         name = entry.get("name", "")
@@ -216,23 +223,25 @@ def _declare_networks(
             definition["driver_opts"] = {_ENCRYPTED_OPTION: options[_ENCRYPTED_OPTION] or "true"}
         if name and name != f"{stack.project}_{key}":
             definition["name"] = name
-        is_own = bool(stack.name) and stack_of(network) == stack.name
+        is_own = bool(stack.name) and get_stack_name(network) == stack.name
         if is_own or not name or definition.keys() - {"name"}:
             entries[key] = definition
 
 
 def _declare_volumes(
-    sections: Mapping[str, dict[str, Json]], stack: Stack, data_by_service: Mapping[str, Data]
+    sections: Mapping[str, dict[str, Json]],
+    stack: Stack,
+    data_by_service: Mapping[str, ServiceData],
 ) -> None:
     """Mark volumes with node-local data as external, so that none is recreated empty."""
     global_volumes = {
         name
         for service, data in data_by_service.items()
-        if is_global(stack.services[service])
-        for name in data.volumes
+        if is_global_service(stack.services[service])
+        for name in data.local_volumes
     }
     local = {
-        name for data in data_by_service.values() if data.homes for name in data.volumes
+        name for data in data_by_service.values() if data.node_ids for name in data.local_volumes
     } - global_volumes
     entries = sections.get("volumes", {})
     for key, entry in entries.items():
@@ -245,7 +254,7 @@ def _extract_configs(
     sections: Mapping[str, dict[str, Json]], listing: SwarmSnapshot
 ) -> dict[str, bytes]:
     """Point the configs at files beside the Compose file, and return those files' contents."""
-    listed = {entry_name(config): get_object(config, "Spec") for config in listing.configs}
+    listed = {get_resource_name(config): get_object(config, "Spec") for config in listing.configs}
     entries = sections.get("configs", {})
     contents = {}
     for key, entry in entries.items():

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dray.compose import Loaded, Rejected
 from dray.model import ConstraintOp, ProjectSpec
 
-__all__ = ["constrained_services", "find_file_problems"]
+__all__ = ["find_file_problems", "find_node_constrained_services"]
 
 
 def find_file_problems(
@@ -39,7 +39,7 @@ def find_file_problems(
     return tuple(problems)
 
 
-def constrained_services(project: ProjectSpec) -> frozenset[str]:
+def find_node_constrained_services(project: ProjectSpec) -> frozenset[str]:
     """Return the services that are constrained to particular nodes; role and platform aside."""
     return frozenset(
         service.name

@@ -7,18 +7,18 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from dray.cli.swarm.core.listing import SwarmSnapshot, host_name, is_down
+from dray.cli.swarm.core.snapshot import SwarmSnapshot, get_node_host_name, is_node_down
 from dray.docker_api.core.requests import get_object, get_objects, get_string, get_string_map
 from dray.docker_api.core.values import Json
 from dray.model import is_everywhere
 
 __all__ = [
-    "Data",
-    "active_tasks",
-    "data_constraints",
+    "ServiceData",
+    "build_data_constraints",
+    "find_down_nodes_with_tasks",
     "find_service_data",
-    "is_global",
-    "lost_nodes",
+    "is_global_service",
+    "list_active_tasks",
 ]
 
 _ACTIVE_TASK_STATES: Final = frozenset(
@@ -31,34 +31,35 @@ _NETWORK_FILE_SYSTEM_TYPES: Final = frozenset({"nfs", "nfs4", "cifs"})
 
 
 @dataclass(frozen=True, slots=True)
-class Data:
+class ServiceData:
     """The data that a service keeps on nodes.
 
     Attributes:
-        volumes: The names of its node-local volumes.
-        folders: The host directories that it bind-mounts.
-        homes: The ids of the nodes where its tasks run, or last ran.
-        is_sole: It writes to data that a task has to itself, so a second task could corrupt it.
+        local_volumes: The names of its node-local volumes.
+        bind_directories: The host directories that it bind-mounts.
+        node_ids: The ids of the nodes where its tasks run, or last ran.
+        needs_exclusive_access: It writes to data that a task has to itself, so a second task could
+            corrupt it.
     """
 
-    volumes: tuple[str, ...] = ()
-    folders: tuple[str, ...] = ()
-    homes: tuple[str, ...] = ()
-    is_sole: bool = False
+    local_volumes: tuple[str, ...] = ()
+    bind_directories: tuple[str, ...] = ()
+    node_ids: tuple[str, ...] = ()
+    needs_exclusive_access: bool = False
 
     @property
-    def is_local(self) -> bool:
+    def is_node_local(self) -> bool:
         """Whether any of the data is node-local."""
-        return bool(self.volumes or self.folders)
+        return bool(self.local_volumes or self.bind_directories)
 
 
-def is_global(service: Json) -> bool:
+def is_global_service(service: Json) -> bool:
     """Return whether a service runs once on each node."""
     mode = get_object(get_object(service, "Spec"), "Mode")
     return mode.get("Global") is not None or mode.get("GlobalJob") is not None
 
 
-def active_tasks(service: Json, listing: SwarmSnapshot) -> list[Json]:
+def list_active_tasks(service: Json, listing: SwarmSnapshot) -> list[Json]:
     """Return the tasks of a service that run or are about to."""
     return [
         task
@@ -74,7 +75,7 @@ def _list_service_tasks(service: Json, listing: SwarmSnapshot) -> Iterable[Json]
     )
 
 
-def find_service_data(service: Json, listing: SwarmSnapshot) -> Data:
+def find_service_data(service: Json, listing: SwarmSnapshot) -> ServiceData:
     """Return a service's data and the nodes that hold it."""
     template = get_object(get_object(service, "Spec"), "TaskTemplate")
     volumes: list[str] = []
@@ -90,42 +91,46 @@ def find_service_data(service: Json, listing: SwarmSnapshot) -> Data:
         if not is_shared:
             (volumes if kind == "volume" else directories).append(source)
     running = Counter(
-        filter(None, (get_string(t, "NodeID") for t in active_tasks(service, listing)))
+        filter(None, (get_string(t, "NodeID") for t in list_active_tasks(service, listing)))
     )
-    before = listing.held.get(get_string(service, "ID"), ())
+    before = listing.data_nodes_by_suspended_service.get(get_string(service, "ID"), ())
     homes = tuple(sorted(running)) or before or _find_last_task_node(service, listing)
     is_local = bool(volumes or directories)
     fewest = min(running.values(), default=0) if is_local else running.total()
     is_sole = is_written and (is_local or shared) and fewest == 1
-    return Data(tuple(volumes), tuple(directories), homes, is_sole)
+    return ServiceData(tuple(volumes), tuple(directories), homes, is_sole)
 
 
-def data_constraints(service: Json, listing: SwarmSnapshot) -> list[str]:
+def build_data_constraints(service: Json, listing: SwarmSnapshot) -> list[str]:
     """Return constraints that keep a service on the Swarm nodes with its data, if it has any."""
     data = find_service_data(service, listing)
-    if is_global(service) or not data.is_local:
+    if is_global_service(service) or not data.is_node_local:
         return []
     nodes = {get_string(node, "ID"): node for node in listing.nodes}
-    homes = [node_id for node_id in data.homes if node_id in nodes]
+    homes = [node_id for node_id in data.node_ids if node_id in nodes]
     if not homes and len(nodes) == 1:  # it can be nowhere else
         homes = list(nodes)
     if len(homes) < 2:
         return [f"node.id == {node_id}" for node_id in homes]
-    names = {host_name(nodes[node_id]) for node_id in homes}
+    names = {get_node_host_name(nodes[node_id]) for node_id in homes}
     return [
         f"node.id != {node_id}"
         for node_id, node in nodes.items()
         # A host that has left and joined again is listed twice.
-        if node_id not in homes and not (is_down(node) and host_name(node) in names)
+        if node_id not in homes and not (is_node_down(node) and get_node_host_name(node) in names)
     ]
 
 
-def lost_nodes(service: Json, listing: SwarmSnapshot) -> dict[str, str]:
+def find_down_nodes_with_tasks(service: Json, listing: SwarmSnapshot) -> dict[str, str]:
     """Return the down nodes, as names by id, on which the Swarm still counts a task as running.
 
     The Swarm does so for a day, and waiting for those tasks to stop would take as long.
     """
-    down = {get_string(node, "ID"): host_name(node) for node in listing.nodes if is_down(node)}
+    down = {
+        get_string(node, "ID"): get_node_host_name(node)
+        for node in listing.nodes
+        if is_node_down(node)
+    }
     return {
         get_string(task, "NodeID"): down[get_string(task, "NodeID")]
         for task in _list_service_tasks(service, listing)

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from dray.cli.swarm.core.listing import host_name, is_down
+from dray.cli.swarm.core.snapshot import get_node_host_name, is_node_down
 from dray.docker_api.core.requests import get_object, get_string, get_string_map
 from dray.docker_api.core.values import Json
 from dray.model import Availability
@@ -60,7 +60,7 @@ def _match_node(
     node: Json, by_name: Mapping[str, Node], by_address: Mapping[str, Node]
 ) -> SwarmNode:
     spec = get_object(node, "Spec")
-    swarm_name = host_name(node)
+    swarm_name = get_node_host_name(node)
     name = dns_label(swarm_name.partition(".")[0])
     manager_address = get_string(get_object(node, "ManagerStatus"), "Addr").rpartition(":")[0]
     # A manager may report its address only in `ManagerStatus`.
@@ -69,7 +69,7 @@ def _match_node(
     )
     dray_node = dray_node or by_name.get(name)
     # A down entry may be the stale record of a host that has rejoined.
-    has_left = is_down(node)
+    has_left = is_node_down(node)
     labels = {} if has_left else get_string_map(spec, "Labels")
     availability = get_string(spec, "Availability").upper()
     wanted = Availability.__members__.get(availability, Availability.ACTIVE)

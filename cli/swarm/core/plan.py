@@ -6,20 +6,25 @@ import enum
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from dray.cli.swarm.core.listing import Stack, SwarmSnapshot
-from dray.cli.swarm.core.local_data import active_tasks, find_service_data, is_global, lost_nodes
+from dray.cli.swarm.core.local_data import (
+    find_down_nodes_with_tasks,
+    find_service_data,
+    is_global_service,
+    list_active_tasks,
+)
 from dray.cli.swarm.core.node_mapping import SwarmNode
+from dray.cli.swarm.core.snapshot import Stack, SwarmSnapshot
 from dray.docker_api.core.requests import get_object, get_objects, get_string
 from dray.docker_api.core.values import Json
 from dray.templates.swarm import ValueScope, value_scope
 
 __all__ = [
+    "MigrationPlan",
     "MigrationStrategy",
-    "Plan",
     "ServiceMigration",
+    "StackFileInfo",
     "StackMigration",
-    "WrittenStack",
-    "completed_services",
+    "find_completed_services",
     "plan_migration",
 ]
 
@@ -42,19 +47,19 @@ class ServiceMigration:
     Attributes:
         name: Its name in the file.
         swarm_id: Its id in the Swarm.
-        count: Its replicas, or "global".
-        move: The strategy.
-        reason: Why it cannot run on both sides at once; empty if it can.
-        nodes: The nodes that its data ties it to.
+        replicas: Its replicas, or "global".
+        strategy: The strategy.
+        strategy_reason: Why it cannot run on both sides at once; empty if it can.
+        data_nodes: The nodes that its data ties it to.
         ports: Its published ports, such as "80/tcp".
     """
 
     name: str
     swarm_id: str
-    count: str
-    move: MigrationStrategy
-    reason: str = ""
-    nodes: tuple[str, ...] = ()
+    replicas: str
+    strategy: MigrationStrategy
+    strategy_reason: str = ""
+    data_nodes: tuple[str, ...] = ()
     ports: tuple[str, ...] = ()
 
 
@@ -82,15 +87,15 @@ class StackMigration:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class MigrationPlan:
     """The migration plan for a Swarm.
 
     Attributes:
-        machines: Its nodes.
+        swarm_nodes: Its nodes.
         steps: Stacks one after the other; those that share networks are one step.
     """
 
-    machines: tuple[SwarmNode, ...]
+    swarm_nodes: tuple[SwarmNode, ...]
     steps: tuple[tuple[StackMigration, ...], ...]
 
     @property
@@ -101,7 +106,7 @@ class Plan:
     def plain(self) -> object:
         """Return the plan as JSON values."""
         return {
-            "machines": [_node_to_json(machine) for machine in self.machines],
+            "machines": [_node_to_json(machine) for machine in self.swarm_nodes],
             "steps": [[_stack_to_json(stack) for stack in step] for step in self.steps],
         }
 
@@ -125,10 +130,10 @@ def _stack_to_json(stack: StackMigration) -> Json:
         "services": [
             {
                 "name": service.name,
-                "count": service.count,
-                "move": service.move.value,
-                "reason": service.reason,
-                "nodes": list(service.nodes),
+                "count": service.replicas,
+                "move": service.strategy.value,
+                "reason": service.strategy_reason,
+                "nodes": list(service.data_nodes),
                 "ports": list(service.ports),
             }
             for service in stack.services
@@ -142,13 +147,13 @@ def _stack_to_json(stack: StackMigration) -> Json:
 # --- services ---
 
 
-def completed_services(stack: Stack, listing: SwarmSnapshot) -> frozenset[str]:
+def find_completed_services(stack: Stack, listing: SwarmSnapshot) -> frozenset[str]:
     """Return the services that have completed: jobs, and others that are not restarted."""
     return frozenset(
         name
         for name, service in stack.services.items()
         if _can_complete(service)
-        and not active_tasks(service, listing)
+        and not list_active_tasks(service, listing)
         and _has_completed_task(service, listing)
     )
 
@@ -183,10 +188,10 @@ def _plan_service(
     move, reason = MigrationStrategy.BESIDE, ""
     if has_ended:
         move, reason = MigrationStrategy.ENDED, "it has completed"
-    elif get_string(service, "ID") in listing.held:
+    elif get_string(service, "ID") in listing.data_nodes_by_suspended_service:
         move, reason = MigrationStrategy.PAUSED, "it was stopped for the move"
-    elif data.is_sole:
-        what = ", ".join((*data.volumes, *data.folders)) or "shared data"
+    elif data.needs_exclusive_access:
+        what = ", ".join((*data.local_volumes, *data.bind_directories)) or "shared data"
         move, reason = MigrationStrategy.PAUSED, f"only one task at a time may write to {what}"
     elif _is_on_host_network(service):
         move, reason = MigrationStrategy.PAUSED, "it uses the network of its host"
@@ -196,8 +201,8 @@ def _plan_service(
         _format_replicas(service),
         move,
         reason,
-        tuple(sorted(names[node_id] for node_id in data.homes if node_id in names))
-        if data.is_local
+        tuple(sorted(names[node_id] for node_id in data.node_ids if node_id in names))
+        if data.is_node_local
         else (),
         tuple(
             f"{port.get('PublishedPort')}/{get_string(port, 'Protocol') or 'tcp'}" for port in ports
@@ -211,7 +216,7 @@ def _is_on_host_network(service: Json) -> bool:
 
 
 def _format_replicas(service: Json) -> str:
-    if is_global(service):
+    if is_global_service(service):
         return "global"
     mode = get_object(get_object(service, "Spec"), "Mode")
     job = get_object(mode, "ReplicatedJob")
@@ -234,8 +239,8 @@ def _find_behaviour_differences(service: Json, listing: SwarmSnapshot) -> Iterab
             "that it switches only when the container is ready"
         )
     data = find_service_data(service, listing)
-    if data.folders and len(data.homes) > 1 and not is_global(service):
-        yield f"all replicas run on one node, because they mount {', '.join(data.folders)}"
+    if data.bind_directories and len(data.node_ids) > 1 and not is_global_service(service):
+        yield f"all replicas run on one node, because they mount {', '.join(data.bind_directories)}"
 
 
 def _find_migration_blockers(
@@ -243,19 +248,21 @@ def _find_migration_blockers(
 ) -> Iterable[str]:
     """Yield the problems that block a service's migration."""
     data = find_service_data(service, listing)
-    for node_id, name in lost_nodes(service, listing).items():
+    for node_id, name in find_down_nodes_with_tasks(service, listing).items():
         yield (
             f"the Swarm lists its task on {name} as running, but that node is "
             f"down: start it, or `docker node rm --force {node_id}`"
         )
-    if data.is_local and not (data.homes or is_placed or has_ended or is_global(service)):
+    if data.is_node_local and not (
+        data.node_ids or is_placed or has_ended or is_global_service(service)
+    ):
         yield (
             "it is not running, and the Swarm does not know which node has its data "
-            f"({', '.join((*data.volumes, *data.folders))}): name that node in the file, with "
+            f"({', '.join((*data.local_volumes, *data.bind_directories))}): name that node in the file, with "
             "a constraint such as `node.hostname == n1`"
         )
-    per_slot = [name for name in data.volumes if value_scope(name) is ValueScope.SLOT]
-    if per_slot and len(data.homes) > 1 and not is_global(service):
+    per_slot = [name for name in data.local_volumes if value_scope(name) is ValueScope.SLOT]
+    if per_slot and len(data.node_ids) > 1 and not is_global_service(service):
         yield f"each replica has its own data ({', '.join(per_slot)}): move those volumes by hand"
     if (
         _can_complete(service)
@@ -269,28 +276,28 @@ def _find_migration_blockers(
 
 
 @dataclass(frozen=True, slots=True)
-class WrittenStack:
+class StackFileInfo:
     """A stack's Compose file, as read back from disk.
 
     Attributes:
         file: Its path.
         secrets: The full names of the secrets that it needs.
         problems: What is wrong with it.
-        placed: The services that it constrains to particular nodes.
+        node_constrained_services: The services that it constrains to particular nodes.
     """
 
     file: str
     secrets: tuple[str, ...] = ()
     problems: tuple[str, ...] = ()
-    placed: frozenset[str] = frozenset()
+    node_constrained_services: frozenset[str] = frozenset()
 
 
 def plan_migration(
     listing: SwarmSnapshot,
     stacks: Iterable[Stack],
     machines: tuple[SwarmNode, ...],
-    written: Mapping[str, WrittenStack],
-) -> Plan:
+    written: Mapping[str, StackFileInfo],
+) -> MigrationPlan:
     """Return the migration plan.
 
     Args:
@@ -306,20 +313,23 @@ def plan_migration(
     steps = _group_by_shared_networks(
         {stack.name: _get_overlay_network_ids(stack, listing) for stack in stacks}
     )
-    return Plan(machines, tuple(tuple(moves[name] for name in step) for step in steps))
+    return MigrationPlan(machines, tuple(tuple(moves[name] for name in step) for step in steps))
 
 
 def _plan_stack(
-    stack: Stack, listing: SwarmSnapshot, names: Mapping[str, str], written: WrittenStack
+    stack: Stack, listing: SwarmSnapshot, names: Mapping[str, str], written: StackFileInfo
 ) -> StackMigration:
-    ended = completed_services(stack, listing)
+    ended = find_completed_services(stack, listing)
     services, notes, problems = [], [], list(written.problems)
     for name, service in stack.services.items():
         has_ended = name in ended
         services.append(_plan_service(name, service, listing, names, has_ended=has_ended))
         notes += [f"{name}: {note}" for note in _find_behaviour_differences(service, listing)]
         blockers = _find_migration_blockers(
-            service, listing, has_ended=has_ended, is_placed=name in written.placed
+            service,
+            listing,
+            has_ended=has_ended,
+            is_placed=name in written.node_constrained_services,
         )
         problems += [f"{name}: {problem}" for problem in blockers]
     templates = {

@@ -9,7 +9,7 @@ from typing import Final
 from dray.docker_api.core.requests import get_object, get_string_map
 from dray.docker_api.core.values import Json
 
-__all__ = ["is_suspended", "original_service", "saved_data_nodes", "stopped_spec"]
+__all__ = ["build_suspended_spec", "get_saved_data_nodes", "is_suspended", "restore_original_spec"]
 
 _ORIGINAL_SPEC_LABEL: Final = "dray.import.before"
 """Holds the original spec as JSON: the command may be interrupted and retried elsewhere."""
@@ -30,20 +30,22 @@ def is_suspended(service: Json) -> bool:
     return _ORIGINAL_SPEC_LABEL in get_string_map(get_object(service, "Spec"), "Labels")
 
 
-def original_service(service: Json) -> Json:
+def restore_original_spec(service: Json) -> Json:
     """Return a service as it was before it was stopped for the migration."""
     saved = get_string_map(get_object(service, "Spec"), "Labels").get(_ORIGINAL_SPEC_LABEL)
     return service if saved is None else service | {"Spec": json.loads(saved)}
 
 
-def saved_data_nodes(service: Json) -> tuple[str, ...]:
+def get_saved_data_nodes(service: Json) -> tuple[str, ...]:
     """Return the ids of the nodes that had a service's data when it was stopped to move."""
     return tuple(
         get_string_map(get_object(service, "Spec"), "Labels").get(_DATA_NODES_LABEL, "").split()
     )
 
 
-def stopped_spec(spec: Json, homes: Iterable[str] = (), constraints: Iterable[str] = ()) -> Json:
+def build_suspended_spec(
+    spec: Json, homes: Iterable[str] = (), constraints: Iterable[str] = ()
+) -> Json:
     """Return a spec that stops all of a service's tasks and records how to restore it.
 
     Args:

@@ -14,35 +14,35 @@ from dray.cli.storage.core import volume_display_name
 from dray.cli.ui.core.usage import service_key
 from dray.cli.views.changes import change_lines
 from dray.cli.views.storage import prune_lines
-from dray.cli.views.text import bytes_text, enum_name, pluralize
+from dray.cli.views.text import enum_name, format_size, pluralize
 from dray.model import Availability, ServiceKey
 
 if TYPE_CHECKING:
-    from dray.cli.storage.core import NodePrunePlan, PlacedVolume
+    from dray.cli.storage.core import NodePrunePlan, NodeVolume
     from dray.views import PlannedAction, Service, ServiceChange
 
 __all__ = [
-    "Change",
+    "ClusterChange",
     "Confirmation",
-    "Remove",
     "RemoveImages",
+    "RemoveServices",
     "RemoveVolumes",
-    "Restart",
-    "Revert",
+    "RestartServices",
+    "RevertService",
     "RunJob",
-    "Scale",
+    "ScaleServices",
     "SetAvailability",
-    "Start",
-    "action_lines",
-    "images_question",
-    "node_question",
-    "remove_question",
-    "restart_question",
-    "revert_question",
-    "run_question",
-    "scale_question",
-    "start_question",
-    "volumes_question",
+    "StartServices",
+    "availability_confirmation",
+    "describe_planned_actions",
+    "remove_images_confirmation",
+    "remove_services_confirmation",
+    "remove_volumes_confirmation",
+    "restart_confirmation",
+    "revert_confirmation",
+    "run_job_confirmation",
+    "scale_confirmation",
+    "start_confirmation",
 ]
 
 ACTIONS_SHOWN_MAX = 8
@@ -50,7 +50,7 @@ TITLE_NAMES_MAX = 3
 
 
 @dataclass(frozen=True, slots=True)
-class Scale:
+class ScaleServices:
     """Give services of one project another number of replicas."""
 
     project: str
@@ -59,14 +59,14 @@ class Scale:
 
 
 @dataclass(frozen=True, slots=True)
-class Restart:
+class RestartServices:
     """Replace the tasks of services by new ones."""
 
     services: tuple[ServiceKey, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Revert:
+class RevertService:
     """Give a service the content of an older revision."""
 
     service: ServiceKey
@@ -78,11 +78,11 @@ class SetAvailability:
     """Drain, pause or activate nodes."""
 
     nodes: tuple[str, ...]
-    wanted: Availability
+    availability: Availability
 
 
 @dataclass(frozen=True, slots=True)
-class Start:
+class StartServices:
     """Give stopped services the replicas that they had before.
 
     Attributes:
@@ -104,7 +104,7 @@ class RunJob:
 
 
 @dataclass(frozen=True, slots=True)
-class Remove:
+class RemoveServices:
     """Remove services of a project, or all of it."""
 
     project: str
@@ -116,29 +116,29 @@ class RemoveImages:
     """Remove images that nothing needs.
 
     Attributes:
-        images: Only these, by the engines' ids; empty: all.
-        prunes: What that is, node by node; empty: it has not been asked yet.
+        image_ids: Only these, by the engines' ids; empty: all.
+        prune_plans: What that is, node by node; empty: it has not been asked yet.
     """
 
-    images: tuple[str, ...] = ()
-    prunes: tuple[NodePrunePlan, ...] = ()
+    image_ids: tuple[str, ...] = ()
+    prune_plans: tuple[NodePrunePlan, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class RemoveVolumes:
     """Remove volumes with their data."""
 
-    volumes: tuple[PlacedVolume, ...]
+    volumes: tuple[NodeVolume, ...]
 
 
-Change: TypeAlias = (
-    Scale
-    | Restart
-    | Revert
+ClusterChange: TypeAlias = (
+    ScaleServices
+    | RestartServices
+    | RevertService
     | SetAvailability
-    | Start
+    | StartServices
     | RunJob
-    | Remove
+    | RemoveServices
     | RemoveImages
     | RemoveVolumes
 )
@@ -151,17 +151,17 @@ class Confirmation:
     Attributes:
         change: The change to apply after a yes.
         title: A short description of it.
-        lines: What will happen.
-        done: The message to show afterwards.
+        detail_lines: What will happen.
+        success_message: The message to show afterwards.
     """
 
-    change: Change
+    change: ClusterChange
     title: str
-    lines: tuple[str, ...]
-    done: str
+    detail_lines: tuple[str, ...]
+    success_message: str
 
 
-def action_lines(actions: Sequence[PlannedAction]) -> list[str]:
+def describe_planned_actions(actions: Sequence[PlannedAction]) -> list[str]:
     """Return a line for each task action that the leader would take immediately."""
     lines = []
     for action in actions[:ACTIONS_SHOWN_MAX]:
@@ -184,8 +184,8 @@ def _names_or_count(names: Sequence[str], noun: str) -> str:
     return ", ".join(names) if len(names) <= TITLE_NAMES_MAX else pluralize(len(names), noun)
 
 
-def scale_question(
-    change: Scale, actions: Sequence[PlannedAction], services: Mapping[str, Service]
+def scale_confirmation(
+    change: ScaleServices, actions: Sequence[PlannedAction], services: Mapping[str, Service]
 ) -> Confirmation:
     """Return the confirmation for scaling; `services` are all known ones, by key."""
     keys = [service_key(change.project, name) for name in change.services]
@@ -198,13 +198,13 @@ def scale_question(
         for action in actions
         if service_key(action.slot.project, action.slot.service) in keys
     ]
-    lines = action_lines(relevant) or ["No task starts or stops."]
+    lines = describe_planned_actions(relevant) or ["No task starts or stops."]
     return Confirmation(
         change, f"Scale {names} {before}to {replicas}", tuple(lines), f"{names}: {replicas}"
     )
 
 
-def restart_question(change: Restart, services: Mapping[str, Service]) -> Confirmation:
+def restart_confirmation(change: RestartServices, services: Mapping[str, Service]) -> Confirmation:
     """Return the confirmation for a restart; `services` are all known ones, by key."""
     names = [service_key(service.project, service.service) for service in change.services]
     lines = []
@@ -220,8 +220,8 @@ def restart_question(change: Restart, services: Mapping[str, Service]) -> Confir
     return Confirmation(change, title, tuple(lines), f"{title}: its new tasks are starting")
 
 
-def revert_question(
-    change: Revert, found: ServiceChange | None, *, is_proven: bool = True
+def revert_confirmation(
+    change: RevertService, found: ServiceChange | None, *, is_proven: bool = True
 ) -> Confirmation:
     """Return the confirmation for reverting a service; `found` has the differences."""
     name = f"{change.service.project}/{change.service.service}"
@@ -238,7 +238,7 @@ def revert_question(
     return Confirmation(change, title, tuple(lines), f"{name} has the content of {change.revision}")
 
 
-def start_question(change: Start) -> Confirmation:
+def start_confirmation(change: StartServices) -> Confirmation:
     """Return the confirmation for starting stopped services."""
     counts = [
         f"{service}: {pluralize(number, 'replica')}"
@@ -252,7 +252,7 @@ def start_question(change: Start) -> Confirmation:
     )
 
 
-def run_question(change: RunJob) -> Confirmation:
+def run_job_confirmation(change: RunJob) -> Confirmation:
     """Return the confirmation for running a job."""
     name = f"{change.service.project}/{change.service.service}"
     return Confirmation(
@@ -260,7 +260,9 @@ def run_question(change: RunJob) -> Confirmation:
     )
 
 
-def remove_question(change: Remove, services: Mapping[str, Service]) -> Confirmation:
+def remove_services_confirmation(
+    change: RemoveServices, services: Mapping[str, Service]
+) -> Confirmation:
     """Return the confirmation for removing services; `services` are all known ones, by key."""
     removed = [
         service
@@ -279,26 +281,26 @@ def remove_question(change: Remove, services: Mapping[str, Service]) -> Confirma
     return Confirmation(change, f"Remove {what}", tuple(lines), f"{what} is being removed")
 
 
-def images_question(change: RemoveImages) -> Confirmation:
+def remove_images_confirmation(change: RemoveImages) -> Confirmation:
     """Return the confirmation for removing images."""
-    lines = [line.rstrip() for prune in change.prunes for line in prune_lines(prune)]
+    lines = [line.rstrip() for prune in change.prune_plans for line in prune_lines(prune)]
     if len(lines) > ACTIONS_SHOWN_MAX:
         lines = [*lines[: ACTIONS_SHOWN_MAX - 1], f"and {len(lines) - ACTIONS_SHOWN_MAX + 1} more"]
-    size = sum(prune.bytes_min for prune in change.prunes)
-    freed = f": at least {bytes_text(size)}" if size else ""
-    names = {name for prune in change.prunes for name in prune.names}
+    size = sum(prune.freed_bytes_min for prune in change.prune_plans)
+    freed = f": at least {format_size(size)}" if size else ""
+    names = {name for prune in change.prune_plans for name in prune.image_references}
     count = pluralize(len(names), "image") if names else "build caches"
-    where = pluralize(len(change.prunes), "node")
+    where = pluralize(len(change.prune_plans), "node")
     title = f"Remove {count} from {where}{freed}"
     return Confirmation(change, title, tuple(lines), f"Removed {count} from {where}")
 
 
-def volumes_question(change: RemoveVolumes) -> Confirmation:
+def remove_volumes_confirmation(change: RemoveVolumes) -> Confirmation:
     """Return the confirmation for removing volumes."""
     lines = []
     for volume in change.volumes[:ACTIONS_SHOWN_MAX]:
         size = volume.volume.size_bytes
-        size_text = f", {bytes_text(size)}" if size is not None else ""
+        size_text = f", {format_size(size)}" if size is not None else ""
         lines.append(f"{volume_display_name(volume.volume)} on {volume.node}{size_text}")
     if len(change.volumes) > ACTIONS_SHOWN_MAX:
         lines.append(f"and {len(change.volumes) - ACTIONS_SHOWN_MAX} more")
@@ -316,7 +318,7 @@ _VERB_AND_EFFECT_BY_AVAILABILITY = {
 }
 
 
-def node_question(
+def availability_confirmation(
     change: SetAvailability, actions: Sequence[PlannedAction], stays: Sequence[str] = ()
 ) -> Confirmation:
     """Return the confirmation for draining, pausing or activating nodes.
@@ -326,12 +328,12 @@ def node_question(
         actions: What the leader would do.
         stays: Of a drain: which tasks could not move, a sentence a node.
     """
-    verb, meaning = _VERB_AND_EFFECT_BY_AVAILABILITY[change.wanted]
+    verb, meaning = _VERB_AND_EFFECT_BY_AVAILABILITY[change.availability]
     names = _names_or_count(change.nodes, "node")
     lines = [f"{name} {meaning}." for name in change.nodes[:ACTIONS_SHOWN_MAX]]
     if len(change.nodes) > ACTIONS_SHOWN_MAX:
         lines.append(f"and {len(change.nodes) - ACTIONS_SHOWN_MAX} more")
     placed = [action for action in actions if action.from_node or action.to_node]
-    lines += [*action_lines(placed), *stays]  # others have waited for a node before
-    done = f"{names}: {enum_name(change.wanted)}"
+    lines += [*describe_planned_actions(placed), *stays]  # others have waited for a node before
+    done = f"{names}: {enum_name(change.availability)}"
     return Confirmation(change, f"{verb} {names}", tuple(lines), done)

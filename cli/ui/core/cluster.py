@@ -38,7 +38,7 @@ class ClusterObjects:
             setattr(other, name, dict(objects))
         return other
 
-    def take(self, changes: Iterable[ObjectChange]) -> None:
+    def apply_changes(self, changes: Iterable[ObjectChange]) -> None:
         """Apply changes in order."""
         for change in changes:
             gone = change.is_deleted
@@ -64,42 +64,42 @@ class ClusterState:
     """The cluster state that the TUI displays.
 
     Attributes:
-        shown: The displayed objects.
-        version: Increases whenever they change.
-        is_known: Whether a complete snapshot has been received.
+        displayed: The displayed objects.
+        change_counter: Increases whenever they change.
+        has_snapshot: Whether a complete snapshot has been received.
     """
 
     def __init__(self) -> None:
         """Start without any state."""
-        self.shown = ClusterObjects()
-        self.version = 0
-        self.is_known = False
+        self.displayed = ClusterObjects()
+        self.change_counter = 0
+        self.has_snapshot = False
         self._pending_snapshot: ClusterObjects | None = (
-            None  # the incoming snapshot, until it replaces `shown`
+            None  # the incoming snapshot, until it replaces `displayed`
         )
         self._is_pending_complete = False
         self._has_leader = False
         self._last_up_to_date_unix_s = 0.0  # when the shown state was last known to be current
         self._disconnect_reason, self._disconnected_at_s = "", 0.0
 
-    def take(self, reply: WatchResponse, now_s: float) -> None:
+    def apply_response(self, reply: WatchResponse, now_s: float) -> None:
         """Apply a watch response; `now_s` is the wall clock."""
         is_observed = reply.header.is_observed
         if reply.header.cluster_id is not None:
             self._disconnect_reason = ""
-        if reply.is_reset or (self._pending_snapshot is None and not self.is_known):
+        if reply.is_reset or (self._pending_snapshot is None and not self.has_snapshot):
             self._pending_snapshot, self._is_pending_complete = ClusterObjects(), False
         elif self._pending_snapshot is None and self._has_leader and not is_observed:
-            self._pending_snapshot, self._is_pending_complete = self.shown.copy(), True
-        target = self.shown if self._pending_snapshot is None else self._pending_snapshot
-        target.take(reply.changes)
+            self._pending_snapshot, self._is_pending_complete = self.displayed.copy(), True
+        target = self.displayed if self._pending_snapshot is None else self._pending_snapshot
+        target.apply_changes(reply.changes)
         self._is_pending_complete |= reply.is_complete
         if self._pending_snapshot is None:
-            self.version += bool(reply.changes)
+            self.change_counter += bool(reply.changes)
         elif self._is_pending_complete and self._may_replace_displayed_state(is_observed, now_s):
-            self.shown, self._pending_snapshot = self._pending_snapshot, None
-            self._has_leader, self.is_known = is_observed, True
-            self.version += 1
+            self.displayed, self._pending_snapshot = self._pending_snapshot, None
+            self._has_leader, self.has_snapshot = is_observed, True
+            self.change_counter += 1
         if self._pending_snapshot is None and is_observed:
             self._has_leader, self._last_up_to_date_unix_s = True, now_s
 
@@ -117,7 +117,7 @@ class ClusterState:
 
     def staleness_warning(self, now_s: float) -> str:
         """Return why what is shown may be out of date; empty: it is not."""
-        if not self.is_known:
+        if not self.has_snapshot:
             return self._disconnect_reason
         old_s = max(0.0, now_s - self._last_up_to_date_unix_s)
         since = f"this is the state of {old_s:.0f} s ago" if self._last_up_to_date_unix_s else ""

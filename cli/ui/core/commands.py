@@ -17,11 +17,11 @@ __all__ = [
     "COMMANDS",
     "COMMAND_GROUPS",
     "find_commands",
-    "help_texts",
+    "help_lines",
     "is_available_on",
-    "key_name",
+    "key_display_name",
     "run_command",
-    "run_line",
+    "run_command_line",
 ]
 
 _DRAIN, _PAUSE, _ACTIVE = Availability.DRAIN, Availability.PAUSE, Availability.ACTIVE
@@ -78,7 +78,7 @@ _KEY_DISPLAY_NAMES: Final = {
 
 def is_available_on(command: Command, kind: PageKind) -> bool:
     """Return whether a page has a command."""
-    return kind in command.kinds
+    return kind in command.page_kinds
 
 
 def find_commands(name: str) -> list[Command]:
@@ -90,36 +90,36 @@ def find_commands(name: str) -> list[Command]:
 
 def run_command(session: SessionState, command: Command, argument: str = "") -> Effect | None:
     """Run a command; if it needs an argument and has none, open its prompt."""
-    if command.asks and not argument:
-        proposed = command.begins(session)
+    if command.prompt_label and not argument:
+        proposed = command.default_argument(session)
         session.prompt = Prompt(command, proposed, is_default_text=bool(proposed))
         return None
-    return command.act(session, argument)
+    return command.handler(session, argument)
 
 
-def run_line(session: SessionState, line: str) -> Effect | None:
+def run_command_line(session: SessionState, line: str) -> Effect | None:
     """Run a command line: a command's name or a prefix of it, then its argument."""
     name, _, argument = line.strip().partition(" ")
     matches = find_commands(name)
     if not name:
         return None
     if not matches:
-        session.tell(f"There is no command {name!r}; ? lists them all", is_bad=True)
+        session.show_status(f"There is no command {name!r}; ? lists them all", is_bad=True)
         return None
     command = matches[0]
-    if not is_available_on(command, session.page.place.kind):
-        session.tell(f"{command.name}: not available on this page; see ?", is_bad=True)
+    if not is_available_on(command, session.page.location.kind):
+        session.show_status(f"{command.name}: not available on this page; see ?", is_bad=True)
         return None
     return run_command(session, command, argument.strip())
 
 
 def _show_help(session: SessionState, _: str) -> None:
-    if session.page.place.kind is PageKind.HELP:
+    if session.page.location.kind is PageKind.HELP:
         return
-    session.go(PageLocation(PageKind.HELP))
+    session.open_page(PageLocation(PageKind.HELP))
     page = session.page
     assert isinstance(page, TextPage)
-    page.add(help_texts())
+    page.append_lines(help_lines())
 
 
 COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
@@ -132,23 +132,28 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             _PAGES_WITH_OPEN,
             "open",
         ),
-        Command("back", "escape left", "clear marks and filter, then go back", navigation.back),
+        Command(
+            "back",
+            "escape left",
+            "clear marks and filter, then go back",
+            navigation.clear_or_go_back,
+        ),
         Command(
             "filter",
             "/",
             "show what contains these words; !word: what does not",
             navigation.set_filter,
             _LIST_PAGES | TEXT_PAGES,
-            hint="filter",
-            asks="filter",
-            begins=navigation.current_filter,
-            is_live=True,
+            footer_label="filter",
+            prompt_label="filter",
+            default_argument=navigation.current_filter,
+            runs_while_typing=True,
         ),
         Command(
             "logs",
             "l",
             "read the logs of the selected items",
-            navigation.open_page_handler(PageKind.LOGS),
+            navigation.make_open_page_handler(PageKind.LOGS),
             _PAGES_WITH_LOGS,
             "logs",
         ),
@@ -156,7 +161,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "shell",
             "s",
             "open a shell in the container",
-            navigation.shell,
+            navigation.open_shell,
             _PAGES_ABOUT_A_SERVICE,
             "shell",
         ),
@@ -164,7 +169,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "explain",
             "e",
             "explain why a service does not run as it should",
-            navigation.open_page_handler(PageKind.EXPLAIN),
+            navigation.make_open_page_handler(PageKind.EXPLAIN),
             _PAGES_WITH_EXPLAIN,
             "explain",
         ),
@@ -172,14 +177,14 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "graphs",
             "u",
             "show graphs of the last hour",
-            navigation.open_page_handler(PageKind.GRAPHS),
+            navigation.make_open_page_handler(PageKind.GRAPHS),
             _PAGES_ABOUT_A_SERVICE | {PageKind.PROJECTS, PageKind.NODES},
         ),
         Command(
             "history",
             "h",
             "list the revisions of a service",
-            navigation.open_page_handler(PageKind.HISTORY),
+            navigation.make_open_page_handler(PageKind.HISTORY),
             _PAGES_WITH_HISTORY,
             "history",
         ),
@@ -187,7 +192,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "its-events",
             "v",
             "list the events of what is selected",
-            navigation.open_page_handler(PageKind.EVENTS),
+            navigation.make_open_page_handler(PageKind.EVENTS),
             _MARKABLE_PAGES,
         ),
         Command(
@@ -197,33 +202,42 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             navigation.show_secrets,
         ),
         Command(
-            "copy", "c d", "list all values, and copy one; of a text: all of it", navigation.copy
+            "copy",
+            "c d",
+            "list all values, and copy one; of a text: all of it",
+            navigation.copy_selection,
         ),
         Command("help", "?", "show this page", _show_help),
         Command(
             "command",
             ":",
             "type a command's name; Tab completes it",
-            run_line,
-            asks=":",
+            run_command_line,
+            prompt_label=":",
         ),
         Command("quit", "q ctrl+c", "quit", navigation.quit_ui),
     ),
     "Pages": (
         *(
             Command(
-                kind.value, str(number % 10), f"show the {text}", navigation.open_tab_handler(kind)
+                kind.value,
+                str(number % 10),
+                f"show the {text}",
+                navigation.make_open_tab_handler(kind),
             )
             for number, (kind, text) in enumerate(TABS.items(), start=1)
         ),
         Command(
-            "next-page", "tab ]", "show the page to the right", navigation.switch_tab_handler(1)
+            "next-page",
+            "tab ]",
+            "show the page to the right",
+            navigation.make_switch_tab_handler(1),
         ),
         Command(
             "previous-page",
             "shift+tab [",
             "show the page to the left",
-            navigation.switch_tab_handler(-1),
+            navigation.make_switch_tab_handler(-1),
         ),
     ),
     "Changes, after a confirmation": (
@@ -231,17 +245,17 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "scale",
             "S",
             "change the number of replicas",
-            change.scale,
+            change.scale_selected_services,
             _PAGES_WITH_SCALE,
             "scale",
-            asks="replicas",
-            begins=change.current_replicas,
+            prompt_label="replicas",
+            default_argument=change.current_replicas_text,
         ),
         Command(
             "restart",
             "R",
             "replace the tasks of services by new ones",
-            change.restart,
+            change.restart_selected_services,
             _SERVICE_PAGES | {PageKind.PROJECTS},
             "restart",
         ),
@@ -249,22 +263,37 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "revert",
             "V",
             "return to the selected revision",
-            change.revert,
+            change.revert_to_selected_revision,
             frozenset({PageKind.HISTORY, PageKind.DIFF}),
             "revert to the selected revision",
         ),
         Command(
-            "stop", "T", "stop the containers, and keep the service", change.stop, _PAGES_WITH_SCALE
+            "stop",
+            "T",
+            "stop the containers, and keep the service",
+            change.stop_selected_services,
+            _PAGES_WITH_SCALE,
         ),
-        Command("start", "U", "start again what was stopped", change.start, _PAGES_WITH_SCALE),
         Command(
-            "run-now", "T", "run a job now", change.run_now, frozenset({PageKind.JOBS}), "run now"
+            "start",
+            "U",
+            "start again what was stopped",
+            change.start_selected_services,
+            _PAGES_WITH_SCALE,
+        ),
+        Command(
+            "run-now",
+            "T",
+            "run a job now",
+            change.run_selected_job,
+            frozenset({PageKind.JOBS}),
+            "run now",
         ),
         Command(
             "remove",
             "X delete ctrl+d",
             "remove a project, services, images or volumes",
-            change.remove,
+            change.remove_selection,
             _PAGES_WITH_REMOVE,
             "remove",
         ),
@@ -272,7 +301,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "prune",
             "P",
             "remove all unused images",
-            change.prune,
+            change.prune_unused_images,
             frozenset({PageKind.IMAGES}),
             "remove unused",
         ),
@@ -280,7 +309,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "drain",
             "D",
             "drain nodes: move all their tasks away",
-            change.availability_handler(_DRAIN),
+            change.make_availability_handler(_DRAIN),
             _NODE_PAGES,
             "drain",
         ),
@@ -288,7 +317,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "pause",
             "P",
             "pause nodes: give them no new tasks",
-            change.availability_handler(_PAUSE),
+            change.make_availability_handler(_PAUSE),
             _NODE_PAGES,
             "pause",
         ),
@@ -296,7 +325,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "activate",
             "A",
             "activate nodes: give them tasks again",
-            change.availability_handler(_ACTIVE),
+            change.make_availability_handler(_ACTIVE),
             _NODE_PAGES,
             "activate",
         ),
@@ -327,14 +356,14 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "replace a volume's data by a backup",
             change.restore_volume,
             _VOLUME_PAGES,
-            asks="file",
-            begins=change.default_backup_name,
+            prompt_label="file",
+            default_argument=change.default_backup_name,
         ),
         Command(
             "copy-files",
             "F",
             "copy files out of a volume, or into it",
-            change.copy_files,
+            change.copy_volume_files,
             _VOLUME_PAGES,
             "copy files",
             "from, to",
@@ -344,16 +373,16 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "label",
             "L",
             "set a label of a node, or remove it: zone=a, zone-",
-            change.label,
+            change.label_selected_node,
             _NODE_PAGES,
-            asks="label",
+            prompt_label="label",
         ),
         Command(
             "dray",
             "!",
             "run any command: ps, exec shop/web env",
             change.run_dray_command,
-            asks="dray",
+            prompt_label="dray",
         ),
     ),
     "Lists": (
@@ -361,64 +390,79 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "mark",
             "space",
             "mark it; commands apply to all that is marked",
-            navigation.mark,
+            navigation.toggle_mark,
             _MARKABLE_PAGES,
         ),
         Command(
             "mark-all",
             "a ctrl+a",
             "mark all that is listed, or none",
-            navigation.mark_all,
+            navigation.toggle_mark_all,
             _MARKABLE_PAGES,
         ),
         Command(
             "sort",
             "",
             "sort by a column; again: in reverse",
-            navigation.sort,
+            navigation.sort_by_column,
             _LIST_PAGES,
-            asks="column",
+            prompt_label="column",
         ),
         Command(
             "sort-left",
             "<",
             "sort by the column to the left",
-            navigation.sort_step_handler(-1),
+            navigation.make_sort_column_handler(-1),
             _LIST_PAGES,
         ),
         Command(
             "sort-right",
             ">",
             "sort by the column to the right",
-            navigation.sort_step_handler(1),
+            navigation.make_sort_column_handler(1),
             _LIST_PAGES,
         ),
-        Command("reverse", "o", "reverse the order", navigation.sort_step_handler(0), _LIST_PAGES),
+        Command(
+            "reverse", "o", "reverse the order", navigation.make_sort_column_handler(0), _LIST_PAGES
+        ),
     ),
     "Logs and other texts": (
         Command(
             "find",
             "f",
             "search for a text",
-            navigation.find,
+            navigation.search_text,
             TEXT_PAGES,
             "find",
             "find",
-            navigation.last_search,
+            navigation.last_search_text,
         ),
-        Command("next", "n", "go to the next match", navigation.find_next(1), TEXT_PAGES),
-        Command("previous", "N", "go to the previous match", navigation.find_next(-1), TEXT_PAGES),
+        Command(
+            "next", "n", "go to the next match", navigation.make_next_match_handler(1), TEXT_PAGES
+        ),
+        Command(
+            "previous",
+            "N",
+            "go to the previous match",
+            navigation.make_next_match_handler(-1),
+            TEXT_PAGES,
+        ),
         Command(
             "wrap", "w", "wrap long lines, or cut them", navigation.toggle_wrap, TEXT_PAGES, "wrap"
         ),
         Command(
-            "times", "t", "show the time of each line", navigation.toggle_times, _LOG_PAGES, "times"
+            "times",
+            "t",
+            "show the time of each line",
+            navigation.toggle_timestamps,
+            _LOG_PAGES,
+            "times",
         ),
         Command(
             "since",
             "i",
             "start at another time: 10m, 2026-01-31T15:04",
-            navigation.set_since,
+            navigation.set_log_start_time,
             _LOG_PAGES,
             "since",
             "since",
@@ -427,7 +471,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "save",
             "ctrl+s",
             "write the lines to a file",
-            navigation.save,
+            navigation.save_page_text,
             TEXT_PAGES,
             "save",
             "file",
@@ -435,18 +479,31 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
         ),
     ),
     "Move": (
-        Command("up", "up k", "one line up", navigation.move(lambda _: -1)),
-        Command("down", "down j", "one line down", navigation.move(lambda _: 1)),
-        Command("page-up", "pageup ctrl+b", "a page up", navigation.move(lambda page: -page)),
-        Command("page-down", "pagedown ctrl+f", "a page down", navigation.move(lambda page: page)),
+        Command("up", "up k", "one line up", navigation.make_scroll_handler(lambda _: -1)),
+        Command("down", "down j", "one line down", navigation.make_scroll_handler(lambda _: 1)),
         Command(
-            "first", "home g", "to the beginning", navigation.move(lambda _: -SCROLL_TO_END_ROWS)
+            "page-up",
+            "pageup ctrl+b",
+            "a page up",
+            navigation.make_scroll_handler(lambda page: -page),
+        ),
+        Command(
+            "page-down",
+            "pagedown ctrl+f",
+            "a page down",
+            navigation.make_scroll_handler(lambda page: page),
+        ),
+        Command(
+            "first",
+            "home g",
+            "to the beginning",
+            navigation.make_scroll_handler(lambda _: -SCROLL_TO_END_ROWS),
         ),
         Command(
             "last",
             "end G",
             "to the end, and follow logs",
-            navigation.move(lambda _: SCROLL_TO_END_ROWS),
+            navigation.make_scroll_handler(lambda _: SCROLL_TO_END_ROWS),
         ),
     ),
 }
@@ -455,12 +512,12 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
 COMMANDS: Final = tuple(command for group in COMMAND_GROUPS.values() for command in group)
 
 
-def key_name(key: str) -> str:
+def key_display_name(key: str) -> str:
     """Return a key's display name."""
     return key if len(key) == 1 else _KEY_DISPLAY_NAMES.get(key, key.title())
 
 
-def help_texts() -> list[TextLine]:
+def help_lines() -> list[TextLine]:
     """Return the lines of the help."""
     texts: list[TextLine] = []
     for title, commands in COMMAND_GROUPS.items():
@@ -470,8 +527,8 @@ def help_texts() -> list[TextLine]:
             else [TextLine(title, tone=Tone.HEADING)]
         )
         for command in commands:
-            keys = " ".join(key_name(key) for key in command.keys.split()[:2])
-            texts.append(TextLine(f"  {keys:<14} {command.name:<12} {command.text}"))
+            keys = " ".join(key_display_name(key) for key in command.keys.split()[:2])
+            texts.append(TextLine(f"  {keys:<14} {command.name:<12} {command.description}"))
     texts += [
         TextLine(""),
         TextLine("Click to select, twice to open, on a heading to sort;"),

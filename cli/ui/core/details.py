@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from dray.cli.storage.core import PlacedImage, PlacedVolume
+from dray.cli.storage.core import ClusterImage, NodeVolume
 from dray.cli.ui.core.lists import (
-    Entry,
+    ListRow,
     node_tone,
-    service_state,
-    slots_state,
+    summarize_service_state,
+    summarize_slot_states,
     task_tone,
 )
 from dray.cli.ui.core.locations import PageKind
@@ -17,14 +17,14 @@ from dray.cli.ui.core.spans import Line, Span, Tone, wrap_words
 from dray.cli.ui.core.usage import sparkline
 from dray.cli.views.jobs import job_lines, job_to_json
 from dray.cli.views.text import (
-    bytes_text,
     enum_name,
     format_age,
+    format_ports,
+    format_reserved_cpu_and_memory,
+    format_size,
     format_timestamp,
     pluralize,
-    ports_text,
-    reserved_texts,
-    task_state,
+    task_state_label,
 )
 from dray.views import Job, Node, Project, Service, SlotState, Task
 
@@ -35,14 +35,14 @@ if TYPE_CHECKING:
     from dray.cli.ui.core.usage import UsageSamples
     from dray.model import Event
 
-__all__ = ["copyable_values", "detail_lines", "title_of"]
+__all__ = ["copyable_values", "detail_lines", "details_title"]
 
 GRAPH_WIDTH_MAX = 60  # columns: five minutes
 _LABEL_WIDTH = 8
 _VALUE_WIDTH = 10
 
 
-def title_of(entry: Entry, kind: PageKind) -> str:
+def details_title(entry: ListRow, kind: PageKind) -> str:
     """Return the heading of an entry's details."""
     match kind:
         case PageKind.TASKS | PageKind.USE:
@@ -55,7 +55,7 @@ def title_of(entry: Entry, kind: PageKind) -> str:
 
 
 def detail_lines(
-    entry: Entry,
+    entry: ListRow,
     kind: PageKind,
     objects: ClusterObjects,
     history: UsageSamples,
@@ -108,21 +108,21 @@ def detail_lines(
         if text
         for part in wrap_words(text, width)
     ]
-    if entry.use is not None:
+    if entry.usage is not None:
         lines[1:1] = _usage_sparkline_lines(entry, history, width)
     return lines
 
 
-def _usage_sparkline_lines(entry: Entry, history: UsageSamples, width: int) -> list[Line]:
+def _usage_sparkline_lines(entry: ListRow, history: UsageSamples, width: int) -> list[Line]:
     """Return the entry's recent usage graphs: CPU, and below it memory."""
-    assert entry.use is not None
+    assert entry.usage is not None
     info = getattr(entry.value, "info", None)  # for a node, a full bar is its capacity
     capacities = (info.capacity.cpu_millis, info.capacity.memory_bytes) if info else (0, 0)
-    now = (f"{entry.use[0] / 10:.1f} %", bytes_text(entry.use[1]))
+    now = (f"{entry.usage[0] / 10:.1f} %", format_size(entry.usage[1]))
     columns = min(GRAPH_WIDTH_MAX, width - _LABEL_WIDTH - _VALUE_WIDTH)
     lines = []
     for label, text, values, capacity in zip(
-        ("CPU", "memory"), now, history.of(entry.key), capacities, strict=True
+        ("CPU", "memory"), now, history.cpu_and_memory_samples(entry.key), capacities, strict=True
     ):
         bars = sparkline(values, columns, capacity)
         lines.append(
@@ -142,7 +142,7 @@ _StyledLines = list[tuple[str, Tone]]
 
 def _describe_task(task: Task, now_s: float) -> _StyledLines:
     observed = task.observed
-    head = task_state(task)
+    head = task_state_label(task)
     if observed is not None and not task.is_crash_looping:
         since = format_age(observed.since_unix_s, now_s)
         head += f" for {since}" if since else ""
@@ -159,7 +159,7 @@ def _describe_task(task: Task, now_s: float) -> _StyledLines:
     revision = task.runs_revision or task.service_revision
     facts.append(f"revision {revision}" if revision else "")
     facts.append(f"address {observed.address}" if observed and observed.address else "")
-    facts.append(f"ports {ports_text(task.ports)}" if task.ports else "")
+    facts.append(f"ports {format_ports(task.ports)}" if task.ports else "")
     return [
         (head, tone),
         (task.reason, Tone.PLAIN),
@@ -169,30 +169,30 @@ def _describe_task(task: Task, now_s: float) -> _StyledLines:
 
 def _describe_service(service: Service, now_s: float) -> _StyledLines:
     record, rollout = service.record, service.rollout
-    state, tone = service_state(service)
+    state, tone = summarize_service_state(service)
     by = f" by {record.by}" if record.by else ""
     since = format_age(record.created_unix_s, now_s)
     changed = f", changed {since} ago{by}" if since else ""
     texts = [(f"{state}; revision {record.revision}{changed}", tone)]
     if rollout is not None and rollout.message and rollout.state.name != "COMPLETED":
-        texts.append((rollout.message, Tone.PASSING))
+        texts.append((rollout.message, Tone.WARNING))
     texts += [(problem, Tone.PLAIN) for problem in service.problems]
-    ports = f", ports {ports_text(record.spec.ports)}" if record.spec.ports else ""
+    ports = f", ports {format_ports(record.spec.ports)}" if record.spec.ports else ""
     texts.append((f"image {record.spec.task.container.image.reference}{ports}", Tone.DIM))
     return texts
 
 
 def _describe_project(project: Project, objects: ClusterObjects) -> _StyledLines:
-    state, tone = slots_state(project.slots)
+    state, tone = summarize_slot_states(project.slots)
     texts = [(f"{state}; {pluralize(project.services, 'service')}", tone)]
     for service in objects.services.values():
         if service.record.project == project.name:
-            text, tone = service_state(service)
+            text, tone = summarize_service_state(service)
             if tone not in (Tone.GOOD, Tone.DIM):
                 reason = f": {service.problems[0]}" if service.problems else ""
                 texts.append((f"{service.record.spec.name} {text}{reason}", tone))
     if project.ports:
-        texts.append((f"ports {ports_text(project.ports)}", Tone.DIM))
+        texts.append((f"ports {format_ports(project.ports)}", Tone.DIM))
     return texts
 
 
@@ -203,12 +203,12 @@ def _describe_node(node: Node, now_s: float) -> _StyledLines:
     if record.availability.name != "ACTIVE":
         head += f", {enum_name(record.availability)}"
     texts = [(head, node_tone(node)), (node.condition_reason, Tone.PLAIN)]
-    texts += [(f"{enum_name(fault.kind)}: {fault.message}", Tone.PASSING) for fault in node.faults]
-    cpu, memory = reserved_texts(node.reserved, info.capacity if info else None)
+    texts += [(f"{enum_name(fault.kind)}: {fault.message}", Tone.WARNING) for fault in node.faults]
+    cpu, memory = format_reserved_cpu_and_memory(node.reserved, info.capacity if info else None)
     texts.append((f"reserved: CPU {cpu}, memory {memory}", Tone.DIM))
     if info is not None:
         disk = node.usage.disk_bytes if node.usage else 0
-        used = f", disk {bytes_text(disk)} used" if disk else ""
+        used = f", disk {format_size(disk)} used" if disk else ""
         texts.append((f"{info.advertise_address}, Docker {info.engine_version}{used}", Tone.DIM))
     labels = ", ".join(f"{key}={value}" for key, value in record.labels)
     texts.append((f"labels {labels}" if labels else "", Tone.DIM))
@@ -225,7 +225,7 @@ def _describe_event(event: Event) -> _StyledLines:
     ]
 
 
-def _describe_image(placed: PlacedImage, now_s: float) -> _StyledLines:
+def _describe_image(placed: ClusterImage, now_s: float) -> _StyledLines:
     image = placed.image
     users = [
         *placed.services,
@@ -236,12 +236,12 @@ def _describe_image(placed: PlacedImage, now_s: float) -> _StyledLines:
     return [
         (use, Tone.PLAIN),
         (f"on {', '.join(placed.nodes)}", Tone.PLAIN),
-        (f"{bytes_text(image.size_bytes)}, built {built} ago" if built else "", Tone.DIM),
+        (f"{format_size(image.size_bytes)}, built {built} ago" if built else "", Tone.DIM),
         (image.image_id, Tone.DIM),
     ]
 
 
-def _describe_volume(placed: PlacedVolume, now_s: float) -> _StyledLines:
+def _describe_volume(placed: NodeVolume, now_s: float) -> _StyledLines:
     volume = placed.volume
     users = ", ".join(volume.users)
     age = format_age(volume.created_unix_s, now_s)
@@ -252,7 +252,7 @@ def _describe_volume(placed: PlacedVolume, now_s: float) -> _StyledLines:
     ]
 
 
-def copyable_values(entry: Entry) -> list[tuple[str, str]]:
+def copyable_values(entry: ListRow) -> list[tuple[str, str]]:
     """Return an object's fields as name and value pairs, for the copy page."""
     from dray.cli.views.lists import NodesView, ProjectsView
     from dray.cli.views.storage import ImagesView, VolumesView
@@ -262,25 +262,25 @@ def copyable_values(entry: Entry) -> list[tuple[str, str]]:
     fields: dict[Any, Any]
     match entry.value:
         case Task() as task:
-            fields = _first_row(TasksView([task], 0.0).plain())
+            fields = _first_row(TasksView([task], 0.0).to_json())
             if task.observed is not None:
                 fields["container"] = task.observed.container_id
                 fields["image_digest"] = task.observed.image_digest
         case Node() as node:
-            fields = _first_row(NodesView([node]).plain())
+            fields = _first_row(NodesView([node]).to_json())
         case Service() as service:
             fields = _service_to_json(service)
         case Job() as job:
             fields = dict(job_to_json(job))
         case Project() as project:
-            fields = _first_row(ProjectsView([project], 0.0).plain())
-        case PlacedImage() as placed:
+            fields = _first_row(ProjectsView([project], 0.0).to_json())
+        case ClusterImage() as placed:
             storage = {placed.nodes[0]: StorageAnswer((placed.image,))}
-            fields = _first_row(ImagesView(storage, 0.0).plain()) | {
+            fields = _first_row(ImagesView(storage, 0.0).to_json()) | {
                 "node": ", ".join(placed.nodes)
             }
-        case PlacedVolume() as volume:
-            fields = _first_row(VolumesView([volume], 0.0).plain())
+        case NodeVolume() as volume:
+            fields = _first_row(VolumesView([volume], 0.0).to_json())
         case event:
             fields = {"subject": event.subject, "message": event.message}
             fields["time"] = format_timestamp(event.unix_s)
@@ -295,7 +295,7 @@ def _service_to_json(service: Service) -> dict[Any, Any]:
         "image": record.spec.task.container.image.reference,
         "revision": record.revision,
         "address": record.vip,
-        "ports": ports_text(record.spec.ports),
+        "ports": format_ports(record.spec.ports),
         "changed": format_timestamp(record.created_unix_s),
         "by": record.by,
         "problems": "; ".join(service.problems),

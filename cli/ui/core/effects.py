@@ -6,10 +6,19 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeAlias
 
 if TYPE_CHECKING:
-    from dray.cli.ui.core.changes import Change, Confirmation
+    from dray.cli.ui.core.changes import ClusterChange, Confirmation
     from dray.views import TaskTarget
 
-__all__ = ["ApplyChange", "Copy", "Effect", "PreviewChange", "Quit", "RunCommand", "Save", "Shell"]
+__all__ = [
+    "ApplyChange",
+    "CopyToClipboard",
+    "Effect",
+    "OpenShell",
+    "PreviewChange",
+    "Quit",
+    "RunDrayCommand",
+    "SaveToFile",
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,30 +27,30 @@ class Quit:
 
 
 @dataclass(frozen=True, slots=True)
-class Shell:
+class OpenShell:
     """Run a shell in a container, with the terminal to itself."""
 
     target: TaskTarget
-    name: str
+    display_name: str
 
 
 @dataclass(frozen=True, slots=True)
-class RunCommand:
+class RunDrayCommand:
     """Run a command of dray, with the terminal to itself."""
 
     arguments: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Copy:
+class CopyToClipboard:
     """Put a text into the terminal's clipboard."""
 
     text: str
-    what: str
+    description: str
 
 
 @dataclass(frozen=True, slots=True)
-class Save:
+class SaveToFile:
     """Write a text to a new file."""
 
     path: str
@@ -52,14 +61,16 @@ class Save:
 class PreviewChange:
     """Ask the cluster what a change would do, then ask the user to confirm it."""
 
-    change: Change
+    change: ClusterChange
 
 
 @dataclass(frozen=True, slots=True)
 class ApplyChange:
     """Apply a change that the user has confirmed."""
 
-    question: Confirmation
+    confirmation: Confirmation
 
 
-Effect: TypeAlias = Quit | Shell | RunCommand | Copy | Save | PreviewChange | ApplyChange
+Effect: TypeAlias = (
+    Quit | OpenShell | RunDrayCommand | CopyToClipboard | SaveToFile | PreviewChange | ApplyChange
+)

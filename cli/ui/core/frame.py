@@ -6,10 +6,10 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
-from dray.cli.ui.core.commands import COMMANDS, find_commands, is_available_on, key_name
-from dray.cli.ui.core.details import detail_lines, title_of
+from dray.cli.ui.core.commands import COMMANDS, find_commands, is_available_on, key_display_name
+from dray.cli.ui.core.details import detail_lines, details_title
 from dray.cli.ui.core.graphs import GraphPage, graph_lines
-from dray.cli.ui.core.lists import Entry, node_tone
+from dray.cli.ui.core.lists import ListRow, node_tone
 from dray.cli.ui.core.locations import TABS, PageKind, PageLocation
 from dray.cli.ui.core.pages import ListPage, TextLine, TextPage
 from dray.cli.ui.core.session import Session
@@ -18,23 +18,25 @@ from dray.cli.ui.core.spans import (
     Span,
     Tone,
     display_width,
-    fit,
+    pad_or_truncate,
     single_span_line,
     truncate,
     wrap_words,
 )
 from dray.cli.ui.core.state import Command, Prompt
-from dray.cli.views.text import bytes_text, cpus, pluralize
+from dray.cli.views.text import format_cpu_millis, format_size, pluralize
 
 __all__ = ["render_frame"]
 
-SIDE_PANE_WIDTH_MIN: Final = 150  # from this width, details are beside the list, not below it
+TERMINAL_WIDTH_FOR_SIDE_PANE_MIN: Final = (
+    150  # from this width, details are beside the list, not below it
+)
 DETAILS_WIDTH_MAX: Final = 90  # columns of details
-DETAILS_HEIGHT_MIN: Final = 14  # lines; a shorter terminal shows no details
-GAP: Final = "  "
-WIDE_TABS_WIDTH_MIN: Final = 108  # from this width, the tab bar is spaced out
+TERMINAL_HEIGHT_FOR_DETAILS_MIN: Final = 14  # lines; a shorter terminal shows no details
+COLUMN_GAP: Final = "  "
+TERMINAL_WIDTH_FOR_WIDE_TABS_MIN: Final = 108  # from this width, the tab bar is spaced out
 LAST_COLUMN_WIDTH_MIN: Final = 24  # the least useful width of the last column
-NODES_HEIGHT_DIVISOR: Final = 3  # nodes get 1/N of the usage page's lines
+NODE_LIST_HEIGHT_DIVISOR: Final = 3  # nodes get 1/N of the usage page's lines
 
 _ROW_NOUN_BY_PAGE: Final = {
     PageKind.USE: "task",
@@ -51,7 +53,7 @@ _PAGES_WITH_SUBJECT: Final = frozenset(
         PageKind.SECRETS,
     }
 )
-_LOG_SOURCE_TONES: Final = (Tone.FIRST, Tone.SECOND, Tone.THIRD, Tone.FOURTH)
+_LOG_SOURCE_TONES: Final = (Tone.SERIES_1, Tone.SERIES_2, Tone.SERIES_3, Tone.SERIES_4)
 _PAGES_WITHOUT_DETAILS: Final = (PageKind.VALUES, PageKind.SECRETS, PageKind.HISTORY)
 
 
@@ -67,7 +69,7 @@ def render_frame(session: Session, width: int, height: int, now_s: float) -> lis
     footer = _footer_lines(session, width, now_s)
     header = [_tab_bar(session, width), _breadcrumbs(session, width)]
     body_height = max(1, height - len(header) - len(footer))
-    if session.question is not None:
+    if session.confirmation is not None:
         confirmation = _confirmation_lines(session, width)[: max(2, body_height - 2)]
         body = _page_lines(session, width, body_height - len(confirmation), now_s) + confirmation
     else:
@@ -81,16 +83,16 @@ def render_frame(session: Session, width: int, height: int, now_s: float) -> lis
 
 def _tab_bar(session: Session, width: int) -> Line:
     """Return the tab bar, with the count of healthy nodes if it fits."""
-    current = session.pages[0].place.kind
-    is_wide = width >= WIDE_TABS_WIDTH_MIN
+    current = session.page_stack[0].location.kind
+    is_wide = width >= TERMINAL_WIDTH_FOR_WIDE_TABS_MIN
     spans = [Span(" ")]
     for number, kind in enumerate(TABS, start=1):
-        chosen = Tone.CHOSEN if kind is current else Tone.PLAIN
+        chosen = Tone.ACTIVE if kind is current else Tone.PLAIN
         spans += [
-            Span(str(number % 10), Tone.KEY, kind.value),
+            Span(str(number % 10), Tone.KEY_HINT, kind.value),
             Span(" " * is_wide),
             Span(kind.value, chosen, kind.value),
-            Span(GAP if is_wide else " "),
+            Span(COLUMN_GAP if is_wide else " "),
         ]
     return (
         _align_left_and_right(spans, [_healthy_nodes_span(session)], width)
@@ -101,24 +103,24 @@ def _tab_bar(session: Session, width: int) -> Line:
 
 def _healthy_nodes_span(session: Session) -> Span:
     """Return the count of healthy nodes."""
-    nodes = session.cluster.shown.nodes.values()
+    nodes = session.cluster.displayed.nodes.values()
     healthy = sum(node_tone(node) is Tone.GOOD for node in nodes)
-    if not session.cluster.is_known:
-        return Span("connecting …", Tone.PASSING)
-    tone = Tone.DIM if healthy == len(nodes) else Tone.PASSING
+    if not session.cluster.has_snapshot:
+        return Span("connecting …", Tone.WARNING)
+    tone = Tone.DIM if healthy == len(nodes) else Tone.WARNING
     return Span(f"{healthy}/{len(nodes)} nodes", tone, "nodes")
 
 
 def _breadcrumbs(session: Session, width: int) -> Line:
     """Return the breadcrumb line, with the page's filter and counts on the right."""
     right = _filter_and_count_spans(session)
-    if width < WIDE_TABS_WIDTH_MIN:
-        right += [Span(GAP), _healthy_nodes_span(session)]
+    if width < TERMINAL_WIDTH_FOR_WIDE_TABS_MIN:
+        right += [Span(COLUMN_GAP), _healthy_nodes_span(session)]
     available = width - 2 - sum(display_width(span.text) for span in right)
-    last = len(session.pages) - 1
-    spans = [Span(_breadcrumb_text(session.page.place), Tone.STRONG)]
+    last = len(session.page_stack) - 1
+    spans = [Span(_breadcrumb_text(session.page.location), Tone.STRONG)]
     for at in range(last - 1, -1, -1):  # the current page has priority over its ancestors
-        crumb = _breadcrumb_text(session.pages[at].place)
+        crumb = _breadcrumb_text(session.page_stack[at].location)
         free_width = available - sum(display_width(span.text) for span in spans) - len(" / … / ")
         if display_width(crumb) > free_width:
             spans[:0] = [Span("…", Tone.DIM, f"back {last - at}"), Span(" / ", Tone.DIM)]
@@ -136,7 +138,7 @@ def _breadcrumb_text(location: PageLocation) -> str:
         case PageKind.TASKS if location.node:
             return location.node
         case PageKind.VALUES:
-            return f"values of {location.key}"
+            return f"values of {location.object_key}"
         case PageKind.DIFF:
             return f"changes of revision {location.revision}"
         case kind if location.subject and kind in _PAGES_WITH_SUBJECT:
@@ -148,21 +150,21 @@ def _breadcrumb_text(location: PageLocation) -> str:
 def _filter_and_count_spans(session: Session) -> list[Span]:
     page = session.page
     spans = []
-    if page.wanted:
-        spans.append(Span(f"filter: {page.wanted}", Tone.CHOSEN, "filter"))
+    if page.filter_text:
+        spans.append(Span(f"filter: {page.filter_text}", Tone.ACTIVE, "filter"))
     if isinstance(page, ListPage):
-        noun = _ROW_NOUN_BY_PAGE.get(page.place.kind, page.place.kind.value.removesuffix("s"))
-        if page.marked:
-            spans.append(Span(f"{len(page.marked)} marked", Tone.CHOSEN))
-        shown = f"{len(page.entries)} of " if page.wanted else ""
-        if session.cluster.is_known and not page.is_loading:
-            spans.append(Span(f"{shown}{pluralize(page.total, noun)}", Tone.DIM))
-    elif page.place.kind is PageKind.LOGS:
+        noun = _ROW_NOUN_BY_PAGE.get(page.location.kind, page.location.kind.value.removesuffix("s"))
+        if page.marked_keys:
+            spans.append(Span(f"{len(page.marked_keys)} marked", Tone.ACTIVE))
+        shown = f"{len(page.entries)} of " if page.filter_text else ""
+        if session.cluster.has_snapshot and not page.is_loading:
+            spans.append(Span(f"{shown}{pluralize(page.unfiltered_count, noun)}", Tone.DIM))
+    elif page.location.kind is PageKind.LOGS:
         assert isinstance(page, TextPage)
         state = "following" if page.is_following else "paused; End follows"
-        since = f"since {page.since}, " if page.since else ""
-        spans.append(Span(f"{since}{pluralize(len(page.texts), 'line')}, {state}", Tone.DIM))
-    return [part for span in spans for part in (Span(GAP), span)][1:]
+        since = f"since {page.log_start_text}, " if page.log_start_text else ""
+        spans.append(Span(f"{since}{pluralize(len(page.lines), 'line')}, {state}", Tone.DIM))
+    return [part for span in spans for part in (Span(COLUMN_GAP), span)][1:]
 
 
 def _align_left_and_right(left: Sequence[Span], right: Sequence[Span], width: int) -> Line:
@@ -186,31 +188,33 @@ def _footer_lines(session: Session, width: int, now_s: float) -> list[Line]:
     """Return the footer: notices, then the key hints or the prompt."""
     lines = []
     if warning := session.cluster.staleness_warning(now_s):
-        lines.append(single_span_line(f" {warning}", width, Tone.PASSING))
-    if session.page.remark:
-        lines.append(single_span_line(f" {session.page.remark}", width, Tone.PASSING))
-    if session.note:
+        lines.append(single_span_line(f" {warning}", width, Tone.WARNING))
+    if session.page.notice:
+        lines.append(single_span_line(f" {session.page.notice}", width, Tone.WARNING))
+    if session.status_message:
         lines.append(
             single_span_line(
-                f" {session.note}", width, Tone.BAD if session.is_note_error else Tone.GOOD
+                f" {session.status_message}",
+                width,
+                Tone.BAD if session.is_status_error else Tone.GOOD,
             )
         )
-    if session.question is not None:
+    if session.confirmation is not None:
         keys = (("y", "yes"), ("n", "no"))
         spans = [part for key, text in keys for part in _key_hint_spans(key, text, key)]
         lines.append(Line((Span(" "), *spans)))
     elif session.prompt is not None:
-        lines.append(_prompt_line(session.prompt, session.page.place.kind, width))
+        lines.append(_prompt_line(session.prompt, session.page.location.kind, width))
     else:
-        lines.append(_key_hints_line(session.page.place.kind, width))
+        lines.append(_key_hints_line(session.page.location.kind, width))
     return lines
 
 
 def _prompt_line(prompt: Prompt, kind: PageKind, width: int) -> Line:
     is_command = prompt.command.name == "command"
-    label = ":" if is_command else f"{prompt.command.asks}: "
+    label = ":" if is_command else f"{prompt.command.prompt_label}: "
     typed = Span(prompt.text, Tone.CURSOR if prompt.is_default_text else Tone.PLAIN)
-    spans = [Span(f" {label}", Tone.KEY), typed, Span(" ", Tone.CURSOR)]
+    spans = [Span(f" {label}", Tone.KEY_HINT), typed, Span(" ", Tone.CURSOR)]
     if is_command and " " not in prompt.text:
         commands = [
             command for command in find_commands(prompt.text) if is_available_on(command, kind)
@@ -222,7 +226,7 @@ def _prompt_line(prompt: Prompt, kind: PageKind, width: int) -> Line:
 
 
 def _key_hint_spans(key: str, text: str, command: str) -> tuple[Span, ...]:
-    return Span(key, Tone.KEY, command), Span(f" {text}", Tone.DIM, command), Span(GAP)
+    return Span(key, Tone.KEY_HINT, command), Span(f" {text}", Tone.DIM, command), Span(COLUMN_GAP)
 
 
 def _key_hints_line(kind: PageKind, width: int) -> Line:
@@ -231,8 +235,8 @@ def _key_hints_line(kind: PageKind, width: int) -> Line:
     available = width - 1 - sum(len(span.text) for span in last)
     spans: list[Span] = [Span(" ")]
     for command in COMMANDS:
-        if command.hint and is_available_on(command, kind):
-            hint = _key_hint_spans(_primary_key_name(command), command.hint, command.name)
+        if command.footer_label and is_available_on(command, kind):
+            hint = _key_hint_spans(_primary_key_name(command), command.footer_label, command.name)
             available -= sum(len(span.text) for span in hint)
             if available < 0:
                 break
@@ -241,16 +245,16 @@ def _key_hints_line(kind: PageKind, width: int) -> Line:
 
 
 def _primary_key_name(command: Command) -> str:
-    return key_name(command.keys.split()[0])
+    return key_display_name(command.keys.split()[0])
 
 
 def _confirmation_lines(session: Session, width: int) -> list[Line]:
-    question = session.question
+    question = session.confirmation
     assert question is not None
     lines = [_horizontal_rule(question.title, width, Tone.STRONG)]
     lines += [
         single_span_line(f" {part}", width)
-        for text in question.lines
+        for text in question.detail_lines
         for part in wrap_words(text, width - 2)
     ]
     return lines
@@ -276,9 +280,13 @@ def _horizontal_rule(title: str, width: int, tone: Tone = Tone.DIM, command: str
 def _page_with_details(session: Session, width: int, height: int, now_s: float) -> list[Line]:
     page = session.page
     selected = page.selected if isinstance(page, ListPage) else None
-    if selected is None or height < DETAILS_HEIGHT_MIN or page.place.kind in _PAGES_WITHOUT_DETAILS:
+    if (
+        selected is None
+        or height < TERMINAL_HEIGHT_FOR_DETAILS_MIN
+        or page.location.kind in _PAGES_WITHOUT_DETAILS
+    ):
         return _page_lines(session, width, height, now_s)
-    if width >= SIDE_PANE_WIDTH_MIN:
+    if width >= TERMINAL_WIDTH_FOR_SIDE_PANE_MIN:
         beside = min(DETAILS_WIDTH_MAX, width * 2 // 5)
         lines = _details_pane_lines(session, selected, beside - 1, height, now_s)
         shown = _page_lines(session, width - beside - 2, height, now_s)
@@ -290,23 +298,25 @@ def _page_with_details(session: Session, width: int, height: int, now_s: float) 
     below = _details_pane_lines(session, selected, width - 2, max(5, height * 2 // 5), now_s)
     while len(below) > 3 and not below[-1].spans:
         below.pop()
-    title = title_of(selected, page.place.kind)
+    title = details_title(selected, page.location.kind)
     shown = _page_lines(session, width, height - len(below), now_s)
     indent = Span(" ")
     inside = [line._replace(spans=(indent, *line.spans)) for line in below[1:]]
-    more = "graphs" if selected.use is not None else ""
+    more = "graphs" if selected.usage is not None else ""
     return [*shown, _horizontal_rule(title, width, Tone.STRONG, more), *inside]
 
 
 def _details_pane_lines(
-    session: Session, selected: Entry, width: int, height: int, now_s: float
+    session: Session, selected: ListRow, width: int, height: int, now_s: float
 ) -> list[Line]:
     """Return `height` lines about the selected entry, its title first."""
-    page, kind = session.page, session.page.place.kind
-    lines = [single_span_line(title_of(selected, kind), width, Tone.STRONG)]
-    shown = session.cluster.shown
+    page, kind = session.page, session.page.location.kind
+    lines = [single_span_line(details_title(selected, kind), width, Tone.STRONG)]
+    shown = session.cluster.displayed
     titles = [column.title for column in page.columns] if isinstance(page, ListPage) else []
-    lines += detail_lines(selected, kind, shown, session.history, titles, width=width, now_s=now_s)
+    lines += detail_lines(
+        selected, kind, shown, session.usage_samples, titles, width=width, now_s=now_s
+    )
     explanation = session.explanation
     if explanation.service is not None and explanation.service == session.service_to_explain():
         above = " ".join(line.text for line in lines)
@@ -332,20 +342,20 @@ def _page_lines(session: Session, width: int, height: int, now_s: float) -> list
         indent = Span(" ")
         lines = [
             line._replace(spans=(indent, *line.spans))
-            for line in graph_lines(page.used, width - 2, height)
+            for line in graph_lines(page.usage, width - 2, height)
         ]
     else:
         assert isinstance(page, ListPage)
         above = (
-            _usage_overview(session, width, height // NODES_HEIGHT_DIVISOR)
-            if page.place.kind is PageKind.USE
+            _usage_overview(session, width, height // NODE_LIST_HEIGHT_DIVISOR)
+            if page.location.kind is PageKind.USE
             else []
         )
         lines = above + _list_page_lines(page, width, height - len(above), now_s)
-    if page.problem:
-        parts = wrap_words(page.problem, width - 6)
+    if page.load_error:
+        parts = wrap_words(page.load_error, width - 6)
         lines = [Line(), *(single_span_line(f"   {part}", width, Tone.BAD) for part in parts)]
-    elif not session.cluster.is_known or page.is_loading:
+    elif not session.cluster.has_snapshot or page.is_loading:
         lines = [Line(), single_span_line("   waiting for the cluster …", width, Tone.DIM)]
     lines += [Line()] * (height - len(lines))
     return [line.fit_to_width(width) for line in lines[:height]]
@@ -353,22 +363,26 @@ def _page_lines(session: Session, width: int, height: int, now_s: float) -> list
 
 def _text_page_lines(page: TextPage, width: int, height: int) -> list[Line]:
     page.height = height
-    rows = page.rows(width - 2)
+    rows = page.wrapped_rows(width - 2)
     if not rows:
-        empty = "no line contains these words" if page.wanted else "there is no output yet"
+        empty = "no line contains these words" if page.filter_text else "there is no output yet"
         return [Line(), single_span_line(f"   {empty}", width, Tone.DIM)]
     lines = []
-    before = rows[page.top - 1][0] if page.top else -1
-    for number, part in rows[page.top : page.top + height]:
-        text = page.texts[number]
-        columns = page.head_columns(text)
+    before = rows[page.first_visible_row - 1][0] if page.first_visible_row else -1
+    for number, part in rows[page.first_visible_row : page.first_visible_row + height]:
+        text = page.lines[number]
+        columns = page.prefix_width(text)
         head = ""
         if number != before:
-            head = f"{text.time} " if page.has_times and text.time else ""
-            head += f"{fit(text.head, page.head_width)} " if page.head_width else ""
+            head = f"{text.timestamp} " if page.shows_timestamps and text.timestamp else ""
+            head += (
+                f"{pad_or_truncate(text.source_prefix, page.source_prefix_width)} "
+                if page.source_prefix_width
+                else ""
+            )
         spans = (
             Span(" "),
-            Span(fit(head, columns), _log_source_tone(text)),
+            Span(pad_or_truncate(head, columns), _log_source_tone(text)),
             *_highlight_matches(part, page, text.tone),
         )
         lines.append(Line(spans))
@@ -378,36 +392,38 @@ def _text_page_lines(page: TextPage, width: int, height: int) -> list[Line]:
 
 def _log_source_tone(text: TextLine) -> Tone:
     """Return the colour of a log line's source; stable per slot, different for neighbours."""
-    return _LOG_SOURCE_TONES[sum(text.head.encode()) % len(_LOG_SOURCE_TONES)]
+    return _LOG_SOURCE_TONES[sum(text.source_prefix.encode()) % len(_LOG_SOURCE_TONES)]
 
 
 def _highlight_matches(part: str, page: TextPage, tone: Tone) -> list[Span]:
     """Return a text's spans with the search matches highlighted."""
-    wanted = page.searched.lower()
+    wanted = page.search_text.lower()
     lower = part.lower()
     if not wanted or wanted not in lower or len(lower) != len(part):
         return [Span(part, tone)]
     spans, start = [], 0
     while (at := lower.find(wanted, start)) >= 0:
         end = at + len(wanted)
-        spans += [Span(part[start:at], tone), Span(part[at:end], Tone.FOUND)]
+        spans += [Span(part[start:at], tone), Span(part[at:end], Tone.SEARCH_MATCH)]
         start = end
     return [*spans, Span(part[start:], tone)]
 
 
 def _usage_overview(session: Session, width: int, height: int) -> list[Line]:
     """Return the cluster's total usage, then the unhealthy nodes and the busiest ones."""
-    nodes = list(session.cluster.shown.nodes.values())
+    nodes = list(session.cluster.displayed.nodes.values())
     known = [(node.info.capacity, node.usage) for node in nodes if node.info and node.usage]
     cpu = sum(use.cpu_millis for _, use in known), sum(capacity.cpu_millis for capacity, _ in known)
     memory = (
         sum(use.memory_bytes for _, use in known),
         sum(capacity.memory_bytes for capacity, _ in known),
     )
-    states = Counter(task.state.name.lower() for task in session.cluster.shown.tasks.values())
+    states = Counter(task.state.name.lower() for task in session.cluster.displayed.tasks.values())
     counts = ", ".join(f"{count} {state}" for state, count in sorted(states.items()))
-    total = f" CPU {cpus(cpu[0])} of {cpus(cpu[1])}{GAP}memory {bytes_text(memory[0])} of "
-    lines = [single_span_line(f"{total}{bytes_text(memory[1])}{GAP}{counts}", width, Tone.STRONG)]
+    total = f" CPU {format_cpu_millis(cpu[0])} of {format_cpu_millis(cpu[1])}{COLUMN_GAP}memory {format_size(memory[0])} of "
+    lines = [
+        single_span_line(f"{total}{format_size(memory[1])}{COLUMN_GAP}{counts}", width, Tone.STRONG)
+    ]
     nodes.sort(
         key=lambda node: (
             node_tone(node) is Tone.GOOD,
@@ -420,12 +436,17 @@ def _usage_overview(session: Session, width: int, height: int) -> list[Line]:
         spans = [Span(f" {node.record.name:<{name_width}}  ", node_tone(node))]
         if info is not None and usage is not None:
             for label, used, capacity, text in (
-                ("CPU", usage.cpu_millis, info.capacity.cpu_millis, cpus(usage.cpu_millis)),
+                (
+                    "CPU",
+                    usage.cpu_millis,
+                    info.capacity.cpu_millis,
+                    format_cpu_millis(usage.cpu_millis),
+                ),
                 (
                     "memory",
                     usage.memory_bytes,
                     info.capacity.memory_bytes,
-                    bytes_text(usage.memory_bytes),
+                    format_size(usage.memory_bytes),
                 ),
             ):
                 spans += [
@@ -451,26 +472,36 @@ def _list_page_lines(page: ListPage, width: int, height: int, now_s: float) -> l
     if not page.entries:
         text = (
             "nothing contains these words; Esc shows all"
-            if page.wanted
-            else _empty_list_message(page.place)
+            if page.filter_text
+            else _empty_list_message(page.location)
         )
         return [Line(), single_span_line(f"   {text}", width, Tone.DIM)]
     last = max(0, len(page.entries) - page.height)
-    page.top = min(max(page.top, page.at - page.height + 1), page.at, last)
-    shown = page.entries[page.top : page.top + page.height]
-    cells_of = [[column.text(entry, now_s) for column in page.columns] for entry in shown]
+    page.first_visible_row = min(
+        max(page.first_visible_row, page.selected_index - page.height + 1),
+        page.selected_index,
+        last,
+    )
+    shown = page.entries[page.first_visible_row : page.first_visible_row + page.height]
+    cells_of = [[column.format_cell(entry, now_s) for column in page.columns] for entry in shown]
     columns = _fit_columns(page, cells_of, width - 2)
     lines = [_column_headings_line(page, columns, width)]
-    for at, (entry, texts) in enumerate(zip(shown, cells_of, strict=True), start=page.top):
-        is_marked = entry.key in page.marked
-        spans = [Span("*", Tone.CHOSEN) if is_marked else Span(" ")]  # no underlined space
+    for at, (entry, texts) in enumerate(
+        zip(shown, cells_of, strict=True), start=page.first_visible_row
+    ):
+        is_marked = entry.key in page.marked_keys
+        spans = [Span("*", Tone.ACTIVE) if is_marked else Span(" ")]  # no underlined space
         for number, size in columns:
             column = page.columns[number]
-            text = fit(texts[number], size, is_right=column.is_number)
-            spans += [Span(text, column.tone(entry)), Span(GAP)]
+            text = pad_or_truncate(texts[number], size, is_right=column.is_number)
+            spans += [Span(text, column.cell_tone(entry)), Span(COLUMN_GAP)]
         spans.pop()
         line = Line(tuple(spans), at).fit_to_width(width)
-        lines.append(line._replace(selected=len(line.spans)) if at == page.at else line)
+        lines.append(
+            line._replace(highlighted_span_count=len(line.spans))
+            if at == page.selected_index
+            else line
+        )
     return lines
 
 
@@ -488,8 +519,8 @@ def _column_headings_line(page: ListPage, columns: Sequence[tuple[int, int]], wi
         title = _column_heading(page, number)
         command = f"sort {column.title}"
         spans += [
-            Span(fit(title, size, is_right=column.is_number), Tone.HEADING, command),
-            Span(GAP),
+            Span(pad_or_truncate(title, size, is_right=column.is_number), Tone.HEADING, command),
+            Span(COLUMN_GAP),
         ]
     return Line(tuple(spans[:-1]))
 
@@ -497,7 +528,7 @@ def _column_headings_line(page: ListPage, columns: Sequence[tuple[int, int]], wi
 def _column_heading(page: ListPage, number: int) -> str:
     """Return a column's heading; the one that sorts says in which direction."""
     title = page.columns[number].title
-    is_sorting = number == page.sorted_by and page.place.kind is not PageKind.HISTORY
+    is_sorting = number == page.sort_column_index and page.location.kind is not PageKind.HISTORY
     return f"{title} {'▴' if page.is_reversed else '▾'}" if is_sorting else title
 
 
@@ -509,7 +540,7 @@ def _fit_columns(
     The widest cell seen so far counts, so that columns do not jump. The last column gets the
     remaining width; optional columns are dropped first.
     """
-    sizes = page.sizes
+    sizes = page.column_widths
     for number in range(len(page.columns)):
         widest = max(display_width(row[number]) for row in rows)
         title = len(_column_heading(page, number))
@@ -519,11 +550,11 @@ def _fit_columns(
     def total() -> int:
         last = visible[-1]
         least = min(sizes[last], max(LAST_COLUMN_WIDTH_MIN, len(page.columns[last].title)))
-        return sum(sizes[number] + len(GAP) for number in visible[:-1]) + least
+        return sum(sizes[number] + len(COLUMN_GAP) for number in visible[:-1]) + least
 
     while total() > width:
-        dropped = max(visible, key=lambda number: page.columns[number].spare)
-        if not page.columns[dropped].spare or len(visible) == 1:
+        dropped = max(visible, key=lambda number: page.columns[number].drop_priority)
+        if not page.columns[dropped].drop_priority or len(visible) == 1:
             break
         visible.remove(dropped)
     widths, available = [], width
@@ -533,5 +564,5 @@ def _fit_columns(
             size = max(0, available)
         if size:
             widths.append((number, size))
-        available -= size + len(GAP)
+        available -= size + len(COLUMN_GAP)
     return widths

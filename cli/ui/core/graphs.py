@@ -8,32 +8,34 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dray.cli.ui.core.pages import Page
 from dray.cli.ui.core.spans import Line, Span, Tone
-from dray.cli.views.text import bytes_text
+from dray.cli.views.text import format_size
 
 if TYPE_CHECKING:
     from dray.cli.ui.core.locations import PageLocation
     from dray.views import UsageHistory, UsageSeries
 
-__all__ = ["GraphPage", "bar_rows", "graph_lines", "total_usage"]
+__all__ = ["GraphPage", "draw_bar_chart", "graph_lines", "total_usage"]
 
 HISTORY_MINUTES: Final = 60
 _BAR_CHARACTERS: Final = " ▁▂▃▄▅▆▇█"
 
 
-class Metric(NamedTuple):
+class GraphedMetric(NamedTuple):
     """One graph: its title, what it shows, and how a value is written."""
 
     title: str
-    values: Callable[[UsageSeries], tuple[int, ...]]
-    text: Callable[[int], str]
+    select_values: Callable[[UsageSeries], tuple[int, ...]]
+    format_value: Callable[[int], str]
 
 
 _METRICS: Final = (
-    Metric("CPU", lambda used: used.cpu_millis, lambda value: f"{value / 10:.1f} %"),
-    Metric("memory", lambda used: used.memory_bytes, bytes_text),
-    Metric("received", lambda used: used.received_bytes, lambda value: f"{bytes_text(value)}/s"),
-    Metric("sent", lambda used: used.sent_bytes, lambda value: f"{bytes_text(value)}/s"),
-    Metric(
+    GraphedMetric("CPU", lambda used: used.cpu_millis, lambda value: f"{value / 10:.1f} %"),
+    GraphedMetric("memory", lambda used: used.memory_bytes, format_size),
+    GraphedMetric(
+        "received", lambda used: used.received_bytes, lambda value: f"{format_size(value)}/s"
+    ),
+    GraphedMetric("sent", lambda used: used.sent_bytes, lambda value: f"{format_size(value)}/s"),
+    GraphedMetric(
         "connections", lambda used: used.connections_millis, lambda value: f"{value / 1000:.1f}/s"
     ),
 )
@@ -43,20 +45,20 @@ class GraphPage(Page):
     """The usage of a node, or of the tasks of services, in the last hour.
 
     Attributes:
-        used: The usage per minute, oldest first.
+        usage: The usage per minute, oldest first.
     """
 
     def __init__(self, place: PageLocation) -> None:
         """Start without data."""
         super().__init__(place)
-        self.used = total_usage(place, {})
+        self.usage = total_usage(place, {})
 
-    def learn(self, histories: Mapping[str, UsageHistory]) -> None:
+    def set_usage_histories(self, histories: Mapping[str, UsageHistory]) -> None:
         """Show the usage histories that nodes returned, by node name."""
         self.is_loading = False
-        self.used = total_usage(self.place, histories)
+        self.usage = total_usage(self.location, histories)
 
-    def move(self, rows: int) -> None:
+    def scroll(self, rows: int) -> None:
         """Do nothing: the page never scrolls."""
 
 
@@ -80,14 +82,14 @@ def _sum_series(series: Iterable[UsageSeries]) -> UsageSeries:
     all_series = list(series)
     columns = []
     for measure in _METRICS:
-        newest_first = (reversed(measure.values(usage)) for usage in all_series)
+        newest_first = (reversed(measure.select_values(usage)) for usage in all_series)
         sums = [sum(values) for values in zip_longest(*newest_first, fillvalue=0)]
         columns.append(tuple(reversed(sums)))
     return UsageSeries(*columns)
 
 
-def bar_rows(values: Sequence[int], height: int, top: int) -> list[str]:
-    """Draw values as bars `height` lines tall, top line first; the value `top` fills a bar."""
+def draw_bar_chart(values: Sequence[int], height: int, top: int) -> list[str]:
+    """Draw values as bars `height` lines tall, top line first; the value `first_visible_row` fills a bar."""
     full = height * (len(_BAR_CHARACTERS) - 1)
     parts = [max(1, min(full, round(value / top * full))) if top else 1 for value in values]
     lines = []
@@ -109,14 +111,14 @@ def graph_lines(used: UsageSeries, width: int, height: int) -> list[Line]:
     minutes = min(HISTORY_MINUTES, width)
     lines = []
     for number, measure in enumerate(measures):
-        values = measure.values(used)[-minutes:]
+        values = measure.select_values(used)[-minutes:]
         highest = max(values)
-        summary = f"{measure.text(values[-1])} now, at most {measure.text(highest)}"
+        summary = f"{measure.format_value(values[-1])} now, at most {measure.format_value(highest)}"
         lines.append(Line((Span(f"{measure.title}  ", Tone.STRONG), Span(summary))))
         drawn = [value for value in values for _ in range(columns)]
         lines += [
-            Line((Span(bar.rjust(minutes * columns), Tone.FIRST),))
-            for bar in bar_rows(drawn, max(1, graph_height - 1 + (number < rest)), highest)
+            Line((Span(bar.rjust(minutes * columns), Tone.SERIES_1),))
+            for bar in draw_bar_chart(drawn, max(1, graph_height - 1 + (number < rest)), highest)
         ]
     begin, end = f"{minutes} min ago", "now"
     axis = begin + end.rjust(minutes * columns - len(begin))

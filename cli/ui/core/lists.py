@@ -14,46 +14,46 @@ from dray.cli.ui.core.spans import Tone
 from dray.cli.ui.core.usage import Usage
 from dray.cli.views.jobs import JobsView
 from dray.cli.views.tables import Table
-from dray.cli.views.tasks import restarts_of, state_text
+from dray.cli.views.tasks import format_state_with_health, task_restart_count
 from dray.cli.views.text import (
-    CRASH_LOOP,
-    bytes_text,
-    cpus,
+    CRASH_LOOP_LABEL,
     enum_name,
     format_age,
+    format_cpu_millis,
+    format_ports,
+    format_size,
     pluralize,
-    ports_text,
 )
-from dray.images import short_digests
+from dray.images import abbreviate_digests
 from dray.views import SlotState
 
 if TYPE_CHECKING:
-    from dray.cli.storage.core import PlacedImage, PlacedVolume
+    from dray.cli.storage.core import ClusterImage, NodeVolume
     from dray.cli.ui.core.cluster import ClusterObjects
     from dray.model import ProjectSpec
     from dray.views import Node, Service, SlotStateCount, Task
 
 __all__ = [
-    "COLUMNS",
+    "COLUMNS_BY_PAGE",
     "ON_DEMAND_PAGES",
     "Column",
-    "Entry",
+    "ListRow",
     "image_entries",
     "is_healthy",
-    "matches",
+    "matches_filter",
     "node_tone",
     "page_entries",
     "secrets_table",
-    "service_state",
-    "slots_state",
     "state_tone",
+    "summarize_service_state",
+    "summarize_slot_states",
     "table_columns",
     "task_matches_page",
     "task_tone",
     "volume_entries",
 ]
 
-NAMES_MAX: Final = 3  # of nodes in one cell
+NODE_NAMES_SHOWN_MAX: Final = 3  # of nodes in one cell
 _DIGITS_PATTERN: Final = re.compile(r"(\d{1,99})")  # Python refuses numbers of thousands of digits
 _STATES_WORST_FIRST: Final = (  # a group shows the first of these that occurs
     *(SlotState.FAILED, SlotState.UNHEALTHY, SlotState.PENDING, SlotState.UNKNOWN),
@@ -66,22 +66,22 @@ _TONE_BY_SLOT_STATE: Final = {
     SlotState.FAILED: Tone.BAD,
 }
 _LABEL_AND_TONE_BY_ROLLOUT_STATE: Final = {
-    "RUNNING": ("updating", Tone.PASSING),
+    "RUNNING": ("updating", Tone.WARNING),
     "PAUSED": ("update paused", Tone.BAD),
-    "ROLLING_BACK": ("rolling back", Tone.PASSING),
+    "ROLLING_BACK": ("rolling back", Tone.WARNING),
 }
 
 
-class Entry(NamedTuple):
+class ListRow(NamedTuple):
     """A list row: its key, its name on this page, the object, and its resource usage."""
 
     key: str
     name: str
     value: Any
-    use: Usage | None = None
+    usage: Usage | None = None
 
 
-def _default_tone(_entry: Entry) -> Tone:
+def _default_tone(_entry: ListRow) -> Tone:
     return Tone.PLAIN
 
 
@@ -91,19 +91,20 @@ class Column:
 
     Attributes:
         title: Its heading, in capitals.
-        text: Returns an entry's cell; also takes the wall clock.
-        order: Returns an entry's sort key.
+        format_cell: Returns an entry's cell; also takes the wall clock.
+        sort_key: Returns an entry's sort key.
         is_number: Right-aligned, sorted descending, and ignored by filters.
-        spare: Narrow terminals drop columns with the highest value first; 0 is never dropped.
-        tone: Returns the cell's colour.
+        drop_priority: Narrow terminals drop columns with the highest value first; 0 is never
+            dropped.
+        cell_tone: Returns the cell's colour.
     """
 
     title: str
-    text: Callable[[Entry, float], str]
-    order: Callable[[Entry], Any]
+    format_cell: Callable[[ListRow, float], str]
+    sort_key: Callable[[ListRow], Any]
     is_number: bool = False
-    spare: int = 0
-    tone: Callable[[Entry], Tone] = _default_tone
+    drop_priority: int = 0
+    cell_tone: Callable[[ListRow], Tone] = _default_tone
 
 
 def natural_sort_key(name: str) -> tuple[str | int, ...]:
@@ -118,7 +119,7 @@ def _text_column(title: str, text: Callable[[Any], str], spare: int = 0) -> Colu
         title,
         lambda entry, _: text(entry.value),
         lambda entry: natural_sort_key(text(entry.value)),
-        spare=spare,
+        drop_priority=spare,
     )
 
 
@@ -128,7 +129,7 @@ def _age_column(title: str, unix_s: Callable[[Any], float], spare: int = 0) -> C
         lambda entry, now_s: format_age(unix_s(entry.value), now_s),
         lambda entry: -unix_s(entry.value),
         is_number=True,
-        spare=spare,
+        drop_priority=spare,
     )
 
 
@@ -141,7 +142,7 @@ def _name_column(title: str) -> Column:
 
 def state_tone(state: SlotState) -> Tone:
     """Return the colour for a slot's state."""
-    return _TONE_BY_SLOT_STATE.get(state, Tone.PASSING)
+    return _TONE_BY_SLOT_STATE.get(state, Tone.WARNING)
 
 
 def task_tone(task: Task) -> Tone:
@@ -154,11 +155,11 @@ def is_healthy(task: Task) -> bool:
     return task_tone(task) is Tone.GOOD
 
 
-def slots_state(slots: Sequence[SlotStateCount]) -> tuple[str, Tone]:
+def summarize_slot_states(slots: Sequence[SlotStateCount]) -> tuple[str, Tone]:
     """Return the worst state of some slots, with its count if not all slots are in it."""
     if looping := sum(count.crash_looping for count in slots):
         is_all = looping == sum(count.count for count in slots)
-        return CRASH_LOOP if is_all else f"{looping} {CRASH_LOOP}", Tone.BAD
+        return CRASH_LOOP_LABEL if is_all else f"{looping} {CRASH_LOOP_LABEL}", Tone.BAD
     counts = {slot.state: slot.count for slot in slots if slot.count}
     worst = next((state for state in _STATES_WORST_FIRST if state in counts), None)
     if worst is None:
@@ -167,7 +168,7 @@ def slots_state(slots: Sequence[SlotStateCount]) -> tuple[str, Tone]:
     return f"{number}{enum_name(worst)}", state_tone(worst)
 
 
-def service_state(service: Service) -> tuple[str, Tone]:
+def summarize_service_state(service: Service) -> tuple[str, Tone]:
     """Return how a service is, in a few words: its update first, then its worst task."""
     rollout = service.rollout
     if (
@@ -178,14 +179,14 @@ def service_state(service: Service) -> tuple[str, Tone]:
         return f"{text} {rollout.updated}/{rollout.total}", tone
     if service.record.spec.mode.is_off and not service.slots:
         return "stopped", Tone.DIM
-    return slots_state(service.slots)
+    return summarize_slot_states(service.slots)
 
 
 def node_tone(node: Node) -> Tone:
     """Return the colour for a node's condition."""
     if node.condition.name != "READY":
         return Tone.BAD
-    return Tone.PASSING if node.faults or node.record.availability.name != "ACTIVE" else Tone.GOOD
+    return Tone.WARNING if node.faults or node.record.availability.name != "ACTIVE" else Tone.GOOD
 
 
 def _format_node_state(node: Node) -> str:
@@ -208,28 +209,28 @@ def _total_restarts(slots: Iterable[SlotStateCount]) -> int:
 # --- columns ---
 
 
-def _format_cpu_cell(entry: Entry, _now_s: float) -> str:
-    return "" if entry.use is None else f"{entry.use[0] / 10:.1f} %"
+def _format_cpu_cell(entry: ListRow, _now_s: float) -> str:
+    return "" if entry.usage is None else f"{entry.usage[0] / 10:.1f} %"
 
 
-def _format_memory_cell(entry: Entry, _now_s: float) -> str:
-    return "" if entry.use is None else bytes_text(entry.use[1])
+def _format_memory_cell(entry: ListRow, _now_s: float) -> str:
+    return "" if entry.usage is None else format_size(entry.usage[1])
 
 
 _USAGE_COLUMNS: Final = (
     Column(
         "CPU",
         _format_cpu_cell,
-        lambda entry: -entry.use[0] if entry.use else 0,
+        lambda entry: -entry.usage[0] if entry.usage else 0,
         is_number=True,
-        spare=3,
+        drop_priority=3,
     ),
     Column(
         "MEMORY",
         _format_memory_cell,
-        lambda entry: -entry.use[1] if entry.use else 0,
+        lambda entry: -entry.usage[1] if entry.usage else 0,
         is_number=True,
-        spare=4,
+        drop_priority=4,
     ),
 )
 
@@ -237,17 +238,17 @@ _USAGE_COLUMNS: Final = (
 def _node_usage_column(title: str, at: int, text: Callable[[int], str]) -> Column:
     """Return a column of what a node uses of what it has."""
 
-    def shown(entry: Entry, _now_s: float) -> str:
+    def shown(entry: ListRow, _now_s: float) -> str:
         info = entry.value.info
-        if entry.use is None or info is None:
+        if entry.usage is None or info is None:
             return "unknown"
         capacity = (info.capacity.cpu_millis, info.capacity.memory_bytes)[at]
-        return f"{text(entry.use[at])} of {text(capacity)}"
+        return f"{text(entry.usage[at])} of {text(capacity)}"
 
-    def order(entry: Entry) -> int:
-        return -entry.use[at] if entry.use else 0
+    def order(entry: ListRow) -> int:
+        return -entry.usage[at] if entry.usage else 0
 
-    return Column(title, shown, order, is_number=True, spare=3 + at)
+    return Column(title, shown, order, is_number=True, drop_priority=3 + at)
 
 
 def _count_column(
@@ -258,7 +259,7 @@ def _count_column(
         lambda entry, _: text(entry.value),
         lambda entry: -order(entry.value),
         is_number=True,
-        spare=spare,
+        drop_priority=spare,
     )
 
 
@@ -266,11 +267,11 @@ _TASK_COLUMNS: Final = (
     Column("SLOT", lambda entry, _: entry.name, lambda entry: entry.value.slot),
     Column(
         "STATE",
-        lambda entry, _: state_text(entry.value),
+        lambda entry, _: format_state_with_health(entry.value),
         lambda entry: (
             -1 if entry.value.is_crash_looping else _STATES_WORST_FIRST.index(entry.value.state)
         ),
-        tone=lambda entry: task_tone(entry.value),
+        cell_tone=lambda entry: task_tone(entry.value),
     ),
     Column(
         "NODE",
@@ -281,21 +282,21 @@ _TASK_COLUMNS: Final = (
     _age_column(
         "SINCE", lambda task: task.observed.since_unix_s if task.observed else 0.0, spare=5
     ),
-    _count_column("RESTARTS", lambda task: str(restarts_of(task)), restarts_of, 7),
+    _count_column("RESTARTS", lambda task: str(task_restart_count(task)), task_restart_count, 7),
     _text_column(
         "REV", lambda task: str(task.runs_revision or task.service_revision or ""), spare=7
     ),
     _text_column("ADDRESS", lambda task: task.observed.address if task.observed else "", spare=8),
-    _text_column("IMAGE", lambda task: short_digests(task.image), spare=9),
+    _text_column("IMAGE", lambda task: abbreviate_digests(task.image), spare=9),
     _text_column("REASON", lambda task: task.reason, spare=6),
 )
 _SERVICE_COLUMNS: Final = (
     _name_column("SERVICE"),
     Column(
         "STATE",
-        lambda entry, _: service_state(entry.value)[0],
-        lambda entry: service_state(entry.value)[0],
-        tone=lambda entry: service_state(entry.value)[1],
+        lambda entry, _: summarize_service_state(entry.value)[0],
+        lambda entry: summarize_service_state(entry.value)[0],
+        cell_tone=lambda entry: summarize_service_state(entry.value)[1],
     ),
     _count_column(
         "RUNS",
@@ -313,10 +314,10 @@ _SERVICE_COLUMNS: Final = (
         "REV", lambda item: str(item.record.revision), lambda item: item.record.revision, 6
     ),
     _age_column("CHANGED", lambda service: service.record.created_unix_s, spare=8),
-    _text_column("PORTS", lambda service: ports_text(service.record.spec.ports), spare=9),
+    _text_column("PORTS", lambda service: format_ports(service.record.spec.ports), spare=9),
     _text_column(
         "IMAGE",
-        lambda item: short_digests(item.record.spec.task.container.image.reference),
+        lambda item: abbreviate_digests(item.record.spec.task.container.image.reference),
         spare=7,
     ),
 )
@@ -326,7 +327,7 @@ _PROJECT_COLUMNS: Final = (
         "STATE",
         lambda entry, _: _project_state(entry.value)[0],
         lambda entry: _project_state(entry.value)[0],
-        tone=lambda entry: _project_state(entry.value)[1],
+        cell_tone=lambda entry: _project_state(entry.value)[1],
     ),
     _count_column(
         "RUNS",
@@ -336,7 +337,7 @@ _PROJECT_COLUMNS: Final = (
     _count_column("SERVICES", lambda item: str(item.services), lambda item: item.services, 7),
     *_USAGE_COLUMNS,
     _age_column("CHANGED", lambda project: project.updated_unix_s, spare=9),
-    _text_column("PORTS", lambda project: ports_text(project.ports), spare=8),
+    _text_column("PORTS", lambda project: format_ports(project.ports), spare=8),
 )
 _NODE_COLUMNS: Final = (
     _name_column("NODE"),
@@ -344,11 +345,11 @@ _NODE_COLUMNS: Final = (
         "CONDITION",
         lambda entry, _: _format_node_state(entry.value),
         lambda entry: _format_node_state(entry.value),
-        tone=lambda entry: node_tone(entry.value),
+        cell_tone=lambda entry: node_tone(entry.value),
     ),
     _count_column("TASKS", lambda node: str(node.tasks), lambda node: node.tasks),
-    _node_usage_column("CPU", 0, cpus),
-    _node_usage_column("MEMORY", 1, bytes_text),
+    _node_usage_column("CPU", 0, format_cpu_millis),
+    _node_usage_column("MEMORY", 1, format_size),
     _text_column("ROLE", lambda node: "manager" if node.record.is_manager else "worker", spare=7),
     _text_column("ADDRESS", lambda node: node.info.advertise_address if node.info else "", spare=8),
     _text_column("VERSION", lambda node: node.info.version if node.info else "", spare=9),
@@ -358,10 +359,10 @@ _NODE_COLUMNS: Final = (
 def _job_column(at: int, title: str) -> Column:
     """Return a column of what `dray jobs` lists."""
 
-    def text(entry: Entry, now_s: float) -> str:
+    def text(entry: ListRow, now_s: float) -> str:
         return JobsView((entry.value,), now_s).table().rows[0][at]
 
-    def order(entry: Entry) -> Any:
+    def order(entry: ListRow) -> Any:
         job = entry.value
         if title == "NEXT":
             return job.next_unix_s or math.inf
@@ -369,35 +370,35 @@ def _job_column(at: int, title: str) -> Column:
             return -max((run.started_unix_s for run in job.runs), default=0.0)
         return natural_sort_key(text(entry, 0.0))
 
-    return Column(title, text, order, spare={"NOTE": 1, "TOOK": 2, "RUN": 3}.get(title, 0))
+    return Column(title, text, order, drop_priority={"NOTE": 1, "TOOK": 2, "RUN": 3}.get(title, 0))
 
 
 _JOB_COLUMNS: Final = tuple(
     _job_column(at, title) for at, title in enumerate(JobsView((), 0.0).table().columns)
 )
-_TONE_BY_EVENT_LEVEL: Final = {"WARNING": Tone.PASSING, "ERROR": Tone.BAD}
+_TONE_BY_EVENT_LEVEL: Final = {"WARNING": Tone.WARNING, "ERROR": Tone.BAD}
 _EVENT_COLUMNS: Final = (
     _age_column("AGE", lambda event: event.unix_s),
     Column(
         "LEVEL",
         lambda entry, _: enum_name(entry.value.level),
         lambda entry: -entry.value.level.value,
-        spare=1,
-        tone=lambda entry: _TONE_BY_EVENT_LEVEL.get(entry.value.level.name, Tone.PLAIN),
+        drop_priority=1,
+        cell_tone=lambda entry: _TONE_BY_EVENT_LEVEL.get(entry.value.level.name, Tone.PLAIN),
     ),
     _text_column("SUBJECT", lambda event: event.subject),
     Column(
         "WHAT",
         lambda entry, _: entry.value.message,
         lambda entry: entry.value.message,
-        tone=lambda entry: _TONE_BY_EVENT_LEVEL.get(entry.value.level.name, Tone.PLAIN),
+        cell_tone=lambda entry: _TONE_BY_EVENT_LEVEL.get(entry.value.level.name, Tone.PLAIN),
     ),
 )
 _IMAGE_COLUMNS: Final = (
     _name_column("IMAGE"),
     _count_column(
         "SIZE",
-        lambda item: bytes_text(item.image.size_bytes),
+        lambda item: format_size(item.image.size_bytes),
         lambda item: item.image.size_bytes,
         spare=1,
     ),
@@ -410,7 +411,7 @@ _VOLUME_COLUMNS: Final = (
     _text_column("NODE", lambda item: item.node),
     _count_column(
         "SIZE",
-        lambda item: "" if item.volume.size_bytes is None else bytes_text(item.volume.size_bytes),
+        lambda item: "" if item.volume.size_bytes is None else format_size(item.volume.size_bytes),
         lambda item: item.volume.size_bytes or 0,
         spare=1,
     ),
@@ -418,7 +419,7 @@ _VOLUME_COLUMNS: Final = (
     _text_column("DRIVER", lambda item: item.volume.driver, spare=3),
     _text_column("USED BY", lambda item: ", ".join(item.volume.users)),
 )
-COLUMNS: Final[Mapping[PageKind, tuple[Column, ...]]] = {
+COLUMNS_BY_PAGE: Final[Mapping[PageKind, tuple[Column, ...]]] = {
     PageKind.PROJECTS: _PROJECT_COLUMNS,
     PageKind.SERVICES: _SERVICE_COLUMNS,
     PageKind.JOBS: _JOB_COLUMNS,
@@ -438,10 +439,10 @@ ON_DEMAND_PAGES: Final = frozenset(
 
 def _names_or_count(names: Sequence[str]) -> str:
     """Return some names, or how many there are."""
-    return ", ".join(names) if len(names) <= NAMES_MAX else str(len(names))
+    return ", ".join(names) if len(names) <= NODE_NAMES_SHOWN_MAX else str(len(names))
 
 
-def _format_image_users(image: PlacedImage) -> str:
+def _format_image_users(image: ClusterImage) -> str:
     """Return an image's users: its services, or else the number of its containers."""
     if image.services or not image.containers:
         return ", ".join(image.services)
@@ -449,19 +450,23 @@ def _format_image_users(image: PlacedImage) -> str:
 
 
 def _project_state(project: Any) -> tuple[str, Tone]:
-    return ("being removed", Tone.PASSING) if project.is_removing else slots_state(project.slots)
+    return (
+        ("being removed", Tone.WARNING)
+        if project.is_removing
+        else summarize_slot_states(project.slots)
+    )
 
 
 def table_columns(table: Table) -> tuple[Column, ...]:
     """Return the columns of a table that a command would print; its rows are the values."""
 
     def column(at: int, title: str) -> Column:
-        spare = table.optional.index(title) + 1 if title in table.optional else 0
+        spare = table.optional_columns.index(title) + 1 if title in table.optional_columns else 0
         return Column(
             title,
             lambda entry, _: entry.value[at],
             lambda entry: natural_sort_key(entry.value[at]),
-            spare=spare and len(table.optional) + 1 - spare,
+            drop_priority=spare and len(table.optional_columns) + 1 - spare,
         )
 
     return tuple(column(at, title) for at, title in enumerate(table.columns))
@@ -487,36 +492,37 @@ def secrets_table(projects: Iterable[ProjectSpec]) -> Table:
 # --- entries ---
 
 
-def image_entries(images: Iterable[PlacedImage]) -> list[Entry]:
+def image_entries(images: Iterable[ClusterImage]) -> list[ListRow]:
     """Return the rows of images."""
     return [
-        Entry(f"{placed.name} {placed.image.image_id}", placed.name, placed) for placed in images
+        ListRow(f"{placed.name} {placed.image.image_id}", placed.name, placed) for placed in images
     ]
 
 
-def volume_entries(volumes: Iterable[PlacedVolume]) -> list[Entry]:
+def volume_entries(volumes: Iterable[NodeVolume]) -> list[ListRow]:
     """Return the rows of volumes."""
     return [
-        Entry(f"{placed.node} {placed.volume.name}", volume_display_name(placed.volume), placed)
+        ListRow(f"{placed.node} {placed.volume.name}", volume_display_name(placed.volume), placed)
         for placed in volumes
     ]
 
 
 def page_entries(
     place: PageLocation, objects: ClusterObjects, use: Mapping[str, Usage]
-) -> list[Entry]:
+) -> list[ListRow]:
     """Return a page's entries, unsorted."""
     match place.kind:
         case PageKind.PROJECTS:
             return [
-                Entry(key, key, project, use.get(key)) for key, project in objects.projects.items()
+                ListRow(key, key, project, use.get(key))
+                for key, project in objects.projects.items()
             ]
         case PageKind.NODES:
             nodes = objects.nodes.items()
-            return [Entry(key, node.record.name, node, use.get(key)) for key, node in nodes]
+            return [ListRow(key, node.record.name, node, use.get(key)) for key, node in nodes]
         case PageKind.SERVICES:
             return [
-                Entry(
+                ListRow(
                     key, service.record.spec.name if place.project else key, service, use.get(key)
                 )
                 for key, service in objects.services.items()
@@ -524,7 +530,7 @@ def page_entries(
             ]
         case PageKind.TASKS | PageKind.USE:
             return [
-                Entry(key, _slot_name(task, place), task, use.get(key))
+                ListRow(key, _slot_name(task, place), task, use.get(key))
                 for key, task in objects.tasks.items()
                 if task_matches_page(task, place)
             ]
@@ -547,7 +553,7 @@ def _slot_name(task: Task, place: PageLocation) -> str:
     return name if place.project else f"{slot.project}/{name}"
 
 
-def matches(text: str, wanted: str) -> bool:
+def matches_filter(text: str, wanted: str) -> bool:
     """Return whether a text has all of the words, in any case; a "!word" must not be in it."""
     text = text.lower()
     return all(

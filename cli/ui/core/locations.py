@@ -67,7 +67,7 @@ class PageLocation:
         slots: Only these slots of the one service.
         node: Only of this node, by name.
         revision: Of the service, for a diff.
-        key: Of the object whose values are shown.
+        object_key: Of the object whose values are shown.
     """
 
     kind: PageKind
@@ -76,7 +76,7 @@ class PageLocation:
     slots: tuple[int, ...] = ()
     node: str = ""
     revision: int = 0
-    key: str = ""
+    object_key: str = ""
 
     @property
     def service(self) -> str:

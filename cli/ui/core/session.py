@@ -10,11 +10,11 @@ from dray.cli.ui.core.commands import (
     find_commands,
     is_available_on,
     run_command,
-    run_line,
+    run_command_line,
 )
 from dray.cli.ui.core.effects import ApplyChange, Effect, Quit
 from dray.cli.ui.core.pages import ListPage
-from dray.cli.ui.core.spans import Line, display_width, sanitize
+from dray.cli.ui.core.spans import Line, display_width, strip_control_characters
 from dray.cli.ui.core.state import Prompt, SessionState
 
 if TYPE_CHECKING:
@@ -28,23 +28,23 @@ PROMPT_LENGTH_MAX = 200  # characters
 class Session(SessionState):
     """The TUI's state, with the handling of the user's input."""
 
-    def press(self, key: str) -> Effect | None:
+    def handle_key(self, key: str) -> Effect | None:
         """Do what a key does here.
 
         Args:
             key: The character, or its name if it has none that is visible: "enter", "space".
         """
-        self.note = ""
-        self.presses += 1
+        self.status_message = ""
+        self.input_event_count += 1
         if key == "ctrl+j":  # Enter, pressed before the screen had the terminal
             key = "enter"
         if key == "ctrl+c":
             return Quit()
-        if self.question is not None:
-            return self._handle_confirmation_key(self.question, key)
+        if self.confirmation is not None:
+            return self._handle_confirmation_key(self.confirmation, key)
         if self.prompt is not None:
             return self._handle_prompt_key(self.prompt, key)
-        kind = self.page.place.kind
+        kind = self.page.location.kind
         command = next(
             (
                 command
@@ -55,7 +55,7 @@ class Session(SessionState):
         )
         return None if command is None else run_command(self, command)
 
-    def click(self, line: Line, column: int, *, is_double: bool = False) -> Effect | None:
+    def handle_click(self, line: Line, column: int, *, is_double: bool = False) -> Effect | None:
         """Select a row, open it on a double click, or run the command under the pointer.
 
         Args:
@@ -63,38 +63,38 @@ class Session(SessionState):
             column: Where in it.
             is_double: It is the second click in a row.
         """
-        self.presses += 1
+        self.input_event_count += 1
         for span in line.spans:
             column -= display_width(span.text)
             if column < 0:
-                if span.command and self.question is not None:
-                    return self.press(span.command)
-                if span.command:
+                if span.click_command and self.confirmation is not None:
+                    return self.handle_key(span.click_command)
+                if span.click_command:
                     self.prompt = None
-                    return self.run_line(span.command)
+                    return self.run_command_line(span.click_command)
                 break
         page = self.page
-        if line.row >= 0 and isinstance(page, ListPage) and self.question is None:
-            page.move(line.row - page.at)
-            return self.press("enter") if is_double else None
+        if line.list_row_index >= 0 and isinstance(page, ListPage) and self.confirmation is None:
+            page.scroll(line.list_row_index - page.selected_index)
+            return self.handle_key("enter") if is_double else None
         return None
 
-    def paste(self, text: str) -> None:
+    def handle_paste(self, text: str) -> None:
         """Add a text to the line that is typed."""
         if self.prompt is not None:
-            self._append_to_prompt(self.prompt, sanitize(" ".join(text.split())))
+            self._append_to_prompt(self.prompt, strip_control_characters(" ".join(text.split())))
 
-    def run_line(self, line: str) -> Effect | None:
+    def run_command_line(self, line: str) -> Effect | None:
         """Run a command line: a command's name or a prefix of it, then its argument."""
-        return run_line(self, line)
+        return run_command_line(self, line)
 
     def _handle_confirmation_key(self, question: Confirmation, key: str) -> Effect | None:
         if key in ("y", "Y"):
-            self.question = None
+            self.confirmation = None
             return ApplyChange(question)
         if key in ("n", "N", "escape", "q"):
-            self.question = None
-            self.tell("Nothing was changed")
+            self.confirmation = None
+            self.show_status("Nothing was changed")
         return None
 
     def _handle_prompt_key(self, prompt: Prompt, key: str) -> Effect | None:
@@ -103,11 +103,11 @@ class Session(SessionState):
         match key:
             case "enter":
                 self.prompt = None
-                return prompt.command.act(self, text.strip())
+                return prompt.command.handler(self, text.strip())
             case "escape":
                 self.prompt = None
-                if prompt.command.is_live:
-                    prompt.command.act(self, "")
+                if prompt.command.runs_while_typing:
+                    prompt.command.handler(self, "")
             case "backspace":
                 self._set_prompt_text(prompt, "" if prompt.is_default_text else text[:-1])
             case "ctrl+u":
@@ -128,5 +128,5 @@ class Session(SessionState):
 
     def _set_prompt_text(self, prompt: Prompt, text: str) -> None:
         self.prompt = replace(prompt, text=text[:PROMPT_LENGTH_MAX], is_default_text=False)
-        if prompt.command.is_live:
-            prompt.command.act(self, text)
+        if prompt.command.runs_while_typing:
+            prompt.command.handler(self, text)

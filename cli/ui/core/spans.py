@@ -15,12 +15,12 @@ __all__ = [
     "Span",
     "Tone",
     "display_width",
-    "fit",
-    "sanitize",
+    "pad_or_truncate",
     "single_span_line",
+    "strip_control_characters",
     "to_ansi",
     "truncate",
-    "wrap_columns",
+    "wrap_at_width",
     "wrap_words",
 ]
 
@@ -37,22 +37,22 @@ class Tone(enum.Enum):
     """Less important."""
     STRONG = enum.auto()
     HEADING = enum.auto()
-    KEY = enum.auto()
+    KEY_HINT = enum.auto()
     """A key that can be pressed."""
-    CHOSEN = enum.auto()
+    ACTIVE = enum.auto()
     """The active tab or mark."""
     GOOD = enum.auto()
-    PASSING = enum.auto()
+    WARNING = enum.auto()
     """A warning: unhealthy, but expected to be temporary."""
     BAD = enum.auto()
-    FOUND = enum.auto()
+    SEARCH_MATCH = enum.auto()
     """A search match."""
     CURSOR = enum.auto()
-    FIRST = enum.auto()
+    SERIES_1 = enum.auto()
     """This and the following tones distinguish the sources of log lines."""
-    SECOND = enum.auto()
-    THIRD = enum.auto()
-    FOURTH = enum.auto()
+    SERIES_2 = enum.auto()
+    SERIES_3 = enum.auto()
+    SERIES_4 = enum.auto()
 
 
 TONE_STYLES: Final = {
@@ -60,17 +60,17 @@ TONE_STYLES: Final = {
     Tone.DIM: "dim",
     Tone.STRONG: "bold",
     Tone.HEADING: "bold cyan",
-    Tone.KEY: "bold cyan",
-    Tone.CHOSEN: "bold underline",
+    Tone.KEY_HINT: "bold cyan",
+    Tone.ACTIVE: "bold underline",
     Tone.GOOD: "green",
-    Tone.PASSING: "yellow",
+    Tone.WARNING: "yellow",
     Tone.BAD: "bold red",
-    Tone.FOUND: "reverse",
+    Tone.SEARCH_MATCH: "reverse",
     Tone.CURSOR: "reverse",
-    Tone.FIRST: "cyan",
-    Tone.SECOND: "magenta",
-    Tone.THIRD: "green",
-    Tone.FOURTH: "blue",
+    Tone.SERIES_1: "cyan",
+    Tone.SERIES_2: "magenta",
+    Tone.SERIES_3: "green",
+    Tone.SERIES_4: "blue",
 }
 """The Rich style for each tone."""
 _ANSI_CODE_BY_STYLE: Final = {
@@ -85,15 +85,15 @@ _ANSI_CODE_BY_STYLE: Final = {
     "magenta": 35,
     "cyan": 36,
 }
-COLOR_MIN: Final = 30  # codes from here on are colours
+ANSI_COLOR_CODE_MIN: Final = 30  # codes from here on are colours
 
 
 class Span(NamedTuple):
-    """A text in one tone; a click on it runs `command`, written as after a colon."""
+    """A text in one tone; a click on it runs `click_command`, written as after a colon."""
 
     text: str
     tone: Tone = Tone.PLAIN
-    command: str = ""
+    click_command: str = ""
 
 
 class Line(NamedTuple):
@@ -101,13 +101,13 @@ class Line(NamedTuple):
 
     Attributes:
         spans: Its texts.
-        row: Which row of the list a click selects; -1: none.
-        selected: So many of the spans, from the left, are of the selected row.
+        list_row_index: Which row of the list a click selects; -1: none.
+        highlighted_span_count: So many of the spans, from the left, are of the selected row.
     """
 
     spans: tuple[Span, ...] = ()
-    row: int = -1
-    selected: int = 0
+    list_row_index: int = -1
+    highlighted_span_count: int = 0
 
     @property
     def text(self) -> str:
@@ -131,13 +131,13 @@ def to_ansi(line: Line, *, is_color: bool) -> str:
     parts = []
     for at, (text, tone, _) in enumerate(line.spans):
         codes = [_ANSI_CODE_BY_STYLE[word] for word in TONE_STYLES[tone].split()]
-        codes = [code for code in codes if is_color or code < COLOR_MIN]
-        codes += [_ANSI_CODE_BY_STYLE["reverse"]] * (at < line.selected)
+        codes = [code for code in codes if is_color or code < ANSI_COLOR_CODE_MIN]
+        codes += [_ANSI_CODE_BY_STYLE["reverse"]] * (at < line.highlighted_span_count)
         parts.append(f"\x1b[{';'.join(map(str, codes))}m{text}\x1b[m" if codes else text)
     return "".join(parts)
 
 
-def sanitize(text: str) -> str:
+def strip_control_characters(text: str) -> str:
     """Return a text on one line, without escape sequences or control characters."""
     if text.isprintable():
         return text
@@ -155,7 +155,7 @@ def display_width(text: str) -> int:
 
 def truncate(text: str, width: int) -> str:
     """Truncate a text to at most `width` columns, marking the cut with "…"."""
-    text = sanitize(text)
+    text = strip_control_characters(text)
     if display_width(text) <= width:
         return text
     if width < 1:
@@ -164,7 +164,7 @@ def truncate(text: str, width: int) -> str:
     return f"{head.rstrip()}…"
 
 
-def fit(text: str, width: int, *, is_right: bool = False) -> str:
+def pad_or_truncate(text: str, width: int, *, is_right: bool = False) -> str:
     """Pad or truncate a text to exactly `width` columns."""
     text = truncate(text, width)
     space = " " * (width - display_width(text))
@@ -173,15 +173,15 @@ def fit(text: str, width: int, *, is_right: bool = False) -> str:
 
 def single_span_line(text: str, width: int, tone: Tone = Tone.PLAIN) -> Line:
     """Return a line of one tone."""
-    return Line((Span(fit(text, width), tone),))
+    return Line((Span(pad_or_truncate(text, width), tone),))
 
 
 def wrap_words(text: str, width: int) -> list[str]:
     """Return prose in lines that are broken between words."""
-    return textwrap.wrap(sanitize(text), max(1, width)) or [""]
+    return textwrap.wrap(strip_control_characters(text), max(1, width)) or [""]
 
 
-def wrap_columns(text: str, width: int) -> list[str]:
+def wrap_at_width(text: str, width: int) -> list[str]:
     """Split a text into pieces of `width` columns, as a terminal would wrap it."""
     if width < 1 or display_width(text) <= width:
         return [text]

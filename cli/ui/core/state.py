@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 from dray.cli.ui.core.cluster import ClusterState
 from dray.cli.ui.core.effects import Effect
 from dray.cli.ui.core.graphs import GraphPage
-from dray.cli.ui.core.lists import service_state
+from dray.cli.ui.core.lists import summarize_service_state
 from dray.cli.ui.core.locations import TEXT_PAGES, PageKind, PageLocation
 from dray.cli.ui.core.pages import ListPage, Page, TextPage
-from dray.cli.ui.core.spans import Tone, sanitize
+from dray.cli.ui.core.spans import Tone, strip_control_characters
 from dray.cli.ui.core.usage import Usage, UsageSamples, current_usage, service_key
 from dray.model import ServiceKey
 from dray.views import Service, Task
@@ -34,24 +34,24 @@ class Command:
     Attributes:
         name: Its name.
         keys: Its space-separated keys, as `Session.press` takes them.
-        text: Its description in the help.
-        act: The handler, which also gets the typed argument.
-        kinds: The pages on which it is available.
-        hint: Its label in the footer; empty to omit it there.
-        asks: The prompt for its argument; empty if it takes none.
-        begins: Returns the prompt's default text.
-        is_live: It runs after every typed character.
+        description: Its description in the help.
+        handler: The handler, which also gets the typed argument.
+        page_kinds: The pages on which it is available.
+        footer_label: Its label in the footer; empty to omit it there.
+        prompt_label: The prompt for its argument; empty if it takes none.
+        default_argument: Returns the prompt's default text.
+        runs_while_typing: It runs after every typed character.
     """
 
     name: str
     keys: str
-    text: str
-    act: Callable[[SessionState, str], Effect | None]
-    kinds: frozenset[PageKind] = frozenset(PageKind)
-    hint: str = ""
-    asks: str = ""
-    begins: Callable[[SessionState], str] = _empty_default_text
-    is_live: bool = False
+    description: str
+    handler: Callable[[SessionState, str], Effect | None]
+    page_kinds: frozenset[PageKind] = frozenset(PageKind)
+    footer_label: str = ""
+    prompt_label: str = ""
+    default_argument: Callable[[SessionState], str] = _empty_default_text
+    runs_while_typing: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +75,7 @@ class Explanation:
 
     service: ServiceKey | None = None
     lines: tuple[str, ...] = ()
-    asked_s: float = field(default=0.0, compare=False)
+    fetched_unix_s: float = field(default=0.0, compare=False)
 
 
 class SessionState:
@@ -84,14 +84,14 @@ class SessionState:
     Attributes:
         cluster: The cluster state.
         project: The only project shown; empty for all.
-        pages: The page stack; the last one is displayed.
+        page_stack: The page stack; the last one is displayed.
         prompt: The open input line, if any.
-        question: The open confirmation, if any.
-        presses: How many keys were pressed.
-        note: The result of the last command; cleared by the next key.
-        is_note_error: Whether that is an error.
-        history: The recent resource usage.
-        use: The current resource usage.
+        confirmation: The open confirmation, if any.
+        input_event_count: How many keys were pressed.
+        status_message: The result of the last command; cleared by the next key.
+        is_status_error: Whether that is an error.
+        usage_samples: The recent resource usage.
+        usage_by_key: The current resource usage.
         explanation: The explanation for the selected service.
     """
 
@@ -105,49 +105,49 @@ class SessionState:
         self.cluster = cluster or ClusterState()
         self.project = project
         self.prompt: Prompt | None = None
-        self.question: Confirmation | None = None
-        self.presses = 0
-        self.note = ""
-        self.is_note_error = False
-        self.history = UsageSamples()
-        self.use: dict[str, Usage] = {}
+        self.confirmation: Confirmation | None = None
+        self.input_event_count = 0
+        self.status_message = ""
+        self.is_status_error = False
+        self.usage_samples = UsageSamples()
+        self.usage_by_key: dict[str, Usage] = {}
         self.explanation = Explanation()
         first = PageKind.SERVICES if project and kind is PageKind.PROJECTS else kind
-        self.pages: list[Page] = [_create_page(PageLocation(first, project=project))]
+        self.page_stack: list[Page] = [_create_page(PageLocation(first, project=project))]
 
     @property
     def page(self) -> Page:
         """The page that is shown."""
-        return self.pages[-1]
+        return self.page_stack[-1]
 
     # --- updates ---
 
     def refresh(self) -> None:
         """Update the current page and the usage from the cluster state."""
-        shown = self.cluster.shown
-        self.use = current_usage(shown.tasks.values(), shown.nodes.values())
-        if isinstance(self.page, ListPage) and self.cluster.is_known:
-            self.page.learn(shown, self.use)
+        shown = self.cluster.displayed
+        self.usage_by_key = current_usage(shown.tasks.values(), shown.nodes.values())
+        if isinstance(self.page, ListPage) and self.cluster.has_snapshot:
+            self.page.update_from_cluster(shown, self.usage_by_key)
 
-    def sample(self) -> None:
+    def record_usage_sample(self) -> None:
         """Record the current usage for the graphs."""
-        self.history.note(self.use)
+        self.usage_samples.record(self.usage_by_key)
 
-    def ask(self, question: Confirmation, presses: int) -> None:
+    def show_confirmation(self, question: Confirmation, presses: int) -> None:
         """Show a confirmation, unless keys were pressed since: the next might be a stray "y".
 
         Args:
             question: The confirmation.
             presses: The key count when the change was requested.
         """
-        if self.presses == presses:
-            self.question, self.note = question, ""
+        if self.input_event_count == presses:
+            self.confirmation, self.status_message = question, ""
         else:
-            self.tell(f"{question.title}: cancelled by a key press; nothing was changed")
+            self.show_status(f"{question.title}: cancelled by a key press; nothing was changed")
 
-    def tell(self, note: str, *, is_bad: bool = False) -> None:
+    def show_status(self, note: str, *, is_bad: bool = False) -> None:
         """Show a message in the footer."""
-        self.note, self.is_note_error = sanitize(note), is_bad
+        self.status_message, self.is_status_error = strip_control_characters(note), is_bad
 
     def service_to_explain(self) -> ServiceKey | None:
         """Return the selected entry's service if it is unhealthy; otherwise None."""
@@ -159,21 +159,21 @@ class SessionState:
             key = value.slot.service_key
         elif isinstance(value, Service):
             key = ServiceKey(value.record.project, value.record.spec.name)
-        service = key and self.cluster.shown.services.get(service_key(key.project, key.service))
-        if service and service_state(service)[1] in (Tone.BAD, Tone.PASSING):
+        service = key and self.cluster.displayed.services.get(service_key(key.project, key.service))
+        if service and summarize_service_state(service)[1] in (Tone.BAD, Tone.WARNING):
             return key
         return None
 
     # --- pages ---
 
-    def go(self, place: PageLocation, *, is_root: bool = False) -> None:
+    def open_page(self, place: PageLocation, *, is_root: bool = False) -> None:
         """Push a page onto the stack, or with `is_root` replace the stack."""
-        self.pages = [*([] if is_root else self.pages), _create_page(place)]
+        self.page_stack = [*([] if is_root else self.page_stack), _create_page(place)]
         self.refresh()
 
-    def back(self, pages: int = 1) -> None:
+    def go_back(self, pages: int = 1) -> None:
         """Pop pages off the stack, always keeping the first."""
-        del self.pages[max(1, len(self.pages) - pages) :]
+        del self.page_stack[max(1, len(self.page_stack) - pages) :]
         self.refresh()
 
 

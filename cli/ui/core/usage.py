@@ -71,7 +71,7 @@ class UsageSamples:
         """Start without samples."""
         self._samples_by_key: dict[str, array[int]] = {}
 
-    def note(self, now: Mapping[str, Usage]) -> None:
+    def record(self, now: Mapping[str, Usage]) -> None:
         """Take a sample of everything, every `SAMPLE_INTERVAL_S` seconds."""
         samples: dict[str, array[int]] = {}
         for key, use in now.items():
@@ -81,7 +81,7 @@ class UsageSamples:
                 del kept[:2]
         self._samples_by_key = samples
 
-    def of(self, key: str) -> tuple[Sequence[int], Sequence[int]]:
+    def cpu_and_memory_samples(self, key: str) -> tuple[Sequence[int], Sequence[int]]:
         """Return the samples of CPU and of memory, the newest last."""
         kept = self._samples_by_key.get(key, array("q"))
         return kept[::2], kept[1::2]

@@ -7,21 +7,21 @@ from typing import Final
 
 from dray import __version__
 from dray.cluster.ports import TUNNEL_PORT
-from dray.docker_api.core.values import Json, timestamp
+from dray.docker_api.core.values import Json, format_timestamp
 from dray.model import ClusterRecord
 from dray.names import NodeId
 from dray.views import Node
 
 __all__ = [
-    "API_VERSION",
+    "FALLBACK_API_VERSION",
     "VERSION_WITHOUT_ENGINE",
     "add_dray_component",
-    "swarm_info",
-    "swarm_inspect",
-    "unreachable_info",
+    "build_swarm_info",
+    "build_swarm_inspect_response",
+    "build_unreachable_swarm_info",
 ]
 
-API_VERSION: Final = "1.52"
+FALLBACK_API_VERSION: Final = "1.52"
 """The newest API version that is advertised when no engine is there to report its own."""
 
 _HOW_TO_JOIN_TEXT: Final = "none: run `dray token` on a node of the cluster, for `dray join`"
@@ -29,7 +29,7 @@ _HOW_TO_JOIN_TEXT: Final = "none: run `dray token` on a node of the cluster, for
 VERSION_WITHOUT_ENGINE: Final[Json] = {
     "Platform": {"Name": "dray"},
     "Version": __version__,
-    "ApiVersion": API_VERSION,
+    "ApiVersion": FALLBACK_API_VERSION,
     "MinAPIVersion": "1.24",
     "Os": "linux",
     "Arch": "amd64",
@@ -43,7 +43,7 @@ def add_dray_component(engine: Json) -> Json:
     return engine | {"Components": [*(engine.get("Components") or []), component]}
 
 
-def swarm_info(
+def build_swarm_info(
     cluster: ClusterRecord,
     nodes: Sequence[Node],
     managers: Mapping[NodeId, bool],
@@ -74,7 +74,7 @@ def swarm_info(
     }
 
 
-def unreachable_info(error: str) -> Json:
+def build_unreachable_swarm_info(error: str) -> Json:
     """Return the `Swarm` section of `/info` for an unreachable cluster."""
     return {
         "NodeID": "",
@@ -86,7 +86,7 @@ def unreachable_info(error: str) -> Json:
     }
 
 
-def swarm_inspect(cluster: ClusterRecord) -> Json:
+def build_swarm_inspect_response(cluster: ClusterRecord) -> Json:
     """Return the cluster as `/swarm` has it."""
     return _cluster_to_json(cluster) | {
         "JoinTokens": {"Worker": _HOW_TO_JOIN_TEXT, "Manager": _HOW_TO_JOIN_TEXT}
@@ -97,8 +97,8 @@ def _cluster_to_json(cluster: ClusterRecord) -> Json:
     return {
         "ID": cluster.cluster_id,
         "Version": {"Index": cluster.generation},
-        "CreatedAt": timestamp(cluster.created_unix_s),
-        "UpdatedAt": timestamp(cluster.created_unix_s),
+        "CreatedAt": format_timestamp(cluster.created_unix_s),
+        "UpdatedAt": format_timestamp(cluster.created_unix_s),
         "Spec": {
             "Name": "default",
             "Labels": {},

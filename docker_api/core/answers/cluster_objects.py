@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from dray.docker_api.core.entries import Entry
-from dray.docker_api.core.names import stack_labels
-from dray.docker_api.core.values import Json, object_id, timestamp
+from dray.docker_api.core.names import add_stack_label
+from dray.docker_api.core.values import Json, derive_object_id, format_timestamp
 from dray.model import (
     ClusterRecord,
     ConfigSpec,
@@ -22,17 +22,17 @@ from dray.names import NodeId
 from dray.views import GetStatusResponse, Node, Project
 
 __all__ = [
-    "IMAGE_ARCHITECTURES",
+    "IMAGE_ARCHITECTURE_BY_ENGINE_NAME",
     "PREDEFINED_NETWORKS",
     "StoredProject",
-    "configs",
+    "build_config_entries",
+    "build_network_entries",
+    "build_node_entries",
+    "build_secret_entries",
+    "build_task_network_json",
+    "get_leadership_by_manager",
     "locate_config",
-    "manager_ids",
-    "network_resource",
-    "networks",
-    "nodes",
-    "secrets",
-    "swarm_network",
+    "network_to_json",
 ]
 
 _SWARM_STATE_BY_CONDITION: Final = {
@@ -44,7 +44,7 @@ _SWARM_STATE_BY_CONDITION: Final = {
     NodeCondition.DOWN: "down",
     NodeCondition.UNKNOWN: "unknown",
 }
-IMAGE_ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64", "i686": "386"}
+IMAGE_ARCHITECTURE_BY_ENGINE_NAME: Final = {"x86_64": "amd64", "aarch64": "arm64", "i686": "386"}
 """Maps the architecture names that engines report to those that images use."""
 
 PREDEFINED_NETWORKS: Final[Mapping[str, Json]] = {
@@ -54,7 +54,7 @@ PREDEFINED_NETWORKS: Final[Mapping[str, Json]] = {
 """The networks that exist on every node, which services name like cluster networks."""
 
 _ENGINE_ARCHITECTURE_BY_IMAGE_NAME: Final = {
-    image: engine for engine, image in IMAGE_ARCHITECTURES.items()
+    image: engine for engine, image in IMAGE_ARCHITECTURE_BY_ENGINE_NAME.items()
 }
 _NANOS_PER_MILLICPU: Final = 1_000_000
 _SecretOrConfig: TypeAlias = ConfigSpec | SecretSpec
@@ -76,7 +76,9 @@ def _active_projects(projects: Iterable[StoredProject]) -> Iterator[StoredProjec
 # --- nodes ---
 
 
-def manager_ids(status: GetStatusResponse, nodes: Collection[Node]) -> Mapping[NodeId, bool]:
+def get_leadership_by_manager(
+    status: GetStatusResponse, nodes: Collection[Node]
+) -> Mapping[NodeId, bool]:
     """Map each manager's node id to whether its scheduler is the leader."""
     leaders = {
         scheduler.address.host
@@ -93,7 +95,7 @@ def manager_ids(status: GetStatusResponse, nodes: Collection[Node]) -> Mapping[N
     return managers
 
 
-def nodes(found: Iterable[Node], managers: Mapping[NodeId, bool]) -> list[Entry]:
+def build_node_entries(found: Iterable[Node], managers: Mapping[NodeId, bool]) -> list[Entry]:
     """Return nodes.
 
     Args:
@@ -112,8 +114,8 @@ def _build_node_entry(node: Node, is_leader: bool | None) -> Entry:
     json: Json = {
         "ID": record.node_id,
         "Version": {"Index": node.revision},
-        "CreatedAt": timestamp(record.created_unix_s),
-        "UpdatedAt": timestamp(node.condition_since_unix_s or record.created_unix_s),
+        "CreatedAt": format_timestamp(record.created_unix_s),
+        "UpdatedAt": format_timestamp(node.condition_since_unix_s or record.created_unix_s),
         "Spec": {"Labels": labels, "Role": role, "Availability": record.availability.name.lower()},
         "Description": _build_node_description(node),
         "Status": {
@@ -165,7 +167,7 @@ def _capacity_to_json(capacity: NodeCapacity) -> Json:
 # --- networks ---
 
 
-def networks(
+def build_network_entries(
     projects: Iterable[StoredProject], cluster: ClusterRecord, used: Collection[str]
 ) -> list[Entry]:
     """Return the networks that projects define.
@@ -179,7 +181,7 @@ def networks(
     for stored in _active_projects(projects):
         for network in stored.spec.networks:
             if not network.external:
-                json = network_resource(network, stored, cluster)
+                json = network_to_json(network, stored, cluster)
                 traits = {
                     "label": json["Labels"],
                     "driver": "overlay",
@@ -191,12 +193,12 @@ def networks(
     return entries
 
 
-def network_resource(network: NetworkSpec, stored: StoredProject, cluster: ClusterRecord) -> Json:
+def network_to_json(network: NetworkSpec, stored: StoredProject, cluster: ClusterRecord) -> Json:
     """Return a network as `/networks` has it."""
     return {
         "Name": network.name,
-        "Id": object_id("network", network.name),
-        "Created": timestamp(stored.project.created_unix_s),
+        "Id": derive_object_id("network", network.name),
+        "Created": format_timestamp(stored.project.created_unix_s),
         "Scope": "swarm",
         "Driver": "overlay",
         "EnableIPv4": True,
@@ -213,15 +215,15 @@ def network_resource(network: NetworkSpec, stored: StoredProject, cluster: Clust
         "ConfigOnly": False,
         "Containers": {},
         "Options": dict(network.driver_opts),
-        "Labels": stack_labels(stored.spec.name, network.labels),
+        "Labels": add_stack_label(stored.spec.name, network.labels),
     }
 
 
-def swarm_network(name: str, cluster: ClusterRecord) -> Json:
+def build_task_network_json(name: str, cluster: ClusterRecord) -> Json:
     """Return a network in the form used by a task's `NetworksAttachments`."""
     options = {"Driver": {"Name": "default"}, "Configs": [{"Subnet": cluster.range_cidr}]}
     return {
-        "ID": object_id("network", name),
+        "ID": derive_object_id("network", name),
         "Spec": {
             "Name": name,
             "DriverConfiguration": {"Name": "overlay"},
@@ -236,7 +238,7 @@ def swarm_network(name: str, cluster: ClusterRecord) -> Json:
 # --- secrets and configs ---
 
 
-def secrets(projects: Iterable[StoredProject]) -> list[Entry]:
+def build_secret_entries(projects: Iterable[StoredProject]) -> list[Entry]:
     """Return the secrets that projects have made, without their contents."""
     return [
         _build_secret_or_config_entry("secret", secret, stored)
@@ -246,7 +248,7 @@ def secrets(projects: Iterable[StoredProject]) -> list[Entry]:
     ]
 
 
-def configs(projects: Iterable[StoredProject]) -> list[Entry]:
+def build_config_entries(projects: Iterable[StoredProject]) -> list[Entry]:
     """Return the configs that projects define, without their contents."""
     return [
         _build_secret_or_config_entry("config", config, stored)
@@ -257,7 +259,7 @@ def configs(projects: Iterable[StoredProject]) -> list[Entry]:
 
 
 def locate_config(projects: Iterable[StoredProject], name: str) -> tuple[str, str]:
-    """Return the project that has made a config, and its key there; `configs` has listed it."""
+    """Return the project that has made a config, and its key there; `build_config_entries` has listed it."""
     return next(
         (stored.spec.name, config.key)
         for stored in _active_projects(projects)
@@ -269,16 +271,16 @@ def locate_config(projects: Iterable[StoredProject], name: str) -> tuple[str, st
 def _build_secret_or_config_entry(
     kind: str, entry: _SecretOrConfig, stored: StoredProject
 ) -> Entry:
-    labels = stack_labels(stored.spec.name, entry.labels)
+    labels = add_stack_label(stored.spec.name, entry.labels)
     spec: Json = {"Name": entry.name, "Labels": labels}
     if entry.template_driver:
         spec["Templating"] = {"Name": entry.template_driver}
-    entry_id = object_id(kind, entry.name)
+    entry_id = derive_object_id(kind, entry.name)
     json = {
         "ID": entry_id,
         "Version": {"Index": stored.project.revision},
-        "CreatedAt": timestamp(stored.project.created_unix_s),
-        "UpdatedAt": timestamp(stored.project.updated_unix_s),
+        "CreatedAt": format_timestamp(stored.project.created_unix_s),
+        "UpdatedAt": format_timestamp(stored.project.updated_unix_s),
         "Spec": spec,
     }
     return Entry(entry_id, entry.name, json, {"label": labels})

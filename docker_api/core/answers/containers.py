@@ -6,8 +6,8 @@ import stat
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeAlias
 
-from dray.docker_api.core.names import ProjectNames, stack_labels
-from dray.docker_api.core.values import Json, nanos, object_id
+from dray.docker_api.core.names import ProjectResources, add_stack_label
+from dray.docker_api.core.values import Json, derive_object_id, to_nanoseconds
 from dray.model import (
     ContainerSpec,
     FileMount,
@@ -18,7 +18,13 @@ from dray.model import (
     Security,
 )
 
-__all__ = ["CONTAINER_FIELDS", "api_capabilities", "capability", "config_target", "secret_target"]
+__all__ = [
+    "CONTAINER_FIELD_GETTERS",
+    "format_config_target",
+    "format_secret_target",
+    "normalize_capabilities",
+    "normalize_capability",
+]
 
 _SECRETS_DIRECTORY: Final = "/run/secrets/"
 _BIND_OPTION_BY_RECURSIVE_MODE: Final = {
@@ -26,25 +32,25 @@ _BIND_OPTION_BY_RECURSIVE_MODE: Final = {
     "writable": "ReadOnlyNonRecursive",
     "readonly": "ReadOnlyForceRecursive",
 }
-_FieldGetter: TypeAlias = Callable[[ContainerSpec, ProjectNames], Any]
+_FieldGetter: TypeAlias = Callable[[ContainerSpec, ProjectResources], Any]
 
 
-def _environment_to_json(container: ContainerSpec, _: ProjectNames) -> list[str]:
+def _environment_to_json(container: ContainerSpec, _: ProjectResources) -> list[str]:
     return [
         variable.name if variable.value is None else f"{variable.name}={variable.value}"
         for variable in container.environment
     ]
 
 
-def _mounts_to_json(container: ContainerSpec, names: ProjectNames) -> list[Json]:
+def _mounts_to_json(container: ContainerSpec, names: ProjectResources) -> list[Json]:
     return [_mount_to_json(mount, names) for mount in container.mounts]
 
 
-def _mount_to_json(mount: Mount, names: ProjectNames) -> Json:
+def _mount_to_json(mount: Mount, names: ProjectResources) -> Json:
     fields: Json = {"Type": mount.kind.name.lower(), "Target": mount.target}
     if mount.source:
         is_volume = mount.kind in (MountKind.VOLUME, MountKind.CLUSTER)
-        fields["Source"] = names.volume(mount.source) if is_volume else mount.source
+        fields["Source"] = names.get_volume_name(mount.source) if is_volume else mount.source
     if mount.read_only:
         fields["ReadOnly"] = True
     if mount.consistency:
@@ -70,7 +76,7 @@ def _bind_options_to_json(mount: Mount) -> Json:
     return _drop_empty(options)
 
 
-def _volume_options_to_json(mount: Mount, names: ProjectNames) -> Json:
+def _volume_options_to_json(mount: Mount, names: ProjectResources) -> Json:
     if mount.kind is not MountKind.VOLUME:
         return {}
     volume = names.volumes.get(mount.source)
@@ -79,7 +85,7 @@ def _volume_options_to_json(mount: Mount, names: ProjectNames) -> Json:
         fields = {"NoCopy": mount.volume.nocopy, "Subpath": mount.volume.subpath}
         fields["Labels"] = dict(mount.volume.labels)
     if volume is not None and not volume.external:
-        fields["Labels"] = stack_labels(names.project, volume.labels)
+        fields["Labels"] = add_stack_label(names.project, volume.labels)
         options = dict(volume.driver_opts)
         fields["DriverConfig"] = _drop_empty({"Name": volume.driver, "Options": options})
     return _drop_empty(fields)
@@ -94,17 +100,17 @@ def _tmpfs_options_to_json(mount: Mount) -> Json:
     )
 
 
-def _healthcheck_to_json(container: ContainerSpec, _: ProjectNames) -> Json | None:
+def _healthcheck_to_json(container: ContainerSpec, _: ProjectResources) -> Json | None:
     check = container.healthcheck
     if check is None:
         return None
     return _drop_empty(
         {
             "Test": _healthcheck_test_to_json(check),
-            "Interval": nanos(check.interval_s or 0),
-            "Timeout": nanos(check.timeout_s or 0),
-            "StartPeriod": nanos(check.start_period_s or 0),
-            "StartInterval": nanos(check.start_interval_s or 0),
+            "Interval": to_nanoseconds(check.interval_s or 0),
+            "Timeout": to_nanoseconds(check.timeout_s or 0),
+            "StartPeriod": to_nanoseconds(check.start_period_s or 0),
+            "StartInterval": to_nanoseconds(check.start_interval_s or 0),
             "Retries": check.retries,
         }
     )
@@ -122,7 +128,7 @@ def _healthcheck_test_to_json(check: Healthcheck) -> list[str]:
             return ["CMD-SHELL", *check.command]
 
 
-def _dns_config_to_json(container: ContainerSpec, _: ProjectNames) -> Json:
+def _dns_config_to_json(container: ContainerSpec, _: ProjectResources) -> Json:
     return _drop_empty(
         {
             "Nameservers": list(container.dns),
@@ -141,43 +147,46 @@ def _file_mount_to_json(mount: FileMount, name: str) -> Json:
     }
 
 
-def secret_target(path: str) -> str:
+def format_secret_target(path: str) -> str:
     """Return where a secret is mounted as the API says it: below /run/secrets, or absolute."""
     relative = path.removeprefix(_SECRETS_DIRECTORY)
     return path if "/" in relative else relative
 
 
-def config_target(path: str, *names: str) -> str:
+def format_config_target(path: str, *names: str) -> str:
     """Return where a config is mounted as the API says it: by its own name, or absolute."""
     relative = path.removeprefix("/")
     return relative if relative in names else path
 
 
-def _secrets_to_json(container: ContainerSpec, names: ProjectNames) -> list[Json]:
+def _secrets_to_json(container: ContainerSpec, names: ProjectResources) -> list[Json]:
     return [
         {
-            "File": _file_mount_to_json(secret, secret_target(secret.target)),
-            "SecretID": object_id("secret", names.secret(secret.source)),
-            "SecretName": names.secret(secret.source),
+            "File": _file_mount_to_json(secret, format_secret_target(secret.target)),
+            "SecretID": derive_object_id("secret", names.get_secret_name(secret.source)),
+            "SecretName": names.get_secret_name(secret.source),
         }
         for secret in container.secrets
     ]
 
 
-def _configs_to_json(container: ContainerSpec, names: ProjectNames) -> list[Json]:
+def _configs_to_json(container: ContainerSpec, names: ProjectResources) -> list[Json]:
     return [
         {
             "File": _file_mount_to_json(
-                config, config_target(config.target, config.source, names.config(config.source))
+                config,
+                format_config_target(
+                    config.target, config.source, names.get_config_name(config.source)
+                ),
             ),
-            "ConfigID": object_id("config", names.config(config.source)),
-            "ConfigName": names.config(config.source),
+            "ConfigID": derive_object_id("config", names.get_config_name(config.source)),
+            "ConfigName": names.get_config_name(config.source),
         }
         for config in container.configs
     ]
 
 
-def _privileges_to_json(container: ContainerSpec, _: ProjectNames) -> Json:
+def _privileges_to_json(container: ContainerSpec, _: ProjectResources) -> Json:
     options = _parse_security_options(container.security)
     privileges: Json = {
         "CredentialSpec": None,
@@ -213,20 +222,20 @@ def _selinux_context_to_json(labels: list[str]) -> Json | None:
     return context
 
 
-def capability(name: str) -> str:
+def normalize_capability(name: str) -> str:
     """Return a capability as the API writes it: CAP_NET_ADMIN."""
     name = name.upper()
     return name if name == "ALL" or name.startswith("CAP_") else f"CAP_{name}"
 
 
-def api_capabilities(names: Iterable[str]) -> list[str]:
+def normalize_capabilities(names: Iterable[str]) -> list[str]:
     """Return capabilities as the API writes them."""
-    return sorted(map(capability, names))
+    return sorted(map(normalize_capability, names))
 
 
-CONTAINER_FIELDS: Final[Mapping[str, _FieldGetter]] = {
+CONTAINER_FIELD_GETTERS: Final[Mapping[str, _FieldGetter]] = {
     "Image": lambda spec, _: spec.image.reference,
-    "Labels": lambda spec, names: stack_labels(names.project, spec.labels),
+    "Labels": lambda spec, names: add_stack_label(names.project, spec.labels),
     "Command": lambda spec, _: list(spec.entrypoint or ()),
     "Args": lambda spec, _: list(spec.command or ()),
     "Hostname": lambda spec, _: spec.hostname,
@@ -241,7 +250,7 @@ CONTAINER_FIELDS: Final[Mapping[str, _FieldGetter]] = {
     "OpenStdin": lambda spec, _: spec.stdin_open,
     "ReadOnly": lambda spec, _: spec.security.read_only,
     "Mounts": _mounts_to_json,
-    "StopGracePeriod": lambda spec, _: nanos(spec.stop_grace_s),
+    "StopGracePeriod": lambda spec, _: to_nanoseconds(spec.stop_grace_s),
     "Healthcheck": _healthcheck_to_json,
     "Hosts": lambda spec, _: [f"{address} {name}" for name, address in spec.extra_hosts],
     "DNSConfig": _dns_config_to_json,
@@ -249,8 +258,8 @@ CONTAINER_FIELDS: Final[Mapping[str, _FieldGetter]] = {
     "Configs": _configs_to_json,
     "Isolation": lambda spec, _: spec.isolation or "default",
     "Sysctls": lambda spec, _: dict(spec.security.sysctls),
-    "CapabilityAdd": lambda spec, _: api_capabilities(spec.security.cap_add),
-    "CapabilityDrop": lambda spec, _: api_capabilities(spec.security.cap_drop),
+    "CapabilityAdd": lambda spec, _: normalize_capabilities(spec.security.cap_add),
+    "CapabilityDrop": lambda spec, _: normalize_capabilities(spec.security.cap_drop),
     "Ulimits": lambda spec, _: [
         {"Name": ulimit.name, "Soft": ulimit.soft, "Hard": ulimit.hard}
         for ulimit in spec.limits.ulimits

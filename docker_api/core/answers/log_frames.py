@@ -10,9 +10,15 @@ from urllib.parse import quote_plus
 
 from dray.views import LogLine, LogStream
 
-__all__ = ["SYSTEM_ERROR", "LogFormat", "extract_stdout", "frame", "log_line"]
+__all__ = [
+    "SYSTEM_ERROR_STREAM_TYPE",
+    "LogFormat",
+    "encode_frame",
+    "encode_log_line",
+    "extract_stdout",
+]
 
-SYSTEM_ERROR: Final = 3
+SYSTEM_ERROR_STREAM_TYPE: Final = 3
 """The stream type of frames that report an error; clients fail when they get one."""
 
 
@@ -27,19 +33,19 @@ class LogFormat:
     Attributes:
         stdout: Include standard output.
         stderr: Include standard error.
-        has_time: Prefix each line with its timestamp.
+        has_timestamps: Prefix each line with its timestamp.
         has_details: Prefix each line with its node, service and task ids.
         is_raw: The container has a TTY, so the stream is not framed.
     """
 
     stdout: bool = True
     stderr: bool = True
-    has_time: bool = False
+    has_timestamps: bool = False
     has_details: bool = False
     is_raw: bool = False
 
 
-def log_line(line: LogLine, how: LogFormat, node: str, service: str) -> bytes:
+def encode_log_line(line: LogLine, how: LogFormat, node: str, service: str) -> bytes:
     """Encode one log line as a frame; empty if its stream was not requested.
 
     Args:
@@ -52,7 +58,7 @@ def log_line(line: LogLine, how: LogFormat, node: str, service: str) -> bytes:
     if not (how.stdout if stream_type == 1 else how.stderr):
         return b""
     parts = []
-    if how.has_time:
+    if how.has_timestamps:
         seconds, rest_ns = divmod(line.unix_ns, 1_000_000_000)
         moment = datetime.datetime.fromtimestamp(seconds, datetime.UTC)
         parts.append(f"{moment:%Y-%m-%dT%H:%M:%S}.{rest_ns:09}Z")
@@ -60,7 +66,7 @@ def log_line(line: LogLine, how: LogFormat, node: str, service: str) -> bytes:
         parts.append(_format_log_details({"node": node, "service": service, "task": line.task_id}))
     end = b"" if line.is_partial else b"\n"
     text = b"".join(part.encode() + b" " for part in parts) + line.line + end
-    return text if how.is_raw else frame(stream_type, text)
+    return text if how.is_raw else encode_frame(stream_type, text)
 
 
 def _format_log_details(ids: Mapping[str, str]) -> str:
@@ -70,7 +76,7 @@ def _format_log_details(ids: Mapping[str, str]) -> str:
     )
 
 
-def frame(number: int, content: bytes) -> bytes:
+def encode_frame(number: int, content: bytes) -> bytes:
     """Prefix content with the 8-byte header: stream type (1 stdout, 2 stderr) and length."""
     return bytes((number, 0, 0, 0)) + len(content).to_bytes(4, "big") + content
 

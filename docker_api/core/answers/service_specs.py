@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeAlias
 
-from dray.docker_api.core.answers.containers import CONTAINER_FIELDS
+from dray.docker_api.core.answers.containers import CONTAINER_FIELD_GETTERS
 from dray.docker_api.core.names import (
     IMAGE_LABEL,
-    NO_STACK,
-    ProjectNames,
-    service_name,
-    stack_labels,
+    STANDALONE_SERVICES_PROJECT,
+    ProjectResources,
+    add_stack_label,
+    swarm_service_name,
 )
-from dray.docker_api.core.spelling import SPELLING_LABEL, restore_spelling
-from dray.docker_api.core.values import Json, nanos, object_id
+from dray.docker_api.core.original_format import ORIGINAL_FORMAT_LABEL, restore_original_format
+from dray.docker_api.core.values import Json, derive_object_id, to_nanoseconds
 from dray.model import (
     JOB_KINDS,
     ConstraintOp,
@@ -26,9 +26,9 @@ from dray.model import (
     UpdatePolicy,
 )
 
-__all__ = ["SERVICE_FIELDS", "endpoint_ports", "service_spec"]
+__all__ = ["SERVICE_FIELD_GETTERS", "ports_to_json", "service_spec_to_json"]
 
-_FieldGetter: TypeAlias = Callable[[ServiceSpec, ProjectNames], Any]
+_FieldGetter: TypeAlias = Callable[[ServiceSpec, ProjectResources], Any]
 _RESTART_CONDITION_NAMES: Final = {
     RestartCondition.ANY: "any",
     RestartCondition.UNLESS_STOPPED: "any",
@@ -39,18 +39,18 @@ _CRONJOB_LABEL_PREFIX: Final = "swarm.cronjob."
 _NANOS_PER_MILLICPU: Final = 1_000_000
 
 
-def _labels_to_json(spec: ServiceSpec, names: ProjectNames) -> dict[str, str]:
-    labels = stack_labels(names.project, spec.labels)
+def _labels_to_json(spec: ServiceSpec, names: ProjectResources) -> dict[str, str]:
+    labels = add_stack_label(names.project, spec.labels)
     if spec.dray.run is not None:  # swarm-cronjob would give it a schedule of its own
         labels = {
             key: value for key, value in labels.items() if not key.startswith(_CRONJOB_LABEL_PREFIX)
         }
-    if names.project != NO_STACK:
+    if names.project != STANDALONE_SERVICES_PROJECT:
         labels[IMAGE_LABEL] = spec.task.container.image.reference
     return labels
 
 
-def _resources_to_json(spec: ServiceSpec, _: ProjectNames) -> Json:
+def _resources_to_json(spec: ServiceSpec, _: ProjectResources) -> Json:
     limits, reserved = spec.task.container.limits, spec.task.reservations
     generic = [
         {"DiscreteResourceSpec": {"Kind": resource.kind, "Value": resource.quantity}}
@@ -80,22 +80,22 @@ def _resources_to_json(spec: ServiceSpec, _: ProjectNames) -> Json:
     return resources
 
 
-def _restart_policy_to_json(spec: ServiceSpec, _: ProjectNames) -> Json:
+def _restart_policy_to_json(spec: ServiceSpec, _: ProjectResources) -> Json:
     policy = spec.task.restart
     fields: Json = {
         "Condition": _RESTART_CONDITION_NAMES[policy.condition],
-        "Delay": nanos(policy.delay_s),
+        "Delay": to_nanoseconds(policy.delay_s),
     }
     if policy.attempts_max is not None:
         fields["MaxAttempts"] = policy.attempts_max
-    return fields | {"Window": nanos(policy.window_s)}
+    return fields | {"Window": to_nanoseconds(policy.window_s)}
 
 
-def _placement_to_json(spec: ServiceSpec, names: ProjectNames) -> Json:
+def _placement_to_json(spec: ServiceSpec, names: ProjectResources) -> Json:
     placement = spec.placement
     signs = {ConstraintOp.EQUAL: "==", ConstraintOp.NOT_EQUAL: "!="}
     # Clients compare the exact text: stack files have spaces around the operator, commands none.
-    space = "" if names.project == NO_STACK else " "
+    space = "" if names.project == STANDALONE_SERVICES_PROJECT else " "
     platforms = (platform.split("/") for platform in placement.platforms)
     return _drop_empty(
         {
@@ -116,16 +116,16 @@ def _placement_to_json(spec: ServiceSpec, names: ProjectNames) -> Json:
     )
 
 
-def _networks_to_json(spec: ServiceSpec, names: ProjectNames) -> list[Json]:
+def _networks_to_json(spec: ServiceSpec, names: ProjectResources) -> list[Json]:
     if spec.task.network_mode in (NetworkMode.HOST, NetworkMode.NONE):
         return [{"Target": spec.task.network_mode.name.lower()}]
     default_aliases = (
-        () if names.project == NO_STACK else (spec.name,)
+        () if names.project == STANDALONE_SERVICES_PROJECT else (spec.name,)
     )  # `docker stack deploy` adds it
     return [
         _drop_empty(
             {
-                "Target": object_id("network", names.network(network.network)),
+                "Target": derive_object_id("network", names.get_network_name(network.network)),
                 "Aliases": [*network.aliases, *default_aliases],
                 "DriverOpts": dict(network.driver_opts),
             }
@@ -134,12 +134,12 @@ def _networks_to_json(spec: ServiceSpec, names: ProjectNames) -> list[Json]:
     ]
 
 
-def _log_driver_to_json(spec: ServiceSpec, _: ProjectNames) -> Json:
+def _log_driver_to_json(spec: ServiceSpec, _: ProjectResources) -> Json:
     logging = spec.task.container.logging
     return _drop_empty({"Name": logging.driver, "Options": dict(logging.options)})
 
 
-def _mode_to_json(spec: ServiceSpec, _: ProjectNames) -> Json:
+def _mode_to_json(spec: ServiceSpec, _: ProjectResources) -> Json:
     mode = spec.mode
     match mode.kind:
         case ServiceModeKind.REPLICATED:
@@ -158,15 +158,15 @@ def _update_config_to_json(spec: ServiceSpec, policy: UpdatePolicy) -> Json | No
         return None  # Swarm refuses one
     return {
         "Parallelism": policy.parallelism,
-        "Delay": nanos(policy.delay_s),
+        "Delay": to_nanoseconds(policy.delay_s),
         "FailureAction": policy.failure_action.name.lower(),
-        "Monitor": nanos(policy.monitor_s),
+        "Monitor": to_nanoseconds(policy.monitor_s),
         "MaxFailureRatio": policy.failure_ratio_max,
         "Order": policy.order.name.lower().replace("_", "-"),
     }
 
 
-def endpoint_ports(ports: Iterable[PublishedPort]) -> list[Json]:
+def ports_to_json(ports: Iterable[PublishedPort]) -> list[Json]:
     """Return published ports; the API has no host address, so those differing in it are merged."""
     entries: list[Json] = []
     for port in ports:
@@ -184,22 +184,22 @@ def endpoint_ports(ports: Iterable[PublishedPort]) -> list[Json]:
     return entries
 
 
-def _endpoint_spec_to_json(spec: ServiceSpec, _: ProjectNames) -> Json:
+def _endpoint_spec_to_json(spec: ServiceSpec, _: ProjectResources) -> Json:
     return _drop_empty(
-        {"Mode": spec.endpoint_mode.name.lower(), "Ports": endpoint_ports(spec.ports)}
+        {"Mode": spec.endpoint_mode.name.lower(), "Ports": ports_to_json(spec.ports)}
     )
 
 
 def _make_container_field_getter(name: str) -> _FieldGetter:
-    return lambda spec, names: CONTAINER_FIELDS[name](spec.task.container, names)
+    return lambda spec, names: CONTAINER_FIELD_GETTERS[name](spec.task.container, names)
 
 
-SERVICE_FIELDS: Final[Mapping[str, _FieldGetter]] = {
-    "Name": lambda spec, names: service_name(names.project, spec.name),
+SERVICE_FIELD_GETTERS: Final[Mapping[str, _FieldGetter]] = {
+    "Name": lambda spec, names: swarm_service_name(names.project, spec.name),
     "Labels": _labels_to_json,
     **{
         f"TaskTemplate.ContainerSpec.{name}": _make_container_field_getter(name)
-        for name in CONTAINER_FIELDS
+        for name in CONTAINER_FIELD_GETTERS
     },
     "TaskTemplate.Resources": _resources_to_json,
     "TaskTemplate.RestartPolicy": _restart_policy_to_json,
@@ -220,10 +220,12 @@ _ALWAYS_PRESENT_FIELDS: Final = frozenset(
 )  # clients assume these exist
 
 
-def service_spec(spec: ServiceSpec, names: ProjectNames, *, with_defaults: bool = False) -> Json:
+def service_spec_to_json(
+    spec: ServiceSpec, names: ProjectResources, *, with_defaults: bool = False
+) -> Json:
     """Return a service's `ServiceSpec`; services of a stack always include the defaults."""
     api_spec: Json = {}
-    for path, read in SERVICE_FIELDS.items():
+    for path, read in SERVICE_FIELD_GETTERS.items():
         value = read(spec, names)
         if value or path in _ALWAYS_PRESENT_FIELDS:
             *parents, last = path.split(".")
@@ -231,10 +233,10 @@ def service_spec(spec: ServiceSpec, names: ProjectNames, *, with_defaults: bool 
             for parent in parents:
                 container = container.setdefault(parent, {})
             container[last] = value
-    if names.project != NO_STACK:
+    if names.project != STANDALONE_SERVICES_PROJECT:
         return api_spec
-    return restore_spelling(
-        api_spec, api_spec["Labels"].pop(SPELLING_LABEL, ""), with_defaults=with_defaults
+    return restore_original_format(
+        api_spec, api_spec["Labels"].pop(ORIGINAL_FORMAT_LABEL, ""), with_defaults=with_defaults
     )
 
 

@@ -6,14 +6,14 @@ import ipaddress
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from dray.docker_api.core.answers.service_specs import service_spec
+from dray.docker_api.core.answers.service_specs import service_spec_to_json
 from dray.docker_api.core.entries import Entry
-from dray.docker_api.core.names import ProjectNames, service_id, service_name
-from dray.docker_api.core.values import Json, object_id, timestamp
+from dray.docker_api.core.names import ProjectResources, swarm_service_id, swarm_service_name
+from dray.docker_api.core.values import Json, derive_object_id, format_timestamp
 from dray.model import JOB_KINDS, ClusterRecord, NetworkMode, ServiceRecord
 from dray.views import Rollout, RolloutState, Service, SlotState
 
-__all__ = ["services"]
+__all__ = ["build_service_entries"]
 
 _UPDATE_STATE_BY_ROLLOUT_STATE: Final = {
     RolloutState.RUNNING: "updating",
@@ -25,9 +25,9 @@ _UPDATE_STATE_BY_ROLLOUT_STATE: Final = {
 _RUNNING_SLOT_STATES: Final = frozenset({SlotState.RUNNING, SlotState.UNHEALTHY})
 
 
-def services(
+def build_service_entries(
     found: Iterable[Service],
-    names_of: Callable[[str], ProjectNames],
+    names_of: Callable[[str], ProjectResources],
     cluster: ClusterRecord,
     *,
     with_status: bool = False,
@@ -48,20 +48,20 @@ def services(
 
 def _build_service_entry(
     service: Service,
-    names_of: Callable[[str], ProjectNames],
+    names_of: Callable[[str], ProjectResources],
     cluster: ClusterRecord,
     *,
     with_status: bool,
 ) -> Entry:
     record = service.record
     names = names_of(record.project)
-    spec = service_spec(record.spec, names)
-    api_id = service_id(record.project, record.spec.name)
+    spec = service_spec_to_json(record.spec, names)
+    api_id = swarm_service_id(record.project, record.spec.name)
     json: Json = {
         "ID": api_id,
         "Version": {"Index": record.revision},
-        "CreatedAt": timestamp(record.created_unix_s),
-        "UpdatedAt": timestamp(record.created_unix_s),
+        "CreatedAt": format_timestamp(record.created_unix_s),
+        "UpdatedAt": format_timestamp(record.created_unix_s),
         "Spec": spec,
         "Endpoint": _endpoint_to_json(record, spec, names, cluster),
     }
@@ -70,17 +70,17 @@ def _build_service_entry(
     if record.spec.mode.kind in JOB_KINDS:
         json["JobStatus"] = {
             "JobIteration": {"Index": record.spec.task.force},
-            "LastExecution": timestamp(record.created_unix_s),
+            "LastExecution": format_timestamp(record.created_unix_s),
         }
     if with_status:
         json["ServiceStatus"] = _service_status_to_json(service)
     mode = record.spec.mode.kind.name.lower().replace("_", "-")
     traits = {"label": spec["Labels"], "mode": mode, "runtime": "container"}
-    return Entry(api_id, service_name(record.project, record.spec.name), json, traits)
+    return Entry(api_id, swarm_service_name(record.project, record.spec.name), json, traits)
 
 
 def _endpoint_to_json(
-    record: ServiceRecord, spec: Json, names: ProjectNames, cluster: ClusterRecord
+    record: ServiceRecord, spec: Json, names: ProjectResources, cluster: ClusterRecord
 ) -> Json:
     endpoint_spec: Json = spec.get("EndpointSpec", {})
     endpoint: Json = {"Spec": endpoint_spec}
@@ -90,7 +90,7 @@ def _endpoint_to_json(
         length = ipaddress.ip_network(cluster.vip_range_cidr).prefixlen
         endpoint["VirtualIPs"] = [
             {
-                "NetworkID": object_id("network", names.network(network.network)),
+                "NetworkID": derive_object_id("network", names.get_network_name(network.network)),
                 "Addr": f"{record.vip}/{length}",
             }
             for network in record.spec.task.networks
@@ -111,7 +111,7 @@ def _update_status_to_json(rollout: Rollout | None, *, is_converged: bool) -> Js
         "Message": rollout.message,
     }
     if rollout.started_unix_s:
-        status["StartedAt"] = timestamp(rollout.started_unix_s)
+        status["StartedAt"] = format_timestamp(rollout.started_unix_s)
     return status
 
 

@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from typing import Final
 
 from dray.docker_api.core.entries import Filters
-from dray.docker_api.core.names import service_id, service_name
+from dray.docker_api.core.names import swarm_service_id, swarm_service_name
 from dray.docker_api.core.values import Json
 from dray.model import Event, EventKind
 
-__all__ = ["event_message", "matches_filters", "wants_engine_events", "wants_swarm_events"]
+__all__ = ["event_to_json", "matches_filters", "wants_engine_events", "wants_swarm_events"]
 
 _EVENT_TYPE_BY_KIND: Final = {EventKind.SERVICE: "service", EventKind.NODE: "node"}
 _ACTION_BY_REASON: Final = {
@@ -22,7 +22,7 @@ _ACTION_BY_REASON: Final = {
 _SWARM_EVENT_TYPES: Final = frozenset({"service", "node", "secret", "config"})
 
 
-def event_message(event: Event, node_ids: Mapping[str, str]) -> Json | None:
+def event_to_json(event: Event, node_ids: Mapping[str, str]) -> Json | None:
     """Return an event, or None if Docker has none of this kind.
 
     Args:
@@ -36,7 +36,7 @@ def event_message(event: Event, node_ids: Mapping[str, str]) -> Json | None:
         project, _, service = event.subject.partition("/")
         if not service or not event.reason.startswith("service "):
             return None  # of one of its slots
-        name, actor_id = service_name(project, service), service_id(project, service)
+        name, actor_id = swarm_service_name(project, service), swarm_service_id(project, service)
     else:
         name = event.subject.removeprefix("node ")
         actor_id = node_ids.get(name, name)

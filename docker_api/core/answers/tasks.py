@@ -7,16 +7,16 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dray.docker_api.core.answers.cluster_objects import swarm_network
-from dray.docker_api.core.answers.service_specs import service_spec
+from dray.docker_api.core.answers.cluster_objects import build_task_network_json
+from dray.docker_api.core.answers.service_specs import service_spec_to_json
 from dray.docker_api.core.entries import Entry
 from dray.docker_api.core.names import (
-    ProjectNames,
-    service_id,
-    service_name,
-    stack_labels,
+    ProjectResources,
+    add_stack_label,
+    swarm_service_id,
+    swarm_service_name,
 )
-from dray.docker_api.core.values import Json, object_id, timestamp
+from dray.docker_api.core.values import Json, derive_object_id, format_timestamp
 from dray.model import (
     GLOBAL_KINDS,
     JOB_KINDS,
@@ -30,7 +30,12 @@ from dray.model import (
 )
 from dray.views import SlotState, Task
 
-__all__ = ["TaskContext", "task_entry", "task_id", "with_unreachable_fallback"]
+__all__ = [
+    "TaskRevisionContext",
+    "build_task_entry",
+    "get_api_task_id",
+    "with_unreachable_fallback",
+]
 
 _SWARM_STATE_BY_ATTEMPT_STATE: Final = {
     AttemptState.PENDING: "accepted",
@@ -57,38 +62,40 @@ _STATUS_MESSAGE_BY_STATE: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class TaskContext:
+class TaskRevisionContext:
     """The service data that is needed to describe a task.
 
     Attributes:
-        newest: The service's latest revision.
-        own: The revision that the task runs.
-        names: The project's resource names.
+        latest_revision: The service's latest revision.
+        task_revision: The revision that the task runs.
+        project_names: The project's resource names.
         cluster: Supplies the address range.
-        template: The API's `TaskTemplate`, shared by the tasks of one revision.
+        task_template: The API's `TaskTemplate`, shared by the tasks of one revision.
     """
 
-    newest: ServiceRecord
-    own: ServiceRecord
-    names: ProjectNames
+    latest_revision: ServiceRecord
+    task_revision: ServiceRecord
+    project_names: ProjectResources
     cluster: ClusterRecord
-    template: Json
+    task_template: Json
 
     @classmethod
-    def of(
+    def build(
         cls,
         newest: ServiceRecord,
         own: ServiceRecord,
-        names: ProjectNames,
+        names: ProjectResources,
         cluster: ClusterRecord,
-    ) -> TaskContext:
+    ) -> TaskRevisionContext:
         """Build the context for the tasks of one revision."""
-        return cls(newest, own, names, cluster, service_spec(own.spec, names)["TaskTemplate"])
+        return cls(
+            newest, own, names, cluster, service_spec_to_json(own.spec, names)["TaskTemplate"]
+        )
 
     @property
-    def is_current(self) -> bool:
+    def is_up_to_date(self) -> bool:
         """Whether the task matches the latest revision; scaling alone does not outdate it."""
-        old, new = self.own.spec, self.newest.spec
+        old, new = self.task_revision.spec, self.latest_revision.spec
         return (old.task, old.ports) == (new.task, new.ports)
 
 
@@ -109,32 +116,32 @@ def with_unreachable_fallback(tasks: Sequence[Task]) -> list[Task]:
     ]
 
 
-def task_id(task: Task) -> str:
+def get_api_task_id(task: Task) -> str:
     """Return a task's id; a slot that waits for one has an id of its own."""
     slot = task.slot
-    return task.task_id or object_id("slot", f"{slot.project}/{slot.service}.{slot.slot}")
+    return task.task_id or derive_object_id("slot", f"{slot.project}/{slot.service}.{slot.slot}")
 
 
-def task_entry(task: Task, of: TaskContext) -> Entry:
+def build_task_entry(task: Task, of: TaskRevisionContext) -> Entry:
     """Return a task, or a slot that waits for one."""
-    spec, slot = of.own.spec, task.slot
-    api_id, is_global = task_id(task), spec.mode.kind in GLOBAL_KINDS
+    spec, slot = of.task_revision.spec, task.slot
+    api_id, is_global = get_api_task_id(task), spec.mode.kind in GLOBAL_KINDS
     state, desired_state = (
         _get_swarm_state(task),
         _get_desired_state(task, is_job=spec.mode.kind in JOB_KINDS),
     )
-    started_s = of.own.created_unix_s
+    started_s = of.task_revision.created_unix_s
     if task.observed is not None:
         started_s = task.observed.started_unix_s or task.observed.since_unix_s or started_s
     since_s = task.observed.since_unix_s if task.observed else 0
     json: Json = {
         "ID": api_id,
-        "Version": {"Index": of.own.revision},
-        "CreatedAt": timestamp(started_s),
-        "UpdatedAt": timestamp(since_s or started_s),
+        "Version": {"Index": of.task_revision.revision},
+        "CreatedAt": format_timestamp(started_s),
+        "UpdatedAt": format_timestamp(since_s or started_s),
         "Labels": {},
-        "Spec": of.template,
-        "ServiceID": service_id(slot.project, slot.service),
+        "Spec": of.task_template,
+        "ServiceID": swarm_service_id(slot.project, slot.service),
         "Status": _task_status_to_json(task, state, of, since_s or started_s),
         "DesiredState": desired_state,
     }
@@ -147,18 +154,22 @@ def task_entry(task: Task, of: TaskContext) -> Entry:
     if spec.mode.kind in JOB_KINDS:
         json["JobIteration"] = {"Index": spec.task.force}
     number = (task.node_id or "") if is_global else slot.slot
-    name = f"{service_name(slot.project, slot.service)}.{number}.{api_id}"
+    name = f"{swarm_service_name(slot.project, slot.service)}.{number}.{api_id}"
     return Entry(api_id, name, json, _build_filter_values(json, of))
 
 
-def _build_filter_values(json: Json, context: TaskContext) -> Mapping[str, str | Mapping[str, str]]:
+def _build_filter_values(
+    json: Json, context: TaskRevisionContext
+) -> Mapping[str, str | Mapping[str, str]]:
     return {
-        "label": stack_labels(context.newest.project, context.newest.spec.labels),
+        "label": add_stack_label(
+            context.latest_revision.project, context.latest_revision.spec.labels
+        ),
         "service": json["ServiceID"],
         "node": json.get("NodeID", ""),
         "desired-state": json["DesiredState"],
         "runtime": "container",
-        "_up-to-date": str(context.is_current).lower(),
+        "_up-to-date": str(context.is_up_to_date).lower(),
     }
 
 
@@ -181,10 +192,12 @@ def _get_desired_state(task: Task, *, is_job: bool) -> str:
     return "complete" if is_job else "running"
 
 
-def _task_status_to_json(task: Task, state: str, context: TaskContext, since_s: float) -> Json:
+def _task_status_to_json(
+    task: Task, state: str, context: TaskRevisionContext, since_s: float
+) -> Json:
     report = task.observed
     status: Json = {
-        "Timestamp": timestamp(since_s),
+        "Timestamp": format_timestamp(since_s),
         "State": state,
         "Message": _STATUS_MESSAGE_BY_STATE.get(state, state),
         "PortStatus": _port_status_to_json(state, context),
@@ -203,7 +216,7 @@ def _task_status_to_json(task: Task, state: str, context: TaskContext, since_s: 
     return status
 
 
-def _port_status_to_json(state: str, context: TaskContext) -> Json:
+def _port_status_to_json(state: str, context: TaskRevisionContext) -> Json:
     """Return the ports that the task publishes in host mode."""
     ports = [
         {
@@ -212,21 +225,25 @@ def _port_status_to_json(state: str, context: TaskContext) -> Json:
             "PublishedPort": port.published,
             "PublishMode": "host",
         }
-        for port in context.own.spec.ports
+        for port in context.task_revision.spec.ports
         if port.mode is PublishMode.HOST
     ]
     return {"Ports": ports} if ports and state == "running" else {}
 
 
-def _network_attachments_to_json(report: AttemptReport | None, context: TaskContext) -> list[Json]:
+def _network_attachments_to_json(
+    report: AttemptReport | None, context: TaskRevisionContext
+) -> list[Json]:
     """Return the networks that a task is on; it has one address on all of them."""
-    task = context.own.spec.task
+    task = context.task_revision.spec.task
     if report is None or not report.address or task.network_mode is not NetworkMode.CLUSTER:
         return []
     length = ipaddress.ip_network(context.cluster.range_cidr).prefixlen
     return [
         {
-            "Network": swarm_network(context.names.network(network.network), context.cluster),
+            "Network": build_task_network_json(
+                context.project_names.get_network_name(network.network), context.cluster
+            ),
             "Addresses": [f"{report.address}/{length}"],
         }
         for network in task.networks

@@ -8,26 +8,40 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from dray.compose.canonical.implied import normalise, project_name_of
-from dray.compose.canonical.shape import shape
-from dray.compose.canonical.short_syntax import seccomp_file
-from dray.compose.checks.references import check_project
-from dray.compose.merge.expansion_limits import count_env_files, count_repeats
-from dray.compose.merge.files import Scope, load_tree
-from dray.compose.parse.dotenv import ENV_BYTES_MAX
-from dray.compose.parse.interpolate import InterpolationError, substitute
+from dray.compose.canonical.implied import fill_implied_values, normalise_project_name
+from dray.compose.canonical.shape import convert_to_canonical_types
+from dray.compose.canonical.short_syntax import seccomp_profile_path
+from dray.compose.checks.references import check_project_references
+from dray.compose.merge.expansion_limits import check_env_files_size, check_expanded_size
+from dray.compose.merge.files import LoadContext, load_merged_tree
+from dray.compose.parse.dotenv import ENV_FILE_BYTES_MAX
+from dray.compose.parse.interpolate import InterpolationError, substitute_variables
 from dray.compose.parse.redaction import Redactor
-from dray.compose.parse.tree import Keys, Map, Mark, Problems, Refused, Seq, mark_at
-from dray.compose.session import MalformedEnvFallback, Session
-from dray.compose.types import COMPLETED, FileSystem, LoadRequest, Position, Problem
+from dray.compose.parse.tree import (
+    KeyPath,
+    LoadAborted,
+    MarkedDict,
+    MarkedList,
+    ProblemCollector,
+    SourceMark,
+    mark_at,
+)
+from dray.compose.session import LoadSession, MalformedEnvFallback
+from dray.compose.types import (
+    SERVICE_COMPLETED_CONDITION,
+    FileSystem,
+    LoadRequest,
+    Position,
+    Problem,
+)
 
-__all__ = ["Canonical", "ReadResult", "read_project"]
+__all__ = ["CanonicalProject", "ReadResult", "read_project"]
 
 _FALLBACK_PROJECT_NAME: Final = "project"  # placeholder while the project's name is invalid
 
 
 @dataclass(frozen=True, slots=True)
-class Canonical:
+class CanonicalProject:
     """A project's canonical config, and what else loading has found.
 
     Attributes:
@@ -35,8 +49,8 @@ class Canonical:
         used_files: Every file that was read.
         contents: Contents of configs and secrets by ("configs" or "secrets", name), from a file, a
             variable or inline; and the seccomp profiles that `security_opt` names.
-        disabled: Names of services that no active profile enables.
-        awaited: Services whose completion those disabled services depend on.
+        disabled_services: Names of services that no active profile enables.
+        jobs_awaited_by_disabled: Services whose completion those disabled services depend on.
         is_stack: Any service has a `deploy:`, even a disabled one.
         environment: The variables that were used, `.env` included.
         warnings: Unset variables and ignored entries.
@@ -45,9 +59,9 @@ class Canonical:
 
     config: dict[str, Any]
     used_files: tuple[str, ...]
-    contents: Mapping[Keys, bytes]
-    disabled: tuple[str, ...]
-    awaited: frozenset[str]
+    contents: Mapping[KeyPath, bytes]
+    disabled_services: tuple[str, ...]
+    jobs_awaited_by_disabled: frozenset[str]
     is_stack: bool
     environment: Mapping[str, str]
     warnings: tuple[Problem, ...]
@@ -58,7 +72,7 @@ class Canonical:
         """Variables that env files add to a service: none, `environment` already has them."""
         return {}
 
-    def where(self, path: Keys) -> Position | None:
+    def position_of(self, path: KeyPath) -> Position | None:
         """Return the source position of the value at a path of `config`, or of its parent.
 
         None if nothing of it came from a file.
@@ -77,13 +91,13 @@ class ReadResult:
         redactor: Knows where confidential values were used.
     """
 
-    canonical: Canonical | None
-    problems: Problems
+    canonical: CanonicalProject | None
+    problems: ProblemCollector
     redactor: Redactor = field(default_factory=Redactor)
 
     def sorted_problems(self) -> tuple[Problem, ...]:
         """Return the problems by position, with confidential values redacted."""
-        return self.redactor.redact(self.problems.sorted())
+        return self.redactor.redact(self.problems.sorted_by_position())
 
 
 def read_project(request: LoadRequest, files: FileSystem) -> ReadResult:
@@ -95,62 +109,64 @@ def read_project(request: LoadRequest, files: FileSystem) -> ReadResult:
         request: What to load, and how.
         files: Where files are read.
     """
-    session = Session(request, files)
+    session = LoadSession(request, files)
     try:
         canonical = _build_canonical_config(session)
-    except Refused:
+    except LoadAborted:
         canonical = None
-    fallback = session.without_env_file
-    if fallback is not None and fallback.is_needed:  # other problems may be consequences
-        problems = Problems()
+    fallback = session.malformed_env_fallback
+    if fallback is not None and fallback.was_env_file_needed:  # other problems may be consequences
+        problems = ProblemCollector()
         problems.add(fallback.mark, "", fallback.message)
         return ReadResult(None, problems)
     return ReadResult(canonical, session.problems, session.redactor)
 
 
-def _build_canonical_config(session: Session) -> Canonical:
+def _build_canonical_config(session: LoadSession) -> CanonicalProject:
     request, problems = session.request, session.problems
     if not request.files:
         problems.add(None, "", "no Compose file was given", "pass one with -f")
-        raise Refused
+        raise LoadAborted
     directory = request.project_directory or posixpath.dirname(request.files[0])
     environment = _load_environment(session, directory)
     session.project_name = environment["COMPOSE_PROJECT_NAME"] = _resolve_project_name(
         session, directory, environment
     )
-    tree = load_tree(session, list(request.files), Scope(directory, environment))
+    tree = load_merged_tree(session, list(request.files), LoadContext(directory, environment))
     if not tree and not problems:
         problems.add((request.files[0], 1, 1), "", "is empty", "a Compose file needs `services:`")
-    count_repeats(session, tree, environment)
-    normalise(tree, session.project_name, environment)
+    check_expanded_size(session, tree, environment)
+    fill_implied_values(tree, session.project_name, environment)
     tree["name"] = session.project_name
-    services: Mapping[str, Map] = tree.get("services") or {}
+    services: Mapping[str, MarkedDict] = tree.get("services") or {}
     is_stack = any(service.get("deploy") is not None for service in services.values())
     # A variable may hold HOST:ADDRESS.
     host_warnings = (
         list(_drop_hosts_without_address(services)) if is_stack and request.interpolate else []
     )
-    config = shape(tree, problems, keep_templates=not request.interpolate)
-    problems.settle(config)
+    config = convert_to_canonical_types(tree, problems, keep_templates=not request.interpolate)
+    problems.prune_rejected(config)
     disabled, awaited = _apply_profiles(session, config, environment)
     if request.interpolate:
-        check_project(config, frozenset(disabled), problems)
-        problems.settle(config)
+        check_project_references(config, frozenset(disabled), problems)
+        problems.prune_rejected(config)
     _copy_scale_to_replicas(config)
-    count_env_files(session, config)
+    check_env_files_size(session, config)
     for name, service in config["services"].items():
         _read_env_files(session, name, service, environment)
         _read_label_files(session, name, service)
-    problems.settle(config)
-    warnings = [_unset_variable_warning(name, mark) for name, mark in session.unset.items()]
+    problems.prune_rejected(config)
+    warnings = [
+        _unset_variable_warning(name, mark) for name, mark in session.unset_variables.items()
+    ]
     warnings += [*session.env_warnings, *session.redactor.redact(host_warnings)]
-    if (fallback := session.without_env_file) is not None:
+    if (fallback := session.malformed_env_fallback) is not None:
         message = f"{fallback.message}; this file is skipped"
         warnings.append(Problem(Position(*fallback.mark), "", message))
     contents = _read_configs_and_secrets(session, config) | _read_seccomp_profiles(
         session, config, directory
     )
-    return Canonical(
+    return CanonicalProject(
         config,
         tuple(session.used_files),
         contents,
@@ -163,14 +179,14 @@ def _build_canonical_config(session: Session) -> Canonical:
     )
 
 
-def _drop_hosts_without_address(services: Mapping[str, Map]) -> Iterator[Problem]:
+def _drop_hosts_without_address(services: Mapping[str, MarkedDict]) -> Iterator[Problem]:
     """Drop `extra_hosts` entries without an address, as Swarm does; yield a warning for each."""
     for name, service in services.items():
         hosts = service.get("extra_hosts")
-        if isinstance(hosts, Seq):
-            kept = Seq(hosts.mark)
+        if isinstance(hosts, MarkedList):
+            kept = MarkedList(hosts.mark)
             for index, item in enumerate(hosts):
-                mark = hosts.mark_of(index)
+                mark = hosts.get_mark(index)
                 if "=" in item or ":" in item:
                     kept.add(item, mark)
                     continue
@@ -182,7 +198,7 @@ def _drop_hosts_without_address(services: Mapping[str, Map]) -> Iterator[Problem
             service["extra_hosts"] = kept
 
 
-def _unset_variable_warning(name: str, mark: Mark | None) -> Problem:
+def _unset_variable_warning(name: str, mark: SourceMark | None) -> Problem:
     position = Position(*mark) if mark else None
     return Problem(
         position,
@@ -192,7 +208,9 @@ def _unset_variable_warning(name: str, mark: Mark | None) -> Problem:
     )
 
 
-def _load_environment(session: Session, directory: str) -> dict[str, str] | MalformedEnvFallback:
+def _load_environment(
+    session: LoadSession, directory: str
+) -> dict[str, str] | MalformedEnvFallback:
     """Return the variables: those of the request, and those that env files add."""
     request = session.request
     given = dict(request.environment)
@@ -202,12 +220,14 @@ def _load_environment(session: Session, directory: str) -> dict[str, str] | Malf
     return session.with_default_env_file(given, default) if session.is_file(default) else given
 
 
-def _resolve_project_name(session: Session, directory: str, environment: Mapping[str, str]) -> str:
+def _resolve_project_name(
+    session: LoadSession, directory: str, environment: Mapping[str, str]
+) -> str:
     request, problems = session.request, session.problems
     given = request.project_name or environment.get("COMPOSE_PROJECT_NAME")
     if given:
-        if project_name_of(given) != given:
-            nearest = project_name_of(given)
+        if normalise_project_name(given) != given:
+            nearest = normalise_project_name(given)
             hint = f"use {nearest!r}" if nearest else ""
             message = (
                 f"{given[:80]!r} is not a project name: use only a-z, 0-9, - and _, "
@@ -219,29 +239,29 @@ def _resolve_project_name(session: Session, directory: str, environment: Mapping
     declared, mark = _find_declared_project_name(session)
     if declared and request.interpolate:
         try:
-            declared = substitute(declared, environment.get)
+            declared = substitute_variables(declared, environment.get)
         except InterpolationError as error:
             problems.add(mark, ("name",), error.message, error.hint)
             return _FALLBACK_PROJECT_NAME
-    name = project_name_of(declared or posixpath.basename(directory.rstrip("/")))
+    name = normalise_project_name(declared or posixpath.basename(directory.rstrip("/")))
     if not name:
         problems.add(mark, "name", "the project has no name", "set one with --project-name")
         return _FALLBACK_PROJECT_NAME
     return name
 
 
-def _find_declared_project_name(session: Session) -> tuple[str, Mark | None]:
+def _find_declared_project_name(session: LoadSession) -> tuple[str, SourceMark | None]:
     project_name, mark = "", None
     for path in session.request.files:
         for document in session.peek_documents(path, None, ""):
-            name = document.root.get("name") if isinstance(document.root, Map) else None
+            name = document.root.get("name") if isinstance(document.root, MarkedDict) else None
             if isinstance(name, str) and name:
-                project_name, mark = name, document.root.mark_of("name")
+                project_name, mark = name, document.root.get_mark("name")
     return project_name, mark
 
 
 def _apply_profiles(
-    session: Session, config: Map, environment: Mapping[str, str]
+    session: LoadSession, config: MarkedDict, environment: Mapping[str, str]
 ) -> tuple[list[str], frozenset[str]]:
     """Remove the services that no active profile enables.
 
@@ -253,7 +273,7 @@ def _apply_profiles(
         active = {profile.strip() for profile in environment.get("COMPOSE_PROFILES", "").split(",")}
     if "*" in active:
         return [], frozenset()
-    services: Map = config["services"]
+    services: MarkedDict = config["services"]
     for name in session.request.services:
         profiles = set((services.get(name) or {}).get("profiles") or ())
         active |= profiles if not profiles & active else set()
@@ -266,99 +286,101 @@ def _apply_profiles(
         other
         for name in disabled
         for other, dependency in (services[name].get("depends_on") or {}).items()
-        if dependency.get("condition") == COMPLETED
+        if dependency.get("condition") == SERVICE_COMPLETED_CONDITION
     )
     for name in disabled:
         services.drop(name)
     return disabled, awaited
 
 
-def _copy_scale_to_replicas(config: Map) -> None:
+def _copy_scale_to_replicas(config: MarkedDict) -> None:
     for service in config["services"].values():
         if "scale" in service and "deploy" in service:
             service["deploy"]["replicas"] = service["scale"]
 
 
 def _read_env_files(
-    session: Session, name: str, service: Map, environment: Mapping[str, str]
+    session: LoadSession, name: str, service: MarkedDict, environment: Mapping[str, str]
 ) -> None:
     """Add the variables of a service's env files; its `environment` wins."""
     files = service.get("env_file")
     if not files:
         return
-    inline: Map = service.get("environment") or Map(None)
+    inline: MarkedDict = service.get("environment") or MarkedDict(None)
     variables = {key: value for key, value in inline.items() if value is not None}
 
     def lookup(variable: str) -> str | None:
         value = environment.get(variable)
         return inline.get(variable) if value is None else value
 
-    marks: dict[str, Mark | None] = {}
+    marks: dict[str, SourceMark | None] = {}
     for index, file in enumerate(files):
-        path, mark = file["path"], file.mark_of("path")
-        where: Keys = ("services", name, "env_file", index)
+        path, mark = file["path"], file.get_mark("path")
+        where: KeyPath = ("services", name, "env_file", index)
         if file.get("required") is False and not session.exists(path):
             continue
         added: dict[str, str] = {}
         known = ChainMap(added, variables)
-        session.env_file(path, known, lookup, mark, where, file.get("format", ""))
-        session.redactor.note_env_file(mark)
+        session.load_env_file(path, known, lookup, mark, where, file.get("format", ""))
+        session.redactor.record_env_file_position(mark)
         marks |= {key: mark for key, value in added.items() if variables.get(key) != value}
         variables |= added
-    merged = Map(inline.mark)
+    merged = MarkedDict(inline.mark)
     for key in sorted({*variables, *inline}):
         if key in inline:
-            merged.take(key, inline)
+            merged.copy_entry(key, inline)
         else:
             merged.put(key, variables[key], marks.get(key))
     if merged:
         service.put("environment", merged, service.marks.get("environment"))
 
 
-def _read_label_files(session: Session, name: str, service: Map) -> None:
+def _read_label_files(session: LoadSession, name: str, service: MarkedDict) -> None:
     files = service.get("label_file")
     if not files:
         return
     labels: dict[str, str] = {}
-    inline: Map = service.get("labels") or Map(None)
+    inline: MarkedDict = service.get("labels") or MarkedDict(None)
     for index, path in enumerate(files):
         added: dict[str, str] = {}
-        where: Keys = ("services", name, "label_file", index)
-        session.env_file(path, added, labels.get, files.mark_of(index), where)
+        where: KeyPath = ("services", name, "label_file", index)
+        session.load_env_file(path, added, labels.get, files.get_mark(index), where)
         labels |= added
-    merged = Map(inline.mark)
+    merged = MarkedDict(inline.mark)
     for key in sorted({*labels, *inline}):
         if key in inline:
-            merged.take(key, inline)
+            merged.copy_entry(key, inline)
         else:
             merged.put(key, labels[key], service.marks.get("label_file"))
     if merged:
         service.put("labels", merged, service.marks.get("labels"))
 
 
-def _read_seccomp_profiles(session: Session, config: Map, directory: str) -> dict[Keys, bytes]:
+def _read_seccomp_profiles(
+    session: LoadSession, config: MarkedDict, directory: str
+) -> dict[KeyPath, bytes]:
     """Return the files that `security_opt: [seccomp=FILE]` names, skipping missing ones."""
-    profiles: dict[Keys, bytes] = {}
+    profiles: dict[KeyPath, bytes] = {}
     for name, service in config["services"].items():
         for index, option in enumerate(service.get("security_opt") or ()):
-            if (path := seccomp_file(option)) is not None:
-                content = session.peek(posixpath.join(directory, path), ENV_BYTES_MAX)
+            if (path := seccomp_profile_path(option)) is not None:
+                content = session.read_optional(posixpath.join(directory, path), ENV_FILE_BYTES_MAX)
                 if content is not None:
                     profiles["services", name, "security_opt", index] = content
     return profiles
 
 
-def _read_configs_and_secrets(session: Session, config: Map) -> dict[Keys, bytes]:
+def _read_configs_and_secrets(session: LoadSession, config: MarkedDict) -> dict[KeyPath, bytes]:
     """Return the contents of configs and secrets, skipping missing or oversized files."""
-    contents: dict[Keys, bytes] = {}
+    contents: dict[KeyPath, bytes] = {}
     for section in ("configs", "secrets"):
         for name, entry in (config.get(section) or {}).items():
             if entry.get("content"):
                 contents[section, name] = str(entry["content"]).encode()
-            elif (section, name) in session.contents and "environment" in entry:
-                contents[section, name] = session.contents[section, name]
+            elif (section, name) in session.contents_from_variables and "environment" in entry:
+                contents[section, name] = session.contents_from_variables[section, name]
             elif entry.get("file"):
-                content = session.peek(entry["file"], ENV_BYTES_MAX)
+                content = session.read_optional(entry["file"], ENV_FILE_BYTES_MAX)
                 if content is not None:
                     contents[section, name] = content
     return contents

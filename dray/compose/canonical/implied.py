@@ -7,21 +7,23 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-from dray.compose.parse.tree import Map, Seq, set_marks
+from dray.compose.parse.tree import MarkedDict, MarkedList, with_marks
 
-__all__ = ["normalise", "project_name_of"]
+__all__ = ["fill_implied_values", "normalise_project_name"]
 
 _NAMESPACE_KEYS: Final = ("network_mode", "ipc", "pid", "uts", "cgroup")
 _SERVICE_PREFIX: Final = "service:"
 _NAMED_SECTIONS: Final = ("networks", "volumes", "configs", "secrets")
 
 
-def project_name_of(text: str) -> str:
+def normalise_project_name(text: str) -> str:
     """Normalise a string to a valid project name; empty if nothing is left."""
     return "".join(re.findall(r"[a-z0-9_-]", text.lower(), re.ASCII)).lstrip("_-")
 
 
-def normalise(tree: Map, project_name: str, environment: Mapping[str, str]) -> None:
+def fill_implied_values(
+    tree: MarkedDict, project_name: str, environment: Mapping[str, str]
+) -> None:
     """Fill in what the specification implies, in place; the tree is structurally sound.
 
     Args:
@@ -34,34 +36,34 @@ def normalise(tree: Map, project_name: str, environment: Mapping[str, str]) -> N
     if any(joined):
         networks = tree.get("networks")
         if networks is None:
-            networks = Map(None)
+            networks = MarkedDict(None)
             tree.put("networks", networks, None)
         networks.setdefault("default", None)
     for service in services.values():
         _normalise_service(service, environment)
     for section in _NAMED_SECTIONS:
-        resources = tree.get(section) or Map(None)
+        resources = tree.get(section) or MarkedDict(None)
         for key, resource in list(resources.items()):
             if resource is None:
-                resource = resources[key] = Map(resources.mark_of(key))
+                resource = resources[key] = MarkedDict(resources.get_mark(key))
             if resource.get("name") is None:
                 is_external = resource.get("external") in (True, "true", "True", "1", "t", "T")
                 resource["name"] = key if is_external else f"{project_name}_{key}"
 
 
-def _join_default_network(service: Map) -> bool:
+def _join_default_network(service: MarkedDict) -> bool:
     """Attach a service to the default network unless it says otherwise; return whether it is."""
     if "provider" in service or "network_mode" in service:
         return False
     networks = service.get("networks")
     if not networks:
-        mark = service.mark_of("networks") if "networks" in service else service.mark
-        service.put("networks", set_marks({"default": None}, mark), mark)
+        mark = service.get_mark("networks") if "networks" in service else service.mark
+        service.put("networks", with_marks({"default": None}, mark), mark)
         return True
     return "default" in networks
 
 
-def _normalise_service(service: Map, environment: Mapping[str, str]) -> None:
+def _normalise_service(service: MarkedDict, environment: Mapping[str, str]) -> None:
     if service.get("pull_policy") == "if_not_present":
         service["pull_policy"] = "missing"
     build = service.get("build")
@@ -73,7 +75,7 @@ def _normalise_service(service: Map, environment: Mapping[str, str]) -> None:
     _fill_variables_from_environment(service, "environment", environment, keep_unset=True)
     _add_implicit_dependencies(service)
     for volume in service.get("volumes") or ():
-        if isinstance(volume, Map) and isinstance(volume.get("target"), str):
+        if isinstance(volume, MarkedDict) and isinstance(volume.get("target"), str):
             volume["target"] = posixpath.normpath(volume["target"] or ".")
     image = service.get("image")
     for hook in service.get("pre_start") or ():
@@ -82,18 +84,18 @@ def _normalise_service(service: Map, environment: Mapping[str, str]) -> None:
 
 
 def _fill_variables_from_environment(
-    parent: Map, key: str, environment: Mapping[str, str], *, keep_unset: bool
+    parent: MarkedDict, key: str, environment: Mapping[str, str], *, keep_unset: bool
 ) -> None:
     """Fill in variables that are listed without a value from the environment."""
     values = parent.get(key)
-    if isinstance(values, Map):
+    if isinstance(values, MarkedDict):
         for name in [name for name, value in values.items() if value is None]:
             if name in environment:
                 values[name] = environment[name]
             elif not keep_unset:
                 values.drop(name)
-    elif isinstance(values, Seq):
-        kept = Seq(values.mark)
+    elif isinstance(values, MarkedList):
+        kept = MarkedList(values.mark)
         for index, item in enumerate(values):
             if "=" not in item:
                 if item in environment:
@@ -104,15 +106,15 @@ def _fill_variables_from_environment(
         parent[key] = kept
 
 
-def _add_implicit_dependencies(service: Map) -> None:
+def _add_implicit_dependencies(service: MarkedDict) -> None:
     depends = service.get("depends_on")
-    implied = Map(None) if depends is None else depends
+    implied = MarkedDict(None) if depends is None else depends
 
     def add_dependency(name: str, key: str, restart: bool) -> None:
         if name not in implied:
-            mark = service.mark_of(key)
+            mark = service.get_mark(key)
             value: dict[str, Any] = {"condition": "service_started", "required": True}
-            implied.put(name, set_marks(value | {"restart": restart}, mark), mark, mark)
+            implied.put(name, with_marks(value | {"restart": restart}, mark), mark, mark)
 
     for link in service.get("links") or ():
         parts = link.split(":")

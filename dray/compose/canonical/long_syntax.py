@@ -14,20 +14,20 @@ from dray.compose.canonical.short_syntax import (
     parse_ports,
     parse_volume,
 )
-from dray.compose.parse.scalars import scalar_text
-from dray.compose.parse.tree import Keys, Map, Problems, Seq, set_marks
-from dray.compose.session import Session
+from dray.compose.parse.scalars import format_scalar
+from dray.compose.parse.tree import KeyPath, MarkedDict, MarkedList, ProblemCollector, with_marks
+from dray.compose.session import LoadSession
 
 __all__ = ["expand_service_syntax", "expand_short_syntax", "fill_defaults"]
 
-PORTS_MAX: Final = 10_000  # ports of one service, with its ranges written out
+SERVICE_PORTS_MAX: Final = 10_000  # ports of one service, with its ranges written out
 _BUDGET_VALUES_PER_PORT: Final = (
     3  # values that a port of a range counts as: 65,535 ports fit a project
 )
 _SERVICE_STARTED: Final = "service_started"
 
 
-def expand_short_syntax(session: Session, tree: Map) -> None:
+def expand_short_syntax(session: LoadSession, tree: MarkedDict) -> None:
     """Expand short syntax to long syntax, in place.
 
     In files that are not interpolated, what cannot be read is left alone.
@@ -36,21 +36,21 @@ def expand_short_syntax(session: Session, tree: Map) -> None:
         Refused: Port ranges make the project too large.
     """
     services = tree.get("services")
-    if isinstance(services, Map):
+    if isinstance(services, MarkedDict):
         for name, service in services.items():
-            if isinstance(service, Map):
+            if isinstance(service, MarkedDict):
                 expand_service_syntax(session, service, name)
     for section in ("volumes", "networks", "secrets", "configs"):
         resources = tree.get(section)
-        for name, resource in resources.items() if isinstance(resources, Map) else ():
-            if isinstance(resource, Map):
+        for name, resource in resources.items() if isinstance(resources, MarkedDict) else ():
+            if isinstance(resource, MarkedDict):
                 _expand_external(resource, (section, name), session.problems)
 
 
-def expand_service_syntax(session: Session, service: Map, name: str) -> None:
+def expand_service_syntax(session: LoadSession, service: MarkedDict, name: str) -> None:
     """Expand the short syntax of one service, in place."""
-    path: Keys = ("services", name)
-    problems = session.problems if session.request.interpolate else Problems()
+    path: KeyPath = ("services", name)
+    problems = session.problems if session.request.interpolate else ProblemCollector()
     _expand_build(service)
     _wrap_strings_in_lists(service, "label_file", "dns")
     _names_to_map(service, "networks")
@@ -64,105 +64,108 @@ def expand_service_syntax(session: Session, service: Map, name: str) -> None:
     _expand_string_items(service, "volumes", parse_volume, path, problems)
     _expand_ports(session, service, path, problems)
     develop = service.get("develop")
-    watches = develop.get("watch") if isinstance(develop, Map) else None
-    for watch in watches if isinstance(watches, Seq) else ():
-        if isinstance(watch, Map):
+    watches = develop.get("watch") if isinstance(develop, MarkedDict) else None
+    for watch in watches if isinstance(watches, MarkedList) else ():
+        if isinstance(watch, MarkedDict):
             _wrap_strings_in_lists(watch, "ignore", "include")
     if isinstance(service.get("extends"), str):
-        mark = service.mark_of("extends")
-        service.put("extends", set_marks({"service": service["extends"]}, mark), mark)
+        mark = service.get_mark("extends")
+        service.put("extends", with_marks({"service": service["extends"]}, mark), mark)
     dns = service.get("dns")
-    if isinstance(dns, Seq):
+    if isinstance(dns, MarkedList):
         kept = [index for index, server in enumerate(dns) if server not in (None, "")]
         marks = [dns.marks[index] for index in kept]
         dns[:] = [dns[index] for index in kept]
         dns.marks = marks
 
 
-def _expand_build(service: Map) -> None:
+def _expand_build(service: MarkedDict) -> None:
     build = service.get("build")
-    mark = service.mark_of("build")
+    mark = service.get_mark("build")
     if isinstance(build, str):
-        build = Map(mark)
+        build = MarkedDict(mark)
         build.put("context", service["build"], mark, mark)
         service["build"] = build
-    if not isinstance(build, Map):
+    if not isinstance(build, MarkedDict):
         return
     for key in ("provenance", "sbom"):
         if isinstance(build.get(key), bool):
-            build[key] = scalar_text(build[key])
-    _expand_string_items(build, "secrets", _expand_file_mount, (), Problems())
+            build[key] = format_scalar(build[key])
+    _expand_string_items(build, "secrets", _expand_file_mount, (), ProblemCollector())
     contexts = build.get("additional_contexts")
-    if isinstance(contexts, Seq) and all(
+    if isinstance(contexts, MarkedList) and all(
         isinstance(item, str) and "=" in item for item in contexts
     ):
         _pairs_to_map(build, "additional_contexts")
     ssh = build.get("ssh")
-    if isinstance(ssh, Seq) and all(isinstance(item, str) for item in ssh):
+    if isinstance(ssh, MarkedList) and all(isinstance(item, str) for item in ssh):
         _pairs_to_map(build, "ssh")
 
 
-def _pairs_to_map(parent: Map, key: str) -> None:
-    items: Seq = parent[key]
-    result = Map(items.mark)
+def _pairs_to_map(parent: MarkedDict, key: str) -> None:
+    items: MarkedList = parent[key]
+    result = MarkedDict(items.mark)
     for index, item in enumerate(items):
         name, separator, value = item.partition("=")
-        mark = items.mark_of(index)
+        mark = items.get_mark(index)
         result.put(name, value if separator else None, mark, mark)
     parent[key] = result
 
 
-def _wrap_strings_in_lists(parent: Map, *keys: str) -> None:
+def _wrap_strings_in_lists(parent: MarkedDict, *keys: str) -> None:
     for key in keys:
         if isinstance(parent.get(key), str):
-            mark = parent.mark_of(key)
-            items = Seq(mark)
+            mark = parent.get_mark(key)
+            items = MarkedList(mark)
             items.add(parent[key], mark)
             parent[key] = items
 
 
-def _names_to_map(service: Map, key: str) -> None:
+def _names_to_map(service: MarkedDict, key: str) -> None:
     names = service.get(key)
-    if isinstance(names, Seq) and all(isinstance(name, str) for name in names):
-        result = Map(names.mark)
+    if isinstance(names, MarkedList) and all(isinstance(name, str) for name in names):
+        result = MarkedDict(names.mark)
         for index, name in enumerate(names):
-            result.put(name, None, names.mark_of(index), names.mark_of(index))
+            result.put(name, None, names.get_mark(index), names.get_mark(index))
         service[key] = result
 
 
-def _expand_depends_on(service: Map) -> None:
+def _expand_depends_on(service: MarkedDict) -> None:
     depends = service.get("depends_on")
-    if isinstance(depends, Seq) and all(isinstance(name, str) for name in depends):
-        result = Map(depends.mark)
+    if isinstance(depends, MarkedList) and all(isinstance(name, str) for name in depends):
+        result = MarkedDict(depends.mark)
         for index, name in enumerate(depends):
-            mark = depends.mark_of(index)
+            mark = depends.get_mark(index)
             result.put(
-                name, set_marks({"condition": _SERVICE_STARTED, "required": True}, mark), mark, mark
+                name,
+                with_marks({"condition": _SERVICE_STARTED, "required": True}, mark),
+                mark,
+                mark,
             )
         service["depends_on"] = result
-    elif isinstance(depends, Map):
+    elif isinstance(depends, MarkedDict):
         for dependency in depends.values():
-            if isinstance(dependency, Map):
+            if isinstance(dependency, MarkedDict):
                 dependency.setdefault("condition", _SERVICE_STARTED)
                 dependency.setdefault("required", True)
 
 
-def _expand_env_files(service: Map) -> None:
+def _expand_env_files(service: MarkedDict) -> None:
     _wrap_strings_in_lists(service, "env_file")
     files = service.get("env_file")
-    if not isinstance(files, Seq):
+    if not isinstance(files, MarkedList):
         return
     for index, file in enumerate(files):
         if isinstance(file, str):
-            files[index] = set_marks({"path": file, "required": True}, files.mark_of(index))
-        elif isinstance(file, Map):
+            files[index] = with_marks({"path": file, "required": True}, files.get_mark(index))
+        elif isinstance(file, MarkedDict):
             file.setdefault("required", True)
 
 
-def _expand_gpus(service: Map) -> None:
+def _expand_gpus(service: MarkedDict) -> None:
     if service.get("gpus") == "all":
-        mark = service.mark_of("gpus")
-        service["gpus"] = set_marks([{"count": "all"}], mark)
+        mark = service.get_mark("gpus")
+        service["gpus"] = with_marks([{"count": "all"}], mark)
 
 
 def _expand_file_mount(source: str) -> dict[str, Any]:
@@ -170,30 +173,32 @@ def _expand_file_mount(source: str) -> dict[str, Any]:
 
 
 def _expand_string_items(
-    parent: Map,
+    parent: MarkedDict,
     key: str,
     parse: Callable[[str], dict[str, Any]],
-    path: Keys,
-    problems: Problems,
+    path: KeyPath,
+    problems: ProblemCollector,
 ) -> None:
     """Replace each string in a list with its parsed form."""
     items = parent.get(key)
-    if not isinstance(items, Seq):
+    if not isinstance(items, MarkedList):
         return
     for index, item in enumerate(items):
         if isinstance(item, str):
-            mark = items.mark_of(index)
+            mark = items.get_mark(index)
             try:
-                items[index] = set_marks(parse(item), mark)
+                items[index] = with_marks(parse(item), mark)
             except ShortSyntaxError as error:
                 problems.add(mark, (*path, key, index), str(error))
 
 
-def _expand_ports(session: Session, service: Map, path: Keys, problems: Problems) -> None:
+def _expand_ports(
+    session: LoadSession, service: MarkedDict, path: KeyPath, problems: ProblemCollector
+) -> None:
     ports = service.get("ports")
-    if not isinstance(ports, Seq):
+    if not isinstance(ports, MarkedList):
         return
-    result = Seq(ports.mark)
+    result = MarkedList(ports.mark)
     for index, item in enumerate(ports):
         mark = ports.marks[index]
         if isinstance(item, bool) or not isinstance(item, str | int):
@@ -201,23 +206,25 @@ def _expand_ports(session: Session, service: Map, path: Keys, problems: Problems
             continue
         try:
             parsed = parse_ports(str(item))
-            if len(result) + len(parsed) > PORTS_MAX:
-                raise ShortSyntaxError(f"the service has more than {PORTS_MAX:,} ports")
-            session.spend(_BUDGET_VALUES_PER_PORT * (len(parsed) - 1), mark, (*path, "ports"))
+            if len(result) + len(parsed) > SERVICE_PORTS_MAX:
+                raise ShortSyntaxError(f"the service has more than {SERVICE_PORTS_MAX:,} ports")
+            session.charge_size_budget(
+                _BUDGET_VALUES_PER_PORT * (len(parsed) - 1), mark, (*path, "ports")
+            )
             for port in parsed:
-                result.add(set_marks(port, mark or ports.mark), mark)
+                result.add(with_marks(port, mark or ports.mark), mark)
         except ShortSyntaxError as error:
             node = (*path, "ports", len(result))  # of the list that is being made
-            problems.add(ports.mark_of(index), (*path, "ports", index), str(error), node=node)
+            problems.add(ports.get_mark(index), (*path, "ports", index), str(error), node=node)
             result.add(item, mark)
     service["ports"] = result
 
 
-def _expand_external(resource: Map, path: Keys, problems: Problems) -> None:
+def _expand_external(resource: MarkedDict, path: KeyPath, problems: ProblemCollector) -> None:
     external = resource.get("external")
-    if not isinstance(external, Map):
+    if not isinstance(external, MarkedDict):
         return
-    mark = resource.mark_of("external")
+    mark = resource.get_mark("external")
     resource.put("external", True, mark)
     name = external.get("name")
     if name is None:
@@ -225,15 +232,15 @@ def _expand_external(resource: Map, path: Keys, problems: Problems) -> None:
     if "name" in resource and resource["name"] != name:
         message = "name and external.name are not the same"
         problems.add(
-            external.mark_of("name"), (*path, "external", "name"), message, "use only name"
+            external.get_mark("name"), (*path, "external", "name"), message, "use only name"
         )
-    resource.put("name", name, external.mark_of("name"), external.key_marks.get("name"))
+    resource.put("name", name, external.get_mark("name"), external.key_marks.get("name"))
 
 
 # ---- defaults ------------------------------------------------------------------------------------
 
 
-def fill_defaults(tree: Map) -> None:
+def fill_defaults(tree: MarkedDict) -> None:
     """Fill in what long syntaxes may leave out, in place; the tree is structurally sound."""
     for service in (tree.get("services") or {}).values():
         build = service.get("build")
@@ -242,11 +249,11 @@ def fill_defaults(tree: Map) -> None:
         for secret in service.get("secrets") or ():
             secret.setdefault("target", f"/run/secrets/{secret.get('source')}")
         for port in service.get("ports") or ():
-            if isinstance(port, Map):
+            if isinstance(port, MarkedDict):
                 port.setdefault("protocol", "tcp")
                 port.setdefault("mode", "ingress")
         for volume in service.get("volumes") or ():
-            bind = volume.get("bind") if isinstance(volume, Map) else None
+            bind = volume.get("bind") if isinstance(volume, MarkedDict) else None
             if bind is not None:
                 bind.setdefault("create_host_path", True)
         for device in (*_reserved_devices(service), *(service.get("gpus") or ())):
@@ -254,8 +261,8 @@ def fill_defaults(tree: Map) -> None:
                 device["count"] = "all"
 
 
-def _reserved_devices(service: Map) -> list[Map]:
+def _reserved_devices(service: MarkedDict) -> list[MarkedDict]:
     parent: Any = service
     for key in ("deploy", "resources", "reservations", "devices"):
-        parent = parent.get(key) if isinstance(parent, Map) else None
+        parent = parent.get(key) if isinstance(parent, MarkedDict) else None
     return parent or []

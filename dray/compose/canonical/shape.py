@@ -12,15 +12,15 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
 from dray.compose.canonical.short_syntax import ShortSyntaxError, split_command
-from dray.compose.parse.interpolate import boolean_of, float_of, integer_of
-from dray.compose.parse.scalars import scalar_text
-from dray.compose.parse.tree import Keys, Map, Mark, Problems, Seq
-from dray.compose.schema.keys import COMPOSE
+from dray.compose.parse.interpolate import parse_boolean, parse_float, parse_integer
+from dray.compose.parse.scalars import format_scalar
+from dray.compose.parse.tree import KeyPath, MarkedDict, MarkedList, ProblemCollector, SourceMark
+from dray.compose.schema.keys import COMPOSE_FILE_TYPE
 from dray.compose.schema.value_types import ValueType
 from dray.errors import DrayError
 from dray.units import parse_bytes, parse_duration
 
-__all__ = ["duration_text", "json_view", "shape", "yaml_view"]
+__all__ = ["convert_to_canonical_types", "format_go_duration", "json_view", "yaml_view"]
 
 _Converter: TypeAlias = Callable[[Any], Any]
 _OMIT: Final = object()
@@ -32,14 +32,18 @@ class _InvalidValueError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _ConversionContext:
-    problems: Problems
+    problems: ProblemCollector
     keep_templates: bool
 
-    def refuse(self, mark: Mark | None, path: Keys, message: str, hint: str = "") -> None:
+    def report_error(
+        self, mark: SourceMark | None, path: KeyPath, message: str, hint: str = ""
+    ) -> None:
         self.problems.add(mark, path, message, hint)
 
 
-def shape(tree: Map, problems: Problems, *, keep_templates: bool = False) -> Map:
+def convert_to_canonical_types(
+    tree: MarkedDict, problems: ProblemCollector, *, keep_templates: bool = False
+) -> MarkedDict:
     """Return a tree with canonical value types; extensions (x-…) are kept everywhere.
 
     Args:
@@ -47,13 +51,19 @@ def shape(tree: Map, problems: Problems, *, keep_templates: bool = False) -> Map
         problems: Collects values that cannot get their final type.
         keep_templates: Leave values with a variable in them as they are.
     """
-    result = _convert_record(tree, COMPOSE, (), _ConversionContext(problems, keep_templates))
-    result.setdefault("services", Map(None))
+    result = _convert_record(
+        tree, COMPOSE_FILE_TYPE, (), _ConversionContext(problems, keep_templates)
+    )
+    result.setdefault("services", MarkedDict(None))
     return result
 
 
 def _convert_value(
-    value: Any, value_type: ValueType, path: Keys, mark: Mark | None, context: _ConversionContext
+    value: Any,
+    value_type: ValueType,
+    path: KeyPath,
+    mark: SourceMark | None,
+    context: _ConversionContext,
 ) -> Any:
     """Return a value in canonical form, or `_OMIT`."""
     converter = _CONVERTERS_BY_FORM.get(value_type.form)
@@ -66,19 +76,19 @@ def _convert_value(
             if context.keep_templates and "$" in str(value):
                 return value
             hint = error.hint if isinstance(error, DrayError) else ""
-            context.refuse(mark, path, error.args[0], hint)
+            context.report_error(mark, path, error.args[0], hint)
             return _OMIT
     elif value_type.form == "unprinted" or value is None:
         return _OMIT
-    elif isinstance(value, Map):
+    elif isinstance(value, MarkedDict):
         if value_type.fields is not None:
             return _convert_record(value, value_type, path, context)
         converted = _convert_map(value, value_type, path, context)
-    elif isinstance(value, Seq):
+    elif isinstance(value, MarkedList):
         converted = _convert_list(value, value_type, path, context)
     else:
         converted = value
-    if not value_type.keep and (
+    if not value_type.prints_empty_value and (
         converted is _OMIT or not converted or (value_type.form, converted) == ("bytes", "0")
     ):
         return _OMIT
@@ -86,35 +96,37 @@ def _convert_value(
 
 
 def _convert_record(
-    value: Map, value_type: ValueType, path: Keys, context: _ConversionContext
-) -> Map:
+    value: MarkedDict, value_type: ValueType, path: KeyPath, context: _ConversionContext
+) -> MarkedDict:
     assert value_type.fields is not None
-    result = Map(value.mark)
+    result = MarkedDict(value.mark)
     for key in sorted(value):
         field = value_type.fields.get(key)
         if field is None:
             if key.startswith("x-"):
-                result.take(key, value)
+                result.copy_entry(key, value)
             continue
-        converted = _convert_value(value[key], field, (*path, key), value.mark_of(key), context)
+        converted = _convert_value(value[key], field, (*path, key), value.get_mark(key), context)
         if converted is not _OMIT:
             name = key.capitalize() if value_type.form == "capitals" else key
             result.put(name, converted, value.marks.get(key), value.key_marks.get(key))
-    for key in value_type.always:
+    for key in value_type.always_printed_keys:
         if key not in result:
             child = value_type.fields[key]
             is_null = "null" in child.scalars
-            result[key] = None if is_null else _convert_record(Map(None), child, (), context)
+            result[key] = None if is_null else _convert_record(MarkedDict(None), child, (), context)
     return result
 
 
-def _convert_map(value: Map, value_type: ValueType, path: Keys, context: _ConversionContext) -> Map:
+def _convert_map(
+    value: MarkedDict, value_type: ValueType, path: KeyPath, context: _ConversionContext
+) -> MarkedDict:
     assert value_type.values is not None
-    result = Map(value.mark)
+    result = MarkedDict(value.mark)
     for key in sorted(value):
         child = value[key]
         converted = _convert_value(
-            child, value_type.values, (*path, key), value.mark_of(key), context
+            child, value_type.values, (*path, key), value.get_mark(key), context
         )
         if converted is _OMIT:
             converted = None
@@ -123,13 +135,13 @@ def _convert_map(value: Map, value_type: ValueType, path: Keys, context: _Conver
 
 
 def _convert_list(
-    value: Seq, value_type: ValueType, path: Keys, context: _ConversionContext
-) -> Seq:
+    value: MarkedList, value_type: ValueType, path: KeyPath, context: _ConversionContext
+) -> MarkedList:
     assert value_type.items is not None
-    result = Seq(value.mark)
+    result = MarkedList(value.mark)
     for index, child in enumerate(value):
         converted = _convert_value(
-            child, value_type.items, (*path, index), value.mark_of(index), context
+            child, value_type.items, (*path, index), value.get_mark(index), context
         )
         result.add("" if converted is _OMIT else converted, value.marks[index])
     return result
@@ -139,15 +151,15 @@ def _convert_list(
 
 
 def _to_string(value: Any) -> str:
-    return scalar_text(value)
+    return format_scalar(value)
 
 
 def _to_bool(value: Any) -> bool:
     if isinstance(value, bool):
         return value
-    flag = boolean_of(value) if isinstance(value, str) else None
+    flag = parse_boolean(value) if isinstance(value, str) else None
     if flag is None:
-        raise _InvalidValueError(f"{scalar_text(value)!r} is not true or false")
+        raise _InvalidValueError(f"{format_scalar(value)!r} is not true or false")
     return flag
 
 
@@ -156,11 +168,11 @@ def _false_or_omit(value: Any) -> Any:
 
 
 def _to_integer(value: Any) -> int:
-    number = integer_of(value) if isinstance(value, str) else value
+    number = parse_integer(value) if isinstance(value, str) else value
     if isinstance(number, float) and number.is_integer():
         number = int(number)
     if isinstance(number, bool) or not isinstance(number, int):
-        raise _InvalidValueError(f"{scalar_text(value)!r} is not an integer")
+        raise _InvalidValueError(f"{format_scalar(value)!r} is not an integer")
     if not -(2**63) <= number < 2**63:
         raise _InvalidValueError(f"{number} is outside -2^63 to 2^63-1")
     return number
@@ -180,9 +192,9 @@ def _to_device_count(value: Any) -> int:
 
 
 def _to_float(value: Any) -> float | int:
-    number = float_of(value) if isinstance(value, str) else value
+    number = parse_float(value) if isinstance(value, str) else value
     if isinstance(number, bool) or not isinstance(number, int | float):
-        raise _InvalidValueError(f"{scalar_text(value)!r} is not a number")
+        raise _InvalidValueError(f"{format_scalar(value)!r} is not a number")
     return _shortest_float32(float(number))
 
 
@@ -201,19 +213,19 @@ def _shortest_float32(number: float) -> float | int:
 
 def _to_byte_count_string(value: Any) -> str:
     if isinstance(value, str) and value[:1] == "-":
-        value = number if (number := integer_of(value)) is not None else value
+        value = number if (number := parse_integer(value)) is not None else value
     if isinstance(value, float) and value.is_integer():
         value = int(value)
     if isinstance(value, int) and -(2**63) <= value < 0:
         return str(value)
-    return str(parse_bytes(value if isinstance(value, int) else scalar_text(value)))
+    return str(parse_bytes(value if isinstance(value, int) else format_scalar(value)))
 
 
 def _to_duration(value: Any) -> Any:
-    return duration_text(round(parse_duration(scalar_text(value)) * 1_000_000_000))
+    return format_go_duration(round(parse_duration(format_scalar(value)) * 1_000_000_000))
 
 
-def duration_text(duration_ns: int) -> str:
+def format_go_duration(duration_ns: int) -> str:
     """Return a duration as Docker Compose prints it: "1m30s", "1h0m0s", "500ms", "0s"."""
     if duration_ns < 1_000_000_000:
         for unit, unit_ns in (("ms", 1_000_000), ("µs", 1_000), ("ns", 1)):
@@ -247,9 +259,9 @@ def _to_file_mode(value: Any) -> str:
 
 
 def _to_ulimit(value: Any) -> Any:
-    if not isinstance(value, Map):
-        return _to_integer(value) or Map(None)
-    result = Map(value.mark)
+    if not isinstance(value, MarkedDict):
+        return _to_integer(value) or MarkedDict(None)
+    result = MarkedDict(value.mark)
     for key in ("hard", "soft"):
         if key in value and (number := _to_integer(value[key])):
             result.put(key, number, value.marks.get(key), value.key_marks.get(key))
@@ -259,46 +271,46 @@ def _to_ulimit(value: Any) -> Any:
 # ---- lists and mappings of strings ---------------------------------------------------------------
 
 
-def _to_string_list(value: Any) -> Seq:
-    if isinstance(value, Seq):
+def _to_string_list(value: Any) -> MarkedList:
+    if isinstance(value, MarkedList):
         return value
-    result = Seq(None)
-    result.add(scalar_text(value), None)
+    result = MarkedList(None)
+    result.add(format_scalar(value), None)
     return result
 
 
 def _to_command(value: Any) -> Any:
-    if value is None or isinstance(value, Seq):
+    if value is None or isinstance(value, MarkedList):
         return value
-    result = Seq(None)
+    result = MarkedList(None)
     try:
-        for word in split_command(scalar_text(value)):
+        for word in split_command(format_scalar(value)):
             result.add(word, None)
     except ShortSyntaxError as error:
         raise _InvalidValueError(str(error)) from None
     return result
 
 
-def _to_healthcheck_test(value: Any) -> Seq:
-    if isinstance(value, Seq):
+def _to_healthcheck_test(value: Any) -> MarkedList:
+    if isinstance(value, MarkedList):
         return value
-    result = Seq(None)
-    for word in ("CMD-SHELL", scalar_text(value)):
+    result = MarkedList(None)
+    for word in ("CMD-SHELL", format_scalar(value)):
         result.add(word, None)
     return result
 
 
-def _to_mapping(value: Any, unset: str | None, *, strict: bool = False) -> Map:
+def _to_mapping(value: Any, unset: str | None, *, strict: bool = False) -> MarkedDict:
     """Return `KEY=value` items or a mapping as a mapping of strings."""
-    result = Map(getattr(value, "mark", None))
-    if isinstance(value, Map):
+    result = MarkedDict(getattr(value, "mark", None))
+    if isinstance(value, MarkedDict):
         for key in sorted(value):
             child = value[key]
-            text = unset if child is None else scalar_text(child)
+            text = unset if child is None else format_scalar(child)
             result.put(key, text, value.marks.get(key), value.key_marks.get(key))
         return result
     for index, item in enumerate(value):
-        key, separator, text = scalar_text(item).partition("=")
+        key, separator, text = format_scalar(item).partition("=")
         if strict and key[-1:].isspace():
             raise _InvalidValueError(f"variable {key!r} ends with a space")
         mark = value.marks[index]
@@ -306,40 +318,40 @@ def _to_mapping(value: Any, unset: str | None, *, strict: bool = False) -> Map:
     return result
 
 
-def _to_variable_map(value: Any) -> Map:
+def _to_variable_map(value: Any) -> MarkedDict:
     return _to_mapping(value, None, strict=True)
 
 
-def _to_string_map(value: Any) -> Map:
+def _to_string_map(value: Any) -> MarkedDict:
     return _to_mapping(value, "")
 
 
-def _to_map_of_lists(value: Map) -> Map:
-    result = Map(value.mark)
+def _to_map_of_lists(value: MarkedDict) -> MarkedDict:
+    result = MarkedDict(value.mark)
     for key in sorted(value):
         child = value[key]
-        items = Seq(value.marks.get(key))
-        for item in child if isinstance(child, Seq) else [child]:
-            items.add(scalar_text(item), value.marks.get(key))
+        items = MarkedList(value.marks.get(key))
+        for item in child if isinstance(child, MarkedList) else [child]:
+            items.add(format_scalar(item), value.marks.get(key))
         result.put(key, items, value.marks.get(key), value.key_marks.get(key))
     return result
 
 
-def _to_extra_hosts(value: Any) -> Seq:
+def _to_extra_hosts(value: Any) -> MarkedList:
     """Return `HOST=ADDRESS` strings, sorted."""
-    hosts: list[tuple[str, str, Mark | None]] = []
-    if isinstance(value, Map):
+    hosts: list[tuple[str, str, SourceMark | None]] = []
+    if isinstance(value, MarkedDict):
         for host, addresses in value.items():
-            texts = addresses if isinstance(addresses, Seq) else [addresses or ""]
-            hosts += [(host, scalar_text(text), value.mark_of(host)) for text in texts]
+            texts = addresses if isinstance(addresses, MarkedList) else [addresses or ""]
+            hosts += [(host, format_scalar(text), value.get_mark(host)) for text in texts]
     else:
         for index, item in enumerate(value):
             separator = "=" if "=" in item else ":"
             host, has_separator, rest = item.partition(separator)
             if not has_separator:
                 raise _InvalidValueError(f"{item!r} has no address")
-            hosts += [(host, address, value.mark_of(index)) for address in rest.split(",")]
-    result = Seq(getattr(value, "mark", None))
+            hosts += [(host, address, value.get_mark(index)) for address in rest.split(",")]
+    result = MarkedList(getattr(value, "mark", None))
     for host, address, mark in sorted(hosts, key=lambda entry: entry[:2]):
         if not host or ":" in host or "=" in host:
             raise _InvalidValueError(f"{host!r} is not a valid host name")
@@ -348,8 +360,8 @@ def _to_extra_hosts(value: Any) -> Seq:
     return result
 
 
-def _to_ssh_keys(value: Any) -> Seq:
-    result = Seq(getattr(value, "mark", None))
+def _to_ssh_keys(value: Any) -> MarkedList:
+    result = MarkedList(getattr(value, "mark", None))
     for key, path in _to_mapping(value, "").items():
         if not path and key != "default":
             raise _InvalidValueError(f"{key!r} has no key file: write {key}=PATH")
@@ -416,7 +428,7 @@ def _without_extensions(value: Any, path: tuple[str, ...]) -> Any:
 
 def _has_user_defined_keys(path: tuple[str, ...]) -> bool:
     """Return whether the mapping at a path has user-defined keys."""
-    value_type: ValueType | None = COMPOSE
+    value_type: ValueType | None = COMPOSE_FILE_TYPE
     for key in path:
         if value_type is None:
             return True

@@ -9,12 +9,12 @@ from typing import Any, Final
 
 __all__ = [
     "ShortSyntaxError",
-    "is_address",
+    "is_ip_address",
     "is_windows_path",
     "parse_device",
     "parse_ports",
     "parse_volume",
-    "seccomp_file",
+    "seccomp_profile_path",
     "split_command",
 ]
 
@@ -29,7 +29,7 @@ class ShortSyntaxError(Exception):
     """Invalid short syntax; the message says why."""
 
 
-def is_address(text: str) -> bool:
+def is_ip_address(text: str) -> bool:
     """Return whether a string is an IPv4 or IPv6 address."""
     try:
         ipaddress.ip_address(text)
@@ -93,7 +93,7 @@ def _parse_host_ip(address: str, spec: str) -> str:
         return ""
     is_bracketed = address.startswith("[") and address.endswith("]")
     bare = address[1:-1] if is_bracketed else address
-    if not is_address(bare):
+    if not is_ip_address(bare):
         raise ShortSyntaxError(f"{spec!r} has no valid address: {address!r}")
     if ":" in bare and not is_bracketed:
         raise ShortSyntaxError(f"{spec!r} has an IPv6 address without brackets: write [{bare}]")
@@ -182,7 +182,7 @@ def parse_device(spec: str) -> dict[str, Any]:
     return {"source": parts[0], "target": target, "permissions": permissions}
 
 
-def seccomp_file(option: str) -> str | None:
+def seccomp_profile_path(option: str) -> str | None:
     """Return the seccomp profile file that a `security_opt` entry names, or None."""
     name, separator, value = option.partition("=" if "=" in option else ":")
     is_file = name == "seccomp" and separator and value not in ("", "unconfined", "builtin")

@@ -8,9 +8,9 @@ from typing import Any
 import yaml
 
 from dray.compose.canonical.shape import yaml_view
-from dray.compose.parse.scalars import resolve
+from dray.compose.parse.scalars import parse_plain_scalar
 
-__all__ = ["escape_dollars", "yaml_text"]
+__all__ = ["dump_config_yaml", "escape_dollars"]
 
 _BaseDumper: Any = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
 _LINE_WIDTH_MAX = 4096  # characters: no value is folded
@@ -25,14 +25,14 @@ class _ComposeDumper(_BaseDumper):  # type: ignore[misc]
 
 
 def _represent_string(dumper: Any, value: str) -> Any:
-    style = None if isinstance(resolve(value), str) else "'"
+    style = None if isinstance(parse_plain_scalar(value), str) else "'"
     return dumper.represent_scalar("tag:yaml.org,2002:str", value, style=style)
 
 
 _ComposeDumper.add_representer(str, _represent_string)
 
 
-def yaml_text(config: Mapping[str, Any], *, escape: bool = True) -> str:
+def dump_config_yaml(config: Mapping[str, Any], *, escape: bool = True) -> str:
     """Return a config as YAML.
 
     Args:

@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from dray.compose.changes.effects import Consequence, row_of
-from dray.images import short_digests
+from dray.compose.changes.effects import TaskImpact, find_change_rule
+from dray.images import abbreviate_digests
 from dray.model import (
     EnvVar,
     FileMount,
@@ -28,13 +28,20 @@ from dray.model import (
 )
 from dray.units import format_bytes, format_cpus, format_duration
 
-__all__ = ["Change", "Effect", "ProjectDiff", "ServiceDiff", "compose_path_of", "diff_projects"]
+__all__ = [
+    "Change",
+    "ProjectDiff",
+    "ServiceDiff",
+    "ServiceEffect",
+    "compose_path_of",
+    "diff_projects",
+]
 
 _DISPLAYED_VALUE_LENGTH_MAX: Final = 60  # characters of a value in a change
 _DIFF_CONTEXT_CHARACTERS: Final = 20  # characters before the first difference of long values
 
 
-class Effect(enum.Enum):
+class ServiceEffect(enum.Enum):
     """What a change means for a service."""
 
     CREATED = 1
@@ -69,7 +76,7 @@ class ServiceDiff:
     """The effect on one service, and its changes, those that replace tasks first."""
 
     service: str
-    effect: Effect
+    effect: ServiceEffect
     changes: tuple[Change, ...] = ()
 
 
@@ -181,9 +188,9 @@ def diff_projects(before: ProjectSpec | None, after: ProjectSpec) -> ProjectDiff
     for name in sorted({*old_services, *new_services}):
         old, new = old_services.get(name), new_services.get(name)
         if old is None:
-            services.append(ServiceDiff(name, Effect.CREATED))
+            services.append(ServiceDiff(name, ServiceEffect.CREATED))
         elif new is None:
-            services.append(ServiceDiff(name, Effect.REMOVED))
+            services.append(ServiceDiff(name, ServiceEffect.REMOVED))
         else:
             diff = _service_diff(old, new, _resource_changes_that_replace_tasks(by_resource, new))
             services += [diff] if diff is not None else []
@@ -203,9 +210,11 @@ def _service_diff(old: ServiceSpec, new: ServiceSpec, used: list[Change]) -> Ser
         shown = dataclasses.replace(change, path=f"{prefix}.{change.path}".rstrip("."))
         (replacing if _replaces_tasks(f"services.{field}") else updating).append(shown)
     if replacing:
-        return ServiceDiff(new.name, Effect.REPLACED, _deduplicate_by_path([*replacing, *updating]))
+        return ServiceDiff(
+            new.name, ServiceEffect.REPLACED, _deduplicate_by_path([*replacing, *updating])
+        )
     if updating:
-        return ServiceDiff(new.name, Effect.UPDATED, _deduplicate_by_path(updating))
+        return ServiceDiff(new.name, ServiceEffect.UPDATED, _deduplicate_by_path(updating))
     return None
 
 
@@ -214,12 +223,14 @@ def _image_digest_change(old: ServiceSpec, new: ServiceSpec) -> Change | None:
     before, after = (spec.image_pin.digest if spec.image_pin else "" for spec in (old, new))
     if before == after or old.task.container.image.reference != new.task.container.image.reference:
         return None
-    return Change(f"services.{new.name}.image.digest", short_digests(before), short_digests(after))
+    return Change(
+        f"services.{new.name}.image.digest", abbreviate_digests(before), abbreviate_digests(after)
+    )
 
 
 def _replaces_tasks(field: str) -> bool:
     """Return whether a change of a field replaces the tasks that it affects."""
-    return row_of(field).consequence in (Consequence.NEW_TASK, Consequence.REFUSED)
+    return find_change_rule(field).consequence in (TaskImpact.NEW_TASK, TaskImpact.REFUSED)
 
 
 def _deduplicate_by_path(changes: list[Change]) -> tuple[Change, ...]:

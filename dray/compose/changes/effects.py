@@ -12,10 +12,10 @@ import enum
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["ROWS", "Consequence", "Row", "row_of"]
+__all__ = ["CHANGE_RULES_BY_PATH", "ChangeRule", "TaskImpact", "find_change_rule"]
 
 
-class Consequence(enum.Enum):
+class TaskImpact(enum.Enum):
     """What happens to running tasks when a value changes."""
 
     NOTHING = "nothing"
@@ -29,48 +29,48 @@ class Consequence(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class ChangeRule:
     """The consequence of a change, with an optional remark for the manual."""
 
-    consequence: Consequence
+    consequence: TaskImpact
     remark: str = ""
 
 
-_APPLIES_TO_NEW_TASKS: Final = Row(Consequence.NOTHING, "applies to new tasks")
-_APPLIES_AT_NEXT_START: Final = Row(Consequence.NOTHING, "applies at the next start")
-_APPLIES_TO_THIS_UPDATE: Final = Row(Consequence.NOTHING, "already applies to this update")
-_NO_EFFECT: Final = Row(Consequence.NOTHING, "has no effect here")
-_METADATA_ONLY: Final = Row(Consequence.IN_PLACE, "stored and shown")
-_REPLACES_TASKS: Final = Row(Consequence.NEW_TASK)
-_MOVES_MISPLACED_TASKS: Final = Row(
-    Consequence.IN_PLACE, "only tasks whose node no longer fits are moved"
+_APPLIES_TO_NEW_TASKS: Final = ChangeRule(TaskImpact.NOTHING, "applies to new tasks")
+_APPLIES_AT_NEXT_START: Final = ChangeRule(TaskImpact.NOTHING, "applies at the next start")
+_APPLIES_TO_THIS_UPDATE: Final = ChangeRule(TaskImpact.NOTHING, "already applies to this update")
+_NO_EFFECT: Final = ChangeRule(TaskImpact.NOTHING, "has no effect here")
+_METADATA_ONLY: Final = ChangeRule(TaskImpact.IN_PLACE, "stored and shown")
+_REPLACES_TASKS: Final = ChangeRule(TaskImpact.NEW_TASK)
+_MOVES_MISPLACED_TASKS: Final = ChangeRule(
+    TaskImpact.IN_PLACE, "only tasks whose node no longer fits are moved"
 )
-_RENAME_REPLACES_TASKS: Final = Row(Consequence.NEW_TASK, "a new name creates a new one")
-_FIXED_AT_VOLUME_CREATION: Final = Row(
-    Consequence.REFUSED,
+_RENAME_REPLACES_TASKS: Final = ChangeRule(TaskImpact.NEW_TASK, "a new name creates a new one")
+_FIXED_AT_VOLUME_CREATION: Final = ChangeRule(
+    TaskImpact.REFUSED,
     "when the volume is created; for tmpfs, NFS, CIFS and bound directories, which keep "
     "their data elsewhere or have none, a new volume is created and its tasks are "
     "replaced",
 )
 
-ROWS: Final[dict[str, Row]] = {
-    "name": Row(Consequence.NOTHING, "a new name creates a new project; the old one stays"),
+CHANGE_RULES_BY_PATH: Final[dict[str, ChangeRule]] = {
+    "name": ChangeRule(TaskImpact.NOTHING, "a new name creates a new project; the old one stays"),
     "policy": _APPLIES_TO_NEW_TASKS,
     "gang": _APPLIES_TO_NEW_TASKS,
     "labels": _METADATA_ONLY,
-    "services.name": Row(Consequence.NEW_TASK, "a new name creates a new service"),
+    "services.name": ChangeRule(TaskImpact.NEW_TASK, "a new name creates a new service"),
     "services.task": _REPLACES_TASKS,
-    "services.task.restart": Row(
-        Consequence.IN_PLACE,
+    "services.task.restart": ChangeRule(
+        TaskImpact.IN_PLACE,
         "also by `restart`: applies at once; exited containers restart if the new policy says so",
     ),
     "services.image_pin": _REPLACES_TASKS,
     "services.mode.kind": _REPLACES_TASKS,
-    "services.mode.replicas": Row(
-        Consequence.IN_PLACE, "tasks are added, or the last ones stopped"
+    "services.mode.replicas": ChangeRule(
+        TaskImpact.IN_PLACE, "tasks are added, or the last ones stopped"
     ),
-    "services.mode.parallel_max": Row(
-        Consequence.IN_PLACE, "running tasks of a job are not stopped"
+    "services.mode.parallel_max": ChangeRule(
+        TaskImpact.IN_PLACE, "running tasks of a job are not stopped"
     ),
     "services.placement.constraints": _MOVES_MISPLACED_TASKS,
     "services.placement.spread_over": _APPLIES_TO_NEW_TASKS,
@@ -78,9 +78,9 @@ ROWS: Final[dict[str, Row]] = {
     "services.placement.platforms": _MOVES_MISPLACED_TASKS,
     "services.update": _APPLIES_TO_THIS_UPDATE,
     "services.rollback": _APPLIES_TO_THIS_UPDATE,
-    "services.endpoint_mode": Row(Consequence.IN_PLACE, "DNS responses change at once"),
+    "services.endpoint_mode": ChangeRule(TaskImpact.IN_PLACE, "DNS responses change at once"),
     "services.ports": _REPLACES_TASKS,
-    "services.ports.takes_over": Row(Consequence.IN_PLACE, "nodes open or close the port"),
+    "services.ports.takes_over": ChangeRule(TaskImpact.IN_PLACE, "nodes open or close the port"),
     "services.depends_on": _APPLIES_AT_NEXT_START,
     "services.labels": _METADATA_ONLY,
     "services.dray.singleton": _REPLACES_TASKS,
@@ -89,19 +89,27 @@ ROWS: Final[dict[str, Row]] = {
     "services.dray.policy": _APPLIES_TO_NEW_TASKS,
     "services.dray.affinities": _APPLIES_TO_NEW_TASKS,
     "services.dray.tolerations": _MOVES_MISPLACED_TASKS,
-    "services.dray.volume_loss": Row(Consequence.IN_PLACE, "also for data that is already lost"),
-    "services.dray.session_affinity": Row(Consequence.IN_PLACE, "open connections stay"),
+    "services.dray.volume_loss": ChangeRule(
+        TaskImpact.IN_PLACE, "also for data that is already lost"
+    ),
+    "services.dray.session_affinity": ChangeRule(TaskImpact.IN_PLACE, "open connections stay"),
     "services.dray.schedule": _APPLIES_TO_NEW_TASKS,
     "services.dray.schedule_timezone": _APPLIES_TO_NEW_TASKS,
     "services.dray.overlap": _APPLIES_TO_NEW_TASKS,
     "services.dray.missed": _APPLIES_TO_NEW_TASKS,
-    "services.dray.unavailable_max": Row(Consequence.IN_PLACE, "also for a drain that has begun"),
-    "services.dray.failover_delay_s": Row(Consequence.IN_PLACE, "also for nodes that are down"),
-    "services.dray.rebalance": Row(Consequence.IN_PLACE, "moves that have begun are finished"),
-    "services.dray.run": Row(Consequence.NOTHING, "set by the cluster itself"),
-    "services.dray.autoscale": Row(Consequence.IN_PLACE, "tasks are added or stopped"),
+    "services.dray.unavailable_max": ChangeRule(
+        TaskImpact.IN_PLACE, "also for a drain that has begun"
+    ),
+    "services.dray.failover_delay_s": ChangeRule(
+        TaskImpact.IN_PLACE, "also for nodes that are down"
+    ),
+    "services.dray.rebalance": ChangeRule(
+        TaskImpact.IN_PLACE, "moves that have begun are finished"
+    ),
+    "services.dray.run": ChangeRule(TaskImpact.NOTHING, "set by the cluster itself"),
+    "services.dray.autoscale": ChangeRule(TaskImpact.IN_PLACE, "tasks are added or stopped"),
     "services.dray.canary": _APPLIES_TO_THIS_UPDATE,
-    "services.dray.ingress": Row(Consequence.IN_PLACE, "proxies follow within a second"),
+    "services.dray.ingress": ChangeRule(TaskImpact.IN_PLACE, "proxies follow within a second"),
     "networks.key": _RENAME_REPLACES_TASKS,
     "networks.name": _RENAME_REPLACES_TASKS,
     "networks.external": _REPLACES_TASKS,
@@ -110,13 +118,15 @@ ROWS: Final[dict[str, Row]] = {
     "networks.driver": _NO_EFFECT,
     "networks.driver_opts": _NO_EFFECT,
     "networks.ipam_driver": _NO_EFFECT,
-    "networks.ipam_pools": Row(Consequence.NOTHING, "only limits the static addresses in a file"),
+    "networks.ipam_pools": ChangeRule(
+        TaskImpact.NOTHING, "only limits the static addresses in a file"
+    ),
     "networks.enable_ipv4": _NO_EFFECT,
     "networks.enable_ipv6": _NO_EFFECT,
     "networks.labels": _METADATA_ONLY,
-    "volumes.key": Row(Consequence.NEW_TASK, "another volume; the first one keeps its data"),
-    "volumes.name": Row(
-        Consequence.NEW_TASK,
+    "volumes.key": ChangeRule(TaskImpact.NEW_TASK, "another volume; the first one keeps its data"),
+    "volumes.name": ChangeRule(
+        TaskImpact.NEW_TASK,
         "another volume, with its existing data if there is one; the first one keeps its data",
     ),
     "volumes.external": _REPLACES_TASKS,
@@ -140,15 +150,15 @@ ROWS: Final[dict[str, Row]] = {
 }
 
 
-def row_of(path: str) -> Row:
+def find_change_rule(path: str) -> ChangeRule:
     """Return the row of a field: `services.task.container.hostname`.
 
     Raises:
         KeyError: No row covers it.
     """
     prefix = path
-    while prefix not in ROWS:
+    while prefix not in CHANGE_RULES_BY_PATH:
         prefix, separator, _ = prefix.rpartition(".")
         if not separator:
             raise KeyError(path)
-    return ROWS[prefix]
+    return CHANGE_RULES_BY_PATH[prefix]

@@ -20,10 +20,10 @@ from urllib.parse import urlsplit
 from dray.addresses import static_address_problem
 from dray.compose.checks.canary import canary_problems
 from dray.compose.checks.engine import engine_problems
-from dray.compose.checks.listeners import Listeners
-from dray.compose.checks.placeholders import placeholder_mistakes
-from dray.compose.checks.routes import clashes, route_problem
-from dray.compose.project.extensions.xdray import KEY, suggestion
+from dray.compose.checks.listeners import PortListeners
+from dray.compose.checks.placeholders import find_placeholder_errors
+from dray.compose.checks.routes import find_route_conflicts, route_problem
+from dray.compose.project.extensions.xdray import X_DRAY_KEY, suggest_alternative
 from dray.compose.treatment.lookup import find_unapplied_keys
 from dray.model import (
     GLOBAL_KINDS,
@@ -42,7 +42,7 @@ from dray.model import (
 from dray.names import dns_label
 from dray.templates.swarm import ValueScope, has_placeholders, value_scope
 
-__all__ = ["Refusal", "contradictions", "find_unsupported"]
+__all__ = ["ValidationProblem", "find_contradictions", "find_unsupported"]
 
 Config: TypeAlias = dict[str, object]
 
@@ -51,42 +51,42 @@ _HTTP_URL_PATTERN: Final = re.compile(r"https?://[^\s/@?#]+(/[^\s?#]*)?")
 _SUBNET_HINT: Final = "write `ipam: {{config: [{{subnet: 10.5.0.0/24}}]}}` under networks.{0}"
 
 
-class Refusal(NamedTuple):
+class ValidationProblem(NamedTuple):
     """Why a project is not accepted.
 
     Attributes:
         path: What is refused, by Compose's keys; numbers are items of the model's lists.
         message: What is wrong with it.
         hint: What to do; empty: the message says it.
-        is_mistake: The file is invalid; otherwise it is valid but unsupported.
+        is_invalid: The file is invalid; otherwise it is valid but unsupported.
     """
 
     path: tuple[str | int, ...]
     message: str
     hint: str = ""
-    is_mistake: bool = False
+    is_invalid: bool = False
 
 
 # ---- unsupported features ------------------------------------------------------------------------
 
 
-def find_unsupported(project: ProjectSpec) -> Iterator[Refusal]:
+def find_unsupported(project: ProjectSpec) -> Iterator[ValidationProblem]:
     """Yield the settings of a project that this version of dray or Docker does not support.
 
     The loader finds the same in the file itself; this is for projects that come without one.
     """
     for finding in find_unapplied_keys(_as_compose_keys(project)):
-        if finding.is_refused:
-            yield Refusal(finding.path, finding.message, finding.hint)
+        if finding.is_unsupported:
+            yield ValidationProblem(finding.path, finding.message, finding.hint)
     for service in project.services:
         if service.task.container.security.use_api_socket:
-            yield Refusal(
+            yield ValidationProblem(
                 ("services", service.name, "use_api_socket"),
                 "is not supported through the API",
                 "mount /var/run/docker.sock",
             )
         for path, message, hint in engine_problems(service):
-            yield Refusal(("services", service.name, *path), message, hint)
+            yield ValidationProblem(("services", service.name, *path), message, hint)
 
 
 def _as_compose_keys(project: ProjectSpec) -> Config:
@@ -127,7 +127,11 @@ def _service_compose_keys(service: ServiceSpec) -> Config:
         isolation=container.isolation,
         credential_spec=security.credential_spec and {"config": "named"},
         volumes=mounts,
-        **{KEY: _drop_empty(singleton=dray.singleton, schedule=dray.schedule, autoscale=autoscale)},
+        **{
+            X_DRAY_KEY: _drop_empty(
+                singleton=dray.singleton, schedule=dray.schedule, autoscale=autoscale
+            )
+        },
     )
 
 
@@ -139,7 +143,9 @@ def _drop_empty(**values: object) -> Config:
 # ---- contradictions ------------------------------------------------------------------------------
 
 
-def contradictions(project: ProjectSpec, names: Collection[str] | None) -> Iterator[Refusal]:
+def find_contradictions(
+    project: ProjectSpec, names: Collection[str] | None
+) -> Iterator[ValidationProblem]:
     """Yield every contradiction within and between the services.
 
     Args:
@@ -148,18 +154,20 @@ def contradictions(project: ProjectSpec, names: Collection[str] | None) -> Itera
     """
     yield from _check_duplicate_names(project)
     yield from _check_volume_names(project)
-    for path, (message, hint) in placeholder_mistakes(project):
-        yield Refusal(path, message, hint)
+    for path, (message, hint) in find_placeholder_errors(project):
+        yield ValidationProblem(path, message, hint)
     yield from _check_published_ports(project)
     yield from _check_routes(project)
     yield from _check_static_addresses(project)
-    local = {volume.key for volume in project.volumes if is_on_one_node(volume)}
+    local = {volume.key for volume in project.volumes if is_node_local_volume(volume)}
     known = dict.fromkeys(names or ())
     for service in project.services:
         yield from _check_single_instance_settings(service)
         yield from _check_autoscale(service)
         for keys, message, hint in canary_problems(service):
-            yield Refusal(("services", service.name, KEY, *keys), message, hint, is_mistake=True)
+            yield ValidationProblem(
+                ("services", service.name, X_DRAY_KEY, *keys), message, hint, is_invalid=True
+            )
         yield from _check_replicas_fit_volume_node(service, local)
         yield from _check_network_mode(service)
         if names is not None:
@@ -173,7 +181,7 @@ def _describe_multiple_tasks(service: ServiceSpec) -> str:
     return f"{service.replicas_most} replicas" if service.replicas_most > 1 else ""
 
 
-def _check_volume_names(project: ProjectSpec) -> Iterator[Refusal]:
+def _check_volume_names(project: ProjectSpec) -> Iterator[ValidationProblem]:
     """Yield volume names that Docker's local driver rejects; other drivers are not checked."""
     for volume in project.volumes:
         if volume.external or volume.driver not in ("", "local") or has_placeholders(volume.name):
@@ -181,28 +189,28 @@ def _check_volume_names(project: ProjectSpec) -> Iterator[Refusal]:
         if _VOLUME_NAME_PATTERN.fullmatch(volume.name) is None:
             message = f"{volume.name[:100]!r} is not a valid volume name"
             hint = "use two or more letters, digits, '_', '.' and '-', a letter or digit first"
-            yield Refusal(("volumes", volume.key, "name"), message, hint)
+            yield ValidationProblem(("volumes", volume.key, "name"), message, hint)
 
 
-def _check_duplicate_names(project: ProjectSpec) -> Iterator[Refusal]:
+def _check_duplicate_names(project: ProjectSpec) -> Iterator[ValidationProblem]:
     labels: dict[str, str] = {}
     containers: dict[str, str] = {}
     for service in project.services:
         path = ("services", service.name)
         other = labels.setdefault(dns_label(service.name), service.name)
         if other != service.name:
-            yield Refusal(path, f"has the same DNS name as {other}", "rename one of them")
+            yield ValidationProblem(path, f"has the same DNS name as {other}", "rename one of them")
         name = service.task.container_name
         other = containers.setdefault(name, service.name)
         if name and other != service.name:
-            yield Refusal((*path, "container_name"), f"{name!r} is also used by {other}")
+            yield ValidationProblem((*path, "container_name"), f"{name!r} is also used by {other}")
 
 
-def _check_published_ports(project: ProjectSpec) -> Iterator[Refusal]:
+def _check_published_ports(project: ProjectSpec) -> Iterator[ValidationProblem]:
     # By port, protocol and conflict group: with `mode: host` on both, two services run on
     # different nodes, so such a port conflicts only within its service and with ingress mode.
-    taken: defaultdict[tuple[int, str, str | PublishMode | None], Listeners[str]]
-    taken = defaultdict(Listeners)
+    taken: defaultdict[tuple[int, str, str | PublishMode | None], PortListeners[str]]
+    taken = defaultdict(PortListeners)
     for service in project.services:
         for index, port in enumerate(service.ports):
             path = ("services", service.name, "ports", index)
@@ -212,47 +220,53 @@ def _check_published_ports(project: ProjectSpec) -> Iterator[Refusal]:
             key = (port.published, port.protocol.name.lower())
             is_ingress = port.mode is PublishMode.INGRESS
             groups = (None,) if is_ingress else (PublishMode.INGRESS, service.name)
-            others = (taken[*key, group].on(port.listens_on) for group in groups)
+            others = (taken[*key, group].find_conflicts(port.listens_on) for group in groups)
             if clash := next(chain.from_iterable(others), ""):
                 owner = "twice by this service" if clash == service.name else f"also by {clash}"
                 message = f"port {key[0]}/{key[1]} is published {owner}"
-                yield Refusal(path, message, "publish another port")
+                yield ValidationProblem(path, message, "publish another port")
             for group in (None, PublishMode.INGRESS if is_ingress else service.name):
                 taken[*key, group].add(port.listens_on, service.name)
 
 
 def _check_port_is_publishable(
     path: tuple[str | int, ...], port: PublishedPort, service: ServiceSpec
-) -> Iterator[Refusal]:
+) -> Iterator[ValidationProblem]:
     if service.task.network_mode is not NetworkMode.CLUSTER:
         mode = service.task.network_mode.name.lower()
         message = f"ports cannot be published with network_mode: {mode}"
-        yield Refusal(path, message, "remove one of them")
+        yield ValidationProblem(path, message, "remove one of them")
     elif port.mode is PublishMode.INGRESS and service.endpoint_mode is EndpointMode.DNSRR:
         message = "endpoint_mode: dnsrr has no virtual IP to publish on"
-        yield Refusal(path, message, "write mode: host")
+        yield ValidationProblem(path, message, "write mode: host")
 
 
-def _check_routes(project: ProjectSpec) -> Iterator[Refusal]:
+def _check_routes(project: ProjectSpec) -> Iterator[ValidationProblem]:
     """Yield routes that conflict, are unreachable, or name a missing certificate."""
-    for name, index, message in clashes((service.name, service) for service in project.services):
-        yield Refusal(("services", name, KEY, "ingress", index), message, "use another host name")
+    for name, index, message in find_route_conflicts(
+        (service.name, service) for service in project.services
+    ):
+        yield ValidationProblem(
+            ("services", name, X_DRAY_KEY, "ingress", index), message, "use another host name"
+        )
     secrets = dict.fromkeys(secret.key for secret in project.secrets if not secret.external)
     for service in project.services:
         for index, route in enumerate(service.dray.ingress):
-            path = ("services", service.name, KEY, "ingress", index)
+            path = ("services", service.name, X_DRAY_KEY, "ingress", index)
             if problem := route_problem(route):
-                yield Refusal(path, *problem)
+                yield ValidationProblem(path, *problem)
                 continue
             if service.task.network_mode is NetworkMode.NONE:
-                yield Refusal(path, "with network_mode: none, the container cannot be reached")
+                yield ValidationProblem(
+                    path, "with network_mode: none, the container cannot be reached"
+                )
             if route.certificate and route.certificate not in secrets:
                 message = f"the project has no secret {route.certificate!r}, or it is external"
-                hint = suggestion(route.certificate, secrets) if secrets else ""
-                yield Refusal(path, message, hint or "define it under `secrets:`")
+                hint = suggest_alternative(route.certificate, secrets) if secrets else ""
+                yield ValidationProblem(path, message, hint or "define it under `secrets:`")
 
 
-def _check_static_addresses(project: ProjectSpec) -> Iterator[Refusal]:
+def _check_static_addresses(project: ProjectSpec) -> Iterator[ValidationProblem]:
     pools = {
         network.key: [
             (pool.subnet, pool.gateway) for pool in network.ipam_pools if _is_subnet(pool.subnet)
@@ -264,7 +278,7 @@ def _check_static_addresses(project: ProjectSpec) -> Iterator[Refusal]:
     for network in project.networks:
         for index, pool in enumerate(network.ipam_pools):
             if pool.subnet and not _is_subnet(pool.subnet):
-                yield Refusal(
+                yield ValidationProblem(
                     ("networks", network.key, "ipam", "config", index, "subnet"),
                     f"{pool.subnet!r} is not a subnet",
                     "write it as 10.5.0.0/24",
@@ -278,19 +292,19 @@ def _check_static_addresses(project: ProjectSpec) -> Iterator[Refusal]:
                 continue
             path = ("services", service.name, "networks", attachment.network, "ipv4_address")
             if task_count:
-                yield Refusal(
+                yield ValidationProblem(
                     path,
                     f"a static address cannot be used with {task_count}",
                     "remove it, or run one replica",
                 )
             known = pools.get(attachment.network, [])
             if problem := static_address_problem(address, known):
-                yield Refusal(
+                yield ValidationProblem(
                     path, problem, "" if known else _SUBNET_HINT.format(attachment.network)
                 )
             other = taken.setdefault(address, service.name)
             if other != service.name:
-                yield Refusal(path, f"{address} is also used by {other}")
+                yield ValidationProblem(path, f"{address} is also used by {other}")
 
 
 def _is_subnet(text: str) -> bool:
@@ -301,13 +315,15 @@ def _is_subnet(text: str) -> bool:
     return True
 
 
-def _check_single_instance_settings(service: ServiceSpec) -> Iterator[Refusal]:
+def _check_single_instance_settings(service: ServiceSpec) -> Iterator[ValidationProblem]:
     path, task_count = ("services", service.name), _describe_multiple_tasks(service)
     if service.dray.singleton:
         for problem, hint in _singleton_problems(service):
-            yield Refusal((*path, KEY, "singleton"), problem, hint, is_mistake=True)
+            yield ValidationProblem(
+                (*path, X_DRAY_KEY, "singleton"), problem, hint, is_invalid=True
+            )
     if task_count and any(attachment.mac_address for attachment in service.task.networks):
-        yield Refusal(
+        yield ValidationProblem(
             path, f"a mac_address cannot be used with {task_count}", "remove it, or run one replica"
         )
 
@@ -321,49 +337,55 @@ def _is_http_url(url: str) -> bool:
         return False
 
 
-def _check_autoscale(service: ServiceSpec) -> Iterator[Refusal]:
+def _check_autoscale(service: ServiceSpec) -> Iterator[ValidationProblem]:
     """Yield the problems with a service's autoscaling settings."""
     autoscale = service.dray.autoscale
     if autoscale is None:
         return
-    path = ("services", service.name, KEY, "autoscale")
+    path = ("services", service.name, X_DRAY_KEY, "autoscale")
     if not 0 <= autoscale.replicas_min <= autoscale.replicas_max or not autoscale.replicas_max:
         message = (
             f"min {autoscale.replicas_min} to max {autoscale.replicas_max} is not a valid range"
         )
-        yield Refusal(path, message, "write min: 1 and max: 10, for example", is_mistake=True)
+        yield ValidationProblem(
+            path, message, "write min: 1 and max: 10, for example", is_invalid=True
+        )
     elif not autoscale.replicas_min and (autoscale.prometheus or autoscale.queue):
         message = "scaling to zero cannot be combined with prometheus or queue"
-        yield Refusal((*path, "min"), message, "write min: 1", is_mistake=True)
+        yield ValidationProblem((*path, "min"), message, "write min: 1", is_invalid=True)
     elif not autoscale.replicas_min and not _has_vip(service):
         message = "scaling to zero needs a virtual IP, so that a connection can wake the service"
-        yield Refusal((*path, "min"), message, "write min: 1", is_mistake=True)
+        yield ValidationProblem((*path, "min"), message, "write min: 1", is_invalid=True)
     if not autoscale.has_target:
         message = "has no target"
-        yield Refusal(path, message, "write cpu_percent: 70, for example", is_mistake=True)
+        yield ValidationProblem(
+            path, message, "write cpu_percent: 70, for example", is_invalid=True
+        )
     if autoscale.prometheus is not None and not _is_http_url(autoscale.prometheus.url):
         message = f"{autoscale.prometheus.url[:100]!r} is not an HTTP or HTTPS URL"
         hint = "write it as http://prometheus:9090"
-        yield Refusal((*path, "prometheus", "url"), message, hint, is_mistake=True)
+        yield ValidationProblem((*path, "prometheus", "url"), message, hint, is_invalid=True)
     for key in ("prometheus", "queue"):
         metric = getattr(autoscale, key)
         if metric is not None and not 0 < metric.target < math.inf:
             message = f"{metric.target} is not a valid target per replica"
-            yield Refusal((*path, key, "target"), message, "write 100", is_mistake=True)
+            yield ValidationProblem((*path, key, "target"), message, "write 100", is_invalid=True)
     if autoscale.connections_target and service.task.network_mode is not NetworkMode.CLUSTER:
         mode = service.task.network_mode.name.lower()
         message = f"cannot be counted with network_mode: {mode}"
-        yield Refusal((*path, "connections"), message, "remove one of them", is_mistake=True)
+        yield ValidationProblem(
+            (*path, "connections"), message, "remove one of them", is_invalid=True
+        )
     if autoscale.requests_target and all(route.users for route in service.dray.ingress):
         message = "cannot be counted: the service has no ingress route without a password"
         hint = 'write x-ports: ["shop.example.com:8000/https"], or `connections` here'
-        yield Refusal((*path, "requests"), message, hint, is_mistake=True)
+        yield ValidationProblem((*path, "requests"), message, hint, is_invalid=True)
     if autoscale.memory_percent_target and not service.task.memory_share_bytes:
-        yield Refusal(
+        yield ValidationProblem(
             (*path, "memory_percent"),
             "needs a memory reservation or limit",
             "write deploy.resources.reservations.memory",
-            is_mistake=True,
+            is_invalid=True,
         )
 
 
@@ -392,7 +414,7 @@ def _singleton_problems(service: ServiceSpec) -> Iterator[tuple[str, str]]:
         )
 
 
-def is_on_one_node(volume: VolumeSpec) -> bool:
+def is_node_local_volume(volume: VolumeSpec) -> bool:
     """Return whether a volume's data is on the node where it was made, and nowhere else."""
     is_shared = dict(volume.driver_opts).get("type", "") in ("nfs", "nfs4", "cifs")
     is_local = not volume.external and volume.driver in ("", "local") and not is_shared
@@ -401,13 +423,13 @@ def is_on_one_node(volume: VolumeSpec) -> bool:
 
 def _check_replicas_fit_volume_node(
     service: ServiceSpec, local: Collection[str]
-) -> Iterator[Refusal]:
+) -> Iterator[ValidationProblem]:
     """Reject more replicas than `max_replicas_per_node` allows on the node with their volume."""
     limit, replicas = service.placement.replicas_per_node_max, service.replicas_most
     mounted = [m.source for m in service.task.container.mounts if m.kind is MountKind.VOLUME]
     volume = next((source for source in mounted if source in local), "")
     if volume and 0 < limit < replicas and service.mode.kind is ServiceModeKind.REPLICATED:
-        yield Refusal(
+        yield ValidationProblem(
             ("services", service.name, "deploy", "placement", "max_replicas_per_node"),
             f"the data of volume {volume} is on one node, which can run {limit} of the {replicas} "
             "replicas",
@@ -415,21 +437,23 @@ def _check_replicas_fit_volume_node(
         )
 
 
-def _check_network_mode(service: ServiceSpec) -> Iterator[Refusal]:
+def _check_network_mode(service: ServiceSpec) -> Iterator[ValidationProblem]:
     mode = service.task.network_mode
     if mode is not NetworkMode.CLUSTER and service.task.networks:
         message = f"the service has network_mode: {mode.name.lower()}"
-        yield Refusal(("services", service.name, "networks"), message, "remove one of them")
+        yield ValidationProblem(
+            ("services", service.name, "networks"), message, "remove one of them"
+        )
 
 
-def _check_affinities(service: ServiceSpec, names: dict[str, None]) -> Iterator[Refusal]:
+def _check_affinities(service: ServiceSpec, names: dict[str, None]) -> Iterator[ValidationProblem]:
     for affinity in service.dray.affinities:
         is_same_project = affinity.target is AffinityTarget.SERVICE and "/" not in affinity.key
         if is_same_project and affinity.key not in names:
             key = "anti_affinity" if affinity.anti else "affinity"
-            yield Refusal(
-                ("services", service.name, KEY, key),
+            yield ValidationProblem(
+                ("services", service.name, X_DRAY_KEY, key),
                 f"there is no service {affinity.key!r}",
-                suggestion(affinity.key, names),
-                is_mistake=True,
+                suggest_alternative(affinity.key, names),
+                is_invalid=True,
             )

@@ -42,10 +42,10 @@ def _split_to_set(text: str) -> frozenset[str]:
 
 MEMORY_BYTES_MIN: Final = 6 * 1024 * 1024
 CPU_MILLIS_MIN: Final = 10  # the kernel's shortest quota, 1 ms, of Docker's period of 100 ms
-CPU_SHARES: Final = range(2, 262_145)
-CPU_PERIOD_US: Final = range(1_000, 1_000_001)
+CPU_SHARES_RANGE: Final = range(2, 262_145)
+CPU_PERIOD_US_RANGE: Final = range(1_000, 1_000_001)
 CPU_QUOTA_US_MIN: Final = 1_000
-BLKIO_WEIGHT: Final = range(10, 1_001)
+BLKIO_WEIGHT_RANGE: Final = range(10, 1_001)
 HEALTHCHECK_DURATION_S_MIN: Final = 0.001
 
 CAPABILITIES: Final = _split_to_set(
@@ -55,7 +55,7 @@ CAPABILITIES: Final = _split_to_set(
     "SETFCAP SETGID SETPCAP SETUID SYSLOG SYS_ADMIN SYS_BOOT SYS_CHROOT SYS_MODULE SYS_NICE "
     "SYS_PACCT SYS_PTRACE SYS_RAWIO SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG WAKE_ALARM"
 )
-ULIMITS: Final = _split_to_set(
+ULIMIT_NAMES: Final = _split_to_set(
     "core cpu data fsize locks memlock msgqueue nice nofile nproc rss rtprio rttime "
     "sigpending stack"
 )
@@ -73,9 +73,11 @@ TMPFS_FLAGS: Final = _split_to_set(
     "rbind unbindable runbindable private rprivate shared rshared slave rslave relatime "
     "strictatime rw dev exec async nomand atime diratime norelatime nostrictatime"
 )
-TMPFS_VALUES: Final = _split_to_set("size mode uid gid nr_inodes nr_blocks mpol")
-PROPAGATIONS: Final = frozenset(("", "private", "rprivate", "shared", "rshared", "slave", "rslave"))
-LOG_OPTIONS: Final = _split_to_set(
+TMPFS_OPTIONS_WITH_VALUE: Final = _split_to_set("size mode uid gid nr_inodes nr_blocks mpol")
+BIND_PROPAGATION_MODES: Final = frozenset(
+    ("", "private", "rprivate", "shared", "rshared", "slave", "rslave")
+)
+FILE_LOG_DRIVER_OPTIONS: Final = _split_to_set(
     "max-size max-file compress labels labels-regex env env-regex tag mode max-buffer-size "
     "cache-disabled cache-max-size cache-max-file cache-compress"
 )
@@ -299,12 +301,12 @@ def _check_limits(limits: ResourceLimits) -> Iterator[EngineProblem]:
         if cpus and (getattr(limits, field) or 0) > 0:
             yield EngineProblem((key,), "cannot be combined with cpus", "keep one of them")
     period, quota = limits.cpu_period_us, limits.cpu_quota_us
-    if period and period not in CPU_PERIOD_US:
+    if period and period not in CPU_PERIOD_US_RANGE:
         yield EngineProblem(("cpu_period",), f"{period} is outside 1000 to 1000000 microseconds")
     if quota and 0 < quota < CPU_QUOTA_US_MIN:
         yield EngineProblem(("cpu_quota",), f"{quota}; the minimum is 1000 microseconds")
     shares = limits.cpu_shares
-    if shares and shares not in CPU_SHARES:
+    if shares and shares not in CPU_SHARES_RANGE:
         yield EngineProblem(("cpu_shares",), f"{shares} is outside 2 to 262144")
     real_time = limits.cpu_rt_period_us, limits.cpu_rt_runtime_us
     if all(real_time) and (real_time[1] or 0) > (real_time[0] or 0):
@@ -324,7 +326,7 @@ def _resource_limit_path(key: str) -> tuple[str, ...]:
 
 def _check_ulimits(limits: ResourceLimits) -> Iterator[EngineProblem]:
     for ulimit in limits.ulimits:
-        if ulimit.name not in ULIMITS:
+        if ulimit.name not in ULIMIT_NAMES:
             message = "there is no such ulimit"
             yield EngineProblem(("ulimits", ulimit.name), message, "see `man 2 setrlimit`")
         elif ulimit.name == "nofile" and ulimit.hard < 0:
@@ -338,7 +340,7 @@ def _check_blkio(limits: ResourceLimits) -> Iterator[EngineProblem]:
     weights = [("weight", limits.blkio.weight)] if limits.blkio.weight else []
     weights += [("weight_device", device.rate) for device in limits.blkio.weight_device]
     for key, weight in weights:
-        if weight not in BLKIO_WEIGHT:
+        if weight not in BLKIO_WEIGHT_RANGE:
             yield EngineProblem(("blkio_config", key), f"{weight} is outside 10 to 1000")
 
 
@@ -361,7 +363,7 @@ def _check_logging(logging: Logging) -> Iterator[EngineProblem]:
     if logging.driver not in _FILE_LOG_DRIVERS:
         return
     options = dict(logging.options)
-    for name in options.keys() - LOG_OPTIONS:
+    for name in options.keys() - FILE_LOG_DRIVER_OPTIONS:
         message = f"the driver {logging.driver} has no such option"
         yield EngineProblem(("logging", "options", name), message, "remove it")
     files = options.get("max-file", "")
@@ -385,7 +387,7 @@ def _check_mount(mount: Mount) -> Iterator[tuple[str, str]]:
         yield "the path in the container is not absolute", "start it with /"
     elif not mount.target.strip("/."):
         yield "nothing can be mounted over the root of the container", "mount it at a subdirectory"
-    if mount.bind is not None and mount.bind.propagation not in PROPAGATIONS:
+    if mount.bind is not None and mount.bind.propagation not in BIND_PROPAGATION_MODES:
         yield f"there is no propagation {mount.bind.propagation!r}", "see `man 7 mount_namespaces`"
     subpath = mount.image_subpath or (mount.volume.subpath if mount.volume else "")
     if subpath.startswith("/") or ".." in subpath.split("/"):
@@ -394,5 +396,5 @@ def _check_mount(mount: Mount) -> Iterator[tuple[str, str]]:
         yield "subpath is not supported for anonymous volumes", "name the volume"
     for option in mount.tmpfs.options if mount.tmpfs else ():
         name, separator, _ = option.partition("=")
-        if option and name not in (TMPFS_VALUES if separator else TMPFS_FLAGS):
+        if option and name not in (TMPFS_OPTIONS_WITH_VALUE if separator else TMPFS_FLAGS):
             yield f"tmpfs has no option {option!r}", "see `man 5 tmpfs`"

@@ -6,12 +6,12 @@ from collections.abc import Hashable, Iterator
 from itertools import chain
 from typing import Generic, TypeVar
 
-__all__ = ["Listeners"]
+__all__ = ["PortListeners"]
 
 _T = TypeVar("_T", bound=Hashable)
 
 
-class Listeners(Generic[_T]):
+class PortListeners(Generic[_T]):
     """The listeners of one port, by address. A wildcard address conflicts with all others."""
 
     def __init__(self) -> None:
@@ -22,7 +22,7 @@ class Listeners(Generic[_T]):
         """Add a listener; an empty address is the wildcard."""
         self._by_address.setdefault(address, {})[listener] = None
 
-    def on(self, address: str) -> Iterator[_T]:
+    def find_conflicts(self, address: str) -> Iterator[_T]:
         """Yield the listeners that conflict with an address."""
         if not address:
             return chain.from_iterable(self._by_address.values())

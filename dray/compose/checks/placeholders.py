@@ -24,17 +24,17 @@ from dray.model import (
 from dray.names import ID_LENGTH
 from dray.templates.swarm import (
     Path,
-    Placeholders,
+    PlaceholderValues,
     TemplateProblem,
     TemplateProblems,
-    fill_container,
-    fill_content,
-    fill_volume,
-    functions_of,
+    called_file_functions,
+    expand_container,
+    expand_file_content,
+    expand_volume,
     has_placeholders,
 )
 
-__all__ = ["placeholder_mistakes"]
+__all__ = ["find_placeholder_errors"]
 
 _DUMMY_ID: Final = "a" * ID_LENGTH
 # Budget of config and secret characters to expand (a few seconds of work), and the fixed cost per
@@ -45,7 +45,7 @@ _BUDGET_COST_PER_FILE: Final = 4_096
 _ConfigOrSecret: TypeAlias = ConfigSpec | SecretSpec
 
 
-def placeholder_mistakes(project: ProjectSpec) -> Iterator[tuple[Path, TemplateProblem]]:
+def find_placeholder_errors(project: ProjectSpec) -> Iterator[tuple[Path, TemplateProblem]]:
     """Yield the first placeholder error of each path in the project."""
     errors: TemplateProblems = {}
     volumes = {volume.key: volume for volume in project.volumes}
@@ -65,11 +65,11 @@ def placeholder_mistakes(project: ProjectSpec) -> Iterator[tuple[Path, TemplateP
             continue
         for values in _sample_task_placeholders(project.name, service):
             new_errors: TemplateProblems = {}
-            filled = fill_container(container, values, new_errors)
+            filled = expand_container(container, values, new_errors)
             _add_errors_with_prefix(errors, ("services", service.name), new_errors)
             for volume in mounted:
                 new_errors = {}
-                fill_volume(volume, values, new_errors)
+                expand_volume(volume, values, new_errors)
                 _add_errors_with_prefix(errors, ("volumes", volume.key), new_errors)
             for path in templates:
                 budget_used += _BUDGET_COST_PER_FILE + len(files[path].content)
@@ -127,12 +127,12 @@ def _check_placeholders_flag(
     }
 
 
-def _sample_task_placeholders(project: str, service: ServiceSpec) -> Iterator[Placeholders]:
+def _sample_task_placeholders(project: str, service: ServiceSpec) -> Iterator[PlaceholderValues]:
     """Yield placeholder values for some sample tasks of a service."""
     last = max(service.replicas_most, 1)
     slots = [0] if service.mode.kind in GLOBAL_KINDS else sorted({1, min(2, last), last})
     for slot in slots:
-        yield Placeholders(
+        yield PlaceholderValues(
             project,
             service.name,
             service.labels,
@@ -140,7 +140,7 @@ def _sample_task_placeholders(project: str, service: ServiceSpec) -> Iterator[Pl
             task_id=_DUMMY_ID,
             node_id=_DUMMY_ID,
             node_name="n",
-            machine="x86_64",
+            architecture="x86_64",
         )
 
 
@@ -148,7 +148,7 @@ def _check_file_template(
     entry: _ConfigOrSecret,
     files: Mapping[tuple[str, str], _ConfigOrSecret],
     container: ContainerSpec,
-    values: Placeholders,
+    values: PlaceholderValues,
 ) -> TemplateProblems:
     """Return the errors from expanding a config or secret for a task that mounts it."""
     contents: dict[str, dict[str, bytes]] = {}
@@ -156,12 +156,14 @@ def _check_file_template(
         "secret": container.secrets,
         "config": container.configs,
     }
-    functions = functions_of(entry.content)
+    functions = called_file_functions(entry.content)
     for function, mounted in mounts.items():
         paths = ((f"{function}s", mount.source) for mount in mounted)
         used = [files[path] for path in paths if path in files]
         if function in functions and any(file.external for file in used):
             return {}  # its inputs are only in the cluster
         contents[function] = {file.key: file.content for file in used}
-    filled = fill_content(values, container, entry.content, contents["secret"], contents["config"])
+    filled = expand_file_content(
+        values, container, entry.content, contents["secret"], contents["config"]
+    )
     return {(): filled} if isinstance(filled, TemplateProblem) else {}

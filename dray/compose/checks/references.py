@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
-from dray.compose.canonical.short_syntax import is_address
-from dray.compose.parse.tree import Keys, Map, Problems, format_key_path, mark_at
+from dray.compose.canonical.short_syntax import is_ip_address
+from dray.compose.parse.tree import KeyPath, MarkedDict, ProblemCollector, format_key_path, mark_at
 from dray.compose.schema.structure import did_you_mean
 
-__all__ = ["check_entries", "check_project"]
+__all__ = ["check_individual_entries", "check_project_references"]
 
 _SERVICE_PREFIX: Final = "service:"
 
 
-def check_entries(tree: Map, problems: Problems) -> None:
+def check_individual_entries(tree: MarkedDict, problems: ProblemCollector) -> None:
     """Validate each entry on its own; the tree is in long syntax and structurally valid."""
     for name, volume in (tree.get("volumes") or {}).items():
         if volume is not None and volume.get("external") is True:
@@ -35,7 +35,7 @@ def check_entries(tree: Map, problems: Problems) -> None:
 
 
 def _check_content_source(
-    entry: Map, path: Keys, keys: tuple[str, ...], problems: Problems
+    entry: MarkedDict, path: KeyPath, keys: tuple[str, ...], problems: ProblemCollector
 ) -> None:
     given = [key for key in keys if key in entry]
     listed = f"{', '.join(keys[:-1])} or {keys[-1]}"
@@ -43,30 +43,33 @@ def _check_content_source(
         message = f"has both {given[0]} and {given[1]}"
         problems.add(entry.key_mark(given[1]), path, message, f"set only one of {listed}")
     elif not given and "driver" not in entry and "external" not in entry:
-        if any(problems.is_lost((*path, key)) for key in (*keys, "driver", "external")):
+        if any(
+            problems.is_rejected_or_incomplete((*path, key))
+            for key in (*keys, "driver", "external")
+        ):
             return
         problems.add(entry.mark, path, "has no content", f"set one of {listed}")
 
 
-def _check_service_entries(service: Map, path: Keys, problems: Problems) -> None:
+def _check_service_entries(service: MarkedDict, path: KeyPath, problems: ProblemCollector) -> None:
     for index, port in enumerate(service.get("ports") or ()):
-        address = port.get("host_ip") if isinstance(port, Map) else None
-        if address is not None and not is_address(address):
+        address = port.get("host_ip") if isinstance(port, MarkedDict) else None
+        if address is not None and not is_ip_address(address):
             where = (*path, "ports", index, "host_ip")
-            problems.add(port.mark_of("host_ip"), where, f"{address!r} is not an address")
-        if not isinstance(port, Map | str):
+            problems.add(port.get_mark("host_ip"), where, f"{address!r} is not an address")
+        if not isinstance(port, MarkedDict | str):
             where = (*path, "ports", index)
-            problems.add(service.mark_of("ports"), where, f"{port} is not a port")
-        if isinstance(port, Map) and "target" not in port:
+            problems.add(service.get_mark("ports"), where, f"{port} is not a port")
+        if isinstance(port, MarkedDict) and "target" not in port:
             _report_missing_target(port, (*path, "ports", index), problems)
     for index, volume in enumerate(service.get("volumes") or ()):
-        if isinstance(volume, Map) and not volume.get("target"):
+        if isinstance(volume, MarkedDict) and not volume.get("target"):
             _report_missing_target(volume, (*path, "volumes", index), problems)
     develop = service.get("develop") or {}
     for index, watch in enumerate(develop.get("watch") or ()):
         if watch.get("path") == "":
             where = (*path, "develop", "watch", index, "path")
-            problems.add(watch.mark_of("path"), where, "must not be empty")
+            problems.add(watch.get_mark("path"), where, "must not be empty")
     parent: Any = service
     for key in ("deploy", "resources", "reservations"):
         parent = (parent or {}).get(key)
@@ -83,9 +86,9 @@ def _check_service_entries(service: Map, path: Keys, problems: Problems) -> None
                 )
 
 
-def _report_missing_target(entry: Map, path: Keys, problems: Problems) -> None:
-    if problems.is_lost((*path, "target")):
-        problems.refuse(path)
+def _report_missing_target(entry: MarkedDict, path: KeyPath, problems: ProblemCollector) -> None:
+    if problems.is_rejected_or_incomplete((*path, "target")):
+        problems.reject(path)
     else:
         problems.add(entry.mark, path, "is missing the key 'target'")
 
@@ -96,34 +99,38 @@ def _report_missing_target(entry: Map, path: Keys, problems: Problems) -> None:
 class _ReferenceChecker:
     """One validation pass over a canonical config."""
 
-    def __init__(self, config: Map, disabled: frozenset[str], problems: Problems) -> None:
+    def __init__(
+        self, config: MarkedDict, disabled: frozenset[str], problems: ProblemCollector
+    ) -> None:
         self._config = config
         self._services: Mapping[str, Any] = config["services"]
         self._disabled_services = disabled
         self._problems = problems
 
-    def refuse(self, path: Keys, message: str, hint: str = "", node: Keys | None = None) -> None:
+    def report_error(
+        self, path: KeyPath, message: str, hint: str = "", node: KeyPath | None = None
+    ) -> None:
         self._problems.add(mark_at(self._config, path), path, message, hint, node)
 
-    def _is_any_key_discarded(self, path: Keys, *keys: str) -> bool:
+    def _is_any_key_discarded(self, path: KeyPath, *keys: str) -> bool:
         """Return whether one of the keys of what is at a path was refused."""
-        return any(self._problems.is_lost((*path, key)) for key in keys)
+        return any(self._problems.is_rejected_or_incomplete((*path, key)) for key in keys)
 
-    def service(self, name: str, service: Map) -> None:
-        path: Keys = ("services", name)
+    def check_service(self, name: str, service: MarkedDict) -> None:
+        path: KeyPath = ("services", name)
         is_empty = not (service.get("image") or service.get("provider") or "build" in service)
         if is_empty and not self._is_any_key_discarded(path, "image", "provider", "build"):
             message = "has neither an image nor a build"
-            self.refuse(path, message, "add `image:` or `build:`", (*path, "image"))
-        self._build(service.get("build") or Map(None), service, (*path, "build"))
+            self.report_error(path, message, "add `image:` or `build:`", (*path, "image"))
+        self._check_build(service.get("build") or MarkedDict(None), service, (*path, "build"))
         self._check_references(name, service, path)
         self._check_replicas_and_resources(service, path)
         self._check_duplicate_mount_targets(service, path)
         test = (service.get("healthcheck") or {}).get("test")
-        where: Keys = (*path, "healthcheck", "test")
+        where: KeyPath = (*path, "healthcheck", "test")
         has_valid_prefix = not test or test[0] in ("CMD", "CMD-SHELL", "NONE")
-        if not has_valid_prefix and self._problems.is_whole(where):
-            self.refuse(
+        if not has_valid_prefix and self._problems.has_no_rejections(where):
+            self.report_error(
                 where, "must start with CMD, CMD-SHELL or NONE", "or write it as a single string"
             )
         for index, watch in enumerate((service.get("develop") or {}).get("watch") or ()):
@@ -134,11 +141,11 @@ class _ReferenceChecker:
                 and not watch.get("target")
                 and not self._is_any_key_discarded(where, "target")
             ):
-                self.refuse(where, f"the action {watch['action']} needs a target")
+                self.report_error(where, f"the action {watch['action']} needs a target")
 
-    def _build(self, build: Map, service: Map, path: Keys) -> None:
+    def _check_build(self, build: MarkedDict, service: MarkedDict, path: KeyPath) -> None:
         if build.get("dockerfile") and build.get("dockerfile_inline"):
-            self.refuse((*path, "dockerfile_inline"), "cannot be combined with dockerfile")
+            self.report_error((*path, "dockerfile_inline"), "cannot be combined with dockerfile")
         for key, context in (build.get("additional_contexts") or {}).items():
             if context.startswith(_SERVICE_PREFIX):
                 target = context.removeprefix(_SERVICE_PREFIX)
@@ -148,37 +155,39 @@ class _ReferenceChecker:
                 elif "build" not in self._services[target] and not self._is_any_key_discarded(
                     ("services", target), "build"
                 ):
-                    self.refuse(where, f"service {target!r} has no `build:`")
+                    self.report_error(where, f"service {target!r} has no `build:`")
         platforms = build.get("platforms")
         platform = service.get("platform")
-        is_intact = self._problems.is_whole((*path, "platforms"))
+        is_intact = self._problems.has_no_rejections((*path, "platforms"))
         if platforms and platform and platform not in platforms and is_intact:
             message = f"must include the service's platform {platform!r}"
-            self.refuse((*path, "platforms"), message)
+            self.report_error((*path, "platforms"), message)
         self._check_file_references(build, "secrets", "secret", path)
 
-    def _report_undefined(self, path: Keys, kind: str, name: str, known: Iterable[str]) -> None:
+    def _report_undefined(self, path: KeyPath, kind: str, name: str, known: Iterable[str]) -> None:
         if kind == "service" and name in self._disabled_services:
             message = f"service {name!r} is not enabled: none of its profiles is active"
-            self.refuse(path, message, "activate it with --profile")
+            self.report_error(path, message, "activate it with --profile")
             return
-        if self._problems.is_lost((f"{kind}s", name)):
-            self._problems.refuse(path)  # the target was rejected, which is already reported
+        if self._problems.is_rejected_or_incomplete((f"{kind}s", name)):
+            self._problems.reject(path)  # the target was rejected, which is already reported
             return
         hint = did_you_mean(name, known) or (f"define it under `{kind}s:`" if kind else "")
-        self.refuse(path, f"there is no {kind} {name!r}", hint)
+        self.report_error(path, f"there is no {kind} {name!r}", hint)
 
-    def _check_file_references(self, parent: Map, key: str, kind: str, path: Keys) -> None:
+    def _check_file_references(
+        self, parent: MarkedDict, key: str, kind: str, path: KeyPath
+    ) -> None:
         known = self._config.get(key) or {}
         for index, mount in enumerate(parent.get(key) or ()):
             if mount.get("source") not in known:
                 self._report_undefined((*path, key, index), kind, mount.get("source", ""), known)
 
-    def _check_references(self, name: str, service: Map, path: Keys) -> None:
+    def _check_references(self, name: str, service: MarkedDict, path: KeyPath) -> None:
         networks = service.get("networks") or {}
         mode = service.get("network_mode", "")
         if mode and networks:
-            self.refuse((*path, "network_mode"), "cannot be combined with networks")
+            self.report_error((*path, "network_mode"), "cannot be combined with networks")
         for section, kind in (("networks", "network"), ("models", "model")):
             known = self._config.get(section) or {}
             for key in service.get(section) or ():
@@ -197,16 +206,16 @@ class _ReferenceChecker:
                 others = (service for service in self._services if service != name)
                 self._report_undefined((*path, "depends_on", key), "service", key, others)
 
-    def _check_replicas_and_resources(self, service: Map, path: Keys) -> None:
+    def _check_replicas_and_resources(self, service: MarkedDict, path: KeyPath) -> None:
         deploy = service.get("deploy")
         scale = service.get("scale")
         replicas = None if deploy is None else deploy.get("replicas")
         if scale is not None and replicas is not None and scale != replicas:
-            self.refuse((*path, "scale"), f"is {scale}, but deploy.replicas is {replicas}")
+            self.report_error((*path, "scale"), f"is {scale}, but deploy.replicas is {replicas}")
         for key, value in (("scale", scale), ("deploy", replicas)):
             if value is not None and value < 0:
                 where = (*path, key) if key == "scale" else (*path, "deploy", "replicas")
-                self.refuse(where, f"must be 0 or more, not {value}")
+                self.report_error(where, f"must be 0 or more, not {value}")
         resources = {} if deploy is None else deploy["resources"]
         for key, parent, inner in (
             ("cpus", "limits", "cpus"),
@@ -220,11 +229,11 @@ class _ReferenceChecker:
                 and resources[parent].get(inner) != service[key]
             ):
                 message = f"differs from deploy.resources.{parent}.{inner}"
-                self.refuse((*path, key), message, "set only one of them")
+                self.report_error((*path, key), message, "set only one of them")
 
-    def _check_duplicate_mount_targets(self, service: Map, path: Keys) -> None:
-        taken: dict[str, Keys] = {}
-        targets: list[tuple[Keys, str]] = [
+    def _check_duplicate_mount_targets(self, service: MarkedDict, path: KeyPath) -> None:
+        taken: dict[str, KeyPath] = {}
+        targets: list[tuple[KeyPath, str]] = [
             ((*path, "tmpfs", index), entry.partition(":")[0])
             for index, entry in enumerate(service.get("tmpfs") or ())
         ]
@@ -235,10 +244,10 @@ class _ReferenceChecker:
         for where, target in targets:
             if target in taken:
                 other = format_key_path(taken[target][2:])
-                self.refuse(where, f"{target} is already mounted by {other}")
+                self.report_error(where, f"{target} is already mounted by {other}")
             taken[target] = where
 
-    def cycles(self) -> None:
+    def check_dependency_cycles(self) -> None:
         """Report cycles of dependencies, each once."""
         visited: set[str] = set()
         for start in sorted(self._services):
@@ -260,7 +269,7 @@ class _ReferenceChecker:
                 cycle = [*names[names.index(step) :], step]
                 shown = " -> ".join(cycle if len(cycle) < 12 else [*cycle[:10], "…", cycle[-1]])
                 path = ("services", name, "depends_on", step)
-                self.refuse(path, f"services depend on one another in a cycle: {shown}")
+                self.report_error(path, f"services depend on one another in a cycle: {shown}")
             elif step not in visited:
                 stack[step] = self._dependencies_of(step)
 
@@ -269,7 +278,9 @@ class _ReferenceChecker:
         return iter(sorted(depend for depend in depends if depend in self._services))
 
 
-def check_project(config: Map, disabled: frozenset[str], problems: Problems) -> None:
+def check_project_references(
+    config: MarkedDict, disabled: frozenset[str], problems: ProblemCollector
+) -> None:
     """Check references between the parts of a project.
 
     Args:
@@ -279,10 +290,12 @@ def check_project(config: Map, disabled: frozenset[str], problems: Problems) -> 
     """
     check = _ReferenceChecker(config, disabled, problems)
     for name, service in config["services"].items():
-        check.service(name, service)
+        check.check_service(name, service)
     for name, secret in (config.get("secrets") or {}).items():
-        path: Keys = ("secrets", name)
+        path: KeyPath = ("secrets", name)
         sources = ("external", "file", "environment")
-        if not any(secret.get(key) or problems.is_lost((*path, key)) for key in sources):
-            check.refuse(path, "has no content", "set one of file or environment")
-    check.cycles()
+        if not any(
+            secret.get(key) or problems.is_rejected_or_incomplete((*path, key)) for key in sources
+        ):
+            check.report_error(path, "has no content", "set one of file or environment")
+    check.check_dependency_cycles()

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from dray.model import IngressRoute, IngressScheme, ServiceSpec
 
-__all__ = ["Clash", "clashes", "route_problem"]
+__all__ = ["RouteConflict", "find_route_conflicts", "route_problem"]
 
 _PORT_MAX: Final = 65_535
 _HOST_LENGTH_MAX: Final = 253  # RFC 1035
@@ -25,21 +25,21 @@ _HEADER_VALUE_PATTERN: Final = re.compile(r"[ -z|~]{0,4096}")  # ASCII without b
 _TIMEOUT_S_MAX: Final = 86_400.0
 
 
-class Clash(NamedTuple):
+class RouteConflict(NamedTuple):
     """A route that another service already has, or that one service has twice.
 
     Attributes:
         service: The service with the duplicate.
-        position: Its place among the service's routes.
+        route_index: Its place among the service's routes.
         message: What is wrong.
     """
 
     service: str
-    position: int
+    route_index: int
     message: str
 
 
-def clashes(services: Iterable[tuple[str, ServiceSpec]]) -> Iterator[Clash]:
+def find_route_conflicts(services: Iterable[tuple[str, ServiceSpec]]) -> Iterator[RouteConflict]:
     """Yield the routes that an earlier service has already.
 
     A service may have one host name and path in clear text and over TLS.
@@ -58,7 +58,7 @@ def clashes(services: Iterable[tuple[str, ServiceSpec]]) -> Iterator[Clash]:
                         if owner == name
                         else f"already used by {owner}"
                     )
-                    yield Clash(name, position, f"{host}{path} is {usage}")
+                    yield RouteConflict(name, position, f"{host}{path} is {usage}")
                 schemes.add(route.scheme)
 
 

@@ -5,44 +5,50 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from dray.compose.parse.dotenv import ENV_BYTES_MAX
-from dray.compose.parse.tree import Map, Refused, length_of, size_of
-from dray.compose.session import FILES_MAX, Session
+from dray.compose.parse.dotenv import ENV_FILE_BYTES_MAX
+from dray.compose.parse.tree import LoadAborted, MarkedDict, count_characters, count_values
+from dray.compose.session import FILES_MAX, LoadSession
 
-__all__ = ["count_env_files", "count_repeats"]
+__all__ = ["check_env_files_size", "check_expanded_size"]
 
 # Of the env and label files of all services, each as often as a service names it.
 ENV_LINES_MAX: Final = 1_000_000
 ENV_TOTAL_BYTES_MAX: Final = 268_435_456
 
 
-def count_repeats(session: Session, tree: Map, environment: Mapping[str, str]) -> None:
+def check_expanded_size(
+    session: LoadSession, tree: MarkedDict, environment: Mapping[str, str]
+) -> None:
     """Charge the size budget for inherited variables and for the services that `pre_start` adds.
 
     Raises:
-        Refused: They make the project too large.
+        LoadAborted: They make the project too large.
     """
     for name, service in (tree.get("services") or {}).items():
         path, mark = ("services", name), service.mark
         for values in (service.get("environment"), (service.get("build") or {}).get("args")):
             named = (
-                key for key in values or () if not isinstance(values, Map) or values[key] is None
+                key
+                for key in values or ()
+                if not isinstance(values, MarkedDict) or values[key] is None
             )
             length = sum(len(environment.get(key, "")) for key in named if "=" not in key)
-            session.spend(0, mark, path, length)
+            session.charge_size_budget(0, mark, path, length)
         if steps := service.get("pre_start"):
             values, length = (
-                size_of(service) - size_of(steps),
-                length_of(service) - length_of(steps),
+                count_values(service) - count_values(steps),
+                count_characters(service) - count_characters(steps),
             )
-            session.spend(len(steps) * values, mark, (*path, "pre_start"), len(steps) * length)
+            session.charge_size_budget(
+                len(steps) * values, mark, (*path, "pre_start"), len(steps) * length
+            )
 
 
-def count_env_files(session: Session, config: Map) -> None:
+def check_env_files_size(session: LoadSession, config: MarkedDict) -> None:
     """Count the env and label files of all services, without parsing them.
 
     Raises:
-        Refused: They make the project too large.
+        LoadAborted: They make the project too large.
     """
     sizes: dict[str, tuple[int, int]] = {}
     lines = size_bytes = 0
@@ -53,7 +59,7 @@ def count_env_files(session: Session, config: Map) -> None:
             if path not in sizes:
                 if len(sizes) >= FILES_MAX:
                     return  # reading them is refused
-                sizes[path] = session.measure(path, ENV_BYTES_MAX)
+                sizes[path] = session.count_lines_and_bytes(path, ENV_FILE_BYTES_MAX)
             lines += copies * sizes[path][0]
             size_bytes += copies * sizes[path][1]
         if lines > ENV_LINES_MAX or size_bytes > ENV_TOTAL_BYTES_MAX:
@@ -63,4 +69,4 @@ def count_env_files(session: Session, config: Map) -> None:
             )
             hint = "split the project, or give each service only the variables that it needs"
             session.problems.add(service.mark, ("services", name), message, hint)
-            raise Refused
+            raise LoadAborted

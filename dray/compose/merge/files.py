@@ -12,51 +12,67 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from dray.compose.canonical.long_syntax import expand_short_syntax, fill_defaults
-from dray.compose.checks.references import check_entries
-from dray.compose.merge.extends import Source, extend_services
-from dray.compose.merge.jobs import add_jobs, schedule_jobs
-from dray.compose.merge.overlay import deduplicate_lists, merge, merge_entry, reset
-from dray.compose.merge.paths import absolute, resolve_paths
-from dray.compose.parse.tree import Keys, Map, Mark, Refused, Seq, UnreadableFile
+from dray.compose.checks.references import check_individual_entries
+from dray.compose.merge.extends import ServiceFile, resolve_extends
+from dray.compose.merge.jobs import mark_unscheduled_jobs_manual, move_jobs_to_services
+from dray.compose.merge.overlay import (
+    deduplicate_lists,
+    merge_section_entry,
+    merge_trees,
+    remove_reset_paths,
+)
+from dray.compose.merge.paths import make_absolute, resolve_paths
+from dray.compose.parse.tree import (
+    KeyPath,
+    LoadAborted,
+    MarkedDict,
+    MarkedList,
+    SourceMark,
+    UnreadableFile,
+)
 from dray.compose.parse.yaml_text import Document
-from dray.compose.schema.structure import check_section, check_structure, type_name
-from dray.compose.session import Session
+from dray.compose.schema.structure import check_section, check_structure, describe_value
+from dray.compose.session import LoadSession
 
-__all__ = ["Scope", "load_tree"]
+__all__ = ["LoadContext", "load_merged_tree"]
 
-INCLUDES_MAX: Final = 20  # files that include one another in a row
+INCLUDE_DEPTH_MAX: Final = 20  # files that include one another in a row
 _INCLUDED_SECTIONS: Final = ("services", "volumes", "networks", "secrets", "configs", "models")
 
 
 @dataclass(frozen=True, slots=True)
-class Scope:
+class LoadContext:
     """The directory and environment in which files are read.
 
     Attributes:
-        folder: What relative paths are resolved against.
+        base_directory: What relative paths are resolved against.
         environment: Values of variables.
-        included: Files that are being included, outermost first.
+        include_chain: Files that are being included, outermost first.
     """
 
-    folder: str
+    base_directory: str
     environment: Mapping[str, str]
-    included: tuple[str, ...] = ()
+    include_chain: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)
 class _FileDocument:
     path: str
-    scope: Scope
+    scope: LoadContext
     document: Document
-    mark: Mark = field(init=False)
+    mark: SourceMark = field(init=False)
 
     def __post_init__(self) -> None:
         self.mark = (self.path, 1, 1)
 
 
-def load_tree(
-    session: Session, paths: list[str], scope: Scope, mark: Mark | None = None, where: Keys = ()
-) -> Map:
+def load_merged_tree(
+    session: LoadSession,
+    paths: list[str],
+    scope: LoadContext,
+    mark: SourceMark | None = None,
+    where: KeyPath = (),
+) -> MarkedDict:
     """Return the tree of some files, later ones over earlier ones, with absolute paths.
 
     Args:
@@ -67,56 +83,56 @@ def load_tree(
         where: The key that names them.
 
     Raises:
-        Refused: Something is wrong.
+        LoadAborted: Something is wrong.
     """
     problems = session.problems
-    tree = Map(None)
+    tree = MarkedDict(None)
     for path in paths:
-        for document in session.documents(path, mark, where):
+        for document in session.take_documents(path, mark, where):
             tree = _merge_document(session, tree, _FileDocument(path, scope, document))
-    schedule_jobs(session, tree)
+    mark_unscheduled_jobs_manual(session, tree)
     fill_defaults(tree)
-    check_entries(tree, problems)
-    problems.settle(tree)
-    resolve_paths(session, tree, scope.folder)
-    problems.settle(tree)
+    check_individual_entries(tree, problems)
+    problems.prune_rejected(tree)
+    resolve_paths(session, tree, scope.base_directory)
+    problems.prune_rejected(tree)
     _fill_values_from_environment(session, tree, scope.environment)
     return tree
 
 
-def _merge_document(session: Session, tree: Map, file: _FileDocument) -> Map:
+def _merge_document(session: LoadSession, tree: MarkedDict, file: _FileDocument) -> MarkedDict:
     """Merge one more document into a tree."""
     root, problems = file.document.root, session.problems
-    if not isinstance(root, Map):
+    if not isinstance(root, MarkedDict):
         # Text may be an env file that was named by mistake, so it is not quoted.
-        message = (
-            f"must be a mapping, not {'a string' if isinstance(root, str) else type_name(root)}"
-        )
+        message = f"must be a mapping, not {'a string' if isinstance(root, str) else describe_value(root)}"
         problems.add(getattr(root, "mark", None) or file.mark, "", message)
-        raise Refused
+        raise LoadAborted
     if tree.mark is None:
         tree.mark = root.mark
     if session.request.interpolate:
         session.interpolate(root, file.scope.environment)
-        problems.settle(root)
-    add_jobs(session, file.document)
+        problems.prune_rejected(root)
+    move_jobs_to_services(session, file.document)
     _resolve_includes(session, root, file)
-    reset(tree, file.document.resets)
+    remove_reset_paths(tree, file.document.reset_paths)
     services = root.get("services")
-    if "services" in root and not isinstance(services, Map):
+    if "services" in root and not isinstance(services, MarkedDict):
         check_section(root, "services", problems)
-    if isinstance(services, Map):
-        source = Source(file.path, file.scope.folder, services, file.document.resets, is_main=True)
-        extend_services(session, source, file.scope.environment)
-    problems.settle(root)
-    tree = merge(tree, root, problems)
-    problems.settle(tree)
+    if isinstance(services, MarkedDict):
+        source = ServiceFile(
+            file.path, file.scope.base_directory, services, file.document.reset_paths, is_main=True
+        )
+        resolve_extends(session, source, file.scope.environment)
+    problems.prune_rejected(root)
+    tree = merge_trees(tree, root, problems)
+    problems.prune_rejected(tree)
     deduplicate_lists(tree)
     check_structure(tree, problems)
-    problems.settle(tree)
+    problems.prune_rejected(tree)
     tree.drop("version")
     expand_short_syntax(session, tree)
-    problems.settle(tree)
+    problems.prune_rejected(tree)
     deduplicate_lists(tree)
     return tree
 
@@ -124,66 +140,70 @@ def _merge_document(session: Session, tree: Map, file: _FileDocument) -> Map:
 # ---- include -------------------------------------------------------------------------------------
 
 
-def _resolve_includes(session: Session, root: Map, file: _FileDocument) -> None:
+def _resolve_includes(session: LoadSession, root: MarkedDict, file: _FileDocument) -> None:
     """Load what a document includes and add its entries to the document."""
     if root.get("include") is None:
         root.drop("include")
         return
     if not check_section(root, "include", session.problems):
         _mark_sections_incomplete(session)
-        session.problems.settle(root)
-    entries: Seq = root.get("include") or Seq(None)
+        session.problems.prune_rejected(root)
+    entries: MarkedList = root.get("include") or MarkedList(None)
     for index, entry in enumerate(entries):
-        mark = entries.mark_of(index)
-        where: Keys = ("include", index)
+        mark = entries.get_mark(index)
+        where: KeyPath = ("include", index)
         try:
             imported = _load_included_project(session, entry, file, mark, where)
         except UnreadableFile:
             _mark_sections_incomplete(session)
             continue
         for section in _INCLUDED_SECTIONS:
-            if isinstance(imported.get(section), Map):
+            if isinstance(imported.get(section), MarkedDict):
                 _import_section(session, imported, root, section, file)
     root.drop("include")
 
 
-def _mark_sections_incomplete(session: Session) -> None:
+def _mark_sections_incomplete(session: LoadSession) -> None:
     """Note that anything may be defined in a file that cannot be included."""
     for section in _INCLUDED_SECTIONS:
         session.problems.mark_incomplete((section,))
 
 
 def _load_included_project(
-    session: Session, entry: str | Map, file: _FileDocument, mark: Mark | None, where: Keys
-) -> Map:
+    session: LoadSession,
+    entry: str | MarkedDict,
+    file: _FileDocument,
+    mark: SourceMark | None,
+    where: KeyPath,
+) -> MarkedDict:
     scope, home = file.scope, session.home
-    details = entry if isinstance(entry, Map) else Map(mark)
-    paths = _as_list(details.get("path") if isinstance(entry, Map) else entry)
-    paths = [absolute(path, scope.folder, home) for path in paths]
+    details = entry if isinstance(entry, MarkedDict) else MarkedDict(mark)
+    paths = _as_list(details.get("path") if isinstance(entry, MarkedDict) else entry)
+    paths = [make_absolute(path, scope.base_directory, home) for path in paths]
     if not paths:
-        if not session.problems.is_lost((*where, "path")):
+        if not session.problems.is_rejected_or_incomplete((*where, "path")):
             session.problems.add(mark, where, "has no path", "add `path:`")
         raise UnreadableFile
-    chain = (*scope.included, file.path)
+    chain = (*scope.include_chain, file.path)
     if paths[0] in chain:
         shown = " -> ".join([*chain[chain.index(paths[0]) :], paths[0]])
         session.problems.add(mark, where, f"files include one another in a cycle: {shown}")
-        raise Refused
-    if len(chain) > INCLUDES_MAX:
-        message = f"files include one another more than {INCLUDES_MAX} deep"
+        raise LoadAborted
+    if len(chain) > INCLUDE_DEPTH_MAX:
+        message = f"files include one another more than {INCLUDE_DEPTH_MAX} deep"
         session.problems.add(mark, where, message)
-        raise Refused
+        raise LoadAborted
     directory = posixpath.dirname(paths[0])
     if details.get("project_directory"):
-        directory = absolute(details["project_directory"], scope.folder, home)
+        directory = make_absolute(details["project_directory"], scope.base_directory, home)
     env_files = [path for path in _as_list(details.get("env_file")) if path != "/dev/null"]
     if "env_file" in details:
-        env_paths = [absolute(path, scope.folder, home) for path in env_files]
+        env_paths = [make_absolute(path, scope.base_directory, home) for path in env_files]
     else:
         default = posixpath.join(directory, ".env")
         env_paths = [default] if session.is_file(default) else []
     environment = session.with_env_files(scope.environment, env_paths, mark, where)
-    return load_tree(session, paths, Scope(directory, environment, chain), mark, where)
+    return load_merged_tree(session, paths, LoadContext(directory, environment, chain), mark, where)
 
 
 def _as_list(value: object) -> list[str]:
@@ -193,20 +213,22 @@ def _as_list(value: object) -> list[str]:
 
 
 def _import_section(
-    session: Session, imported: Map, root: Map, section: str, file: _FileDocument
+    session: LoadSession, imported: MarkedDict, root: MarkedDict, section: str, file: _FileDocument
 ) -> None:
     """Add one section of an included project; the including document wins."""
     if root.get(section) is None:
-        root.put(section, Map(imported.mark_of(section)), imported.mark_of(section))
+        root.put(section, MarkedDict(imported.get_mark(section)), imported.get_mark(section))
     target = root[section]
-    if not isinstance(target, Map):
+    if not isinstance(target, MarkedDict):
         return
     for name in list(imported[section]):
         if name not in target:
-            target.take(name, imported[section])
+            target.copy_entry(name, imported[section])
             continue
-        reset(imported, [path for path in file.document.resets if path[:2] == (section, name)])
-        merged = merge_entry(
+        remove_reset_paths(
+            imported, [path for path in file.document.reset_paths if path[:2] == (section, name)]
+        )
+        merged = merge_section_entry(
             imported[section].get(name), target[name], section, name, session.problems
         )
         target[name] = merged
@@ -216,19 +238,23 @@ def _import_section(
 
 
 def _fill_values_from_environment(
-    session: Session, tree: Map, environment: Mapping[str, str]
+    session: LoadSession, tree: MarkedDict, environment: Mapping[str, str]
 ) -> None:
     """Give `- NAME` entries and configs and secrets from variables their values."""
     for service in (tree.get("services") or {}).values():
         values = service.get("environment")
-        if isinstance(values, Seq):
+        if isinstance(values, MarkedList):
             for index, item in enumerate(values):
                 if "=" not in item and item in environment:
-                    session.spend(0, values.mark_of(index), "", len(environment[item]))
+                    session.charge_size_budget(
+                        0, values.get_mark(index), "", len(environment[item])
+                    )
                     values[index] = f"{item}={environment[item]}"
     for section in ("configs", "secrets"):
         for name, entry in (tree.get(section) or {}).items():
             variable = entry.get("environment")
             if isinstance(variable, str) and variable in environment:
-                session.spend(0, entry.mark, (section, name), len(environment[variable]))
-                session.contents[section, name] = environment[variable].encode()
+                session.charge_size_budget(
+                    0, entry.mark, (section, name), len(environment[variable])
+                )
+                session.contents_from_variables[section, name] = environment[variable].encode()

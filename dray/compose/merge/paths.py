@@ -6,10 +6,10 @@ import posixpath
 from typing import Any, Final
 
 from dray.compose.canonical.short_syntax import is_windows_path
-from dray.compose.parse.tree import Map, Seq
-from dray.compose.session import Session
+from dray.compose.parse.tree import MarkedDict, MarkedList
+from dray.compose.session import LoadSession
 
-__all__ = ["absolute", "resolve_paths", "resolve_service_paths"]
+__all__ = ["make_absolute", "resolve_paths", "resolve_service_paths"]
 
 _REMOTE_CONTEXT_PREFIXES: Final = (
     "https://",
@@ -22,7 +22,7 @@ _REMOTE_CONTEXT_PREFIXES: Final = (
 )
 
 
-def absolute(path: str, directory: str, home: str) -> str:
+def make_absolute(path: str, directory: str, home: str) -> str:
     """Return a path as an absolute one; `~` is the home directory."""
     if path.startswith("~"):
         return posixpath.normpath(posixpath.join(home, path[1:].lstrip("/")))
@@ -32,10 +32,10 @@ def absolute(path: str, directory: str, home: str) -> str:
 
 
 def _resolve_mount_path(path: str, directory: str, home: str) -> str:
-    return path if is_windows_path(path) else absolute(path, directory, home) or directory
+    return path if is_windows_path(path) else make_absolute(path, directory, home) or directory
 
 
-def resolve_paths(session: Session, tree: Map, directory: str) -> None:
+def resolve_paths(session: LoadSession, tree: MarkedDict, directory: str) -> None:
     """Make the paths of a tree absolute, in place; the tree has long syntaxes only.
 
     Args:
@@ -52,43 +52,45 @@ def resolve_paths(session: Session, tree: Map, directory: str) -> None:
                 resource["file"] = _resolve_mount_path(resource["file"], directory, home)
     for _, volume in _section_entries(tree, "volumes"):
         options = volume.get("driver_opts")
-        if volume.get("driver") != "local" or not isinstance(options, Map):
+        if volume.get("driver") != "local" or not isinstance(options, MarkedDict):
             continue
         if options.get("o") == "bind" and isinstance(options.get("device"), str):
             options["device"] = _resolve_mount_path(options["device"], directory, home)
 
 
-def _section_entries(tree: Any, section: str) -> list[tuple[str, Map]]:
+def _section_entries(tree: Any, section: str) -> list[tuple[str, MarkedDict]]:
     entries = tree.get(section)
-    if not isinstance(entries, Map):
+    if not isinstance(entries, MarkedDict):
         return []
-    return [(name, entry) for name, entry in entries.items() if isinstance(entry, Map)]
+    return [(name, entry) for name, entry in entries.items() if isinstance(entry, MarkedDict)]
 
 
-def resolve_service_paths(session: Session, service: Map, name: str, directory: str) -> None:
+def resolve_service_paths(
+    session: LoadSession, service: MarkedDict, name: str, directory: str
+) -> None:
     """Make the paths of one service absolute, in place."""
     home, problems = session.home, session.problems
     build = service.get("build")
-    if isinstance(build, Map):
+    if isinstance(build, MarkedDict):
         _resolve_build_paths(build, directory, home)
     for key in ("env_file", "develop"):
         parent = service.get(key)
-        items = parent.get("watch") if isinstance(parent, Map) else parent
-        for item in items if isinstance(items, Seq) else ():
-            if isinstance(item, Map) and isinstance(item.get("path"), str):
-                item["path"] = absolute(item["path"], directory, home)
+        items = parent.get("watch") if isinstance(parent, MarkedDict) else parent
+        for item in items if isinstance(items, MarkedList) else ():
+            if isinstance(item, MarkedDict) and isinstance(item.get("path"), str):
+                item["path"] = make_absolute(item["path"], directory, home)
     labels = service.get("label_file")
-    if isinstance(labels, Seq):
+    if isinstance(labels, MarkedList):
         labels[:] = [
-            absolute(label, directory, home) if isinstance(label, str) else label
+            make_absolute(label, directory, home) if isinstance(label, str) else label
             for label in labels
         ]
     extends = service.get("extends")
-    if isinstance(extends, Map) and isinstance(extends.get("file"), str):
-        extends["file"] = absolute(extends["file"], directory, home)
+    if isinstance(extends, MarkedDict) and isinstance(extends.get("file"), str):
+        extends["file"] = make_absolute(extends["file"], directory, home)
     volumes = service.get("volumes")
-    for index, volume in enumerate(volumes if isinstance(volumes, Seq) else ()):
-        if not isinstance(volume, Map) or volume.get("type") != "bind":
+    for index, volume in enumerate(volumes if isinstance(volumes, MarkedList) else ()):
+        if not isinstance(volume, MarkedDict) or volume.get("type") != "bind":
             continue
         source = volume.get("source")
         if isinstance(source, str):
@@ -97,22 +99,22 @@ def resolve_service_paths(session: Session, service: Map, name: str, directory: 
                 session.local_sources.add(volume["source"])
         elif source is None:
             path = ("services", name, "volumes", index)
-            if problems.is_lost((*path, "source")):
-                problems.refuse(path)
+            if problems.is_rejected_or_incomplete((*path, "source")):
+                problems.reject(path)
             else:
                 problems.add(volume.mark, path, "a bind mount needs a source")
 
 
-def _resolve_build_paths(build: Map, directory: str, home: str) -> None:
+def _resolve_build_paths(build: MarkedDict, directory: str, home: str) -> None:
     if isinstance(build.get("context"), str):
         build["context"] = _resolve_build_context(build["context"], directory, home)
     contexts = build.get("additional_contexts")
-    if isinstance(contexts, Map):
+    if isinstance(contexts, MarkedDict):
         for name, context in contexts.items():
             if isinstance(context, str):
                 contexts[name] = _resolve_build_context(context, directory, home)
     ssh = build.get("ssh")
-    if isinstance(ssh, Map):
+    if isinstance(ssh, MarkedDict):
         for name, path in ssh.items():
             if isinstance(path, str):
                 ssh[name] = _resolve_mount_path(path, directory, home)
@@ -121,4 +123,4 @@ def _resolve_build_paths(build: Map, directory: str, home: str) -> None:
 def _resolve_build_context(context: str, directory: str, home: str) -> str:
     if "://" in context or context.startswith(_REMOTE_CONTEXT_PREFIXES):
         return context
-    return absolute(context, directory, home)
+    return make_absolute(context, directory, home)

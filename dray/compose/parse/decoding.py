@@ -6,9 +6,9 @@ import codecs
 import re
 from typing import Final
 
-__all__ = ["LINE_END", "DecodingError", "decode_text"]
+__all__ = ["LINE_END_PATTERN", "DecodingError", "decode_text"]
 
-LINE_END: Final = re.compile("\r\n|[\n\r\x85\u2028\u2029]")
+LINE_END_PATTERN: Final = re.compile("\r\n|[\n\r\x85\u2028\u2029]")
 """The line endings that YAML parsers count."""
 
 # YAML allows both; PowerShell 5 writes UTF-16 when redirecting with `>`.
@@ -41,7 +41,7 @@ def decode_text(content: bytes) -> str:
         return content.decode(encoding).removeprefix("\ufeff")
     except UnicodeDecodeError as error:
         before = content[: error.start].decode(encoding, "replace")
-        lines = LINE_END.split(before)
+        lines = LINE_END_PATTERN.split(before)
         column = len(lines[-1].encode("utf-8", "replace")) + 1
         name = "UTF-8" if encoding == "utf-8" else "UTF-16"
         message = f"is not {name}: byte 0x{content[error.start]:02x}"

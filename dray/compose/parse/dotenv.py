@@ -15,11 +15,16 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from dray.compose.parse.decoding import DecodingError, decode_text
-from dray.compose.parse.interpolate import InterpolationError, Lookup, MissingVariable, substitute
+from dray.compose.parse.interpolate import (
+    InterpolationError,
+    MissingVariable,
+    VariableLookup,
+    substitute_variables,
+)
 
-__all__ = ["ENV_BYTES_MAX", "BadEnvFile", "EnvReport", "parse_env", "parse_raw_env"]
+__all__ = ["ENV_FILE_BYTES_MAX", "EnvFileError", "EnvParseReport", "parse_env", "parse_raw_env"]
 
-ENV_BYTES_MAX: Final = 1_048_576  # maximum size of one env file
+ENV_FILE_BYTES_MAX: Final = 1_048_576  # maximum size of one env file
 _ADDED_CHARACTERS_MAX: Final = 16_777_216  # characters that variables add to the values of one file
 
 _LINE_END_PATTERN = re.compile(r"\r\n?|\n")
@@ -45,7 +50,7 @@ _EXPORT_PREFIX_PATTERN = re.compile(r"export\s+")
 _KEY_PUNCTUATION: Final = "_.-[]"
 
 
-class BadEnvFile(Exception):
+class EnvFileError(Exception):
     """An env file cannot be read.
 
     Attributes:
@@ -61,20 +66,23 @@ class BadEnvFile(Exception):
 
 
 @dataclass(slots=True)
-class EnvReport:
+class EnvParseReport:
     """The warnings and the size growth from parsing an env file.
 
     Attributes:
-        unset: Values that refer to a variable which is not set: line, key, and that variable's
-            name. The name is empty if it has no braces: in `pa$sword` it is the password.
-        growth: Characters that variables have added to the values.
+        unset_references: Values that refer to a variable which is not set: line, key, and that
+            variable's name. The name is empty if it has no braces: in `pa$sword` it is the
+            password.
+        added_characters: Characters that variables have added to the values.
     """
 
-    unset: list[tuple[int, str, str]] = field(default_factory=list)
-    growth: int = 0
+    unset_references: list[tuple[int, str, str]] = field(default_factory=list)
+    added_characters: int = 0
 
 
-def parse_env(content: bytes, variables: MutableMapping[str, str], lookup: Lookup) -> EnvReport:
+def parse_env(
+    content: bytes, variables: MutableMapping[str, str], lookup: VariableLookup
+) -> EnvParseReport:
     """Add the variables of an env file.
 
     Args:
@@ -83,16 +91,18 @@ def parse_env(content: bytes, variables: MutableMapping[str, str], lookup: Looku
         lookup: The environment: wins over `variables` where a value refers to another.
 
     Raises:
-        BadEnvFile: A line is malformed.
+        EnvFileError: A line is malformed.
     """
-    return _Parser(_text(content), variables, lookup).parse()
+    return _EnvFileParser(_text(content), variables, lookup).parse()
 
 
-def parse_raw_env(content: bytes, variables: MutableMapping[str, str], lookup: Lookup) -> EnvReport:
+def parse_raw_env(
+    content: bytes, variables: MutableMapping[str, str], lookup: VariableLookup
+) -> EnvParseReport:
     """Add the variables of an env file in the raw format: no quotes, no interpolation.
 
     Raises:
-        BadEnvFile: A line has no proper key.
+        EnvFileError: A line has no proper key.
     """
     for number, line in enumerate(_LINE_END_PATTERN.split(_text(content)), 1):
         stripped = line.lstrip()
@@ -100,42 +110,44 @@ def parse_raw_env(content: bytes, variables: MutableMapping[str, str], lookup: L
             continue
         key, separator, value = stripped.partition("=")
         if not key or any(character.isspace() for character in key):
-            raise BadEnvFile(number, "the line does not start with a variable name")
+            raise EnvFileError(number, "the line does not start with a variable name")
         if separator:
             variables[key] = value
         elif (inherited := lookup(key)) is not None:
             variables[key] = inherited
-    return EnvReport()
+    return EnvParseReport()
 
 
 def _text(content: bytes) -> str:
     try:
         text = decode_text(content)
     except DecodingError as error:
-        raise BadEnvFile(error.line, str(error)) from None
+        raise EnvFileError(error.line, str(error)) from None
     if "\0" in text:
         line = len(_LINE_END_PATTERN.split(text.partition("\0")[0]))
-        raise BadEnvFile(line, "contains a NUL byte and may be UTF-16; save the file as UTF-8")
+        raise EnvFileError(line, "contains a NUL byte and may be UTF-16; save the file as UTF-8")
     return text if "\n" in text else text.replace("\r", "\n")
 
 
-class _Parser:
+class _EnvFileParser:
     """Reads one file from its start to its end. Outside quotes, CR ends a line as LF does."""
 
-    def __init__(self, text: str, variables: MutableMapping[str, str], lookup: Lookup) -> None:
+    def __init__(
+        self, text: str, variables: MutableMapping[str, str], lookup: VariableLookup
+    ) -> None:
         self._text = text
-        self._at = 0
+        self._offset = 0
         self._variables = variables
         self._lookup_variable = lookup
-        self._report = EnvReport()
+        self._report = EnvParseReport()
         self._last_offset_and_line = (
             0,
             1,
         )  # an offset and its line, so that lines are counted once
 
-    def parse(self) -> EnvReport:
+    def parse(self) -> EnvParseReport:
         while self._skip_to_statement():
-            start = self._at
+            start = self._offset
             key, is_inherited = self._parse_key()
             if " " in key or "\xa0" in key:
                 raise self._make_error("the variable's name contains a space", start)
@@ -153,35 +165,35 @@ class _Parser:
         self._last_offset_and_line = (offset, line)
         return line
 
-    def _make_error(self, message: str, offset: int) -> BadEnvFile:
-        return BadEnvFile(self._line_number_at(offset), message)
+    def _make_error(self, message: str, offset: int) -> EnvFileError:
+        return EnvFileError(self._line_number_at(offset), message)
 
     def _skip_to_statement(self) -> bool:
         """Move to the next statement, past blanks and comments; False at the end."""
         text, length = self._text, len(self._text)
-        while self._at < length:
-            if text[self._at].isspace():
-                self._at += 1
-            elif text[self._at] == "#":
-                self._at = self._find_line_end()
+        while self._offset < length:
+            if text[self._offset].isspace():
+                self._offset += 1
+            elif text[self._offset] == "#":
+                self._offset = self._find_line_end()
             else:
                 return True
         return False
 
     def _find_line_end(self) -> int:
-        end = _LINE_END_PATTERN.search(self._text, self._at)
+        end = _LINE_END_PATTERN.search(self._text, self._offset)
         return end.start() if end else len(self._text)
 
     def _parse_key(self) -> tuple[str, bool]:
         """Read a key and what separates it from its value; True if there is no value."""
-        exported = _EXPORT_PREFIX_PATTERN.match(self._text, self._at)
+        exported = _EXPORT_PREFIX_PATTERN.match(self._text, self._offset)
         if exported:
-            self._at = exported.end()
-        start = self._at
+            self._offset = exported.end()
+        start = self._offset
         for index in range(start, len(self._text)):
             character = self._text[index]
             if character in "=:\r\n":
-                self._at = index + 1
+                self._offset = index + 1
                 if character in "=:":
                     self._skip_blanks()
                 return self._text[start:index].rstrip(), character not in "=:"
@@ -194,24 +206,24 @@ class _Parser:
                 continue
             raise self._make_error(f"unexpected {character!r} in the variable's name", index)
         # The last line, without a line break: a name alone.
-        self._at = len(self._text)
+        self._offset = len(self._text)
         return self._text[start:].rstrip(), True
 
     def _skip_blanks(self) -> None:
-        while self._at < len(self._text) and self._text[self._at] in _INLINE_WHITESPACE:
-            self._at += 1
+        while self._offset < len(self._text) and self._text[self._offset] in _INLINE_WHITESPACE:
+            self._offset += 1
 
     def _parse_value(self, key: str) -> str:
-        start = self._at
+        start = self._offset
         quote = self._text[start : start + 1]
         if quote not in _QUOTED_VALUE_PATTERNS:
-            self._at = self._find_line_end()
-            value = self._text[start : self._at].partition(" #")[0].rstrip()
+            self._offset = self._find_line_end()
+            value = self._text[start : self._offset].partition(" #")[0].rstrip()
             return self._expand_variables(key, value, start)
         match = _QUOTED_VALUE_PATTERNS[quote].match(self._text, start)
         if match is None:
             raise self._make_error(f"the quoted value of {key[:80]} is not closed", start)
-        self._at = match.end()
+        self._offset = match.end()
         value = _BACKSLASH_PAIR_PATTERN.sub(
             lambda pair: quote if pair[1] == quote else pair[0], match[1]
         )
@@ -224,20 +236,20 @@ class _Parser:
     def _expand_variables(self, key: str, value: str, offset: int) -> str:
         unset: set[str] = set()
         try:
-            expanded = substitute(value, self._find_variable, unset)
+            expanded = substitute_variables(value, self._find_variable, unset)
         except MissingVariable as error:
             raise self._make_error(
                 f"required variable {error.name} is missing a value", offset
             ) from None
         except InterpolationError as error:
-            message = f"the value of {key[:80]} {error.cause}; put it in single quotes to keep it"
+            message = f"the value of {key[:80]} {error.redacted_message}; put it in single quotes to keep it"
             raise self._make_error(message, offset) from None
         if unset:
             name = min(unset)
             shown = name if f"${{{name}}}" in value else ""
-            self._report.unset.append((self._line_number_at(offset), key, shown))
-        self._report.growth += max(len(expanded) - len(value), 0)
-        if self._report.growth > _ADDED_CHARACTERS_MAX:
+            self._report.unset_references.append((self._line_number_at(offset), key, shown))
+        self._report.added_characters += max(len(expanded) - len(value), 0)
+        if self._report.added_characters > _ADDED_CHARACTERS_MAX:
             raise self._make_error(
                 f"variables add more than {_ADDED_CHARACTERS_MAX:,} characters to the file", offset
             )

@@ -11,23 +11,25 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from dray.compose.parse.tree import Keys, Map, Mark, Problems, Seq
+from dray.compose.parse.tree import KeyPath, MarkedDict, MarkedList, ProblemCollector, SourceMark
 from dray.compose.schema.keys import walk_types
 
 __all__ = [
     "InterpolationError",
     "MissingVariable",
-    "boolean_of",
-    "float_of",
-    "integer_of",
     "interpolate_tree",
-    "substitute",
+    "parse_boolean",
+    "parse_float",
+    "parse_integer",
+    "substitute_variables",
 ]
 
-Lookup = Callable[[str], str | None]
-PlaceLookup = Callable[[str, Mark | None, Keys], str | None]  # also takes where it is used
+VariableLookup = Callable[[str], str | None]
+PositionedVariableLookup = Callable[
+    [str, SourceMark | None, KeyPath], str | None
+]  # also takes where it is used
 
-NESTING_MAX: Final = 32  # operands inside operands
+NESTING_DEPTH_MAX: Final = 32  # operands inside operands
 RESULT_LENGTH_MAX: Final = 1_048_576  # characters in one value after interpolation
 
 _VARIABLE_NAME_PATTERN = re.compile(r"[_a-zA-Z][_a-zA-Z0-9]*", re.ASCII)
@@ -42,7 +44,7 @@ class InterpolationError(Exception):
     Attributes:
         message: What is wrong.
         hint: What to do.
-        cause: The message without the template, which may be confidential.
+        redacted_message: The message without the template, which may be confidential.
     """
 
     def __init__(self, cause: str, hint: str = "", template: str = "") -> None:
@@ -51,7 +53,7 @@ class InterpolationError(Exception):
         self.message = f"{shown!r} {cause}" if template else cause
         super().__init__(self.message)
         self.hint = hint
-        self.cause = cause
+        self.redacted_message = cause
 
 
 class MissingVariable(InterpolationError):
@@ -64,7 +66,9 @@ class MissingVariable(InterpolationError):
         self.name = name
 
 
-def substitute(template: str, lookup: Lookup, unset: set[str] | None = None, depth: int = 0) -> str:
+def substitute_variables(
+    template: str, lookup: VariableLookup, unset: set[str] | None = None, depth: int = 0
+) -> str:
     """Return a string with its variables replaced.
 
     Args:
@@ -78,8 +82,8 @@ def substitute(template: str, lookup: Lookup, unset: set[str] | None = None, dep
     """
     if "$" not in template:
         return template
-    if depth > NESTING_MAX:
-        raise InterpolationError(f"nests variables more than {NESTING_MAX} levels deep")
+    if depth > NESTING_DEPTH_MAX:
+        raise InterpolationError(f"nests variables more than {NESTING_DEPTH_MAX} levels deep")
     parts: list[str] = []
     length = position = 0
     while (dollar := template.find("$", position)) >= 0:
@@ -94,7 +98,7 @@ def substitute(template: str, lookup: Lookup, unset: set[str] | None = None, dep
 
 
 def _expand_variable(
-    template: str, dollar: int, lookup: Lookup, unset: set[str] | None, depth: int
+    template: str, dollar: int, lookup: VariableLookup, unset: set[str] | None, depth: int
 ) -> tuple[str, int]:
     """Expand the variable at a dollar sign; return its value and the next offset."""
     start = dollar + 1
@@ -113,7 +117,7 @@ def _expand_variable(
 
 
 def _expand_braced_variable(
-    template: str, start: int, lookup: Lookup, unset: set[str] | None, depth: int
+    template: str, start: int, lookup: VariableLookup, unset: set[str] | None, depth: int
 ) -> tuple[str, int]:
     malformed = InterpolationError(
         "contains a malformed variable", "write $$ for a dollar sign", template
@@ -135,10 +139,12 @@ def _expand_braced_variable(
     is_given = value is not None and (value != "" or operator[0][0] != ":")
     kind = operator[0][-1]
     if kind == "+":
-        return (substitute(operand, lookup, unset, depth + 1) if is_given else value or ""), end + 1
+        return (
+            substitute_variables(operand, lookup, unset, depth + 1) if is_given else value or ""
+        ), end + 1
     if is_given:
         return value or "", end + 1
-    text = substitute(operand, lookup, unset, depth + 1)
+    text = substitute_variables(operand, lookup, unset, depth + 1)
     if kind == "-":
         return text, end + 1
     raise MissingVariable(name, text)
@@ -162,7 +168,7 @@ def _find_closing_brace(template: str, start: int) -> int:
     return template.rfind("}", start, limit)
 
 
-def boolean_of(text: str) -> bool | None:
+def parse_boolean(text: str) -> bool | None:
     """Return the boolean that a string stands for where Compose expects one, or None."""
     lowered = text.lower()
     if lowered in ("true", "y", "yes", "on"):
@@ -172,14 +178,14 @@ def boolean_of(text: str) -> bool | None:
     return None
 
 
-def integer_of(text: str) -> int | None:
+def parse_integer(text: str) -> int | None:
     """Return the integer of 64 bits that a string is in decimal, or None."""
     if re.fullmatch(r"[+-]?[0-9]{1,19}", text, re.ASCII) and -(2**63) <= int(text) < 2**63:
         return int(text)
     return None
 
 
-def float_of(text: str) -> float | None:
+def parse_float(text: str) -> float | None:
     """Return the finite number that a string is in decimal, or None."""
     return (
         float(text) if _FLOAT_PATTERN.fullmatch(text) and len(text) <= _FLOAT_LENGTH_MAX else None
@@ -187,9 +193,9 @@ def float_of(text: str) -> float | None:
 
 
 _PARSERS_AND_TYPE_NAMES: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
-    "integer": (integer_of, "an integer"),
-    "float": (float_of, "a number"),
-    "boolean": (boolean_of, "true or false"),
+    "integer": (parse_integer, "an integer"),
+    "float": (parse_float, "a number"),
+    "boolean": (parse_boolean, "true or false"),
 }
 
 _CastTree = dict[str, Any]
@@ -214,33 +220,44 @@ class _Interpolator:
     """One pass over a file's tree."""
 
     def __init__(
-        self, lookup: PlaceLookup, problems: Problems, unset: dict[str, Mark | None]
+        self,
+        lookup: PositionedVariableLookup,
+        problems: ProblemCollector,
+        unset: dict[str, SourceMark | None],
     ) -> None:
         self._lookup_variable = lookup
         self._problems = problems
         self._unset_variables = unset
 
-    def visit(self, tree: Any, path: Keys, casts: _CastTree | None) -> None:
-        if isinstance(tree, Map):
+    def visit(self, tree: Any, path: KeyPath, casts: _CastTree | None) -> None:
+        if isinstance(tree, MarkedDict):
             for key, value in tree.items():
                 inner = (casts.get(key) or casts.get("*")) if casts and key else None
                 if isinstance(value, str):
-                    tree[key] = self._text(value, (*path, key), tree.mark_of(key), inner)
-                elif isinstance(value, (Map, Seq)):
+                    tree[key] = self._interpolate_and_cast(
+                        value, (*path, key), tree.get_mark(key), inner
+                    )
+                elif isinstance(value, (MarkedDict, MarkedList)):
                     self.visit(value, (*path, key), inner)
-        elif isinstance(tree, Seq):
+        elif isinstance(tree, MarkedList):
             inner = casts.get("*") if casts else None
             for index, value in enumerate(tree):
                 if isinstance(value, str):
-                    tree[index] = self._text(value, (*path, index), tree.mark_of(index), inner)
-                elif isinstance(value, (Map, Seq)):
+                    tree[index] = self._interpolate_and_cast(
+                        value, (*path, index), tree.get_mark(index), inner
+                    )
+                elif isinstance(value, (MarkedDict, MarkedList)):
                     self.visit(value, (*path, index), inner)
 
-    def _text(self, text: str, path: Keys, mark: Mark | None, casts: _CastTree | None) -> Any:
+    def _interpolate_and_cast(
+        self, text: str, path: KeyPath, mark: SourceMark | None, casts: _CastTree | None
+    ) -> Any:
         if "$" in text:
             unset: set[str] = set()
             try:
-                text = substitute(text, lambda name: self._lookup_variable(name, mark, path), unset)
+                text = substitute_variables(
+                    text, lambda name: self._lookup_variable(name, mark, path), unset
+                )
             except InterpolationError as error:
                 self._problems.add(mark, path, error.message, error.hint)
                 return text
@@ -262,7 +279,10 @@ def _truncate(text: str) -> str:
 
 
 def interpolate_tree(
-    tree: Any, lookup: PlaceLookup, problems: Problems, unset: dict[str, Mark | None]
+    tree: Any,
+    lookup: PositionedVariableLookup,
+    problems: ProblemCollector,
+    unset: dict[str, SourceMark | None],
 ) -> None:
     """Replace variables in every text value of a tree, and cast those that must not stay text.
 

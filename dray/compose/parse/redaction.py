@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final
 
-from dray.compose.parse.tree import Mark
+from dray.compose.parse.tree import SourceMark
 from dray.compose.types import Problem
 
 __all__ = ["Redactor"]
@@ -31,9 +31,9 @@ class Redactor:
     def __init__(self, given: Iterable[str] = ()) -> None:
         """Take the names of the caller's variables; all others come from env files."""
         self._process_variable_names = {*given, "COMPOSE_PROJECT_NAME"}
-        self._confidential_values_by_position: dict[Mark, dict[str, str]] = {}
+        self._confidential_values_by_position: dict[SourceMark, dict[str, str]] = {}
 
-    def note_variable(self, mark: Mark | None, name: str, value: str) -> None:
+    def record_substitution(self, mark: SourceMark | None, name: str, value: str) -> None:
         """Remember a substitution, if the variable is from an env file or named like a secret."""
         is_confidential = name not in self._process_variable_names or _SECRET_NAME_PATTERN.search(
             name
@@ -41,7 +41,7 @@ class Redactor:
         if mark is not None and is_confidential and len(value) >= _REDACTED_LENGTH_MIN:
             self._confidential_values_by_position.setdefault(mark, {})[name] = value
 
-    def note_env_file(self, mark: Mark | None) -> None:
+    def record_env_file_position(self, mark: SourceMark | None) -> None:
         """Remember the place that names an env file: its variables are reported there."""
         if mark is not None:
             self._confidential_values_by_position.setdefault(mark, {})

@@ -11,7 +11,7 @@ import math
 import re
 from typing import Final
 
-__all__ = ["float_text", "resolve", "resolve_tagged", "scalar_text"]
+__all__ = ["format_float", "format_scalar", "parse_plain_scalar", "parse_tagged_scalar"]
 
 _KEYWORD_VALUES: Final[dict[str, bool | float | None]] = {
     "true": True,
@@ -48,7 +48,7 @@ _NUMBER_LENGTH_MAX: Final = 64  # no 64-bit number is longer, in any base
 _SCIENTIFIC_NOTATION_EXPONENT_MIN: Final = 6  # from 1e+06 on a float is written with an exponent
 
 
-def resolve(text: str) -> str | int | float | bool | None:
+def parse_plain_scalar(text: str) -> str | int | float | bool | None:
     """Convert an unquoted, untagged scalar to its value."""
     if text in _KEYWORD_VALUES:
         return _KEYWORD_VALUES[text]
@@ -75,7 +75,7 @@ def _parse_integer(digits: str) -> int | float:
     return number if -(2**63) <= number < 2**64 else float(number)
 
 
-def resolve_tagged(tag: str, text: str) -> str | int | float | bool | None:
+def parse_tagged_scalar(tag: str, text: str) -> str | int | float | bool | None:
     """Convert a scalar with an explicit tag to its value.
 
     Raises:
@@ -86,7 +86,7 @@ def resolve_tagged(tag: str, text: str) -> str | int | float | bool | None:
         return base64.b64decode("".join(text.split()), validate=True).decode("utf-8")
     if name not in ("int", "float", "bool", "null"):
         return text
-    value = resolve(text)
+    value = parse_plain_scalar(text)
     kinds: dict[str, type] = {"int": int, "float": float, "bool": bool, "null": type(None)}
     if name == "float" and isinstance(value, int) and not isinstance(value, bool):
         return float(value)
@@ -95,7 +95,7 @@ def resolve_tagged(tag: str, text: str) -> str | int | float | bool | None:
     return value
 
 
-def scalar_text(value: object) -> str:
+def format_scalar(value: object) -> str:
     """Format a scalar as Docker Compose does where it expects a string."""
     if isinstance(value, str):
         return value
@@ -106,11 +106,11 @@ def scalar_text(value: object) -> str:
     if value is None:
         return "<nil>"
     if isinstance(value, float):
-        return float_text(value)
+        return format_float(value)
     return str(value)
 
 
-def float_text(value: float) -> str:
+def format_float(value: float) -> str:
     """Return a float as Docker Compose writes it: shortest, with an exponent from 1e+06 on."""
     if math.isnan(value):
         return "NaN"

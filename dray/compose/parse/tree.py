@@ -1,7 +1,7 @@
 """Defines mappings and lists that record source positions, and the collector of load problems.
 
-`Map` and `Seq` are a dict and a list with a side table of marks: (file, line, column), counted from
-1. They compare and serialise like plain dicts and lists.
+`MarkedDict` and `MarkedList` are a dict and a list with a side table of marks: (file, line,
+column), counted from 1. They compare and serialise like plain dicts and lists.
 """
 
 from __future__ import annotations
@@ -15,43 +15,45 @@ from typing import Any, Final, TypeAlias
 from dray.compose.types import PROBLEMS_MAX, Position, Problem
 
 __all__ = [
-    "Keys",
-    "Map",
-    "Mark",
-    "Problems",
-    "Refused",
-    "Seq",
+    "KeyPath",
+    "LoadAborted",
+    "MarkedDict",
+    "MarkedList",
+    "ProblemCollector",
+    "SourceMark",
     "UnreadableFile",
-    "clone",
+    "count_characters",
+    "count_values",
+    "deep_copy",
     "format_key_path",
-    "length_of",
     "mark_at",
-    "plain",
-    "set_marks",
-    "size_of",
     "sort_problems",
+    "strip_marks",
+    "with_marks",
 ]
 
-Mark: TypeAlias = tuple[str, int, int]
-Keys: TypeAlias = tuple[str | int, ...]
+SourceMark: TypeAlias = tuple[str, int, int]
+KeyPath: TypeAlias = tuple[str | int, ...]
 
 _PATH_SEPARATOR_PATTERN = re.compile(r"[.\[]")
 _LIST_INDEX_PATTERN = re.compile(r"(\[[0-9]{1,9}\])")
 _REJECTED_VALUES_MAX: Final = 2 * PROBLEMS_MAX  # per load, including duplicates of one problem
 
 
-class Map(dict[str, Any]):
+class MarkedDict(dict[str, Any]):
     """A mapping that knows where each key and each value was written."""
 
     __slots__ = ("key_marks", "mark", "marks")
 
-    def __init__(self, mark: Mark | None = None) -> None:
+    def __init__(self, mark: SourceMark | None = None) -> None:
         """Make an empty mapping that was written at `mark`."""
         self.mark = mark
-        self.marks: dict[str, Mark] = {}
-        self.key_marks: dict[str, Mark] = {}
+        self.marks: dict[str, SourceMark] = {}
+        self.key_marks: dict[str, SourceMark] = {}
 
-    def put(self, key: str, value: Any, mark: Mark | None, key_mark: Mark | None = None) -> None:
+    def put(
+        self, key: str, value: Any, mark: SourceMark | None, key_mark: SourceMark | None = None
+    ) -> None:
         """Set a value and where it was written."""
         self[key] = value
         if mark is not None:
@@ -59,7 +61,7 @@ class Map(dict[str, Any]):
         if key_mark is not None:
             self.key_marks[key] = key_mark
 
-    def take(self, key: str, other: Map, other_key: str | None = None) -> None:
+    def copy_entry(self, key: str, other: MarkedDict, other_key: str | None = None) -> None:
         """Set a key to what another mapping holds, marks included."""
         source = key if other_key is None else other_key
         self.put(key, other[source], other.marks.get(source), other.key_marks.get(source))
@@ -70,52 +72,52 @@ class Map(dict[str, Any]):
         self.marks.pop(key, None)
         self.key_marks.pop(key, None)
 
-    def mark_of(self, key: str) -> Mark | None:
+    def get_mark(self, key: str) -> SourceMark | None:
         """Return where the value of a key was written, else its key, else the mapping."""
         return self.marks.get(key) or self.key_marks.get(key) or self.mark
 
-    def key_mark(self, key: str) -> Mark | None:
+    def key_mark(self, key: str) -> SourceMark | None:
         """Return where a key was written, else its value, else the mapping."""
         return self.key_marks.get(key) or self.marks.get(key) or self.mark
 
 
-class Seq(list[Any]):
+class MarkedList(list[Any]):
     """A list that knows where each item was written."""
 
     __slots__ = ("mark", "marks")
 
-    def __init__(self, mark: Mark | None = None) -> None:
+    def __init__(self, mark: SourceMark | None = None) -> None:
         """Make an empty list that was written at `mark`."""
         self.mark = mark
-        self.marks: list[Mark | None] = []
+        self.marks: list[SourceMark | None] = []
 
-    def add(self, value: Any, mark: Mark | None) -> None:
+    def add(self, value: Any, mark: SourceMark | None) -> None:
         """Append an item and where it was written."""
         self.append(value)
         self.marks.append(mark)
 
-    def mark_of(self, index: int) -> Mark | None:
+    def get_mark(self, index: int) -> SourceMark | None:
         """Return where an item was written, else the list."""
         return self.marks[index] or self.mark
 
 
-class Problems:
+class ProblemCollector:
     """Collects deduplicated problems, and tracks which values were rejected.
 
-    Each stage adds its problems and continues; `settle` then prunes the rejected values from the
-    tree, so that later stages see only valid ones. To avoid follow-on errors, a stage checks
-    `is_lost` before it reports something as missing.
+    Each stage adds its problems and continues; `prune_rejected` then prunes the rejected values
+    from the tree, so that later stages see only valid ones. To avoid follow-on errors, a stage
+    checks `is_rejected_or_incomplete` before it reports something as missing.
     """
 
     def __init__(self) -> None:
         """Start with none."""
         self._problems_by_key: dict[tuple[object, str], Problem] = {}
         self._has_reached_limit = False
-        self._paths_to_prune: list[Keys] = []  # refused, and still in the tree
-        self._rejected_paths: set[Keys] = set()
-        self._incomplete_paths: set[Keys] = set()
+        self._paths_to_prune: list[KeyPath] = []  # refused, and still in the tree
+        self._rejected_paths: set[KeyPath] = set()
+        self._incomplete_paths: set[KeyPath] = set()
         self._removed_indexes_by_list: dict[
-            Keys, list[int]
+            KeyPath, list[int]
         ] = {}  # indexes that were taken out of a list
 
     def __bool__(self) -> bool:
@@ -128,11 +130,11 @@ class Problems:
 
     def add(
         self,
-        mark: Mark | None,
-        path: Keys | str,
+        mark: SourceMark | None,
+        path: KeyPath | str,
         message: str,
         hint: str = "",
-        node: Keys | None = None,
+        node: KeyPath | None = None,
     ) -> None:
         """Record a problem, and refuse what it is about.
 
@@ -144,7 +146,7 @@ class Problems:
             node: What is refused, if it is not what is at `path`.
 
         Raises:
-            Refused: There are too many now.
+            LoadAborted: There are too many now.
         """
         where = Position(*mark) if mark else None
         text = path if isinstance(path, str) else format_key_path(self._original_path(path))
@@ -155,19 +157,19 @@ class Problems:
         if node is None and not isinstance(path, str):
             node = path
         if node:
-            self.refuse(node)
+            self.reject(node)
         self._has_reached_limit = (
             self._has_reached_limit or len(self._problems_by_key) >= PROBLEMS_MAX
         )
         if self._has_reached_limit:
-            raise Refused
+            raise LoadAborted
 
     @property
     def unpruned_count(self) -> int:
-        """The number of rejected values that `settle` has not pruned yet."""
+        """The number of rejected values that `prune_rejected` has not pruned yet."""
         return len(self._paths_to_prune)
 
-    def refuse(self, path: Keys) -> None:
+    def reject(self, path: KeyPath) -> None:
         """Reject the value at a path without recording a problem."""
         self._paths_to_prune.append(path)
         self._rejected_paths.add(self._original_path(path))
@@ -177,17 +179,17 @@ class Problems:
         ):
             self._has_reached_limit = True
 
-    def mark_incomplete(self, path: Keys) -> None:
+    def mark_incomplete(self, path: KeyPath) -> None:
         """Mark a path as possibly incomplete, so that nothing below it is reported as missing."""
         self._incomplete_paths.add(self._original_path(path))
 
-    def is_refused(self, path: Keys) -> bool:
+    def is_rejected(self, path: KeyPath) -> bool:
         """Return whether a path or one of its ancestors was rejected."""
         return bool(self._rejected_paths) and not self._rejected_paths.isdisjoint(
             _path_prefixes(self._original_path(path))
         )
 
-    def is_lost(self, path: Keys) -> bool:
+    def is_rejected_or_incomplete(self, path: KeyPath) -> bool:
         """Return whether a path or one of its ancestors was rejected or is incomplete."""
         if not self._problems_by_key:
             return False  # incompleteness counts only once there is a problem
@@ -197,14 +199,14 @@ class Problems:
             and self._incomplete_paths.isdisjoint(prefixes)
         )
 
-    def is_whole(self, path: Keys) -> bool:
+    def has_no_rejections(self, path: KeyPath) -> bool:
         """Return whether nothing at, above or below a path was rejected."""
         original = self._original_path(path)
         length = len(original)
         is_below = any(lost[:length] == original for lost in self._rejected_paths)
-        return not is_below and not self.is_refused(path)
+        return not is_below and not self.is_rejected(path)
 
-    def settle(self, tree: Map, *, is_other: bool = False) -> bool:
+    def prune_rejected(self, tree: MarkedDict, *, is_other: bool = False) -> bool:
         """Prune newly rejected values from a tree; return whether there were any.
 
         Args:
@@ -220,9 +222,9 @@ class Problems:
         for path in paths:
             parent = _parent_of(tree, path)
             last = path[-1]
-            if isinstance(parent, Map) and isinstance(last, str):
+            if isinstance(parent, MarkedDict) and isinstance(last, str):
                 parent.drop(last)
-            elif isinstance(parent, Seq) and isinstance(last, int) and last < len(parent):
+            elif isinstance(parent, MarkedList) and isinstance(last, int) and last < len(parent):
                 del parent[last], parent.marks[last]
                 original = originals[path]
                 if not is_other:
@@ -234,11 +236,11 @@ class Problems:
             self._rejected_paths.difference_update(originals.values())
         return True
 
-    def _original_path(self, path: Keys) -> Keys:
+    def _original_path(self, path: KeyPath) -> KeyPath:
         """Return a path with the indexes that items had before others were taken out."""
         if not self._removed_indexes_by_list:
             return path
-        original: Keys = ()
+        original: KeyPath = ()
         for part in path:
             if isinstance(part, int):
                 for gap in self._removed_indexes_by_list.get(original, ()):
@@ -266,17 +268,17 @@ class Problems:
             reindexed = replace(problem, path=path)
             self._problems_by_key.setdefault((problem.position or path, problem.message), reindexed)
 
-    def sorted(self) -> tuple[Problem, ...]:
+    def sorted_by_position(self) -> tuple[Problem, ...]:
         """Return them by position; those without one first, and a last one if loading ended."""
         return sort_problems(self._problems_by_key.values(), is_full=self._has_reached_limit)
 
 
-class Refused(Exception):
-    """Aborts loading; the problems are in `Problems`. Caught where loading starts."""
+class LoadAborted(Exception):
+    """Aborts loading; the problems are in `ProblemCollector`. Caught where loading starts."""
 
 
-class UnreadableFile(Refused):
-    """A file cannot be read; the reason is in `Problems`."""
+class UnreadableFile(LoadAborted):
+    """A file cannot be read; the reason is in `ProblemCollector`."""
 
 
 def sort_problems(
@@ -291,7 +293,7 @@ def sort_problems(
     return tuple(problems)
 
 
-def _path_prefixes(path: Keys) -> set[Keys]:
+def _path_prefixes(path: KeyPath) -> set[KeyPath]:
     return {path[:length] for length in range(1, len(path) + 1)}
 
 
@@ -310,15 +312,15 @@ def _with_original_indexes(path: str, gaps: Mapping[str, list[int]]) -> str:
     return original
 
 
-def _removal_sort_key(path: Keys) -> tuple[tuple[bool, str | int], ...]:
+def _removal_sort_key(path: KeyPath) -> tuple[tuple[bool, str | int], ...]:
     return tuple((isinstance(part, int), part) for part in path)
 
 
-def _parent_of(tree: Any, path: Keys) -> Any:
+def _parent_of(tree: Any, path: KeyPath) -> Any:
     """Return the mapping or list that contains a path, or None."""
     for part in path[:-1]:
-        exists = (isinstance(tree, Map) and part in tree) or (
-            isinstance(tree, Seq) and isinstance(part, int) and part < len(tree)
+        exists = (isinstance(tree, MarkedDict) and part in tree) or (
+            isinstance(tree, MarkedList) and isinstance(part, int) and part < len(tree)
         )
         tree = tree[part] if exists else None
     return tree
@@ -331,7 +333,7 @@ def _position_sort_key(problem: Problem) -> tuple[bool, str, int, int, str]:
     return (True, position.file, position.line, position.column, problem.path)
 
 
-def format_key_path(path: Keys) -> str:
+def format_key_path(path: KeyPath) -> str:
     """Format a key path: services.web.ports[0]."""
     text = ""
     for part in path:
@@ -342,51 +344,51 @@ def format_key_path(path: Keys) -> str:
     return text
 
 
-def clone(value: Any) -> Any:
+def deep_copy(value: Any) -> Any:
     """Return a deep copy; scalars are shared."""
-    if isinstance(value, Map):
-        copy = Map(value.mark)
+    if isinstance(value, MarkedDict):
+        copy = MarkedDict(value.mark)
         for key, inner in value.items():
-            copy[key] = clone(inner) if isinstance(inner, (Map, Seq)) else inner
+            copy[key] = deep_copy(inner) if isinstance(inner, (MarkedDict, MarkedList)) else inner
         copy.marks = dict(value.marks)
         copy.key_marks = dict(value.key_marks)
         return copy
-    if isinstance(value, Seq):
-        items = Seq(value.mark)
-        items.extend(clone(inner) for inner in value)
+    if isinstance(value, MarkedList):
+        items = MarkedList(value.mark)
+        items.extend(deep_copy(inner) for inner in value)
         items.marks = list(value.marks)
         return items
     return value
 
 
-def size_of(value: Any) -> int:
+def count_values(value: Any) -> int:
     """Return how many values a tree holds, itself included."""
-    if isinstance(value, Map):
-        return 1 + sum(size_of(inner) for inner in value.values())
-    if isinstance(value, Seq):
-        return 1 + sum(size_of(inner) for inner in value)
+    if isinstance(value, MarkedDict):
+        return 1 + sum(count_values(inner) for inner in value.values())
+    if isinstance(value, MarkedList):
+        return 1 + sum(count_values(inner) for inner in value)
     return 1
 
 
-def length_of(value: Any) -> int:
+def count_characters(value: Any) -> int:
     """Return how many characters the strings of a tree have."""
-    if isinstance(value, Map):
-        return sum(len(key) + length_of(inner) for key, inner in value.items())
-    if isinstance(value, Seq):
-        return sum(length_of(inner) for inner in value)
+    if isinstance(value, MarkedDict):
+        return sum(len(key) + count_characters(inner) for key, inner in value.items())
+    if isinstance(value, MarkedList):
+        return sum(count_characters(inner) for inner in value)
     return len(value) if isinstance(value, str) else 0
 
 
-def mark_at(tree: Any, path: Keys) -> Mark | None:
+def mark_at(tree: Any, path: KeyPath) -> SourceMark | None:
     """Return where the value at a path, or its nearest known ancestor, was written."""
-    mark: Mark | None = getattr(tree, "mark", None)
+    mark: SourceMark | None = getattr(tree, "mark", None)
     for part in path:
-        if isinstance(tree, Map) and isinstance(part, str) and part in tree:
+        if isinstance(tree, MarkedDict) and isinstance(part, str) and part in tree:
             # A person looks for a mapping or list at its key, for anything else at the value.
-            is_collection = isinstance(tree[part], Map | Seq)
-            child_mark = tree.key_mark(part) if is_collection else tree.mark_of(part)
+            is_collection = isinstance(tree[part], MarkedDict | MarkedList)
+            child_mark = tree.key_mark(part) if is_collection else tree.get_mark(part)
             mark = child_mark or mark
-        elif isinstance(tree, Seq) and isinstance(part, int) and 0 <= part < len(tree):
+        elif isinstance(tree, MarkedList) and isinstance(part, int) and 0 <= part < len(tree):
             mark = tree.marks[part] or mark
         else:
             return mark
@@ -394,25 +396,25 @@ def mark_at(tree: Any, path: Keys) -> Mark | None:
     return mark
 
 
-def plain(value: Any) -> Any:
+def strip_marks(value: Any) -> Any:
     """Return a copy made of plain dicts and lists."""
     if isinstance(value, Mapping):
-        return {key: plain(inner) for key, inner in value.items()}
+        return {key: strip_marks(inner) for key, inner in value.items()}
     if isinstance(value, list):
-        return [plain(inner) for inner in value]
+        return [strip_marks(inner) for inner in value]
     return value
 
 
-def set_marks(value: Any, mark: Mark | None) -> Any:
-    """Convert plain dicts and lists to `Map` and `Seq`, all with the position `mark`."""
+def with_marks(value: Any, mark: SourceMark | None) -> Any:
+    """Convert plain dicts and lists to `MarkedDict` and `MarkedList`, all with the position `mark`."""
     if isinstance(value, dict):
-        result = Map(mark)
+        result = MarkedDict(mark)
         for key, inner in value.items():
-            result.put(key, set_marks(inner, mark), mark, mark)
+            result.put(key, with_marks(inner, mark), mark, mark)
         return result
     if isinstance(value, list):
-        items = Seq(mark)
+        items = MarkedList(mark)
         for inner in value:
-            items.add(set_marks(inner, mark), mark)
+            items.add(with_marks(inner, mark), mark)
         return items
     return value

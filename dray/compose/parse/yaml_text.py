@@ -11,34 +11,42 @@ from typing import Any, Final
 
 import yaml
 
-from dray.compose.parse.decoding import LINE_END, DecodingError, decode_text
-from dray.compose.parse.scalars import resolve, resolve_tagged
-from dray.compose.parse.tree import Keys, Map, Mark, Problems, Refused, Seq, clone
+from dray.compose.parse.decoding import LINE_END_PATTERN, DecodingError, decode_text
+from dray.compose.parse.scalars import parse_plain_scalar, parse_tagged_scalar
+from dray.compose.parse.tree import (
+    KeyPath,
+    LoadAborted,
+    MarkedDict,
+    MarkedList,
+    ProblemCollector,
+    SourceMark,
+    deep_copy,
+)
 
 __all__ = [
-    "DEPTH_MAX",
-    "TOO_MANY",
-    "TOO_MANY_HINT",
-    "VALUES_MAX",
-    "Budget",
+    "NESTING_DEPTH_MAX",
+    "PROJECT_VALUES_MAX",
+    "TOO_LARGE_HINT",
+    "TOO_LARGE_MESSAGE",
     "Document",
+    "SizeBudget",
     "read_documents",
 ]
 
 # Values of all files of a project, with aliases and `extends` written out: 2,000 services of 100
 # values each, which load in about ten seconds.
-VALUES_MAX: Final = 200_000
+PROJECT_VALUES_MAX: Final = 200_000
 # Characters of all values, counted likewise: four files of the largest size.
-CHARACTERS_MAX: Final = 67_108_864
+PROJECT_CHARACTERS_MAX: Final = 67_108_864
 KEY_LENGTH_MAX: Final = 1024  # characters; no name is nearly as long
-TOO_MANY: Final = (
-    f"has more than {VALUES_MAX:,} values or {CHARACTERS_MAX:,} characters, after "
+TOO_LARGE_MESSAGE: Final = (
+    f"has more than {PROJECT_VALUES_MAX:,} values or {PROJECT_CHARACTERS_MAX:,} characters, after "
     "expanding aliases, extends, variables and port ranges"
 )
-TOO_MANY_HINT: Final = "split the project, or reduce repetition"
+TOO_LARGE_HINT: Final = "split the project, or reduce repetition"
 _MERGE_KEY_TAG: Final = "tag:yaml.org,2002:merge"  # `!!merge <<:`, as some programs write it
-DOCUMENTS_MAX: Final = 50  # documents of one file; they are merged like files
-DEPTH_MAX: Final = 100  # nested mappings and lists; far above what any key needs
+DOCUMENTS_PER_FILE_MAX: Final = 50  # documents of one file; they are merged like files
+NESTING_DEPTH_MAX: Final = 100  # nested mappings and lists; far above what any key needs
 
 _Loader: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 
@@ -49,12 +57,12 @@ class Document:
 
     Attributes:
         root: Its content.
-        resets: Paths that were tagged `!reset` or `!override`: what earlier files say there is
+        reset_paths: Paths that were tagged `!reset` or `!override`: what earlier files say there is
             forgotten.
     """
 
     root: Any
-    resets: list[Keys]
+    reset_paths: list[KeyPath]
 
 
 class _ResetOrOverride:
@@ -67,49 +75,54 @@ class _ResetOrOverride:
         self.is_override = is_override
 
 
-class Budget:
+class SizeBudget:
     """The size budget of a project: values and characters, with aliases and `extends` expanded."""
 
     def __init__(self) -> None:
         """Start with nothing spent."""
-        self.values = 0
-        self.characters = 0
+        self.values_used = 0
+        self.characters_used = 0
 
-    def spend(self, values: int, characters: int = 0) -> bool:
+    def try_spend(self, values: int, characters: int = 0) -> bool:
         """Count values and their characters; return False if there are too many now."""
-        self.values += values
-        self.characters += characters
-        return self.values <= VALUES_MAX and self.characters <= CHARACTERS_MAX
+        self.values_used += values
+        self.characters_used += characters
+        return (
+            self.values_used <= PROJECT_VALUES_MAX
+            and self.characters_used <= PROJECT_CHARACTERS_MAX
+        )
 
 
-def read_documents(path: str, content: bytes, problems: Problems, budget: Budget) -> list[Document]:
+def read_documents(
+    path: str, content: bytes, problems: ProblemCollector, budget: SizeBudget
+) -> list[Document]:
     """Return the documents of a file; what is wrong is added to `problems`.
 
     Raises:
-        Refused: It is not YAML at all, or too large or deep.
+        LoadAborted: It is not YAML at all, or too large or deep.
     """
     text = _decode_or_report(path, content, problems)
     builder = _TreeBuilder(path, problems, budget)
     documents = []
-    for root in builder.documents(text):
-        resets: list[Keys] = []
-        clean = _extract_reset_tags(root, (), resets) if builder.has_tagged else root
+    for root in builder.parse_documents(text):
+        resets: list[KeyPath] = []
+        clean = _extract_reset_tags(root, (), resets) if builder.has_reset_tags else root
         documents.append(Document(clean, resets))
     return documents
 
 
-def _decode_or_report(path: str, content: bytes, problems: Problems) -> str:
+def _decode_or_report(path: str, content: bytes, problems: ProblemCollector) -> str:
     try:
         return decode_text(content)
     except DecodingError as error:
         position = (path, error.line, error.column)
         problems.add(position, "", str(error), "save the file as UTF-8")
-        raise Refused from None
+        raise LoadAborted from None
 
 
-def _extract_reset_tags(value: Any, path: Keys, resets: list[Keys]) -> Any:
+def _extract_reset_tags(value: Any, path: KeyPath, resets: list[KeyPath]) -> Any:
     """Take the tagged values out of a tree and note their paths."""
-    if isinstance(value, Map):
+    if isinstance(value, MarkedDict):
         for key in list(value):
             inner = value[key]
             if isinstance(inner, _ResetOrOverride):
@@ -118,10 +131,10 @@ def _extract_reset_tags(value: Any, path: Keys, resets: list[Keys]) -> Any:
                     value[key] = _extract_reset_tags(inner.value, (*path, key), [])
                 else:
                     value.drop(key)
-            elif isinstance(inner, (Map, Seq)):
+            elif isinstance(inner, (MarkedDict, MarkedList)):
                 _extract_reset_tags(inner, (*path, key), resets)
-    elif isinstance(value, Seq):
-        kept = Seq(value.mark)
+    elif isinstance(value, MarkedList):
+        kept = MarkedList(value.mark)
         for index, inner in enumerate(value):
             if isinstance(inner, _ResetOrOverride):
                 resets.append((*path, index))
@@ -138,7 +151,7 @@ def _extract_reset_tags(value: Any, path: Keys, resets: list[Keys]) -> Any:
     return value
 
 
-def _explain_yaml_error(problem: str, lines: list[str], mark: Mark) -> tuple[str, str]:
+def _explain_yaml_error(problem: str, lines: list[str], mark: SourceMark) -> tuple[str, str]:
     """Return a plain message and hint for a YAML error; empty if the parser's own must do.
 
     Args:
@@ -175,16 +188,16 @@ def _explain_yaml_error(problem: str, lines: list[str], mark: Mark) -> tuple[str
 class _TreeBuilder:
     """Builds values from the events of one file."""
 
-    def __init__(self, path: str, problems: Problems, budget: Budget) -> None:
+    def __init__(self, path: str, problems: ProblemCollector, budget: SizeBudget) -> None:
         self._path = path
         self._problems = problems
         self._budget = budget
-        self.has_tagged = False  # whether a value is under `!reset` or `!override`
+        self.has_reset_tags = False  # whether a value is under `!reset` or `!override`
         self._anchors: dict[str, tuple[Any, int, int]] = {}  # value, size, height
         self._characters_by_anchor: dict[str, int] = {}  # characters of each anchor's value
         self._unfinished_anchors: set[str] = set()
 
-    def documents(self, text: str) -> list[Any]:
+    def parse_documents(self, text: str) -> list[Any]:
         try:
             parser = _Loader(text)
             self._next_event = parser.get_event
@@ -193,7 +206,7 @@ class _TreeBuilder:
             read = text[: error.position]
             if _Loader is not yaml.SafeLoader:  # libyaml counts bytes
                 read = text.encode()[: error.position].decode(errors="ignore")
-            before = LINE_END.split(read)
+            before = LINE_END_PATTERN.split(read)
             mark = (self._path, len(before), len(before[-1]) + 1)
             self._problems.add(mark, "", f"is not valid YAML: {error.reason}")
         except yaml.MarkedYAMLError as error:
@@ -207,10 +220,12 @@ class _TreeBuilder:
                 else (self._path, 1, 1)
             )
             context = f" {error.context}" if error.context else ""
-            cause, hint = _explain_yaml_error(error.problem or "", LINE_END.split(text), mark)
+            cause, hint = _explain_yaml_error(
+                error.problem or "", LINE_END_PATTERN.split(text), mark
+            )
             message = cause or f"is not valid YAML: {error.problem}{context}"
             self._problems.add(mark, "", message, hint)
-        raise Refused
+        raise LoadAborted
 
     def _parse_stream(self) -> list[Any]:
         roots: list[Any] = []
@@ -219,36 +234,36 @@ class _TreeBuilder:
             if isinstance(event, yaml.StreamEndEvent):
                 return roots
             if isinstance(event, yaml.DocumentStartEvent):
-                if len(roots) >= DOCUMENTS_MAX:
+                if len(roots) >= DOCUMENTS_PER_FILE_MAX:
                     raise self._report_fatal_error(
-                        event, f"contains more than {DOCUMENTS_MAX} documents"
+                        event, f"contains more than {DOCUMENTS_PER_FILE_MAX} documents"
                     )
                 self._anchors.clear()
                 roots.append(self._parse_value(self._next_event(), 0)[0])
 
-    def _mark_of_event(self, event: Any) -> Mark:
+    def _mark_of_event(self, event: Any) -> SourceMark:
         start = event.start_mark
         return (self._path, start.line + 1, start.column + 1)
 
-    def _report_fatal_error(self, event: Any, message: str, hint: str = "") -> Refused:
+    def _report_fatal_error(self, event: Any, message: str, hint: str = "") -> LoadAborted:
         self._problems.add(self._mark_of_event(event), "", message, hint)
-        return Refused()
+        return LoadAborted()
 
     def _parse_value(self, event: Any, depth: int) -> tuple[Any, int, int]:
         """Return the value that starts with an event, its size in values and its height."""
         kind = type(event)
         if kind is yaml.AliasEvent:
             return self._resolve_alias(event, depth)
-        before = self._budget.characters
+        before = self._budget.characters_used
         length = len(event.value) if kind is yaml.ScalarEvent else 0
-        if not self._budget.spend(1, length):
-            raise self._report_fatal_error(event, TOO_MANY, TOO_MANY_HINT)
+        if not self._budget.try_spend(1, length):
+            raise self._report_fatal_error(event, TOO_LARGE_MESSAGE, TOO_LARGE_HINT)
         if kind is yaml.ScalarEvent:
             built = (self._parse_scalar(event), 1, 0)
         else:
-            if depth >= DEPTH_MAX:
+            if depth >= NESTING_DEPTH_MAX:
                 raise self._report_fatal_error(
-                    event, f"is nested more than {DEPTH_MAX} levels deep"
+                    event, f"is nested more than {NESTING_DEPTH_MAX} levels deep"
                 )
             if event.anchor:
                 self._unfinished_anchors.add(event.anchor)
@@ -258,11 +273,11 @@ class _TreeBuilder:
             )
             self._unfinished_anchors.discard(event.anchor)
         if event.tag in ("!reset", "!override"):
-            self.has_tagged = True
+            self.has_reset_tags = True
             built = (_ResetOrOverride(built[0], event.tag == "!override"), built[1], built[2])
         if event.anchor:
             self._anchors[event.anchor] = built
-            self._characters_by_anchor[event.anchor] = self._budget.characters - before
+            self._characters_by_anchor[event.anchor] = self._budget.characters_used - before
         return built
 
     def _resolve_alias(self, event: Any, depth: int) -> tuple[Any, int, int]:
@@ -276,28 +291,30 @@ class _TreeBuilder:
                 event, f"alias *{name} refers to an anchor that does not exist"
             )
         value, size, height = self._anchors[name]
-        if not self._budget.spend(size, self._characters_by_anchor[name]):
-            raise self._report_fatal_error(event, TOO_MANY, TOO_MANY_HINT)
-        if depth + height > DEPTH_MAX:
-            raise self._report_fatal_error(event, f"is nested more than {DEPTH_MAX} levels deep")
+        if not self._budget.try_spend(size, self._characters_by_anchor[name]):
+            raise self._report_fatal_error(event, TOO_LARGE_MESSAGE, TOO_LARGE_HINT)
+        if depth + height > NESTING_DEPTH_MAX:
+            raise self._report_fatal_error(
+                event, f"is nested more than {NESTING_DEPTH_MAX} levels deep"
+            )
         if isinstance(value, _ResetOrOverride):
-            return _ResetOrOverride(clone(value.value), value.is_override), size, height
-        return clone(value), size, height
+            return _ResetOrOverride(deep_copy(value.value), value.is_override), size, height
+        return deep_copy(value), size, height
 
     def _parse_scalar(self, event: Any) -> Any:
         if "\0" in event.value:
             raise self._report_fatal_error(event, "contains a NUL byte")
         if event.implicit[0]:
-            return resolve(event.value)
+            return parse_plain_scalar(event.value)
         if event.tag is None or event.implicit[1]:
             return event.value
         try:
-            return resolve_tagged(event.tag, event.value)
+            return parse_tagged_scalar(event.tag, event.value)
         except ValueError as error:
             raise self._report_fatal_error(event, str(error)) from None
 
     def _parse_sequence(self, event: Any, depth: int) -> tuple[Any, int, int]:
-        result = Seq(self._mark_of_event(event))
+        result = MarkedList(self._mark_of_event(event))
         size, height = 1, 0
         while type(item := self._next_event()) is not yaml.SequenceEndEvent:
             value, inner_size, inner_height = self._parse_value(item, depth + 1)
@@ -307,9 +324,9 @@ class _TreeBuilder:
         return result, size, height + 1
 
     def _parse_mapping(self, event: Any, depth: int) -> tuple[Any, int, int]:
-        result = Map(self._mark_of_event(event))
+        result = MarkedDict(self._mark_of_event(event))
         marks, key_marks, path = result.marks, result.key_marks, self._path
-        merged: list[Map] = []
+        merged: list[MarkedDict] = []
         seen: dict[str, int] = {}
         size, height = 1, 0
         while type(item := self._next_event()) is not yaml.MappingEndEvent:
@@ -329,7 +346,7 @@ class _TreeBuilder:
         for source in merged:
             for key in source:
                 if key not in result:
-                    result.take(key, source)
+                    result.copy_entry(key, source)
         return result, size, height + 1
 
     def _parse_key(self, event: Any, seen: dict[str, int]) -> str | None:
@@ -361,10 +378,10 @@ class _TreeBuilder:
             self._characters_by_anchor[event.anchor] = len(text)
         return None if text == "<<" and (is_plain or event.tag == _MERGE_KEY_TAG) else text
 
-    def _mappings_to_merge(self, event: Any, value: Any) -> list[Map]:
-        candidates = value if isinstance(value, Seq) else [value]
+    def _mappings_to_merge(self, event: Any, value: Any) -> list[MarkedDict]:
+        candidates = value if isinstance(value, MarkedList) else [value]
         for candidate in candidates:
-            if not isinstance(candidate, Map):
+            if not isinstance(candidate, MarkedDict):
                 raise self._report_fatal_error(
                     event, "<< can only merge a mapping or a list of mappings"
                 )

@@ -2,4 +2,4 @@
 
 from .conversion import to_project as to_project
 from .reader import CanonicalView as CanonicalView
-from .result import Projected as Projected
+from .result import ConversionResult as ConversionResult

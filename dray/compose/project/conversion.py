@@ -8,25 +8,36 @@ from itertools import chain
 from typing import Final
 
 from dray.compose.checks.engine import engine_problems, stop_first_reason
-from dray.compose.project.containers.container import default_image
-from dray.compose.project.containers.placeholders import with_placeholders
-from dray.compose.project.contradictions import check_project
+from dray.compose.project.containers.container import default_image_name
+from dray.compose.project.containers.placeholders import flag_templated_services
+from dray.compose.project.contradictions import report_contradictions
 from dray.compose.project.extensions import xdray
-from dray.compose.project.files import config, is_left_out, secret, volume
-from dray.compose.project.networks import network
+from dray.compose.project.files import (
+    convert_config,
+    convert_secret,
+    convert_volume,
+    skip_if_content_missing,
+)
+from dray.compose.project.networks import convert_network
 from dray.compose.project.reader import CanonicalView, ConfigCursor, ConversionState, Path
-from dray.compose.project.result import Projected
+from dray.compose.project.result import ConversionResult
 from dray.compose.project.rewrites.container_references import rewrite_references
-from dray.compose.project.rewrites.job_volumes import with_job_volumes
+from dray.compose.project.rewrites.job_volumes import name_volumes_after_jobs
 from dray.compose.project.rewrites.pre_start import with_pre_start_jobs
 from dray.compose.project.rewrites.replica_volumes import with_per_replica_volumes
-from dray.compose.project.service import find_awaited_jobs, service_spec
-from dray.compose.treatment.lookup import Finding, Treatment, find_unapplied_keys, row_of, unknown
+from dray.compose.project.service import convert_service, find_awaited_jobs
+from dray.compose.treatment.lookup import (
+    SupportStatus,
+    UnappliedKey,
+    find_key_support,
+    find_unapplied_keys,
+    unknown_key_at,
+)
 from dray.compose.types import Build, Position, Problem
 from dray.errors import DrayError
 from dray.model import MountKind, ProjectSpec, ServiceSpec, UpdateOrder
 from dray.names import check_project_name, dns_label
-from dray.templates.swarm import NO_STACK
+from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 
 __all__ = ["FINDINGS_MAX", "to_project"]
 
@@ -52,8 +63,8 @@ class _RewrittenConfigView:
     def environments(self) -> Mapping[str, Mapping[str, str | None]]:
         return self.view.environments
 
-    def where(self, path: Path) -> Position | None:
-        return self.view.where(path)
+    def position_of(self, path: Path) -> Position | None:
+        return self.view.position_of(path)
 
 
 def to_project(
@@ -62,7 +73,7 @@ def to_project(
     allow_ignored: bool = False,
     awaited: frozenset[str] = frozenset(),
     is_stack: bool = False,
-) -> Projected:
+) -> ConversionResult:
     """Return the project spec, with all errors and all unsupported or ignored keys.
 
     Never raises for an invalid config. Deterministic; the order of keys does not matter.
@@ -81,48 +92,50 @@ def to_project(
     all_findings = [
         finding
         for finding in find_unapplied_keys(canonical.config)
-        if not (finding.is_unknown and xdray.KEY in finding.path)
+        if not (finding.is_unknown and xdray.X_DRAY_KEY in finding.path)
     ]
-    refused = [finding for finding in all_findings if finding.is_refused]
-    dropped = [finding for finding in refused if allow_ignored and not finding.row.is_vital]
+    refused = [finding for finding in all_findings if finding.is_unsupported]
+    dropped = [
+        finding for finding in refused if allow_ignored and not finding.support.is_never_ignorable
+    ]
     state = ConversionState(canonical, frozenset(finding.path for finding in dropped))
-    state.ignored += [state.finding(*item) for item in rewrite.ignored]
-    state.faults += [state.finding(*item) for item in rewrite.refused]
+    state.ignored_key_warnings += [state.make_problem(*item) for item in rewrite.warnings]
+    state.deploy_errors += [state.make_problem(*item) for item in rewrite.errors]
     project, builds = _convert_project(
         ConfigCursor(state, rewrite.config), awaited, is_stack=is_stack
     )
     refused += _find_unread_keys(state, refused)
-    ignored = [finding for finding in all_findings if not finding.is_refused]
+    ignored = [finding for finding in all_findings if not finding.is_unsupported]
     kept = [
         finding
         for finding in refused
-        if finding.path not in state.dropped and not _is_already_reported(state, finding)
+        if finding.path not in state.dropped_paths and not _is_already_reported(state, finding)
     ]
-    return Projected(
+    return ConversionResult(
         project=project,
         builds=builds,
-        refusals=_findings_to_problems(
-            state, (finding for finding in kept if not finding.row.is_vital)
+        unsupported_keys=_findings_to_problems(
+            state, (finding for finding in kept if not finding.support.is_never_ignorable)
         ),
-        faults=_sort_problems(
+        deploy_errors=_sort_problems(
             (
-                *state.faults,
+                *state.deploy_errors,
                 *_findings_to_problems(
-                    state, (finding for finding in kept if finding.row.is_vital)
+                    state, (finding for finding in kept if finding.support.is_never_ignorable)
                 ),
             )
         ),
-        ignored=_sort_problems(
+        ignored_keys=_sort_problems(
             (
                 *_merge_duplicate_warnings(
-                    [*_findings_to_problems(state, ignored), *state.ignored]
+                    [*_findings_to_problems(state, ignored), *state.ignored_key_warnings]
                 ),
                 *_dropped_key_warnings(state, dropped),
                 *_forced_stop_first_warnings(state, project),
                 *_merge_duplicate_warnings(_data_risk_warnings(state, project)),
             )
         ),
-        problems=_sort_problems(state.problems),
+        load_errors=_sort_problems(state.load_errors),
     )
 
 
@@ -137,8 +150,8 @@ def _merge_duplicate_warnings(warnings: Iterable[Problem]) -> Iterable[Problem]:
         yield replace(first, hint=f"also {shown}") if paths else first
 
 
-def _dropped_key_warnings(state: ConversionState, dropped: list[Finding]) -> list[Problem]:
-    return [state.finding(finding.path, finding.ignored_message) for finding in dropped]
+def _dropped_key_warnings(state: ConversionState, dropped: list[UnappliedKey]) -> list[Problem]:
+    return [state.make_problem(finding.path, finding.ignored_message) for finding in dropped]
 
 
 def _forced_stop_first_warnings(state: ConversionState, project: ProjectSpec) -> Iterator[Problem]:
@@ -149,7 +162,7 @@ def _forced_stop_first_warnings(state: ConversionState, project: ProjectSpec) ->
         for key, order in orders.items():
             if reason and order is UpdateOrder.START_FIRST:
                 path = ("services", service.name, "deploy", key, "order")
-                yield state.finding(path, f"the old task stops first: {reason}")
+                yield state.make_problem(path, f"the old task stops first: {reason}")
 
 
 def _data_risk_warnings(state: ConversionState, project: ProjectSpec) -> Iterator[Problem]:
@@ -162,27 +175,31 @@ def _data_risk_warnings(state: ConversionState, project: ProjectSpec) -> Iterato
         overlaps = service.update.order is UpdateOrder.START_FIRST and not stop_first_reason(
             service
         )
-        if any(not mount.source for mount in written) and (overlaps or project.name == NO_STACK):
+        if any(not mount.source for mount in written) and (
+            overlaps or project.name == STANDALONE_SERVICES_PROJECT
+        ):
             message = (
                 "an anonymous volume is deleted when its task is replaced; name it to keep it"
-                if project.name == NO_STACK
+                if project.name == STANDALONE_SERVICES_PROJECT
                 else "with start-first each task gets new anonymous volumes; old ones are kept"
             )
-            yield state.finding(("services", service.name, "volumes"), message)
+            yield state.make_problem(("services", service.name, "volumes"), message)
         if overlaps and any(mount.source for mount in written):
             message = "old and new tasks would share a writable volume; a database needs stop-first"
             path = ("services", service.name, "deploy", "update_config", "order")
-            yield state.finding(path, message)
+            yield state.make_problem(path, message)
 
 
-def _is_already_reported(state: ConversionState, finding: Finding) -> bool:
+def _is_already_reported(state: ConversionState, finding: UnappliedKey) -> bool:
     """Return whether an unknown key already has a more specific error."""
-    return finding.is_unknown and state.is_noted(finding.path)
+    return finding.is_unknown and state.has_error_at(finding.path)
 
 
-def _findings_to_problems(state: ConversionState, items: Iterable[Finding]) -> tuple[Problem, ...]:
+def _findings_to_problems(
+    state: ConversionState, items: Iterable[UnappliedKey]
+) -> tuple[Problem, ...]:
     return _sort_problems(
-        state.finding(finding.path, finding.message, finding.hint) for finding in items
+        state.make_problem(finding.path, finding.message, finding.hint) for finding in items
     )
 
 
@@ -199,30 +216,30 @@ def _sort_problems(problems: Iterable[Problem]) -> tuple[Problem, ...]:
     return (*ordered[:FINDINGS_MAX], rest)
 
 
-def _find_unread_keys(state: ConversionState, refused: list[Finding]) -> list[Finding]:
+def _find_unread_keys(state: ConversionState, refused: list[UnappliedKey]) -> list[UnappliedKey]:
     """Return supported keys that the conversion never read, so that none is silently dropped."""
     refused_paths = {finding.path for finding in refused}
-    unread: list[Finding] = []
-    for path in state.unread(state.view.config):
-        row = row_of(path)
+    unread: list[UnappliedKey] = []
+    for path in state.find_unread_paths(state.canonical.config):
+        row = find_key_support(path)
         is_refused = any(path[:length] in refused_paths for length in range(1, len(path) + 1))
-        if not is_refused and (row is None or row.treatment is Treatment.HONOURED):
-            unread.append(unknown(path))
+        if not is_refused and (row is None or row.status is SupportStatus.SUPPORTED):
+            unread.append(unknown_key_at(path))
     return unread
 
 
 def _convert_project(
     root: ConfigCursor, awaited_by_disabled: frozenset[str], *, is_stack: bool
 ) -> tuple[ProjectSpec, tuple[Build, ...]]:
-    name = _parse_project_name(root.at("name"))
-    root.at("include").mark()
-    raw_name = root.at("name").text() or name
-    extensions = xdray.project_extensions(root.at(xdray.KEY))
-    services = root.at("services").entries()
+    name = _parse_project_name(root.child("name"))
+    root.child("include").mark_as_read()
+    raw_name = root.child("name").as_str() or name
+    extensions = xdray.convert_project_extensions(root.child(xdray.X_DRAY_KEY))
+    services = root.child("services").entries()
     awaited = find_awaited_jobs(services, awaited_by_disabled)
-    is_stack = is_stack or any(cursor.at("deploy").is_given for _, cursor in services)
+    is_stack = is_stack or any(cursor.child("deploy").is_set for _, cursor in services)
     in_file = [
-        service_spec(cursor, raw_name, is_stack=is_stack, awaited_by=awaited.get(key, ""))
+        convert_service(cursor, raw_name, is_stack=is_stack, awaited_by=awaited.get(key, ""))
         for key, cursor in services
     ]
     with_hooks = [
@@ -232,26 +249,28 @@ def _convert_project(
     used = _used_configs_and_secrets(root, in_file)
 
     def usable_entries(section: str) -> list[tuple[str, ConfigCursor]]:
-        listed = root.at(section).entries()
-        return [item for item in listed if item[0] in used or not is_left_out(item[1])]
+        listed = root.child(section).entries()
+        return [item for item in listed if item[0] in used or not skip_if_content_missing(item[1])]
 
     project = ProjectSpec(
         name=name,
         services=tuple(sorted(chain.from_iterable(with_hooks), key=lambda item: item.name)),
-        networks=tuple(network(*item, raw_name) for item in root.at("networks").entries()),
-        volumes=tuple(volume(*item, raw_name) for item in root.at("volumes").entries()),
-        configs=tuple(config(*item, raw_name) for item in usable_entries("configs")),
-        secrets=tuple(secret(*item, raw_name) for item in usable_entries("secrets")),
+        networks=tuple(
+            convert_network(*item, raw_name) for item in root.child("networks").entries()
+        ),
+        volumes=tuple(convert_volume(*item, raw_name) for item in root.child("volumes").entries()),
+        configs=tuple(convert_config(*item, raw_name) for item in usable_entries("configs")),
+        secrets=tuple(convert_secret(*item, raw_name) for item in usable_entries("secrets")),
         policy=extensions.policy,
         gang=extensions.gang,
         labels=extensions.labels,
     )
-    project = with_placeholders(with_job_volumes(with_per_replica_volumes(project)))
-    check_project(root, project)
+    project = flag_templated_services(name_volumes_after_jobs(with_per_replica_volumes(project)))
+    report_contradictions(root, project)
     names = {service.name for service in in_file}  # the others are pre_start jobs
     for service in project.services:
         if service.name in names:
-            _report_engine_problems(root.at("services", service.name), service)
+            _report_engine_problems(root.child("services", service.name), service)
     builds = (_convert_build(service, raw_name) for _, service in services)
     return project, tuple(build for build in builds if build is not None)
 
@@ -266,44 +285,50 @@ def _used_configs_and_secrets(
         for item in (*service.task.container.configs, *service.task.container.secrets)
     }
     sources |= {route.certificate for service in services for route in service.dray.ingress}
-    for _, service in root.at("services").entries():
-        sources |= {item.at("source").text() for item in service.at("build", "secrets").items()}
+    for _, service in root.child("services").entries():
+        sources |= {
+            item.child("source").as_str() for item in service.child("build", "secrets").items()
+        }
     return frozenset(sources)
 
 
 def _report_engine_problems(service: ConfigCursor, spec: ServiceSpec) -> None:
     """Record what Docker would reject, with its position, unless it already has an error."""
     for path, message, hint in engine_problems(spec):
-        cursor = _find_mount(service, path[1]) if path[0] == "volumes" else service.at(*path)
+        cursor = _find_mount(service, path[1]) if path[0] == "volumes" else service.child(*path)
         legacy_key = _LEGACY_LIMIT_KEYS.get(path[-1], "") if path[0] == "deploy" else ""
-        cursor = service.at(legacy_key) if legacy_key and not cursor.is_given else cursor
-        if cursor.path not in cursor.sheet.above_noted:
-            cursor.fault(message, hint)
+        cursor = service.child(legacy_key) if legacy_key and not cursor.is_set else cursor
+        if cursor.path not in cursor.state.error_paths_and_ancestors:
+            cursor.report_deploy_error(message, hint)
 
 
 def _find_mount(service: ConfigCursor, target: str) -> ConfigCursor:
     """Return the cursor of the mount with this target."""
-    short = [item for item in service.at("tmpfs").items() if item.text().split(":")[0] == target]
-    long = [item for item in service.at("volumes").items() if item.at("target").text() == target]
-    return next(iter((*short, *long)), service.at("volumes"))
+    short = [
+        item for item in service.child("tmpfs").items() if item.as_str().split(":")[0] == target
+    ]
+    long = [
+        item for item in service.child("volumes").items() if item.child("target").as_str() == target
+    ]
+    return next(iter((*short, *long)), service.child("volumes"))
 
 
 def _parse_project_name(cursor: ConfigCursor) -> str:
     """Return the project's name; an invalid one is recorded as an error."""
-    text = cursor.text()
+    text = cursor.as_str()
     try:
         return check_project_name(text)
     except DrayError as error:
-        cursor.fault(error.message, error.hint)
+        cursor.report_deploy_error(error.message, error.hint)
         return dns_label(text) or _FALLBACK_PROJECT_NAME
 
 
 def _convert_build(service: ConfigCursor, project: str) -> Build | None:
-    cursor = service.at("build")
-    if not cursor.is_given:
+    cursor = service.child("build")
+    if not cursor.is_set:
         return None
-    cursor.mark()
+    cursor.mark_as_read()
     name = service.name
-    image = service.at("image").text() or default_image(project, name)
-    options = cursor.value if isinstance(cursor.value, dict) else {"context": cursor.text()}
+    image = service.child("image").as_str() or default_image_name(project, name)
+    options = cursor.value if isinstance(cursor.value, dict) else {"context": cursor.as_str()}
     return Build(name, image, options)

@@ -31,7 +31,13 @@ from dray.model import (
     UpdatePolicy,
 )
 
-__all__ = ["endpoint_mode", "mode", "placement", "restart", "update"]
+__all__ = [
+    "convert_endpoint_mode",
+    "convert_placement",
+    "convert_restart_policy",
+    "convert_service_mode",
+    "convert_update_policy",
+]
 
 _SERVICE_MODES: Final = {
     "replicated": ServiceModeKind.REPLICATED,
@@ -54,7 +60,7 @@ _LEGACY_RESTART_CONDITIONS: Final = {
     "on-failure": RestartCondition.ON_FAILURE,
     "unless-stopped": RestartCondition.UNLESS_STOPPED,
 }
-_RESTART_CONDITIONS: Final = {  # `docker compose` also accepts the `restart` values
+_RESTART_CONDITIONS: Final = {  # `docker compose` also accepts the `convert_restart_policy` values
     "any": RestartCondition.ANY,
     "none": RestartCondition.NONE,
     **_LEGACY_RESTART_CONDITIONS,
@@ -79,7 +85,7 @@ _LABEL_PREFIX_CORRECTIONS: Final = {  # common misspellings of prefixes, and the
 }
 
 
-def mode(
+def convert_service_mode(
     service: ConfigCursor,
     *,
     is_scheduled: bool = False,
@@ -95,22 +101,22 @@ def mode(
         labelled: How many tasks a run has by the labels of swarm-cronjob, whose services are not
             written as jobs; None: it has none of them.
     """
-    cursor = service.at("deploy", "mode")
-    text = cursor.text() or ("replicated-job" if is_scheduled or awaited_by else "replicated")
+    cursor = service.child("deploy", "mode")
+    text = cursor.as_str() or ("replicated-job" if is_scheduled or awaited_by else "replicated")
     kind = _SERVICE_MODES.get(text)
     if kind is None:
-        cursor.fault(f"{text!r} is not a mode", f"write {', '.join(_SERVICE_MODES)}")
+        cursor.report_deploy_error(f"{text!r} is not a mode", f"write {', '.join(_SERVICE_MODES)}")
         kind = ServiceModeKind.REPLICATED
     if labelled is not None or awaited_by:
         kind = _JOB_MODE_BY_MODE.get(kind, kind)
     if is_scheduled and kind not in JOB_KINDS:
-        cursor.fault(
+        cursor.report_deploy_error(
             f"a service with x-dray.schedule is a job, not {text}", "write mode: replicated-job"
         )
     replicas = _parse_replicas(service)
     if kind in GLOBAL_KINDS:
         if replicas is not None:
-            _replicas_cursor(service).fault(
+            _replicas_cursor(service).report_deploy_error(
                 f"a {text} service runs one task on every node, so replicas cannot be set",
                 "remove replicas, or write mode: replicated",
             )
@@ -121,42 +127,47 @@ def mode(
 
 
 def _replicas_cursor(service: ConfigCursor) -> ConfigCursor:
-    newer = service.at("deploy", "replicas")
-    return newer if newer.is_given else service.at("scale")
+    newer = service.child("deploy", "replicas")
+    return newer if newer.is_set else service.child("scale")
 
 
 def _parse_replicas(service: ConfigCursor) -> int | None:
-    service.at("scale").maybe_integer()
+    service.child("scale").as_optional_int()
     cursor = _replicas_cursor(service)
-    replicas = cursor.maybe_integer()
+    replicas = cursor.as_optional_int()
     if replicas is not None and not 0 <= replicas <= REPLICAS_MAX:
-        cursor.fault(f"{replicas} is not a number of replicas", f"write 0 to {REPLICAS_MAX}")
+        cursor.report_deploy_error(
+            f"{replicas} is not a number of replicas", f"write 0 to {REPLICAS_MAX}"
+        )
         return 1
     return replicas
 
 
-def endpoint_mode(cursor: ConfigCursor) -> EndpointMode:
+def convert_endpoint_mode(cursor: ConfigCursor) -> EndpointMode:
     """Return the endpoint mode: a virtual IP or DNS round-robin."""
-    text = cursor.text()
+    text = cursor.as_str()
     if text not in _ENDPOINT_MODES:
-        cursor.fault(f"{text!r} is not an endpoint mode", "write vip or dnsrr")
+        cursor.report_deploy_error(f"{text!r} is not an endpoint mode", "write vip or dnsrr")
     return _ENDPOINT_MODES.get(text, EndpointMode.VIP)
 
 
 # ---- placement----------------------------------------------------------------------------------
 
 
-def placement(service: ConfigCursor) -> Placement:
+def convert_placement(service: ConfigCursor) -> Placement:
     """Return a service's placement constraints and preferences."""
-    cursor = service.at("deploy", "placement")
-    constraints = [_parse_constraint(item) for item in cursor.at("constraints").items()]
+    cursor = service.child("deploy", "placement")
+    constraints = [_parse_constraint(item) for item in cursor.child("constraints").items()]
     spread = [
-        _parse_spread_preference(item.at("spread")) for item in cursor.at("preferences").items()
+        _parse_spread_preference(item.child("spread"))
+        for item in cursor.child("preferences").items()
     ]
-    per_node = cursor.at("max_replicas_per_node")
-    replicas_max = per_node.whole()
+    per_node = cursor.child("max_replicas_per_node")
+    replicas_max = per_node.as_int()
     if replicas_max < 0:
-        per_node.fault(f"{replicas_max} is not a number of replicas", "0 means no limit")
+        per_node.report_deploy_error(
+            f"{replicas_max} is not a number of replicas", "0 means no limit"
+        )
     return Placement(
         constraints=tuple(constraint for constraint in constraints if constraint is not None),
         spread_over=tuple(attribute for attribute in spread if attribute),
@@ -165,20 +176,26 @@ def placement(service: ConfigCursor) -> Placement:
 
 
 def _parse_constraint(cursor: ConfigCursor) -> PlacementConstraint | None:
-    text = cursor.text()
+    text = cursor.as_str()
     match = _CONSTRAINT_PATTERN.fullmatch(text.strip())
     if match is None:
-        cursor.fault(f"{text!r} is not a constraint", "write it as node.labels.disk == ssd")
+        cursor.report_deploy_error(
+            f"{text!r} is not a constraint", "write it as node.labels.disk == ssd"
+        )
         return None
     key, sign, value = match.groups()
     name = _parse_node_attribute(cursor, key)
     if not name:
         return None
     if not value:
-        cursor.fault(f"{text!r} has no value to compare with", f"write it as {key} {sign} value")
+        cursor.report_deploy_error(
+            f"{text!r} has no value to compare with", f"write it as {key} {sign} value"
+        )
         return None
     if name == "node.ip" and subnet_of(value) is None:
-        cursor.fault(f"{value!r} is not an address", "write one, or a subnet such as 10.0.0.0/24")
+        cursor.report_deploy_error(
+            f"{value!r} is not an address", "write one, or a subnet such as 10.0.0.0/24"
+        )
         return None
     operator = ConstraintOp.EQUAL if sign == "==" else ConstraintOp.NOT_EQUAL
     return PlacementConstraint(name, operator, value)
@@ -188,7 +205,7 @@ def _parse_node_attribute(cursor: ConfigCursor, key: str) -> str:
     """Return the attribute that a key names; empty after noting that there is none."""
     name = attribute_name(key)
     if not name:
-        cursor.fault(f"nodes have no attribute {key!r}", _unknown_attribute_hint(key))
+        cursor.report_deploy_error(f"nodes have no attribute {key!r}", _unknown_attribute_hint(key))
     return name
 
 
@@ -203,13 +220,13 @@ def _unknown_attribute_hint(key: str) -> str:
 
 
 def _parse_spread_preference(cursor: ConfigCursor) -> str:
-    return _parse_node_attribute(cursor, cursor.text())
+    return _parse_node_attribute(cursor, cursor.as_str())
 
 
 # ---- restart and update --------------------------------------------------------------------------
 
 
-def restart(
+def convert_restart_policy(
     service: ConfigCursor,
     *,
     is_job: bool,
@@ -217,7 +234,7 @@ def restart(
     is_scheduled: bool = False,
     awaited_by: str = "",
 ) -> RestartPolicy:
-    """Return the restart policy: `deploy.restart_policy`, else `restart`, else a default.
+    """Return the restart policy: `deploy.restart_policy`, else `convert_restart_policy`, else a default.
 
     The default is Swarm's for a stack, and `docker compose`'s (no restart) for other files. A
     scheduled job is not restarted; it runs again at its next scheduled time.
@@ -229,55 +246,55 @@ def restart(
         is_scheduled: It is a job that runs by the clock or by hand.
         awaited_by: The service that waits for it to complete; "": none does.
     """
-    legacy_policy = _parse_legacy_restart(service.at("restart"))
-    cursor = service.at("deploy", "restart_policy")
+    legacy_policy = _parse_legacy_restart(service.child("restart"))
+    cursor = service.child("deploy", "restart_policy")
     default = RestartCondition.ANY if is_stack and not is_job else RestartCondition.NONE
     default = RestartCondition.ON_FAILURE if is_job and not is_scheduled else default
     if cursor.value is None:
         policy = legacy_policy or RestartPolicy(default)
     else:
         policy = RestartPolicy(
-            condition=_parse_restart_condition(cursor.at("condition"), default),
-            delay_s=cursor.at("delay").duration(5.0),
-            attempts_max=_parse_max_attempts(cursor.at("max_attempts")),
-            window_s=cursor.at("window").duration(),
+            condition=_parse_restart_condition(cursor.child("condition"), default),
+            delay_s=cursor.child("delay").as_duration_s(5.0),
+            attempts_max=_parse_max_attempts(cursor.child("max_attempts")),
+            window_s=cursor.child("window").as_duration_s(),
         )
     always_restarting = (RestartCondition.ANY, RestartCondition.UNLESS_STOPPED)
     if is_job and policy.condition in always_restarting:
-        source = cursor.at("condition") if cursor.is_given else service.at("restart")
+        source = cursor.child("condition") if cursor.is_set else service.child("restart")
         reason = f", and {awaited_by} waits for this one to complete" if awaited_by else ""
-        source.ignore(f"a job is restarted only after a failure{reason}")
+        source.report_ignored(f"a job is restarted only after a failure{reason}")
         policy = replace(policy, condition=RestartCondition.ON_FAILURE)
     return policy
 
 
 def _parse_restart_condition(cursor: ConfigCursor, default: RestartCondition) -> RestartCondition:
-    text = cursor.text()
+    text = cursor.as_str()
     if not text:
         return default
     if text not in _RESTART_CONDITIONS:
-        cursor.fault(f"{text!r} is not a condition", "write any, on-failure or none")
+        cursor.report_deploy_error(f"{text!r} is not a condition", "write any, on-failure or none")
     return _RESTART_CONDITIONS.get(text, default)
 
 
 def _parse_max_attempts(cursor: ConfigCursor) -> int | None:
-    attempts = cursor.maybe_integer()
+    attempts = cursor.as_optional_int()
     if attempts is not None and attempts < 0:
-        cursor.fault(f"{attempts} is not a number of attempts")
+        cursor.report_deploy_error(f"{attempts} is not a number of attempts")
         return None
     return attempts
 
 
 def _parse_legacy_restart(cursor: ConfigCursor) -> RestartPolicy | None:
-    text = "no" if cursor.value is False else cursor.text()
+    text = "no" if cursor.value is False else cursor.as_str()
     if not text:
-        cursor.mark()
+        cursor.mark_as_read()
         return None
     word, colon, count = text.partition(":")
     condition = _LEGACY_RESTART_CONDITIONS.get(word)
     is_count = count.isascii() and count.isdecimal() and len(count) <= 9
     if condition is None or (colon and not (word == "on-failure" and is_count)):
-        cursor.fault(
+        cursor.report_deploy_error(
             f"{text!r} is not a restart policy",
             "write no, always, on-failure[:3] or unless-stopped",
         )
@@ -285,37 +302,37 @@ def _parse_legacy_restart(cursor: ConfigCursor) -> RestartPolicy | None:
     return RestartPolicy(condition, attempts_max=int(count) if colon else None)
 
 
-def update(cursor: ConfigCursor, *, is_rollback: bool = False) -> UpdatePolicy:
+def convert_update_policy(cursor: ConfigCursor, *, is_rollback: bool = False) -> UpdatePolicy:
     """Return `update_config` or `rollback_config` with Swarm's defaults."""
     default = UpdatePolicy()
     if not cursor.value:
         return default
-    action = cursor.at("failure_action").text()
+    action = cursor.child("failure_action").as_str()
     if action not in _FAILURE_ACTIONS or (is_rollback and action == "rollback"):
         known = "pause or continue" if is_rollback else "pause, continue or rollback"
-        cursor.at("failure_action").fault(
+        cursor.child("failure_action").report_deploy_error(
             f"{action!r} is not a valid action here", f"write {known}"
         )
-    order = cursor.at("order").text()
+    order = cursor.child("order").as_str()
     if order not in _UPDATE_ORDERS:
-        cursor.at("order").fault(
+        cursor.child("order").report_deploy_error(
             f"{order!r} is not an update order", "write stop-first or start-first"
         )
-    parallelism = cursor.at("parallelism").whole(default.parallelism)
+    parallelism = cursor.child("parallelism").as_int(default.parallelism)
     if parallelism < 0:
-        cursor.at("parallelism").fault(
+        cursor.child("parallelism").report_deploy_error(
             f"{parallelism} is not a number of tasks", "write 0 for all at once"
         )
-    ratio = cursor.at("max_failure_ratio").ratio()
+    ratio = cursor.child("max_failure_ratio").as_float()
     if not 0 <= ratio <= 1:
-        cursor.at("max_failure_ratio").fault(
+        cursor.child("max_failure_ratio").report_deploy_error(
             f"{ratio:g} is not a ratio from 0 to 1", "write 0 to 1"
         )
     return UpdatePolicy(
         parallelism=max(parallelism, 0),
-        delay_s=cursor.at("delay").duration(default.delay_s),
+        delay_s=cursor.child("delay").as_duration_s(default.delay_s),
         failure_action=_FAILURE_ACTIONS.get(action, default.failure_action),
-        monitor_s=cursor.at("monitor").duration(default.monitor_s),
+        monitor_s=cursor.child("monitor").as_duration_s(default.monitor_s),
         failure_ratio_max=ratio if 0 <= ratio <= 1 else 0.0,
         order=_UPDATE_ORDERS.get(order, default.order),
     )

@@ -8,100 +8,110 @@ from dray.compose.project.networks import is_external
 from dray.compose.project.reader import ConfigCursor
 from dray.model import ConfigSpec, SecretSpec, VolumeSpec
 
-__all__ = ["FILE_BYTES_MAX", "config", "is_left_out", "secret", "volume"]
+__all__ = [
+    "CONFIG_OR_SECRET_BYTES_MAX",
+    "convert_config",
+    "convert_secret",
+    "convert_volume",
+    "skip_if_content_missing",
+]
 
-FILE_BYTES_MAX: Final = 500_000  # of a config or secret: what a cluster takes
+CONFIG_OR_SECRET_BYTES_MAX: Final = 500_000  # of a config or secret: what a cluster takes
 _CONTENT_SOURCE_KEYS: Final = ("file", "environment", "content")
 
 
-def volume(key: str, cursor: ConfigCursor, project: str) -> VolumeSpec:
+def convert_volume(key: str, cursor: ConfigCursor, project: str) -> VolumeSpec:
     """Return one named volume of the project."""
     return VolumeSpec(
         key=key,
-        name=cursor.at("name").text() or f"{project}_{key}",
+        name=cursor.child("name").as_str() or f"{project}_{key}",
         external=is_external(cursor),
-        driver=cursor.at("driver").text(),
-        driver_opts=cursor.at("driver_opts").pairs(),
-        labels=cursor.at("labels").pairs(),
+        driver=cursor.child("driver").as_str(),
+        driver_opts=cursor.child("driver_opts").as_string_map(),
+        labels=cursor.child("labels").as_string_map(),
     )
 
 
-def is_left_out(cursor: ConfigCursor) -> bool:
+def skip_if_content_missing(cursor: ConfigCursor) -> bool:
     """Return whether an unused config or secret has no content, and record a warning if so.
 
     Its service may be in an inactive profile, whose files need not exist.
     """
-    sources = [key for key in _CONTENT_SOURCE_KEYS if cursor.at(key).is_given]
-    has_content = cursor.sheet.view.contents.get(cursor.path) is not None or "content" in sources
+    sources = [key for key in _CONTENT_SOURCE_KEYS if cursor.child(key).is_set]
+    has_content = (
+        cursor.state.canonical.contents.get(cursor.path) is not None or "content" in sources
+    )
     if not sources or has_content or is_external(cursor):
         return False
-    cursor.mark()
-    cursor.at(sources[0]).ignore(
+    cursor.mark_as_read()
+    cursor.child(sources[0]).report_ignored(
         f"no service uses it, and {_describe_missing_content(cursor, sources)[0]}"
     )
     return True
 
 
-def config(key: str, cursor: ConfigCursor, project: str) -> ConfigSpec:
+def convert_config(key: str, cursor: ConfigCursor, project: str) -> ConfigSpec:
     """Return one config of the project with its content."""
     return ConfigSpec(
         key=key,
-        name=cursor.at("name").text() or f"{project}_{key}",
+        name=cursor.child("name").as_str() or f"{project}_{key}",
         external=is_external(cursor),
         content=_load_content("config", cursor),
-        labels=cursor.at("labels").pairs(),
-        template_driver=_parse_template_driver(cursor.at("template_driver")),
+        labels=cursor.child("labels").as_string_map(),
+        template_driver=_parse_template_driver(cursor.child("template_driver")),
     )
 
 
-def secret(key: str, cursor: ConfigCursor, project: str) -> SecretSpec:
+def convert_secret(key: str, cursor: ConfigCursor, project: str) -> SecretSpec:
     """Return one secret of the project with its content."""
     return SecretSpec(
         key=key,
-        name=cursor.at("name").text() or f"{project}_{key}",
+        name=cursor.child("name").as_str() or f"{project}_{key}",
         external=is_external(cursor),
         content=_load_content("secret", cursor),
-        labels=cursor.at("labels").pairs(),
-        driver=cursor.at("driver").text(),
-        driver_opts=cursor.at("driver_opts").pairs(),
-        template_driver=_parse_template_driver(cursor.at("template_driver")),
+        labels=cursor.child("labels").as_string_map(),
+        driver=cursor.child("driver").as_str(),
+        driver_opts=cursor.child("driver_opts").as_string_map(),
+        template_driver=_parse_template_driver(cursor.child("template_driver")),
     )
 
 
 def _load_content(kind: str, cursor: ConfigCursor) -> bytes:
     """Return the content that the loader has read; what it could not read is a fault."""
-    sources = [key for key in _CONTENT_SOURCE_KEYS if cursor.at(key).is_given]
+    sources = [key for key in _CONTENT_SOURCE_KEYS if cursor.child(key).is_set]
     for key in _CONTENT_SOURCE_KEYS:
-        cursor.at(key).text()
-    if is_external(cursor) or (kind == "secret" and cursor.at("driver").is_given):
+        cursor.child(key).as_str()
+    if is_external(cursor) or (kind == "secret" and cursor.child("driver").is_set):
         return b""
-    content = cursor.sheet.view.contents.get(cursor.path)
+    content = cursor.state.canonical.contents.get(cursor.path)
     if content is None:
-        content = _inline_content(cursor.at("content"))
+        content = _inline_content(cursor.child("content"))
     if content is None:
-        cursor.at(*sources[:1]).fault(*_describe_missing_content(cursor, sources))
+        cursor.child(*sources[:1]).report_deploy_error(*_describe_missing_content(cursor, sources))
         return b""
-    if len(content) > FILE_BYTES_MAX:
-        cursor.fault(f"the {kind} has {len(content)} bytes; the limit is {FILE_BYTES_MAX}")
+    if len(content) > CONFIG_OR_SECRET_BYTES_MAX:
+        cursor.report_deploy_error(
+            f"the {kind} has {len(content)} bytes; the limit is {CONFIG_OR_SECRET_BYTES_MAX}"
+        )
         return b""
     return content
 
 
 def _inline_content(cursor: ConfigCursor) -> bytes | None:
-    return cursor.text().encode() if cursor.is_given else None
+    return cursor.as_str().encode() if cursor.is_set else None
 
 
 def _describe_missing_content(cursor: ConfigCursor, sources: list[str]) -> tuple[str, str]:
     if not sources:
         return "has no content", "add file:, environment: or content:, or external: true"
-    source = cursor.at(sources[0]).text()
+    source = cursor.child(sources[0]).as_str()
     if sources[0] == "environment":
         return f"the variable {source} is not set", f"export {source}, or add it to .env"
     return f"there is no file {source}", "create it, or fix the path"
 
 
 def _parse_template_driver(cursor: ConfigCursor) -> str:
-    text = cursor.text()
+    text = cursor.as_str()
     if text not in ("", "golang"):
-        cursor.fault(f"{text!r} is not a template driver", "write golang")
+        cursor.report_deploy_error(f"{text!r} is not a template driver", "write golang")
     return text

@@ -2,8 +2,8 @@
 
 A `ConfigCursor` is a value with its key path. Reading it marks the path as read in the
 `ConversionState`, the state that all cursors of one conversion share, where errors are also
-recorded with their positions. `ConversionState.unread` finds values that the conversion never read
-and would have silently dropped.
+recorded with their positions. `ConversionState.find_unread_paths` finds values that the conversion
+never read and would have silently dropped.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ __all__ = [
     "ConfigCursor",
     "ConversionState",
     "Path",
-    "Step",
+    "PathSegment",
     "format_path",
 ]
 
-Step: TypeAlias = "str | int"
-Path: TypeAlias = tuple[Step, ...]
+PathSegment: TypeAlias = "str | int"
+Path: TypeAlias = tuple[PathSegment, ...]
 
 _Number = TypeVar("_Number", int, float)
 
@@ -56,7 +56,7 @@ class CanonicalView(Protocol):
     @property
     def environments(self) -> Mapping[str, Mapping[str, str | None]]: ...  # noqa: D102
 
-    def where(self, path: Path) -> Position | None:
+    def position_of(self, path: Path) -> Position | None:
         """Return the source position of a path, or of its nearest ancestor."""
         ...
 
@@ -77,58 +77,58 @@ class ConversionState:
     """The state of one conversion: the paths that were read, and the errors and warnings.
 
     Attributes:
-        view: What is converted.
-        dropped: Paths to leave out, as if the file did not have them.
-        read: Paths that were read; everything below such a path counts as read.
-        noted: Paths that have a fault or a problem.
-        above_noted: Those paths, and all above them.
-        faults: Settings that dray can never apply: contradictions, unsupported values, or wrong
-            types (as in an uninterpolated file).
-        problems: Errors below `x-dray`.
-        ignored: What has no effect because of something else in the file.
+        canonical: What is converted.
+        dropped_paths: Paths to leave out, as if the file did not have them.
+        read_paths: Paths that were read; everything below such a path counts as read.
+        error_paths: Paths that have a fault or a problem.
+        error_paths_and_ancestors: Those paths, and all above them.
+        deploy_errors: Settings that dray can never apply: contradictions, unsupported values, or
+            wrong types (as in an uninterpolated file).
+        load_errors: Errors below `x-dray`.
+        ignored_key_warnings: What has no effect because of something else in the file.
     """
 
-    view: CanonicalView
-    dropped: frozenset[Path] = frozenset()
-    read: set[Path] = field(default_factory=set)
-    noted: set[Path] = field(default_factory=set)
-    above_noted: set[Path] = field(default_factory=set)
-    faults: list[Problem] = field(default_factory=list)
-    problems: list[Problem] = field(default_factory=list)
-    ignored: list[Problem] = field(default_factory=list)
+    canonical: CanonicalView
+    dropped_paths: frozenset[Path] = frozenset()
+    read_paths: set[Path] = field(default_factory=set)
+    error_paths: set[Path] = field(default_factory=set)
+    error_paths_and_ancestors: set[Path] = field(default_factory=set)
+    deploy_errors: list[Problem] = field(default_factory=list)
+    load_errors: list[Problem] = field(default_factory=list)
+    ignored_key_warnings: list[Problem] = field(default_factory=list)
 
-    def finding(self, path: Path, message: str, hint: str = "") -> Problem:
+    def make_problem(self, path: Path, message: str, hint: str = "") -> Problem:
         """Return a problem with the position of a path."""
-        return Problem(self.view.where(path), format_path(path), message, hint)
+        return Problem(self.canonical.position_of(path), format_path(path), message, hint)
 
     @property
-    def is_full(self) -> bool:
+    def has_too_many_errors(self) -> bool:
         """Whether the limit of reported errors is reached."""
-        return len(self.problems) >= PROBLEMS_MAX
+        return len(self.load_errors) >= PROBLEMS_MAX
 
     def is_dropped(self, path: Path) -> bool:
         """Return whether a path, or one above it, is left out."""
-        return any(path[:length] in self.dropped for length in range(1, len(path) + 1))
+        return any(path[:length] in self.dropped_paths for length in range(1, len(path) + 1))
 
-    def is_noted(self, path: Path) -> bool:
+    def has_error_at(self, path: Path) -> bool:
         """Return whether a path, or one above it, has a fault or a problem."""
-        return any(path[:length] in self.noted for length in range(1, len(path) + 1))
+        return any(path[:length] in self.error_paths for length in range(1, len(path) + 1))
 
-    def note(self, path: Path) -> None:
+    def record_error_path(self, path: Path) -> None:
         """Record that a path has a fault or a problem."""
-        self.noted.add(path)
-        self.above_noted.update(path[:length] for length in range(len(path) + 1))
+        self.error_paths.add(path)
+        self.error_paths_and_ancestors.update(path[:length] for length in range(len(path) + 1))
 
-    def unread(self, value: object, path: Path = ()) -> Iterator[Path]:
+    def find_unread_paths(self, value: object, path: Path = ()) -> Iterator[Path]:
         """Yield the path of every unread scalar below `path`."""
-        if path in self.read or path in self.dropped:
+        if path in self.read_paths or path in self.dropped_paths:
             return
         if isinstance(value, dict):
             for key, child in value.items():
-                yield from self.unread(child, (*path, key))
+                yield from self.find_unread_paths(child, (*path, key))
         elif isinstance(value, list):
             for index, child in enumerate(value):
-                yield from self.unread(child, (*path, index))
+                yield from self.find_unread_paths(child, (*path, index))
         elif value is not None:
             yield path
 
@@ -140,15 +140,15 @@ class ConfigCursor:
     One is created for every possible key, so it is small and builds its path on demand.
     """
 
-    sheet: ConversionState
+    state: ConversionState
     value: object
     _parent: ConfigCursor | None = None
-    _key_or_index: Step = ""
+    _key_or_index: PathSegment = ""
 
     @property
     def path(self) -> Path:
         """The key path from the root."""
-        steps: list[Step] = []
+        steps: list[PathSegment] = []
         cursor = self
         while cursor._parent is not None:
             steps.append(cursor._key_or_index)
@@ -160,51 +160,53 @@ class ConfigCursor:
         """The last key of the path."""
         return str(self._key_or_index)
 
-    def at(self, *steps: str) -> ConfigCursor:
+    def child(self, *steps: str) -> ConfigCursor:
         """Return the cursor at these nested keys; its value is None if one is absent."""
-        cursor, state = self, self.sheet
+        cursor, state = self, self.state
         for step in steps:
             value = cursor.value
             cursor = ConfigCursor(
                 state, value.get(step) if isinstance(value, dict) else None, cursor, step
             )
-        if state.dropped and cursor.value is not None and state.is_dropped(cursor.path):
+        if state.dropped_paths and cursor.value is not None and state.is_dropped(cursor.path):
             cursor.value = None
         return cursor
 
-    def has_any(self, keys: frozenset[str]) -> bool:
+    def has_any_key(self, keys: frozenset[str]) -> bool:
         """Return whether one of the keys is there: most services have few of the many."""
         return isinstance(self.value, dict) and not keys.isdisjoint(self.value)
 
-    def read_as(self, value: object) -> ConfigCursor:
+    def with_value(self, value: object) -> ConfigCursor:
         """Mark this as read, and return a cursor at the same path with another value."""
-        self.mark()
-        return ConfigCursor(self.sheet, value, self._parent, self._key_or_index)
+        self.mark_as_read()
+        return ConfigCursor(self.state, value, self._parent, self._key_or_index)
 
     @property
-    def is_given(self) -> bool:
+    def is_set(self) -> bool:
         """Whether the value is present and not null."""
         return self.value is not None
 
-    def fault(self, message: str, hint: str = "") -> None:
+    def report_deploy_error(self, message: str, hint: str = "") -> None:
         """Record that this value cannot be applied: the file loads, but `dray up` refuses it."""
-        self.sheet.note(self.path)
-        self.sheet.faults.append(self.sheet.finding(self.path, message, hint))
+        self.state.record_error_path(self.path)
+        self.state.deploy_errors.append(self.state.make_problem(self.path, message, hint))
 
-    def problem(self, message: str, hint: str = "") -> None:
+    def report_load_error(self, message: str, hint: str = "") -> None:
         """Record that this value is invalid, which rejects the file."""
-        self.sheet.note(self.path)
-        self.sheet.problems.append(self.sheet.finding(self.path, message, hint))
+        self.state.record_error_path(self.path)
+        self.state.load_errors.append(self.state.make_problem(self.path, message, hint))
 
-    def ignore(self, reason: str) -> None:
+    def report_ignored(self, reason: str) -> None:
         """Count this as read, and note why it has no effect."""
-        self.mark()
-        self.sheet.ignored.append(self.sheet.finding(self.path, f"has no effect: {reason}"))
+        self.mark_as_read()
+        self.state.ignored_key_warnings.append(
+            self.state.make_problem(self.path, f"has no effect: {reason}")
+        )
 
-    def mark(self) -> None:
+    def mark_as_read(self) -> None:
         """Count this and everything below it as read."""
         if self.value is not None:
-            self.sheet.read.add(self.path)
+            self.state.read_paths.add(self.path)
 
     # ---- containers ----------------------------------------------------------------------------
 
@@ -213,17 +215,17 @@ class ConfigCursor:
         value = self.value
         if isinstance(value, dict):
             children = [
-                (str(key), ConfigCursor(self.sheet, value[key], self, str(key)))
+                (str(key), ConfigCursor(self.state, value[key], self, str(key)))
                 for key in sorted(value, key=str)
             ]
-            dropped = self.sheet.dropped
+            dropped = self.state.dropped_paths
             return (
                 [child for child in children if child[1].path not in dropped]
                 if dropped
                 else children
             )
         if value is not None:
-            self.fault("must be a mapping")
+            self.report_deploy_error("must be a mapping")
         return []
 
     def items(self) -> list[ConfigCursor]:
@@ -231,51 +233,51 @@ class ConfigCursor:
         value = self.value
         if isinstance(value, list):
             children = [
-                ConfigCursor(self.sheet, item, self, index) for index, item in enumerate(value)
+                ConfigCursor(self.state, item, self, index) for index, item in enumerate(value)
             ]
-            dropped = self.sheet.dropped
+            dropped = self.state.dropped_paths
             return (
                 [child for child in children if child.path not in dropped] if dropped else children
             )
         if value is not None:
-            self.fault("must be a list")
+            self.report_deploy_error("must be a list")
         return []
 
     # ---- scalars -------------------------------------------------------------------------------
 
-    def text(self, default: str = "") -> str:
+    def as_str(self, default: str = "") -> str:
         """Return text; numbers are taken as they are written."""
         if self.value is None:
             return default
-        self.mark()
+        self.mark_as_read()
         if isinstance(self.value, bool):
             return "true" if self.value else "false"
         if isinstance(self.value, str | int | float):
             return str(self.value)
-        self.fault("must be a string")
+        self.report_deploy_error("must be a string")
         return default
 
-    def flag(self, default: bool = False) -> bool:
+    def as_bool(self, default: bool = False) -> bool:
         """Return a boolean."""
-        return default if (value := self.maybe_flag()) is None else value
+        return default if (value := self.as_optional_bool()) is None else value
 
-    def maybe_flag(self) -> bool | None:
+    def as_optional_bool(self) -> bool | None:
         """Return a boolean, or None when it is absent."""
-        self.mark()
+        self.mark_as_read()
         if self.value is None or isinstance(self.value, bool):
             return self.value
         if isinstance(self.value, str) and self.value.lower() in ("true", "false"):
             return self.value.lower() == "true"
-        self.fault(f"must be true or false, not {self.value!r}")
+        self.report_deploy_error(f"must be true or false, not {self.value!r}")
         return None
 
-    def whole(self, default: int = 0) -> int:
+    def as_int(self, default: int = 0) -> int:
         """Return an integer."""
-        return default if (value := self.maybe_integer()) is None else value
+        return default if (value := self.as_optional_int()) is None else value
 
-    def maybe_integer(self) -> int | None:
+    def as_optional_int(self) -> int | None:
         """Return an integer of at most 63 bits, or None when it is absent."""
-        self.mark()
+        self.mark_as_read()
         value = self.value
         if value is None:
             return None
@@ -284,16 +286,16 @@ class ConfigCursor:
         if isinstance(value, str) and value.lstrip("+-").isdecimal() and len(value) <= 20:
             value = int(value)
         if isinstance(value, bool) or not isinstance(value, int):
-            self.fault(f"must be an integer, not {self.value!r}")
+            self.report_deploy_error(f"must be an integer, not {self.value!r}")
             return None
         if abs(value) > _INT64_MAX:
-            self.fault("is larger than 2^63-1")
+            self.report_deploy_error("is larger than 2^63-1")
             return None
         return value
 
-    def ratio(self, default: float = 0.0) -> float:
+    def as_float(self, default: float = 0.0) -> float:
         """Return a float."""
-        self.mark()
+        self.mark_as_read()
         if self.value is None:
             return default
         try:
@@ -301,53 +303,53 @@ class ConfigCursor:
                 return float(self.value)  # type: ignore[arg-type]
         except (TypeError, ValueError):
             pass
-        self.fault(f"must be a number, not {self.value!r}")
+        self.report_deploy_error(f"must be a number, not {self.value!r}")
         return default
 
-    def maybe_size(self) -> int | None:
+    def as_optional_size_bytes(self) -> int | None:
         """Return a size in bytes; -1 (Docker's "unlimited") is passed on."""
-        text = self.text()
-        if not self.is_given:
+        text = self.as_str()
+        if not self.is_set:
             return None
         return -1 if text == "-1" else self._parse_quantity(parse_bytes, text)
 
-    def maybe_cpus(self) -> int | None:
+    def as_optional_cpu_millis(self) -> int | None:
         """Return a number of CPUs in thousandths."""
-        text = self.text()
-        return self._parse_quantity(parse_cpus, text) if self.is_given else None
+        text = self.as_str()
+        return self._parse_quantity(parse_cpus, text) if self.is_set else None
 
-    def duration(self, default: float = 0.0) -> float:
+    def as_duration_s(self, default: float = 0.0) -> float:
         """Return a duration in seconds."""
-        return default if (value := self.maybe_duration()) is None else value
+        return default if (value := self.as_optional_duration_s()) is None else value
 
-    def maybe_duration(self) -> float | None:
+    def as_optional_duration_s(self) -> float | None:
         """Return a duration in seconds, or None when it is absent."""
-        text = self.text()
-        return self._parse_quantity(parse_duration, text) if self.is_given else None
+        text = self.as_str()
+        return self._parse_quantity(parse_duration, text) if self.is_set else None
 
     def _parse_quantity(self, parse: Callable[[str], _Number], text: str) -> _Number | None:
         try:
             return parse(text)
         except DrayError as error:
-            self.fault(error.message, error.hint)
+            self.report_deploy_error(error.message, error.hint)
             return None
 
     # ---- lists and maps of strings -------------------------------------------------------------
 
-    def texts(self) -> tuple[str, ...]:
+    def as_strings(self) -> tuple[str, ...]:
         """Return a list of strings; a single string counts as a list of one."""
         if isinstance(self.value, str):
-            return (self.text(),)
+            return (self.as_str(),)
         if self.value is None:
             return ()
-        return tuple(item.text() for item in self.items())
+        return tuple(item.as_str() for item in self.items())
 
-    def maybe_strings(self) -> tuple[str, ...] | None:
+    def as_optional_strings(self) -> tuple[str, ...] | None:
         """Return a list of strings, or None when it is absent."""
-        return self.texts() if self.is_given else None
+        return self.as_strings() if self.is_set else None
 
-    def pairs(self) -> StringMap:
+    def as_string_map(self) -> StringMap:
         """Return a map of strings."""
         if self.value is None:
             return ()
-        return string_map({key: value.text() for key, value in self.entries()})
+        return string_map({key: value.as_str() for key, value in self.entries()})

@@ -6,15 +6,26 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from dray.compose.project.containers.container import container
-from dray.compose.project.containers.limits import reservations
-from dray.compose.project.deploy import endpoint_mode, mode, placement, restart, update
+from dray.compose.project.containers.container import convert_container
+from dray.compose.project.containers.limits import convert_reservations
+from dray.compose.project.deploy import (
+    convert_endpoint_mode,
+    convert_placement,
+    convert_restart_policy,
+    convert_service_mode,
+    convert_update_policy,
+)
 from dray.compose.project.extensions import ingress, xdray
-from dray.compose.project.extensions.autoscale import autoscale_by_labels
-from dray.compose.project.extensions.schedule import timing_from_labels
-from dray.compose.project.networks import attachments, links, network_mode, ports
+from dray.compose.project.extensions.autoscale import resolve_autoscale_settings
+from dray.compose.project.extensions.schedule import schedule_from_labels
+from dray.compose.project.networks import (
+    convert_attachments,
+    convert_links,
+    convert_network_mode,
+    convert_ports,
+)
 from dray.compose.project.reader import ConfigCursor
-from dray.compose.types import COMPLETED
+from dray.compose.types import SERVICE_COMPLETED_CONDITION
 from dray.errors import DrayError
 from dray.model import (
     JOB_KINDS,
@@ -27,7 +38,7 @@ from dray.model import (
 )
 from dray.names import check_service_name
 
-__all__ = ["find_awaited_jobs", "service_spec"]
+__all__ = ["convert_service", "find_awaited_jobs"]
 
 _KEYS_HANDLED_BEFORE_CONVERSION: Final = ("extends", "profiles", "label_file", "env_file")
 _RESERVED_LABEL_PREFIX: Final = "dray."
@@ -35,7 +46,7 @@ _DEPENDENCY_CONDITIONS: Final = {
     "": DependencyCondition.STARTED,
     "service_started": DependencyCondition.STARTED,
     "service_healthy": DependencyCondition.HEALTHY,
-    COMPLETED: DependencyCondition.COMPLETED,
+    SERVICE_COMPLETED_CONDITION: DependencyCondition.COMPLETED,
 }
 
 
@@ -56,13 +67,13 @@ def find_awaited_jobs(
         if name in awaited_by_disabled
     }
     for name, service in services:
-        for other, dependency in service.at("depends_on").entries():
-            if dependency.at("condition").value == COMPLETED:
+        for other, dependency in service.child("depends_on").entries():
+            if dependency.child("condition").value == SERVICE_COMPLETED_CONDITION:
                 awaited[other] = name
     return awaited
 
 
-def service_spec(
+def convert_service(
     cursor: ConfigCursor, project: str, *, is_stack: bool, awaited_by: str = ""
 ) -> ServiceSpec:
     """Return one service as the cluster stores it; errors are recorded through the cursor.
@@ -77,13 +88,13 @@ def service_spec(
     try:
         check_service_name(name)
     except DrayError as error:
-        cursor.fault(error.message, error.hint)
+        cursor.report_deploy_error(error.message, error.hint)
     for key in _KEYS_HANDLED_BEFORE_CONVERSION:
-        cursor.at(key).mark()
-    extensions = xdray.service_extensions(cursor)
-    extensions = replace(extensions, autoscale=autoscale_by_labels(cursor, extensions))
+        cursor.child(key).mark_as_read()
+    extensions = xdray.convert_service_extensions(cursor)
+    extensions = replace(extensions, autoscale=resolve_autoscale_settings(cursor, extensions))
     label_replicas = None
-    if not extensions.schedule and (timing := timing_from_labels(cursor)).schedule:
+    if not extensions.schedule and (timing := schedule_from_labels(cursor)).schedule:
         label_replicas = timing.replicas
         extensions = replace(
             extensions,
@@ -91,14 +102,14 @@ def service_spec(
             schedule_timezone=timing.timezone,
             overlap=timing.overlap,
         )
-    service_mode = mode(
+    service_mode = convert_service_mode(
         cursor,
         is_scheduled=bool(extensions.schedule),
         awaited_by=awaited_by,
         labelled=label_replicas,
     )
     is_job = service_mode.kind in JOB_KINDS
-    policy = restart(
+    policy = convert_restart_policy(
         cursor,
         is_job=is_job,
         is_stack=is_stack,
@@ -109,40 +120,40 @@ def service_spec(
         name=name,
         task=_convert_task(cursor, project, policy),
         mode=service_mode,
-        placement=placement(cursor),
-        update=update(cursor.at("deploy", "update_config")),
-        rollback=update(cursor.at("deploy", "rollback_config"), is_rollback=True),
-        endpoint_mode=endpoint_mode(cursor.at("deploy", "endpoint_mode")),
-        ports=(*ports(cursor), *ingress.host_ports(cursor)),
+        placement=convert_placement(cursor),
+        update=convert_update_policy(cursor.child("deploy", "update_config")),
+        rollback=convert_update_policy(cursor.child("deploy", "rollback_config"), is_rollback=True),
+        endpoint_mode=convert_endpoint_mode(cursor.child("deploy", "endpoint_mode")),
+        ports=(*convert_ports(cursor), *ingress.convert_host_ports(cursor)),
         depends_on=tuple(
-            _convert_dependency(*entry) for entry in cursor.at("depends_on").entries()
+            _convert_dependency(*entry) for entry in cursor.child("depends_on").entries()
         ),
-        labels=cursor.at("deploy", "labels").pairs(),
-        dray=replace(extensions, ingress=ingress.routes(cursor)),
+        labels=cursor.child("deploy", "labels").as_string_map(),
+        dray=replace(extensions, ingress=ingress.convert_routes(cursor)),
     )
 
 
 def _convert_task(cursor: ConfigCursor, project: str, policy: RestartPolicy) -> TaskTemplate:
-    net_mode, target = network_mode(cursor)
+    net_mode, target = convert_network_mode(cursor)
     for key in ("labels", "annotations"):
-        for label, value in cursor.at(key).entries():
+        for label, value in cursor.child(key).entries():
             if label.startswith(_RESERVED_LABEL_PREFIX):
-                value.fault(
+                value.report_deploy_error(
                     f"names that start with {_RESERVED_LABEL_PREFIX} are reserved for dray",
                     "rename it",
                 )
     return TaskTemplate(
         container=replace(
-            container(cursor, project), engine_socket=xdray.wants_engine_socket(cursor)
+            convert_container(cursor, project), engine_socket=xdray.wants_engine_socket(cursor)
         ),
-        reservations=xdray.reservations(cursor, reservations(cursor)),
+        reservations=xdray.add_disk_and_gpu_reservations(cursor, convert_reservations(cursor)),
         restart=policy,
-        networks=_with_mac_address(cursor.at("mac_address"), attachments(cursor)),
+        networks=_with_mac_address(cursor.child("mac_address"), convert_attachments(cursor)),
         network_mode=net_mode,
         network_mode_target=target,
-        container_name=cursor.at("container_name").text(),
-        expose=cursor.at("expose").texts(),
-        links=links(cursor.at("links")),
+        container_name=cursor.child("container_name").as_str(),
+        expose=cursor.child("expose").as_strings(),
+        links=convert_links(cursor.child("links")),
     )
 
 
@@ -150,15 +161,15 @@ def _with_mac_address(
     cursor: ConfigCursor, attached: tuple[NetworkAttachment, ...]
 ) -> tuple[NetworkAttachment, ...]:
     """Return the attachments with the service's own `mac_address` on the first network."""
-    address = cursor.text().replace("-", ":")
+    address = cursor.as_str().replace("-", ":")
     if not address:
         return attached
     if not attached:
-        cursor.fault("the service is not on any network", "remove it")
+        cursor.report_deploy_error("the service is not on any network", "remove it")
         return attached
     first = min(attached, key=lambda attachment: (-attachment.priority, attachment.network))
     if first.mac_address and first.mac_address != address:
-        cursor.fault(
+        cursor.report_deploy_error(
             f"conflicts with {first.mac_address} on network {first.network}", "keep one of them"
         )
         return attached
@@ -169,14 +180,16 @@ def _with_mac_address(
 
 
 def _convert_dependency(name: str, cursor: ConfigCursor) -> Dependency:
-    text = cursor.at("condition").text()
+    text = cursor.child("condition").as_str()
     condition = _DEPENDENCY_CONDITIONS.get(text)
     if condition is None:
         known = ", ".join(condition for condition in _DEPENDENCY_CONDITIONS if condition)
-        cursor.at("condition").fault(f"{text!r} is not a condition", f"write {known}")
+        cursor.child("condition").report_deploy_error(
+            f"{text!r} is not a condition", f"write {known}"
+        )
     return Dependency(
         service=name,
         condition=condition or DependencyCondition.STARTED,
-        restart=cursor.at("restart").flag(),
-        required=cursor.at("required").flag(default=True),
+        restart=cursor.child("restart").as_bool(),
+        required=cursor.child("required").as_bool(default=True),
     )

@@ -9,26 +9,26 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
-from dray.compose.project.extensions.xdray import KEY
+from dray.compose.project.extensions.xdray import X_DRAY_KEY
 from dray.compose.project.reader import Path
-from dray.compose.schema.keys import COMPOSE
+from dray.compose.schema.keys import COMPOSE_FILE_TYPE
 from dray.compose.schema.value_types import NAME_PATTERN, ValueType
 from dray.compose.schema.xdray_keys import (
     LIST_LENGTH_MAX,
     PROJECT_KEYS,
     SERVICE_KEYS,
-    VERSION,
+    X_DRAY_VERSION,
     KeySpec,
-    Kind,
+    XDrayValueKind,
 )
-from dray.compose.treatment.lookup import KeySupport, Treatment, row_of
+from dray.compose.treatment.lookup import KeySupport, SupportStatus, find_key_support
 
-__all__ = ["DIALECT", "Schema", "compose_schema", "remark"]
+__all__ = ["JSON_SCHEMA_DIALECT", "Schema", "compose_schema", "describe_support"]
 
 Json: TypeAlias = "bool | int | float | str | list[Json] | dict[str, Json] | None"
 Schema: TypeAlias = "dict[str, Json]"
 
-DIALECT: Final = "https://json-schema.org/draft/2020-12/schema"
+JSON_SCHEMA_DIALECT: Final = "https://json-schema.org/draft/2020-12/schema"
 _JSON_TYPE_NAMES: Final = {
     "text": "string",
     "number": "number",
@@ -44,19 +44,19 @@ _INTERPOLATED_STRING_SCHEMA: Final[Schema] = {"type": "string", "pattern": "\\$"
 def compose_schema() -> Schema:
     """Return the schema of a Compose file as dray takes it."""
     return {
-        "$schema": DIALECT,
-        "$id": f"urn:dray:compose:{VERSION}",
+        "$schema": JSON_SCHEMA_DIALECT,
+        "$id": f"urn:dray:compose:{X_DRAY_VERSION}",
         "title": "Compose file for dray",
-        **_SchemaBuilder().of(COMPOSE, ()),
+        **_SchemaBuilder().value_schema(COMPOSE_FILE_TYPE, ()),
     }
 
 
-def remark(row: KeySupport) -> str:
+def describe_support(row: KeySupport) -> str:
     """Describe a key's support status in a sentence."""
-    if row.treatment is Treatment.MEANINGLESS:
+    if row.status is SupportStatus.IGNORED:
         return f"Has no effect: {row.reason}."
-    if row.treatment is Treatment.REFUSED:
-        return f"Refused: {row.reason}; {row.instead}."
+    if row.status is SupportStatus.UNSUPPORTED:
+        return f"Refused: {row.reason}; {row.alternative}."
     if not row.reason:
         return "Supported."
     return f"{row.reason[0].upper()}{row.reason[1:].removesuffix('.')}."
@@ -65,68 +65,73 @@ def remark(row: KeySupport) -> str:
 class _SchemaBuilder:
     """Builds schemas from key definitions, with each key's support status as description."""
 
-    def of(self, value_type: ValueType, path: Path) -> Schema:
+    def value_schema(self, value_type: ValueType, path: Path) -> Schema:
         """Return the schema of what may stand at a path of a file."""
         types = [_JSON_TYPE_NAMES[scalar] for scalar in value_type.scalars]
         schema: Schema = {}
         if value_type.items is not None:
             types.append("array")
-            schema["items"] = self.of(value_type.items, (*path, 0))
+            schema["items"] = self.value_schema(value_type.items, (*path, 0))
             if value_type.unique:
                 schema["uniqueItems"] = True
         if value_type.is_mapping:
             types.append("object")
-            schema |= self.mapping(value_type, path)
+            schema |= self.mapping_schema(value_type, path)
         if types:
             known: list[Json] = list(dict.fromkeys(types))
             schema["type"] = known[0] if len(known) == 1 else known
         _add_value_constraints(schema, value_type)
         return schema
 
-    def mapping(self, value_type: ValueType, path: Path) -> Schema:
+    def mapping_schema(self, value_type: ValueType, path: Path) -> Schema:
         """Return the part of a schema that is about keys."""
         schema: Schema = {}
         if value_type.fields is not None:
             fields = sorted(value_type.fields.items())
             properties: Schema = {
-                name: self.described(self.of(inner, (*path, name)), (*path, name))
+                name: self.with_description(self.value_schema(inner, (*path, name)), (*path, name))
                 for name, inner in fields
             }
-            schema["properties"] = properties | self.extension(path)
-        if value_type.extensions:
+            schema["properties"] = properties | self.x_dray_property(path)
+        if value_type.allows_extension_keys:
             schema["patternProperties"] = dict(_EXTENSION_PATTERN_PROPERTIES)
         if value_type.required:
             schema["required"] = list(value_type.required)
         if value_type.values is None:
             schema["additionalProperties"] = False
         else:
-            schema["additionalProperties"] = self.of(value_type.values, (*path, "*"))
-            if value_type.names:
+            schema["additionalProperties"] = self.value_schema(value_type.values, (*path, "*"))
+            if value_type.validates_key_names:
                 schema["propertyNames"] = {"pattern": f"^({NAME_PATTERN}|x-.*)$"}
         return schema
 
-    def described(self, schema: Schema, path: Path) -> Schema:
+    def with_description(self, schema: Schema, path: Path) -> Schema:
         """Return a key's schema with how it is treated."""
-        row = row_of(path)
+        row = find_key_support(path)
         if row is None:
             return schema
-        return {"description": remark(row), **schema}
+        return {"description": describe_support(row), **schema}
 
-    def extension(self, path: Path) -> Schema:
+    def x_dray_property(self, path: Path) -> Schema:
         """Return `x-dray` where a file can have it: at the top and in services."""
         key_specs = {0: PROJECT_KEYS, 2: SERVICE_KEYS}.get(len(path))
         if key_specs is None or path[:1] not in ((), ("services",)):
             return {}
-        x_dray_path = (*path, KEY)
-        return {KEY: self.described(self.words(key_specs, x_dray_path), x_dray_path)}
+        x_dray_path = (*path, X_DRAY_KEY)
+        return {
+            X_DRAY_KEY: self.with_description(
+                self.x_dray_mapping_schema(key_specs, x_dray_path), x_dray_path
+            )
+        }
 
-    def words(self, key_specs: tuple[KeySpec, ...], path: Path) -> Schema:
+    def x_dray_mapping_schema(self, key_specs: tuple[KeySpec, ...], path: Path) -> Schema:
         """Return the schema of a mapping of `x-dray`."""
         schema: Schema = {
             "type": "object",
             "properties": {
-                key_spec.name: self.described(
-                    self.word(key_spec, (*path, key_spec.name)), (*path, key_spec.name)
+                key_spec.name: self.with_description(
+                    self.x_dray_value_schema(key_spec, (*path, key_spec.name)),
+                    (*path, key_spec.name),
                 )
                 for key_spec in key_specs
             },
@@ -135,44 +140,56 @@ class _SchemaBuilder:
         required: list[Json] = [key_spec.name for key_spec in key_specs if key_spec.required]
         return schema | ({"required": required} if required else {})
 
-    def word(self, key_spec: KeySpec, path: Path) -> Schema:
+    def x_dray_value_schema(self, key_spec: KeySpec, path: Path) -> Schema:
         """Return the schema of one `x-dray` key's value."""
         match key_spec.kind:
-            case Kind.FLAG:
+            case XDrayValueKind.BOOLEAN:
                 return {"anyOf": [{"type": "boolean"}, dict(_INTERPOLATED_STRING_SCHEMA)]}
-            case Kind.WHOLE | Kind.NUMBER:
-                name = "integer" if key_spec.kind is Kind.WHOLE else "number"
-                number: Schema = {"type": name, "minimum": key_spec.low, "maximum": key_spec.high}
+            case XDrayValueKind.INTEGER | XDrayValueKind.NUMBER:
+                name = "integer" if key_spec.kind is XDrayValueKind.INTEGER else "number"
+                number: Schema = {
+                    "type": name,
+                    "minimum": key_spec.minimum,
+                    "maximum": key_spec.maximum,
+                }
                 return {"anyOf": [number, dict(_INTERPOLATED_STRING_SCHEMA)]}
-            case Kind.TEXT:
+            case XDrayValueKind.STRING:
                 return {"type": "string", "minLength": 1}
-            case Kind.CHOICE:
+            case XDrayValueKind.CHOICE:
                 return {
                     "anyOf": [{"enum": list(key_spec.choices)}, dict(_INTERPOLATED_STRING_SCHEMA)]
                 }
-            case Kind.SIZE:
+            case XDrayValueKind.SIZE:
                 return {"type": ["string", "integer"], "minimum": 0}
-            case Kind.TEXTS:
+            case XDrayValueKind.STRING_LIST:
                 return {"type": "array", "items": {"type": "string"}, "maxItems": LIST_LENGTH_MAX}
-            case Kind.WHOLES:
+            case XDrayValueKind.INTEGER_LIST:
                 item: Schema = {
                     "type": "integer",
-                    "minimum": key_spec.low,
-                    "maximum": key_spec.high,
+                    "minimum": key_spec.minimum,
+                    "maximum": key_spec.maximum,
                 }
                 return {"type": "array", "items": item, "maxItems": LIST_LENGTH_MAX}
-            case Kind.LABELS:
+            case XDrayValueKind.LABELS:
                 return {
                     "type": "object",
                     "additionalProperties": {"type": ["string", "number", "boolean"]},
                 }
-            case Kind.MAPPING:
-                return self.words(key_spec.words, path)
-            case Kind.TEXT_OR_MAPPING:
-                return {"anyOf": [{"type": "string"}, self.words(key_spec.words, path)]}
-            case Kind.RULES:
+            case XDrayValueKind.MAPPING:
+                return self.x_dray_mapping_schema(key_spec.nested_keys, path)
+            case XDrayValueKind.STRING_OR_MAPPING:
+                return {
+                    "anyOf": [
+                        {"type": "string"},
+                        self.x_dray_mapping_schema(key_spec.nested_keys, path),
+                    ]
+                }
+            case XDrayValueKind.STRING_OR_MAPPING_LIST:
                 item_schema: Schema = {
-                    "anyOf": [{"type": "string"}, self.words(key_spec.words, (*path, 0))]
+                    "anyOf": [
+                        {"type": "string"},
+                        self.x_dray_mapping_schema(key_spec.nested_keys, (*path, 0)),
+                    ]
                 }
                 return {"type": "array", "items": item_schema, "maxItems": LIST_LENGTH_MAX}
 

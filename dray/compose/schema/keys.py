@@ -1,9 +1,9 @@
 """Lists the keys of the Compose Specification: their values, merge rules and support status.
 
 Interpolation, merging, structural validation, canonical output, the support check, the JSON Schema
-and the manual all read this table. A key is supported unless it is marked `ignored` or `refused`.
-A path pattern looks like "services.*.ports[].target": `*` is a user-defined name, `[]` the items of
-a list.
+and the manual all read this table. A key is supported unless it is marked `mark_ignored` or
+`mark_unsupported`. A path pattern looks like "services.*.ports[].target": `*` is a user-defined
+name, `[]` the items of a list.
 """
 
 from __future__ import annotations
@@ -14,19 +14,26 @@ from typing import Final
 
 from dray.compose.schema.value_types import (
     ValueType,
-    either,
-    ignored,
     list_of,
     map_of,
-    noted,
+    mark_ignored,
+    mark_unsupported,
     record,
-    refused,
     scalar,
+    union_of,
+    with_doc_note,
 )
 
-__all__ = ["COMPOSE", "WINDOWS_ONLY", "ValueType", "find_type", "key_paths", "walk_types"]
+__all__ = [
+    "COMPOSE_FILE_TYPE",
+    "WINDOWS_ONLY_REASON",
+    "ValueType",
+    "find_type",
+    "key_paths",
+    "walk_types",
+]
 
-WINDOWS_ONLY: Final = "it is for Windows containers"
+WINDOWS_ONLY_REASON: Final = "it is for Windows containers"
 _SINGLE_INTERFACE_REASON: Final = "a container has a single interface, on dray's network"
 _MANAGED_NETWORK_REASON: Final = "dray manages all networks itself"
 _IPAM_IGNORED_REASON: Final = "addresses come from the cluster's range, except for `ipv4_address`"
@@ -35,35 +42,39 @@ _IPV4_ONLY_REASON: Final = "networks are IPv4-only"
 _STRING = scalar("text")
 _NULL = ValueType(("null",))
 _BOOL = scalar("boolean", "text", form="flag")
-_OPTIONAL_BOOL = replace(_BOOL, keep=True)
+_OPTIONAL_BOOL = replace(_BOOL, prints_empty_value=True)
 _INTERPOLATED_BOOL = replace(_BOOL, cast="boolean")
 _STRICT_BOOL = scalar("boolean", form="flag")
 _INTERPOLATED_INTEGER = scalar("number", "text", form="integer", cast="integer")
 _INTEGER = scalar("integer", "text", form="integer")
-_OPTIONAL_INTEGER = replace(_INTEGER, keep=True)
+_OPTIONAL_INTEGER = replace(_INTEGER, prints_empty_value=True)
 _OPTIONAL_COUNT = scalar("integer", "text", form="count", keep=True)
 _COUNT = scalar("integer", "text", form="count")
 _CPUS = scalar("number", "text", form="float")
 _BYTE_SIZE = scalar("number", "text", form="bytes")
 _DURATION = scalar("text", form="duration")
-_OPTIONAL_DURATION = replace(_DURATION, keep=True)
+_OPTIONAL_DURATION = replace(_DURATION, prints_empty_value=True)
 _STRING_LIST = list_of(_STRING)
 _UNIQUE_STRING_LIST = list_of(_STRING, unique=True)
 _NAME_LIST = replace(_UNIQUE_STRING_LIST, item_key="key")
-_STRING_OR_LIST = either(_STRING, _UNIQUE_STRING_LIST, form="texts")
+_STRING_OR_LIST = union_of(_STRING, _UNIQUE_STRING_LIST, form="texts")
 _ANY_SCALAR = scalar("text", "number", "boolean", "null", form="")
-_MAPPING_OR_LIST = either(map_of(_ANY_SCALAR), _UNIQUE_STRING_LIST)
+_MAPPING_OR_LIST = union_of(map_of(_ANY_SCALAR), _UNIQUE_STRING_LIST)
 _LABELS = replace(_MAPPING_OR_LIST, form="labels")
 _ENV_VARIABLES = replace(_MAPPING_OR_LIST, form="variables")
 _KEY_VALUE_PAIRS = replace(_MAPPING_OR_LIST, form="pairs")
 _DRIVER_OPTIONS = map_of(scalar("text", "number", form=""), form="options")
-_COMMAND = either(_NULL, _STRING, _STRING_LIST, form="command")
+_COMMAND = union_of(_NULL, _STRING, _STRING_LIST, form="command")
 _EXTRA_HOSTS = replace(
-    either(map_of(either(_STRING, _STRING_LIST)), _UNIQUE_STRING_LIST, form="hosts"),
+    union_of(map_of(union_of(_STRING, _STRING_LIST)), _UNIQUE_STRING_LIST, form="hosts"),
     merge="concatenate unique",
 )
 _EXTERNAL = replace(
-    either(scalar("boolean", "text"), record({"name": noted(_STRING, "older form")}), form="flag"),
+    union_of(
+        scalar("boolean", "text"),
+        record({"name": with_doc_note(_STRING, "older form")}),
+        form="flag",
+    ),
     cast="boolean",
 )
 _UPDATE_ORDER = scalar("text", choices=("start-first", "stop-first"))
@@ -75,16 +86,20 @@ def _merged_by_key(value_type: ValueType) -> ValueType:
 
 
 def _unsupported_models_type(value_type: ValueType) -> ValueType:
-    return refused(value_type, "dray does not run models", "run the model as a service")
+    return mark_unsupported(value_type, "dray does not run models", "run the model as a service")
 
 
 def _ulimit_type(bound: ValueType) -> ValueType:
     bounds = record({"hard": bound, "soft": bound}, "soft", "hard")
-    return replace(either(scalar("integer", "text"), bounds, form="ulimit"), keep=True)
+    return replace(
+        union_of(scalar("integer", "text"), bounds, form="ulimit"), prints_empty_value=True
+    )
 
 
 def _file_mounts_type(owner_fields: Mapping[str, ValueType]) -> ValueType:
-    return list_of(either(_STRING, record({"source": _STRING, "target": _STRING, **owner_fields})))
+    return list_of(
+        union_of(_STRING, record({"source": _STRING, "target": _STRING, **owner_fields}))
+    )
 
 
 _FILE_OWNER_FIELDS = {
@@ -94,18 +109,20 @@ _FILE_OWNER_FIELDS = {
 }
 _FILE_MOUNTS = _file_mounts_type(_FILE_OWNER_FIELDS)
 _BUILD_SECRET_OWNER_FIELDS = {
-    name: ignored(value_type, "the Dockerfile's secret mount sets its permissions")
+    name: mark_ignored(value_type, "the Dockerfile's secret mount sets its permissions")
     for name, value_type in _FILE_OWNER_FIELDS.items()
 }
 _DEVICE_REQUEST_FIELDS = {
     "capabilities": _UNIQUE_STRING_LIST,
     "count": scalar("text", "integer", form="device count"),
-    "device_ids": noted(_UNIQUE_STRING_LIST, "only their number counts; dray chooses the GPUs"),
+    "device_ids": with_doc_note(
+        _UNIQUE_STRING_LIST, "only their number counts; dray chooses the GPUs"
+    ),
     "driver": _STRING,
     "options": _KEY_VALUE_PAIRS,
 }
 _HOOK_FIELDS = {
-    "command": replace(_COMMAND, keep=True),
+    "command": replace(_COMMAND, prints_empty_value=True),
     "user": _STRING,
     "privileged": _BOOL,
     "working_dir": _STRING,
@@ -116,7 +133,7 @@ _PRE_START_HOOK = record(
     {
         **_HOOK_FIELDS,
         "image": _STRING,
-        "per_replica": refused(
+        "per_replica": mark_unsupported(
             _BOOL,
             "it runs once for the service, as in Docker Compose",
             "remove it",
@@ -126,7 +143,7 @@ _PRE_START_HOOK = record(
     always=("command",),
 )
 
-_BUILD = either(
+_BUILD = union_of(
     _STRING,
     record(
         {
@@ -187,7 +204,9 @@ _UPDATE_CONFIG = record(
         "failure_action": _STRING,
         "monitor": _DURATION,
         "max_failure_ratio": scalar("number", "text", form="float", cast="float"),
-        "order": noted(_UPDATE_ORDER, "`start-first` with a port in `mode: host` is `stop-first`"),
+        "order": with_doc_note(
+            _UPDATE_ORDER, "`start-first` with a port in `mode: host` is `stop-first`"
+        ),
     }
 )
 _DEVICE_REQUESTS = list_of(record(_DEVICE_REQUEST_FIELDS, "capabilities"))
@@ -196,14 +215,14 @@ _GENERIC_RESOURCES = list_of(
         {
             "discrete_resource_spec": record(
                 {
-                    "kind": replace(_STRING, keep=True),
+                    "kind": replace(_STRING, prints_empty_value=True),
                     "value": scalar("number", "text", form="integer", keep=True),
                 }
             )
         }
     )
 )
-_DEPLOY = either(
+_DEPLOY = union_of(
     _NULL,
     record(
         {
@@ -238,7 +257,7 @@ _DEPLOY = either(
             ),
             "placement": record(
                 {
-                    "constraints": noted(
+                    "constraints": with_doc_note(
                         _STRING_LIST,
                         "as in Docker Swarm: `node.role`, `node.labels.NAME`, `node.ip` …",
                     ),
@@ -251,7 +270,7 @@ _DEPLOY = either(
     ),
 )
 
-_DEVELOP = either(
+_DEVELOP = union_of(
     _NULL,
     record(
         {
@@ -260,7 +279,7 @@ _DEVELOP = either(
                     {
                         "ignore": _STRING_OR_LIST,
                         "include": _STRING_OR_LIST,
-                        "path": replace(_STRING, keep=True),
+                        "path": replace(_STRING, prints_empty_value=True),
                         "action": scalar(
                             "text",
                             choices=("rebuild", "sync", "restart", "sync+restart", "sync+exec"),
@@ -284,20 +303,20 @@ _HEALTHCHECK = record(
         "disable": _INTERPOLATED_BOOL,
         "interval": _OPTIONAL_DURATION,
         "retries": scalar("number", "text", form="count", keep=True, cast="integer"),
-        "test": replace(either(_STRING, _STRING_LIST, form="test"), merge="replace"),
+        "test": replace(union_of(_STRING, _STRING_LIST, form="test"), merge="replace"),
         "timeout": _OPTIONAL_DURATION,
         "start_period": _OPTIONAL_DURATION,
         "start_interval": _OPTIONAL_DURATION,
     }
 )
 
-_DEPENDS_ON = either(
+_DEPENDS_ON = union_of(
     _UNIQUE_STRING_LIST,
     map_of(
         record(
             {
                 "restart": _INTERPOLATED_BOOL,
-                "required": replace(_STRICT_BOOL, keep=True, cast="boolean"),
+                "required": replace(_STRICT_BOOL, prints_empty_value=True, cast="boolean"),
                 "condition": scalar(
                     "text",
                     choices=(
@@ -313,23 +332,25 @@ _DEPENDS_ON = either(
     ),
 )
 
-_SERVICE_NETWORKS = either(
+_SERVICE_NETWORKS = union_of(
     _UNIQUE_STRING_LIST,
     map_of(
-        either(
+        union_of(
             record(
                 {
                     "aliases": _NAME_LIST,
-                    "interface_name": ignored(_STRING, _SINGLE_INTERFACE_REASON),
-                    "ipv4_address": noted(
+                    "interface_name": mark_ignored(_STRING, _SINGLE_INTERFACE_REASON),
+                    "ipv4_address": with_doc_note(
                         _STRING, "reaches the container, whose own interface has another address"
                     ),
-                    "ipv6_address": ignored(_STRING, _IPV4_ONLY_REASON),
-                    "link_local_ips": ignored(_NAME_LIST, _SINGLE_INTERFACE_REASON),
+                    "ipv6_address": mark_ignored(_STRING, _IPV4_ONLY_REASON),
+                    "link_local_ips": mark_ignored(_NAME_LIST, _SINGLE_INTERFACE_REASON),
                     "mac_address": _STRING,
-                    "driver_opts": ignored(_DRIVER_OPTIONS, _MANAGED_NETWORK_REASON),
-                    "priority": ignored(scalar("number", form="integer"), _SINGLE_INTERFACE_REASON),
-                    "gw_priority": ignored(
+                    "driver_opts": mark_ignored(_DRIVER_OPTIONS, _MANAGED_NETWORK_REASON),
+                    "priority": mark_ignored(
+                        scalar("number", form="integer"), _SINGLE_INTERFACE_REASON
+                    ),
+                    "gw_priority": mark_ignored(
                         scalar("number", form="integer"), _SINGLE_INTERFACE_REASON
                     ),
                 }
@@ -340,13 +361,13 @@ _SERVICE_NETWORKS = either(
     ),
 )
 
-_MODELS_OF_SERVICE = either(
+_MODELS_OF_SERVICE = union_of(
     _UNIQUE_STRING_LIST,
-    map_of(either(record({"endpoint_var": _STRING, "model_var": _STRING}), _NULL)),
+    map_of(union_of(record({"endpoint_var": _STRING, "model_var": _STRING}), _NULL)),
 )
 
 _PORTS = ValueType(
-    items=either(
+    items=union_of(
         scalar("number", "text"),
         record(
             {
@@ -356,7 +377,7 @@ _PORTS = ValueType(
                 "target": scalar("integer", "text", form="count", cast="integer"),
                 "published": scalar("text", "integer"),
                 "protocol": _STRING,
-                "app_protocol": noted(_STRING, "informational only"),
+                "app_protocol": with_doc_note(_STRING, "informational only"),
             }
         ),
     ),
@@ -365,7 +386,7 @@ _PORTS = ValueType(
 )
 
 _VOLUMES_OF_SERVICE = list_of(
-    either(
+    union_of(
         _STRING,
         record(
             {
@@ -375,7 +396,7 @@ _VOLUMES_OF_SERVICE = list_of(
                 "source": _STRING,
                 "target": _STRING,
                 "read_only": _INTERPOLATED_BOOL,
-                "consistency": ignored(_STRING, "Docker on Linux ignores it"),
+                "consistency": mark_ignored(_STRING, "Docker on Linux ignores it"),
                 "bind": record(
                     {
                         "propagation": _STRING,
@@ -403,14 +424,14 @@ _VOLUMES_OF_SERVICE = list_of(
     unique=True,
 )
 
-_ENV_FILE = either(
+_ENV_FILE = union_of(
     _STRING,
     list_of(
-        either(
+        union_of(
             _STRING,
             record(
                 {
-                    "path": replace(_STRING, keep=True),
+                    "path": replace(_STRING, prints_empty_value=True),
                     "format": _STRING,
                     "required": scalar("boolean", "text", form="opt out", keep=True),
                 },
@@ -425,7 +446,7 @@ _PROVIDER_OPTION = scalar("text", "number", "boolean", form="")
 _PROVIDER = record(
     {
         "type": _STRING,
-        "options": map_of(either(_PROVIDER_OPTION, list_of(_PROVIDER_OPTION)), form="lists"),
+        "options": map_of(union_of(_PROVIDER_OPTION, list_of(_PROVIDER_OPTION)), form="lists"),
     },
     "type",
 )
@@ -433,26 +454,26 @@ _PROVIDER = record(
 _SERVICE = record(
     {
         "annotations": _merged_by_key(_KEY_VALUE_PAIRS),
-        "attach": ignored(_OPTIONAL_BOOL, "`dray up` does not follow logs; use `dray logs`"),
+        "attach": mark_ignored(_OPTIONAL_BOOL, "`dray up` does not follow logs; use `dray logs`"),
         "blkio_config": _BLKIO_CONFIG,
         "build": replace(_BUILD, merge="build"),
         "cap_add": _NAME_LIST,
         "cap_drop": _NAME_LIST,
         "cgroup": scalar("text", choices=("host", "private")),
         "cgroup_parent": _STRING,
-        "command": replace(_COMMAND, keep=True, merge="replace"),
+        "command": replace(_COMMAND, prints_empty_value=True, merge="replace"),
         "configs": replace(_FILE_MOUNTS, item_key="config"),
-        "container_name": noted(
+        "container_name": with_doc_note(
             scalar("text", pattern="[a-zA-Z0-9][a-zA-Z0-9_.-]+"),
             "an additional DNS name of the service",
         ),
-        "cpu_count": ignored(
+        "cpu_count": mark_ignored(
             scalar("text", "integer", form="integer", minimum=0, cast="integer"),
-            f"{WINDOWS_ONLY}; use `cpus`",
+            f"{WINDOWS_ONLY_REASON}; use `cpus`",
         ),
-        "cpu_percent": ignored(
+        "cpu_percent": mark_ignored(
             scalar("text", "integer", form="float", minimum=0, maximum=100, cast="float"),
-            f"{WINDOWS_ONLY}; use `cpus`",
+            f"{WINDOWS_ONLY_REASON}; use `cpus`",
         ),
         "cpu_period": _INTERPOLATED_INTEGER,
         "cpu_quota": _INTERPOLATED_INTEGER,
@@ -461,18 +482,18 @@ _SERVICE = record(
         "cpu_shares": _INTERPOLATED_INTEGER,
         "cpus": replace(_CPUS, cast="float"),
         "cpuset": _STRING,
-        "credential_spec": refused(
+        "credential_spec": mark_unsupported(
             record({"config": _STRING, "file": _STRING, "registry": _STRING}),
-            WINDOWS_ONLY,
+            WINDOWS_ONLY_REASON,
             "remove it",
         ),
         "depends_on": replace(_DEPENDS_ON, merge="dependencies"),
         "deploy": _DEPLOY,
-        "develop": ignored(_DEVELOP, "only `dray watch` and `dray up --watch` read it"),
+        "develop": mark_ignored(_DEVELOP, "only `dray watch` and `dray up --watch` read it"),
         "device_cgroup_rules": _UNIQUE_STRING_LIST,
         "devices": replace(
             list_of(
-                either(
+                union_of(
                     _STRING,
                     record(
                         {"source": _STRING, "target": _STRING, "permissions": _STRING}, "source"
@@ -485,36 +506,38 @@ _SERVICE = record(
         "dns_opt": _merged_by_key(_UNIQUE_STRING_LIST),
         "dns_search": _merged_by_key(_STRING_OR_LIST),
         "domainname": _STRING,
-        "entrypoint": replace(_COMMAND, keep=True, merge="replace"),
-        "env_file": noted(
+        "entrypoint": replace(_COMMAND, prints_empty_value=True, merge="replace"),
+        "env_file": with_doc_note(
             replace(_ENV_FILE, merge="concatenate", item_key="path"), "`environment` wins"
         ),
         "environment": _merged_by_key(_ENV_VARIABLES),
-        "expose": noted(
+        "expose": with_doc_note(
             replace(list_of(scalar("text", "number"), unique=True), item_key="text"),
             "in a network, every port is reachable",
         ),
-        "extends": either(
+        "extends": union_of(
             _STRING, record({"service": _STRING, "file": _STRING}, "service", extensions=False)
         ),
-        "external_links": refused(
+        "external_links": mark_unsupported(
             _UNIQUE_STRING_LIST,
             "a container that dray does not run has no name in the cluster",
             "share an external network with its service",
         ),
         "extra_hosts": _EXTRA_HOSTS,
-        "gpus": either(
+        "gpus": union_of(
             scalar("text", choices=("all",)),
             list_of(record({**_DEVICE_REQUEST_FIELDS}, form="open")),
         ),
         "group_add": list_of(scalar("text", "number"), unique=True),
         "healthcheck": _HEALTHCHECK,
         "hostname": _STRING,
-        "image": noted(_STRING, "defaults to the image that `dray up` builds"),
+        "image": with_doc_note(_STRING, "defaults to the image that `dray up` builds"),
         "init": replace(_OPTIONAL_BOOL, cast="boolean"),
         "ipc": _STRING,
-        "isolation": refused(_STRING, WINDOWS_ONLY, "remove it", neutral=("default",)),
-        "label_file": replace(either(_STRING, _STRING_LIST, form="texts"), merge="concatenate"),
+        "isolation": mark_unsupported(
+            _STRING, WINDOWS_ONLY_REASON, "remove it", neutral=("default",)
+        ),
+        "label_file": replace(union_of(_STRING, _STRING_LIST, form="texts"), merge="concatenate"),
         "labels": _merged_by_key(_LABELS),
         "links": _NAME_LIST,
         "logging": replace(
@@ -543,13 +566,13 @@ _SERVICE = record(
         "platform": _STRING,
         "ports": _PORTS,
         "post_start": list_of(_LIFECYCLE_HOOK),
-        "pre_start": noted(
+        "pre_start": with_doc_note(
             list_of(_PRE_START_HOOK), "each command is a job that the service waits for"
         ),
         "pre_stop": list_of(_LIFECYCLE_HOOK),
         "privileged": _INTERPOLATED_BOOL,
         "profiles": _NAME_LIST,
-        "provider": refused(
+        "provider": mark_unsupported(
             _PROVIDER,
             "dray does not run provider plugins",
             "run it from an image, or pass its address in environment:",
@@ -564,7 +587,9 @@ _SERVICE = record(
         "read_only": _INTERPOLATED_BOOL,
         "restart": _STRING,
         "runtime": _STRING,
-        "scale": noted(replace(_OPTIONAL_INTEGER, cast="integer"), "older form of deploy.replicas"),
+        "scale": with_doc_note(
+            replace(_OPTIONAL_INTEGER, cast="integer"), "older form of deploy.replicas"
+        ),
         "secrets": replace(_FILE_MOUNTS, item_key="secret"),
         "security_opt": _UNIQUE_STRING_LIST,
         "shm_size": _BYTE_SIZE,
@@ -580,14 +605,14 @@ _SERVICE = record(
                 _ulimit_type(replace(_INTEGER, cast="integer")), cast="integer", merge="replace"
             )
         ),
-        "use_api_socket": noted(
+        "use_api_socket": with_doc_note(
             _STRICT_BOOL, "mounts `/var/run/docker.sock`, without your registry credentials"
         ),
         "user": _STRING,
         "userns_mode": _STRING,
         "uts": _STRING,
         "volumes": replace(_VOLUMES_OF_SERVICE, item_key="volume"),
-        "volumes_from": noted(
+        "volumes_from": with_doc_note(
             _UNIQUE_STRING_LIST,
             "the other service's bind mounts and named volumes",
         ),
@@ -596,27 +621,27 @@ _SERVICE = record(
     always=("command", "entrypoint"),
 )
 
-_NETWORK = either(
+_NETWORK = union_of(
     _NULL,
     record(
         {
             "name": _STRING,
-            "driver": ignored(
+            "driver": mark_ignored(
                 _STRING, _MANAGED_NETWORK_REASON, neutral=("", "default", "bridge", "overlay")
             ),
-            "driver_opts": ignored(_DRIVER_OPTIONS, _MANAGED_NETWORK_REASON),
-            "ipam": ignored(
+            "driver_opts": mark_ignored(_DRIVER_OPTIONS, _MANAGED_NETWORK_REASON),
+            "ipam": mark_ignored(
                 record(
                     {
-                        "driver": ignored(_STRING, _MANAGED_NETWORK_REASON),
+                        "driver": mark_ignored(_STRING, _MANAGED_NETWORK_REASON),
                         "config": replace(
                             list_of(
                                 record(
                                     {
                                         "subnet": _STRING,
-                                        "ip_range": ignored(_STRING, _MANAGED_NETWORK_REASON),
+                                        "ip_range": mark_ignored(_STRING, _MANAGED_NETWORK_REASON),
                                         "gateway": _STRING,
-                                        "aux_addresses": ignored(
+                                        "aux_addresses": mark_ignored(
                                             map_of(_STRING, form="options"), _MANAGED_NETWORK_REASON
                                         ),
                                     }
@@ -624,7 +649,7 @@ _NETWORK = either(
                             ),
                             merge="pools",
                         ),
-                        "options": ignored(
+                        "options": mark_ignored(
                             replace(map_of(_STRING, form="options"), item_key="key"),
                             _MANAGED_NETWORK_REASON,
                         ),
@@ -635,13 +660,13 @@ _NETWORK = either(
             ),
             "external": _EXTERNAL,
             "internal": _INTERPOLATED_BOOL,
-            "attachable": ignored(
+            "attachable": mark_ignored(
                 _INTERPOLATED_BOOL, "only containers that dray runs can join its networks"
             ),
-            "enable_ipv4": ignored(
+            "enable_ipv4": mark_ignored(
                 replace(_OPTIONAL_BOOL, cast="boolean"), _IPV4_ONLY_REASON, neutral=(True,)
             ),
-            "enable_ipv6": ignored(
+            "enable_ipv6": mark_ignored(
                 replace(_OPTIONAL_BOOL, cast="boolean"), _IPV4_ONLY_REASON, neutral=(False,)
             ),
             "labels": _merged_by_key(_LABELS),
@@ -649,7 +674,7 @@ _NETWORK = either(
         always=("ipam",),
     ),
 )
-_VOLUME = either(
+_VOLUME = union_of(
     _NULL,
     record(
         {
@@ -673,10 +698,10 @@ _CONFIG = record({**_CONFIG_AND_SECRET_FIELDS, "content": _STRING})
 _SECRET = record(
     {
         **_CONFIG_AND_SECRET_FIELDS,
-        "driver": refused(
+        "driver": mark_unsupported(
             _STRING, "dray has no secret drivers", "put the secret into a file or a variable"
         ),
-        "driver_opts": refused(
+        "driver_opts": mark_unsupported(
             _DRIVER_OPTIONS,
             "dray has no secret drivers",
             "put the secret into a file or a variable",
@@ -693,7 +718,7 @@ _MODEL = record(
     "model",
 )
 _INCLUDE = list_of(
-    either(
+    union_of(
         _STRING,
         record(
             {"path": _STRING_OR_LIST, "env_file": _STRING_OR_LIST, "project_directory": _STRING},
@@ -706,11 +731,11 @@ _TRIGGERS_NOTE: Final = "like `x-dray.schedule`; without it only `dray run` runs
 # A job's other keys are validated as a service's.
 _JOB = record(
     {
-        "triggers": noted(
+        "triggers": with_doc_note(
             record(
                 {
-                    "schedule": noted(_STRING, _TRIGGERS_NOTE),
-                    "manual": refused(
+                    "schedule": with_doc_note(_STRING, _TRIGGERS_NOTE),
+                    "manual": mark_unsupported(
                         _BOOL,
                         "any user who can deploy the project can run it",
                         "remove it",
@@ -724,15 +749,15 @@ _JOB = record(
     form="open",
 )
 
-COMPOSE: Final = record(
+COMPOSE_FILE_TYPE: Final = record(
     {
-        "version": ignored(
+        "version": mark_ignored(
             scalar("text", form="unprinted"), "the specification no longer has versions"
         ),
         "name": _STRING,
         "include": replace(_INCLUDE, form="unprinted"),
         "services": map_of(_SERVICE, names=True),
-        "jobs": noted(
+        "jobs": with_doc_note(
             replace(map_of(_JOB, names=True), form="unprinted"),
             "from a draft of the specification: services that run when they are triggered",
         ),
@@ -745,7 +770,9 @@ COMPOSE: Final = record(
 )
 
 
-def key_paths(value_type: ValueType = COMPOSE, prefix: str = "") -> Iterator[tuple[str, ValueType]]:
+def key_paths(
+    value_type: ValueType = COMPOSE_FILE_TYPE, prefix: str = ""
+) -> Iterator[tuple[str, ValueType]]:
     """Return every known key as its path pattern with its kind, parents first."""
     for name, inner in (value_type.fields or {}).items():
         path = f"{prefix}.{name}" if prefix else name
@@ -758,7 +785,7 @@ def key_paths(value_type: ValueType = COMPOSE, prefix: str = "") -> Iterator[tup
 
 
 def walk_types(
-    value_type: ValueType = COMPOSE, path: tuple[str, ...] = ()
+    value_type: ValueType = COMPOSE_FILE_TYPE, path: tuple[str, ...] = ()
 ) -> Iterator[tuple[tuple[str, ...], ValueType]]:
     """Yield every value's path and type; `*` stands for any name or list item."""
     yield path, value_type
@@ -771,7 +798,7 @@ def walk_types(
 
 def find_type(path: Iterable[str | int]) -> ValueType | None:
     """Return the type at a path of a file; None if the table does not have it."""
-    value_type = COMPOSE
+    value_type = COMPOSE_FILE_TYPE
     for step in path:
         inner = (
             value_type.items

@@ -12,11 +12,18 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from dray.compose.parse.tree import Keys, Map, Mark, Problems, Seq, plain
-from dray.compose.schema.keys import COMPOSE
+from dray.compose.parse.tree import (
+    KeyPath,
+    MarkedDict,
+    MarkedList,
+    ProblemCollector,
+    SourceMark,
+    strip_marks,
+)
+from dray.compose.schema.keys import COMPOSE_FILE_TYPE
 from dray.compose.schema.value_types import NAME_PATTERN, ValueType
 
-__all__ = ["check_section", "check_structure", "did_you_mean", "type_name"]
+__all__ = ["check_section", "check_structure", "describe_value", "did_you_mean"]
 
 _NAME_REGEX = re.compile(NAME_PATTERN)
 _TYPE_DESCRIPTIONS: Final = {
@@ -32,21 +39,21 @@ _TYPO_CANDIDATES_MAX: Final = 200  # known words that a wrong one is compared wi
 _QUOTED_LENGTH_MAX: Final = 40
 
 
-def check_structure(tree: Any, problems: Problems) -> None:
+def check_structure(tree: Any, problems: ProblemCollector) -> None:
     """Add to `problems` every place where a file's tree differs from the table of keys."""
-    _check_value(tree, COMPOSE, (), getattr(tree, "mark", None), problems)
+    _check_value(tree, COMPOSE_FILE_TYPE, (), getattr(tree, "mark", None), problems)
 
 
-def check_section(tree: Map, section: str, problems: Problems) -> bool:
+def check_section(tree: MarkedDict, section: str, problems: ProblemCollector) -> bool:
     """Check one top-level section alone; return whether it is sound."""
-    assert COMPOSE.fields is not None
+    assert COMPOSE_FILE_TYPE.fields is not None
     before = problems.unpruned_count
-    mark = tree.mark_of(section)
-    _check_value(tree[section], COMPOSE.fields[section], (section,), mark, problems)
+    mark = tree.get_mark(section)
+    _check_value(tree[section], COMPOSE_FILE_TYPE.fields[section], (section,), mark, problems)
     return problems.unpruned_count == before
 
 
-def type_name(value: object) -> str:
+def describe_value(value: object) -> str:
     """Describe a value and its type for an error message."""
     if value is None:
         return "null"
@@ -82,15 +89,21 @@ def _closest_match(word: str, known: Iterable[str]) -> str:
 
 
 def _check_value(
-    value: Any, value_type: ValueType, path: Keys, mark: Mark | None, problems: Problems
+    value: Any,
+    value_type: ValueType,
+    path: KeyPath,
+    mark: SourceMark | None,
+    problems: ProblemCollector,
 ) -> None:
-    if isinstance(value, Map) and value_type.fields is not None:
+    if isinstance(value, MarkedDict) and value_type.fields is not None:
         _check_record(value, value_type, path, problems)
-    elif isinstance(value, Map) and value_type.values is not None:
+    elif isinstance(value, MarkedDict) and value_type.values is not None:
         _check_map(value, value_type, path, problems)
-    elif isinstance(value, Seq) and value_type.items is not None:
+    elif isinstance(value, MarkedList) and value_type.items is not None:
         _check_list(value, value_type, path, problems)
-    elif isinstance(value, Map | Seq) or not _is_allowed_scalar(value, value_type.scalars):
+    elif isinstance(value, MarkedDict | MarkedList) or not _is_allowed_scalar(
+        value, value_type.scalars
+    ):
         has_nbsp = isinstance(value, str) and "\xa0" in value  # `image:` and such a space
         hint = (
             "it contains a non-breaking space: replace it with a normal space" if has_nbsp else ""
@@ -98,7 +111,7 @@ def _check_value(
         problems.add(
             mark,
             path,
-            f"must be {_describe_expected_type(value_type)}, not {type_name(value)}",
+            f"must be {_describe_expected_type(value_type)}, not {describe_value(value)}",
             hint,
         )
     else:
@@ -133,7 +146,11 @@ def _is_allowed_scalar(value: Any, types: tuple[str, ...]) -> bool:
 
 
 def _check_scalar(
-    value: Any, value_type: ValueType, path: Keys, mark: Mark | None, problems: Problems
+    value: Any,
+    value_type: ValueType,
+    path: KeyPath,
+    mark: SourceMark | None,
+    problems: ProblemCollector,
 ) -> None:
     if isinstance(value, str):
         if value_type.choices and value not in value_type.choices:
@@ -141,7 +158,7 @@ def _check_scalar(
                 " or " if value_type.choices[1:] else ""
             )
             hint = did_you_mean(value, value_type.choices)
-            message = f"must be {allowed}{value_type.choices[-1]}, not {type_name(value)}"
+            message = f"must be {allowed}{value_type.choices[-1]}, not {describe_value(value)}"
             problems.add(mark, path, message, hint)
         elif value_type.pattern and re.search(value_type.pattern, value) is None:
             problems.add(mark, path, f"{value!r} is not a valid {path[-1]}")
@@ -152,23 +169,32 @@ def _check_scalar(
             problems.add(mark, path, f"must be {value_type.maximum} or less, not {value}")
 
 
-def _check_record(value: Map, value_type: ValueType, path: Keys, problems: Problems) -> None:
+def _check_record(
+    value: MarkedDict, value_type: ValueType, path: KeyPath, problems: ProblemCollector
+) -> None:
     assert value_type.fields is not None
     for key, inner in value.items():
         field = value_type.fields.get(key)
         if field is not None:
-            _check_value(inner, field, (*path, key), value.mark_of(key), problems)
-        elif not (key.startswith("x-") and value_type.extensions) and value_type.form != "open":
+            _check_value(inner, field, (*path, key), value.get_mark(key), problems)
+        elif (
+            not (key.startswith("x-") and value_type.allows_extension_keys)
+            and value_type.form != "open"
+        ):
             _report_unknown_key(value, key, value_type.fields, path, problems)
     for key in value_type.required:
-        if problems.is_refused((*path, key)):
-            problems.refuse(path)  # later stages count on its required keys
+        if problems.is_rejected((*path, key)):
+            problems.reject(path)  # later stages count on its required keys
         elif key not in value:
             problems.add(value.mark, path, f"is missing the key {key!r}")
 
 
 def _report_unknown_key(
-    value: Map, key: str, fields: Mapping[str, ValueType], path: Keys, problems: Problems
+    value: MarkedDict,
+    key: str,
+    fields: Mapping[str, ValueType],
+    path: KeyPath,
+    problems: ProblemCollector,
 ) -> None:
     suggestion = _closest_match(key, fields)
     hint = f"did you mean {suggestion!r}?" if suggestion else _misplaced_key_hint(key, path)
@@ -180,10 +206,10 @@ def _report_unknown_key(
     problems.add(value.key_mark(key), (*path, key), "is not a known key", hint)
 
 
-def _misplaced_key_hint(key: str, path: Keys) -> str:
+def _misplaced_key_hint(key: str, path: KeyPath) -> str:
     """Return a hint for a key that is known in another place."""
-    assert COMPOSE.fields is not None
-    services = COMPOSE.fields["services"].values
+    assert COMPOSE_FILE_TYPE.fields is not None
+    services = COMPOSE_FILE_TYPE.fields["services"].values
     assert services is not None
     assert services.fields is not None
     if not path and key in services.fields:
@@ -192,31 +218,35 @@ def _misplaced_key_hint(key: str, path: Keys) -> str:
         deploy = services.fields["deploy"].fields or {}
         if key in deploy:
             return "it belongs under deploy"
-        if key in COMPOSE.fields:
+        if key in COMPOSE_FILE_TYPE.fields:
             return "it belongs at the top level of the file"
     if not path:
         return "services belong under `services`, and extensions start with x-"
     return ""
 
 
-def _check_map(value: Map, value_type: ValueType, path: Keys, problems: Problems) -> None:
+def _check_map(
+    value: MarkedDict, value_type: ValueType, path: KeyPath, problems: ProblemCollector
+) -> None:
     assert value_type.values is not None
     for key, inner in value.items():
-        if value_type.names and _NAME_REGEX.fullmatch(key) is None:
+        if value_type.validates_key_names and _NAME_REGEX.fullmatch(key) is None:
             message = f"{key[:_QUOTED_LENGTH_MAX]!r} is not a valid name"
             hint = "a name may contain letters, digits and . _ -"
             problems.add(value.key_mark(key), (*path, key), message, hint)
             continue
-        _check_value(inner, value_type.values, (*path, key), value.mark_of(key), problems)
+        _check_value(inner, value_type.values, (*path, key), value.get_mark(key), problems)
 
 
-def _check_list(value: Seq, value_type: ValueType, path: Keys, problems: Problems) -> None:
+def _check_list(
+    value: MarkedList, value_type: ValueType, path: KeyPath, problems: ProblemCollector
+) -> None:
     assert value_type.items is not None
     seen: set[object] = set()
     for index, inner in enumerate(value):
-        _check_value(inner, value_type.items, (*path, index), value.mark_of(index), problems)
+        _check_value(inner, value_type.items, (*path, index), value.get_mark(index), problems)
         if value_type.unique:
-            name = repr(plain(inner)) if isinstance(inner, Map | Seq) else inner
+            name = repr(strip_marks(inner)) if isinstance(inner, MarkedDict | MarkedList) else inner
             if name in seen:
-                problems.add(value.mark_of(index), (*path, index), "is in the list twice")
+                problems.add(value.get_mark(index), (*path, index), "is in the list twice")
             seen.add(name)

@@ -6,27 +6,27 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, Literal, TypeAlias
 
-from dray.compose.treatment.kinds import KeySupport, Treatment
+from dray.compose.treatment.kinds import KeySupport, SupportStatus
 
 __all__ = [
     "NAME_PATTERN",
-    "Cast",
-    "ItemKey",
+    "CastType",
+    "ListItemKeyKind",
     "MergeRule",
     "ValueType",
-    "either",
-    "ignored",
     "list_of",
     "map_of",
-    "noted",
+    "mark_ignored",
+    "mark_unsupported",
     "record",
-    "refused",
     "scalar",
+    "union_of",
+    "with_doc_note",
 ]
 
 NAME_PATTERN: Final = r"[a-zA-Z0-9._-]+"
 
-Cast: TypeAlias = Literal["integer", "float", "boolean"]
+CastType: TypeAlias = Literal["integer", "float", "boolean"]
 MergeRule: TypeAlias = Literal[
     "replace",
     "concatenate",
@@ -37,7 +37,9 @@ MergeRule: TypeAlias = Literal[
     "logging",
     "pools",
 ]
-ItemKey: TypeAlias = Literal["key", "text", "path", "port", "volume", "device", "config", "secret"]
+ListItemKeyKind: TypeAlias = Literal[
+    "key", "text", "path", "port", "volume", "device", "config", "secret"
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,16 +52,16 @@ class ValueType:
         unique: Whether a list may not hold an item twice.
         fields: The known keys of a mapping; None: it has no fixed keys.
         values: The type of values under user-defined keys; None: no such keys.
-        names: Whether chosen keys must match `NAME_PATTERN`.
+        validates_key_names: Whether chosen keys must match `NAME_PATTERN`.
         required: Keys that must be there.
-        extensions: Whether keys that start with "x-" are taken as well.
+        allows_extension_keys: Whether keys that start with "x-" are taken as well.
         choices: The only allowed strings; empty: any.
         pattern: What a string must contain, as a regular expression; empty: anything.
         minimum: The least number; None: any.
         maximum: The greatest number; None: any.
         form: How the value is printed, see `dray.compose.canonical.shape`; empty: as it is.
-        always: Keys that are printed even when absent, as an empty mapping.
-        keep: Whether the value is printed though it is zero, false or empty.
+        always_printed_keys: Keys that are printed even when absent, as an empty mapping.
+        prints_empty_value: Whether the value is printed though it is zero, false or empty.
         cast: The type that a string is converted to after interpolation; None: it stays a string.
         merge: How a later file's value is merged, see `dray.compose.merge.overlay`; None:
             mappings by key, lists concatenated, scalars replaced.
@@ -73,19 +75,19 @@ class ValueType:
     unique: bool = False
     fields: Mapping[str, ValueType] | None = None
     values: ValueType | None = None
-    names: bool = False
+    validates_key_names: bool = False
     required: tuple[str, ...] = ()
-    extensions: bool = True
+    allows_extension_keys: bool = True
     choices: tuple[str, ...] = ()
     pattern: str = ""
     minimum: int | None = None
     maximum: int | None = None
     form: str = ""
-    always: tuple[str, ...] = field(default=())
-    keep: bool = False
-    cast: Cast | None = None
+    always_printed_keys: tuple[str, ...] = field(default=())
+    prints_empty_value: bool = False
+    cast: CastType | None = None
     merge: MergeRule | None = None
-    item_key: ItemKey | None = None
+    item_key: ListItemKeyKind | None = None
     support: KeySupport | None = None
 
     @property
@@ -102,7 +104,7 @@ def scalar(
     minimum: int | None = None,
     maximum: int | None = None,
     keep: bool = False,
-    cast: Cast | None = None,
+    cast: CastType | None = None,
 ) -> ValueType:
     """Return a scalar type; the arguments are those of `ValueType`."""
     return ValueType(
@@ -112,7 +114,7 @@ def scalar(
         pattern=pattern,
         minimum=minimum,
         maximum=maximum,
-        keep=keep,
+        prints_empty_value=keep,
         cast=cast,
     )
 
@@ -124,7 +126,7 @@ def list_of(items: ValueType, *, unique: bool = False) -> ValueType:
 
 def map_of(values: ValueType, *, names: bool = False, form: str = "") -> ValueType:
     """Return the type of a mapping with user-defined keys."""
-    return ValueType(values=values, names=names, form=form)
+    return ValueType(values=values, validates_key_names=names, form=form)
 
 
 def record(
@@ -136,11 +138,15 @@ def record(
 ) -> ValueType:
     """Return the type of a mapping with known keys."""
     return ValueType(
-        fields=fields, required=required, form=form, always=always, extensions=extensions
+        fields=fields,
+        required=required,
+        form=form,
+        always_printed_keys=always,
+        allows_extension_keys=extensions,
     )
 
 
-def either(*options: ValueType, form: str = "") -> ValueType:
+def union_of(*options: ValueType, form: str = "") -> ValueType:
     """Return the union of several types."""
     joined = options[0]
     for option in options[1:]:
@@ -151,28 +157,30 @@ def either(*options: ValueType, form: str = "") -> ValueType:
             unique=joined.unique or option.unique,
             fields=joined.fields if joined.fields is not None else option.fields,
             values=joined.values or option.values,
-            names=joined.names or option.names,
+            validates_key_names=joined.validates_key_names or option.validates_key_names,
             required=joined.required or option.required,
-            extensions=joined.extensions and option.extensions,
+            allows_extension_keys=joined.allows_extension_keys and option.allows_extension_keys,
             choices=joined.choices or option.choices,
-            always=joined.always or option.always,
+            always_printed_keys=joined.always_printed_keys or option.always_printed_keys,
         )
     return replace(joined, form=form)
 
 
-def noted(value_type: ValueType, note: str) -> ValueType:
+def with_doc_note(value_type: ValueType, note: str) -> ValueType:
     """Add a note for the manual and the JSON Schema to a supported key."""
     return replace(value_type, support=KeySupport("", reason=note))
 
 
-def ignored(value_type: ValueType, reason: str, *, neutral: tuple[object, ...] = ()) -> ValueType:
+def mark_ignored(
+    value_type: ValueType, reason: str, *, neutral: tuple[object, ...] = ()
+) -> ValueType:
     """Mark a key as accepted without effect; `neutral` values get no warning."""
     return replace(
-        value_type, support=KeySupport("", Treatment.MEANINGLESS, reason, neutral=neutral)
+        value_type, support=KeySupport("", SupportStatus.IGNORED, reason, harmless_values=neutral)
     )
 
 
-def refused(
+def mark_unsupported(
     value_type: ValueType,
     reason: str,
     instead: str,
@@ -181,5 +189,5 @@ def refused(
     is_vital: bool = False,
 ) -> ValueType:
     """Mark a key as unsupported; the arguments are those of `KeySupport`."""
-    support = KeySupport("", Treatment.REFUSED, reason, instead, neutral, is_vital)
+    support = KeySupport("", SupportStatus.UNSUPPORTED, reason, instead, neutral, is_vital)
     return replace(value_type, support=support)

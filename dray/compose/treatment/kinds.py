@@ -5,17 +5,17 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 
-__all__ = ["KeySupport", "Treatment", "ValueSupport"]
+__all__ = ["KeySupport", "SupportStatus", "ValueSupport"]
 
 
-class Treatment(enum.Enum):
+class SupportStatus(enum.Enum):
     """The support status of a Compose key."""
 
-    HONOURED = "honoured"
+    SUPPORTED = "honoured"
     """Supported."""
-    MEANINGLESS = "does not apply here"
+    IGNORED = "does not apply here"
     """Accepted, has no effect, and the reason is given."""
-    REFUSED = "refused"
+    UNSUPPORTED = "refused"
     """Not supported in a cluster; a reason and an alternative are given."""
 
 
@@ -25,19 +25,20 @@ class KeySupport:
 
     Attributes:
         path: Its path, with "*" for names that users choose and "[]" for items of a list.
-        treatment: Its status.
+        status: Its status.
         reason: Why not (MEANINGLESS, REFUSED); a remark (HONOURED).
-        instead: What to do (REFUSED).
-        neutral: Values that ask for nothing beyond the default, and so are not reported.
-        is_vital: The rejection cannot be ignored: the service makes no sense without the key.
+        alternative: What to do (REFUSED).
+        harmless_values: Values that ask for nothing beyond the default, and so are not reported.
+        is_never_ignorable: The rejection cannot be ignored: the service makes no sense without the
+            key.
     """
 
     path: str
-    treatment: Treatment = Treatment.HONOURED
+    status: SupportStatus = SupportStatus.SUPPORTED
     reason: str = ""
-    instead: str = ""
-    neutral: tuple[object, ...] = ()
-    is_vital: bool = False
+    alternative: str = ""
+    harmless_values: tuple[object, ...] = ()
+    is_never_ignorable: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,11 +48,11 @@ class ValueSupport:
     Attributes:
         path: As in `KeySupport`: what is treated, with all that is below it.
         values: The values, as users write them; a trailing "*" stands for any end.
-        row: The treatment of them.
+        support: The treatment of them.
         key: The key of a mapping at `path` that has the value; empty: the value is at `path`.
     """
 
     path: str
     values: tuple[str, ...]
-    row: KeySupport
+    support: KeySupport
     key: str = ""

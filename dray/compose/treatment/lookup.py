@@ -10,20 +10,20 @@ from dataclasses import dataclass, field
 from difflib import get_close_matches
 from typing import Final
 
-from dray.compose.project.reader import Path, Step
-from dray.compose.treatment.kinds import KeySupport, Treatment, ValueSupport
-from dray.compose.treatment.table import ROWS, VALUE_ROWS
+from dray.compose.project.reader import Path, PathSegment
+from dray.compose.treatment.kinds import KeySupport, SupportStatus, ValueSupport
+from dray.compose.treatment.table import KEY_SUPPORT_TABLE, VALUE_SUPPORT_TABLE
 
 __all__ = [
-    "ROWS",
-    "VALUE_ROWS",
-    "Finding",
+    "KEY_SUPPORT_TABLE",
+    "VALUE_SUPPORT_TABLE",
     "KeySupport",
-    "Treatment",
+    "SupportStatus",
+    "UnappliedKey",
     "ValueSupport",
+    "find_key_support",
     "find_unapplied_keys",
-    "row_of",
-    "unknown",
+    "unknown_key_at",
 ]
 
 _WILDCARD: Final = "*"
@@ -35,105 +35,105 @@ _EXTENSION_PREFIX: Final = "x-"
 class _TrieNode:
     """A node of the table's trie: a key's row, its value rows, and the keys below it."""
 
-    row: KeySupport | None = None
-    values: list[ValueSupport] = field(default_factory=list)
-    below: dict[str, _TrieNode] = field(default_factory=dict)
+    support: KeySupport | None = None
+    value_overrides: list[ValueSupport] = field(default_factory=list)
+    children: dict[str, _TrieNode] = field(default_factory=dict)
 
-    def grow(self, path: str) -> _TrieNode:
+    def insert_path(self, path: str) -> _TrieNode:
         """Return the branch of a table path, made when it is missing."""
         branch = self
         for step in path.replace(_LIST_ITEM_SEGMENT, f".{_LIST_ITEM_SEGMENT}").split("."):
-            branch = branch.below.setdefault(step, _TrieNode())
+            branch = branch.children.setdefault(step, _TrieNode())
         return branch
 
-    def child(self, step: Step) -> _TrieNode | None:
+    def child(self, step: PathSegment) -> _TrieNode | None:
         """Return the branch below for a key or an index of a file."""
         if isinstance(step, int):
-            return self.below.get(_LIST_ITEM_SEGMENT)
-        return self.below.get(step) or self.below.get(_WILDCARD)
+            return self.children.get(_LIST_ITEM_SEGMENT)
+        return self.children.get(step) or self.children.get(_WILDCARD)
 
 
 def _build_trie() -> _TrieNode:
     root = _TrieNode()
-    for row in ROWS:
-        root.grow(row.path).row = row
-    for value_row in VALUE_ROWS:
-        root.grow(value_row.path).values.append(value_row)
+    for row in KEY_SUPPORT_TABLE:
+        root.insert_path(row.path).support = row
+    for value_row in VALUE_SUPPORT_TABLE:
+        root.insert_path(value_row.path).value_overrides.append(value_row)
     return root
 
 
 _SUPPORT_TRIE: Final = _build_trie()
 _UNKNOWN_KEY_SUPPORT: Final = KeySupport(
-    "", Treatment.REFUSED, reason="dray does not know this key", instead="remove it"
+    "", SupportStatus.UNSUPPORTED, reason="dray does not know this key", alternative="remove it"
 )
 _OTHER_EXTENSION_SUPPORT: Final = KeySupport(
-    "x-*", Treatment.MEANINGLESS, reason="dray reads `x-dray` and `x-ports` only"
+    "x-*", SupportStatus.IGNORED, reason="dray reads `x-dray` and `x-ports` only"
 )
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class UnappliedKey:
     """A key of a file that is unsupported, ignored or unknown.
 
     Attributes:
         path: Which.
-        row: Its treatment.
+        support: Its treatment.
     """
 
     path: Path
-    row: KeySupport
+    support: KeySupport
 
     @property
-    def is_refused(self) -> bool:
+    def is_unsupported(self) -> bool:
         """Whether the key is unsupported; otherwise it is accepted without effect."""
-        return self.row.treatment is not Treatment.MEANINGLESS
+        return self.support.status is not SupportStatus.IGNORED
 
     @property
     def is_unknown(self) -> bool:
         """Whether the table has no such key."""
-        return self.row is _UNKNOWN_KEY_SUPPORT
+        return self.support is _UNKNOWN_KEY_SUPPORT
 
     @property
     def message(self) -> str:
         """What is wrong with the key, or why it has no effect."""
-        if self.is_refused:
-            return f"is not supported: {self.row.reason}"
-        return f"has no effect: {self.row.reason}"
+        if self.is_unsupported:
+            return f"is not supported: {self.support.reason}"
+        return f"has no effect: {self.support.reason}"
 
     @property
     def ignored_message(self) -> str:
         """The warning for a key that --allow-ignored drops."""
-        return f"is ignored: {self.row.reason}"
+        return f"is ignored: {self.support.reason}"
 
     @property
     def hint(self) -> str:
         """What to do."""
-        return self.row.instead
+        return self.support.alternative
 
 
-def unknown(path: Path) -> Finding:
+def unknown_key_at(path: Path) -> UnappliedKey:
     """Return the finding for an unknown or unread key."""
-    return Finding(path, _UNKNOWN_KEY_SUPPORT)
+    return UnappliedKey(path, _UNKNOWN_KEY_SUPPORT)
 
 
-def row_of(path: Path) -> KeySupport | None:
+def find_key_support(path: Path) -> KeySupport | None:
     """Return the treatment of a file's path: its own row, or that of the nearest key above it."""
     branch, row = _SUPPORT_TRIE, None
     for step in path:
         if (
             isinstance(step, str)
             and step.startswith(_EXTENSION_PREFIX)
-            and step not in branch.below
+            and step not in branch.children
         ):
             return _OTHER_EXTENSION_SUPPORT
         child = branch.child(step)
         if child is None:
-            return row if row is not None and not branch.below else None
-        branch, row = child, child.row or row
+            return row if row is not None and not branch.children else None
+        branch, row = child, child.support or row
     return row
 
 
-def find_unapplied_keys(config: Mapping[str, object]) -> list[Finding]:
+def find_unapplied_keys(config: Mapping[str, object]) -> list[UnappliedKey]:
     """Return every unsupported, ignored or unknown key of a config, in the file's order.
 
     Nothing below a refused or meaningless key is listed again.
@@ -141,7 +141,7 @@ def find_unapplied_keys(config: Mapping[str, object]) -> list[Finding]:
     return list(_check_children(config, (), _SUPPORT_TRIE))
 
 
-def _check_children(value: object, path: Path, branch: _TrieNode) -> Iterator[Finding]:
+def _check_children(value: object, path: Path, branch: _TrieNode) -> Iterator[UnappliedKey]:
     """Yield the findings among the keys or items of a value."""
     if isinstance(value, dict):
         for key, child in value.items():
@@ -151,50 +151,54 @@ def _check_children(value: object, path: Path, branch: _TrieNode) -> Iterator[Fi
             yield from _check_key(child, (*path, index), branch)
 
 
-def _check_key(value: object, path: Path, parent: _TrieNode) -> Iterator[Finding]:
+def _check_key(value: object, path: Path, parent: _TrieNode) -> Iterator[UnappliedKey]:
     """Yield the findings at and below one key."""
     step = path[-1]
-    branch = parent.below.get(_LIST_ITEM_SEGMENT if isinstance(step, int) else step)
+    branch = parent.children.get(_LIST_ITEM_SEGMENT if isinstance(step, int) else step)
     if branch is None and isinstance(step, str):
         if step.startswith(_EXTENSION_PREFIX):
             # Other tools' extensions or YAML anchors: report only likely typos of x-dray.
             if get_close_matches(step, ("x-dray",), cutoff=0.8):
-                yield Finding(path, _OTHER_EXTENSION_SUPPORT)
+                yield UnappliedKey(path, _OTHER_EXTENSION_SUPPORT)
             return
-        branch = parent.below.get(_WILDCARD)
+        branch = parent.children.get(_WILDCARD)
     if branch is None:
-        yield Finding(path, _UNKNOWN_KEY_SUPPORT)
+        yield UnappliedKey(path, _UNKNOWN_KEY_SUPPORT)
         return
-    override = _find_value_support(value, branch.values) if branch.values else None
+    override = (
+        _find_value_support(value, branch.value_overrides) if branch.value_overrides else None
+    )
     if override is not None and override.key:
         # An item of a list, such as a mount, is refused as a whole; of other mappings one key.
-        rejects_item = isinstance(step, int) and override.row.treatment is not Treatment.MEANINGLESS
-        options = () if rejects_item else _check_options(value, path, branch.values)
+        rejects_item = (
+            isinstance(step, int) and override.support.status is not SupportStatus.IGNORED
+        )
+        options = () if rejects_item else _check_options(value, path, branch.value_overrides)
         yield from options
         if options:
             return
         override = override if rejects_item else None
-    row = branch.row if override is None else override.row
+    row = branch.support if override is None else override.support
     if row is not None and _should_report(value, row):
-        yield Finding(path, row)
-    elif branch.below and override is None:
+        yield UnappliedKey(path, row)
+    elif branch.children and override is None:
         yield from _check_children(value, path, branch)
 
 
-def _check_options(value: object, path: Path, rows: list[ValueSupport]) -> tuple[Finding, ...]:
+def _check_options(value: object, path: Path, rows: list[ValueSupport]) -> tuple[UnappliedKey, ...]:
     """Return the findings for individual keys of a mapping whose other keys are accepted."""
     options = value if isinstance(value, dict) else {}
     return tuple(
-        Finding((*path, row.key), row.row)
+        UnappliedKey((*path, row.key), row.support)
         for row in rows
-        if _matches_value_support(value, row) and _should_report(options[row.key], row.row)
+        if _matches_value_support(value, row) and _should_report(options[row.key], row.support)
     )
 
 
 def _should_report(value: object, row: KeySupport) -> bool:
     """Return whether a value asks for something that dray does not do."""
-    return row.treatment is not Treatment.HONOURED and not any(
-        _is_same_value(value, neutral) for neutral in row.neutral
+    return row.status is not SupportStatus.SUPPORTED and not any(
+        _is_same_value(value, neutral) for neutral in row.harmless_values
     )
 
 

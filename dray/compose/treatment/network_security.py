@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from dray.compose.treatment.kinds import KeySupport, Treatment, ValueSupport
+from dray.compose.treatment.kinds import KeySupport, SupportStatus, ValueSupport
 
-__all__ = ["NETWORK_SECURITY_ROWS"]
+__all__ = ["UNSUPPORTED_SECURITY_OPTIONS"]
 
 _DRIVER_OPTS_PATH: Final = "networks.*.driver_opts"
 _FALSE_STRINGS: Final = ("0", "f", "F", "false", "False", "FALSE")  # as Go reads a boolean
@@ -20,11 +20,11 @@ _BRIDGE_OPTION_PREFIX: Final = "com.docker.network.bridge."
 def _unsupported_option(
     key: str, values: tuple[str, ...], reason: str, instead: str, neutral: tuple[str, ...] = ()
 ) -> ValueSupport:
-    row = KeySupport(_DRIVER_OPTS_PATH, Treatment.REFUSED, reason, instead, neutral)
+    row = KeySupport(_DRIVER_OPTS_PATH, SupportStatus.UNSUPPORTED, reason, instead, neutral)
     return ValueSupport(_DRIVER_OPTS_PATH, values, row, key)
 
 
-NETWORK_SECURITY_ROWS: Final[tuple[ValueSupport, ...]] = (
+UNSUPPORTED_SECURITY_OPTIONS: Final[tuple[ValueSupport, ...]] = (
     _unsupported_option(
         "encrypted",
         ("*",),  # any value turns it on, "false" too

@@ -9,12 +9,12 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Final
 
-from dray.compose.schema.keys import COMPOSE, WINDOWS_ONLY, ValueType
-from dray.compose.schema.xdray_keys import PROJECT_KEYS, SERVICE_KEYS, KeySpec, Kind
-from dray.compose.treatment.kinds import KeySupport, Treatment, ValueSupport
-from dray.compose.treatment.network_security import NETWORK_SECURITY_ROWS
+from dray.compose.schema.keys import COMPOSE_FILE_TYPE, WINDOWS_ONLY_REASON, ValueType
+from dray.compose.schema.xdray_keys import PROJECT_KEYS, SERVICE_KEYS, KeySpec, XDrayValueKind
+from dray.compose.treatment.kinds import KeySupport, SupportStatus, ValueSupport
+from dray.compose.treatment.network_security import UNSUPPORTED_SECURITY_OPTIONS
 
-__all__ = ["ROWS", "VALUE_ROWS"]
+__all__ = ["KEY_SUPPORT_TABLE", "VALUE_SUPPORT_TABLE"]
 
 _SERVICE_PATH_PREFIX: Final = "services.*."
 _UNMANAGED_CONTAINER_REASON: Final = (
@@ -30,9 +30,9 @@ def _derive_key_support(
     for name, inner in (value_type.fields or {}).items():
         row = replace(inner.support or inherited, path=f"{prefix}.{name}" if prefix else name)
         yield row
-        is_supported = row.treatment is Treatment.HONOURED
+        is_supported = row.status is SupportStatus.SUPPORTED
         yield from _derive_key_support(
-            inner, row.path, _SUPPORTED if is_supported else replace(row, neutral=())
+            inner, row.path, _SUPPORTED if is_supported else replace(row, harmless_values=())
         )
     if value_type.values is not None:
         yield from _derive_key_support(value_type.values, f"{prefix}.*", inherited)
@@ -69,15 +69,16 @@ def _x_dray_key_support(prefix: str, key_specs: Iterable[KeySpec]) -> list[KeySu
     rows: list[KeySupport] = []
     for key_spec in key_specs:
         path = f"{prefix}.{key_spec.name}"
-        rows.append(KeySupport(path, reason=key_spec.means))
+        rows.append(KeySupport(path, reason=key_spec.description))
         rows += _x_dray_key_support(
-            f"{path}[]" if key_spec.kind is Kind.RULES else path, key_spec.words
+            f"{path}[]" if key_spec.kind is XDrayValueKind.STRING_OR_MAPPING_LIST else path,
+            key_spec.nested_keys,
         )
     return rows
 
 
-ROWS: Final[tuple[KeySupport, ...]] = (
-    *_derive_key_support(COMPOSE, "", _SUPPORTED),
+KEY_SUPPORT_TABLE: Final[tuple[KeySupport, ...]] = (
+    *_derive_key_support(COMPOSE_FILE_TYPE, "", _SUPPORTED),
     *_canonical_only_key_support(),
     KeySupport("x-dray", reason="dray's project settings"),
     *_x_dray_key_support("x-dray", PROJECT_KEYS),
@@ -98,13 +99,13 @@ def _supported_values(path: str, values: str, *, key: str = "") -> ValueSupport:
 def _unsupported_values(
     path: str, values: str, reason: str, instead: str, *, key: str = "", is_vital: bool = False
 ) -> ValueSupport:
-    row = KeySupport(path, Treatment.REFUSED, reason, instead, (), is_vital)
+    row = KeySupport(path, SupportStatus.UNSUPPORTED, reason, instead, (), is_vital)
     return ValueSupport(path, tuple(values.split()), row, key)
 
 
 _SINGLE_GPU_REASON: Final = "without a number, a container gets one GPU"
 
-VALUE_ROWS: Final[tuple[ValueSupport, ...]] = (
+VALUE_SUPPORT_TABLE: Final[tuple[ValueSupport, ...]] = (
     _supported_values(_SERVICE_PATH_PREFIX + "deploy.mode", "global"),
     _supported_values(_SERVICE_PATH_PREFIX + "deploy.mode", "replicated-job global-job"),
     _supported_values(_SERVICE_PATH_PREFIX + "deploy.endpoint_mode", "dnsrr"),
@@ -145,7 +146,11 @@ VALUE_ROWS: Final[tuple[ValueSupport, ...]] = (
     ),
     _supported_values(_SERVICE_PATH_PREFIX + "volumes[]", "tmpfs image", key="type"),
     _unsupported_values(
-        _SERVICE_PATH_PREFIX + "volumes[]", "npipe", WINDOWS_ONLY, "use a bind mount", key="type"
+        _SERVICE_PATH_PREFIX + "volumes[]",
+        "npipe",
+        WINDOWS_ONLY_REASON,
+        "use a bind mount",
+        key="type",
     ),
     _unsupported_values(
         _SERVICE_PATH_PREFIX + "volumes[]",
@@ -158,7 +163,7 @@ VALUE_ROWS: Final[tuple[ValueSupport, ...]] = (
         ValueSupport(
             path,
             ("-1", "all"),
-            KeySupport(path, Treatment.MEANINGLESS, _SINGLE_GPU_REASON),
+            KeySupport(path, SupportStatus.IGNORED, _SINGLE_GPU_REASON),
             "count",
         )
         for path in (
@@ -166,6 +171,6 @@ VALUE_ROWS: Final[tuple[ValueSupport, ...]] = (
             _SERVICE_PATH_PREFIX + "deploy.resources.reservations.devices[]",
         )
     ),
-    *NETWORK_SECURITY_ROWS,
+    *UNSUPPORTED_SECURITY_OPTIONS,
 )
 """Values that are treated or documented apart from their key; the first match wins."""

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-__all__ = ["FIREWALL_TOOLS", "closed_ports", "default_drop_chains", "open_ports_command"]
+__all__ = ["FIREWALL_TOOLS", "find_blocked_ports", "find_default_drop_chains", "open_ports_command"]
 
 FIREWALL_TOOLS: Final = ("ufw", "firewalld")
 # "7400:7401/tcp  ALLOW  192.0.2.0/24", "Anywhere on eth1  ALLOW IN  Anywhere"; not of IPv6.
@@ -40,7 +40,7 @@ def _allow_port_commands(ports: tuple[str, ...], tools: tuple[str, ...]) -> Iter
         yield f"firewall-cmd --permanent {added} && firewall-cmd --reload"
 
 
-def closed_ports(ports: Iterable[str], tool: str, listing: str) -> tuple[str, ...]:
+def find_blocked_ports(ports: Iterable[str], tool: str, listing: str) -> tuple[str, ...]:
     """Return the given ports that no rule allows from any source.
 
     Args:
@@ -66,7 +66,7 @@ def _rule_allows(numbers: str, protocol: str, port: str) -> bool:
     return any(int(bounds[0]) <= int(number) <= int(bounds[-1]) for bounds in port_ranges)
 
 
-def default_drop_chains(ruleset: str, hook: str) -> tuple[str, ...]:
+def find_default_drop_chains(ruleset: str, hook: str) -> tuple[str, ...]:
     """Return the chains with the policy drop, such as "inet filter input".
 
     iptables' own are left out, as dray adds its accepts there. A drop in another table holds

@@ -6,9 +6,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["PACKAGES", "Distribution", "distribution"]
+__all__ = ["DEBIAN_PACKAGES_BY_PROGRAM", "Distribution", "find_distribution"]
 
-PACKAGES: Final = {  # of Debian, for what the node daemon calls
+DEBIAN_PACKAGES_BY_PROGRAM: Final = {  # of Debian, for what the node daemon calls
     "bridge": "iproute2",
     "ip": "iproute2",
     "iptables": "iptables",
@@ -16,7 +16,7 @@ PACKAGES: Final = {  # of Debian, for what the node daemon calls
     "nft": "nftables",
 }
 _COMMON_PACKAGES: Final = {
-    **PACKAGES,
+    **DEBIAN_PACKAGES_BY_PROGRAM,
     "chronyd": "chrony",
     "dockerd": "docker",
     "etcd": "etcd",
@@ -28,16 +28,17 @@ class Distribution:
     """How a family of distributions installs programs.
 
     Attributes:
-        install: The command, without the packages.
-        packages: By program. One that is absent has no package.
-        refresh: Command that fetches the list of packages, where `install` does not; empty: none.
-        starts_services: Whether a service runs as soon as it is installed.
+        install_command: The command, without the packages.
+        packages_by_program: By program. One that is absent has no package.
+        index_update_command: Command that fetches the list of packages, where `install_command`
+            does not; empty: none.
+        starts_services_on_install: Whether a service runs as soon as it is installed.
     """
 
-    install: str
-    packages: Mapping[str, str]
-    refresh: str = ""
-    starts_services: bool = False
+    install_command: str
+    packages_by_program: Mapping[str, str]
+    index_update_command: str = ""
+    starts_services_on_install: bool = False
 
 
 _RHEL_PACKAGES: Final = {
@@ -51,9 +52,14 @@ _DISTRIBUTIONS_BY_OS_ID: Final = {
     "arch": Distribution("pacman -S", _COMMON_PACKAGES),
     "debian": Distribution(
         "apt install",
-        {**PACKAGES, "chronyd": "chrony", "dockerd": "docker.io", "etcd": "etcd-server"},
-        refresh="apt update",
-        starts_services=True,
+        {
+            **DEBIAN_PACKAGES_BY_PROGRAM,
+            "chronyd": "chrony",
+            "dockerd": "docker.io",
+            "etcd": "etcd-server",
+        },
+        index_update_command="apt update",
+        starts_services_on_install=True,
     ),
     "fedora": Distribution("dnf install", {**_RHEL_PACKAGES, "dockerd": "moby-engine"}),
     # Neither Docker nor etcd is in its repositories.
@@ -66,7 +72,7 @@ _DISTRIBUTIONS_BY_OS_ID: Final = {
 _OS_ID_ALIASES: Final = {"centos": "rhel", "opensuse": "suse", "ubuntu": "debian"}
 
 
-def distribution(ids: Iterable[str]) -> Distribution | None:
+def find_distribution(ids: Iterable[str]) -> Distribution | None:
     """Return the family that a host belongs to; None: an unknown one.
 
     Args:

@@ -11,7 +11,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias
 
-__all__ = ["HostRoute", "collisions", "range_conflicts", "static_conflicts"]
+__all__ = [
+    "HostRoute",
+    "describe_range_conflicts",
+    "describe_static_ip_conflicts",
+    "find_overlapping_routes",
+]
 
 _Network: TypeAlias = "ipaddress.IPv4Network | ipaddress.IPv6Network"
 
@@ -31,7 +36,7 @@ class HostRoute:
     is_on_link: bool = True
 
 
-def range_conflicts(
+def describe_range_conflicts(
     ranges: Sequence[str],
     routes: Iterable[HostRoute],
     *,
@@ -69,15 +74,15 @@ def range_conflicts(
         f"the host's own route {route.destination} (interface {route.device}) "
         f"overlaps with the cluster's range {cidr}: remove it, or create the cluster "
         "with another range (dray init --range)"
-        for route, cidr in collisions(ranges, routes, own_devices=own_devices)
+        for route, cidr in find_overlapping_routes(ranges, routes, own_devices=own_devices)
     ]
     return tuple(dict.fromkeys(conflicts))
 
 
-def collisions(
+def find_overlapping_routes(
     ranges: Iterable[str], routes: Iterable[HostRoute], *, own_devices: frozenset[str]
 ) -> Iterator[tuple[HostRoute, str]]:
-    """Yield each conflicting route with the range that it overlaps; see `range_conflicts`."""
+    """Yield each conflicting route with the range that it overlaps; see `describe_range_conflicts`."""
     networks = [ipaddress.ip_network(text) for text in ranges]
     for route in routes:
         if route.device in own_devices or not route.device or route.destination == "default":
@@ -88,7 +93,9 @@ def collisions(
                 yield route, str(network)
 
 
-def static_conflicts(addresses: Iterable[str], routes: Iterable[HostRoute]) -> tuple[str, ...]:
+def describe_static_ip_conflicts(
+    addresses: Iterable[str], routes: Iterable[HostRoute]
+) -> tuple[str, ...]:
     """Return a sentence for every service's address that lies in a network of the host.
 
     This host's containers would no longer reach the neighbour with that address. Routes to a router

@@ -14,34 +14,34 @@ from typing import Final
 
 from dray.model import AttemptState, Health
 from dray.names import TaskId, is_id
-from dray.node.agent.core.container_request import attempt_name
+from dray.node.agent.core.container_request import format_attempt_container_name
 from dray.node.agent.core.task import (
     START_DEADLINE_S,
-    ContainerEnded,
+    ClockReading,
+    ContainerExited,
     ContainerGone,
     HealthObserved,
-    Now,
-    TaskRules,
+    RestartRules,
     TaskState,
-    step,
+    apply_event,
 )
 from dray.node.runtime.interface import Container, ContainerState
 
 __all__ = [
     "adopt_task",
-    "foreign_reason",
-    "is_newer",
+    "explain_foreign_container",
+    "find_newest_containers",
+    "is_from_later_attempt",
     "make_exit_event",
-    "newest_containers",
     "rebase_monotonic_times",
 ]
 
-NUMBER_MAX: Final = 2**31 - 1  # of an attempt or a slot: an int32 in reports to the leader
+LABEL_NUMBER_MAX: Final = 2**31 - 1  # of an attempt or a slot: an int32 in reports to the leader
 # On the wall clock, which may have been set back, the next attempt can seem to be far away.
 BACKOFF_MAX_S: Final = 600.0
 
 
-def foreign_reason(container: Container, known: Collection[str]) -> str:
+def explain_foreign_container(container: Container, known: Collection[str]) -> str:
     """Return why a container with the cluster's label belongs to no task; empty: it does.
 
     Another release of dray may have made it, or `docker commit` copied the labels of a task's
@@ -56,15 +56,15 @@ def foreign_reason(container: Container, known: Collection[str]) -> str:
         return container.parse_error or "its labels do not name a task"
     if not is_id(identity.task_id):
         return f"its label names task {identity.task_id!r}, which is not a valid task id"
-    if max(identity.attempt, identity.slot.slot) > NUMBER_MAX:
+    if max(identity.attempt, identity.slot.slot) > LABEL_NUMBER_MAX:
         return "the attempt or slot in its labels is out of range"
-    name = attempt_name(identity.task_id, identity.slot, identity.attempt)
+    name = format_attempt_container_name(identity.task_id, identity.slot, identity.attempt)
     if container.name != name and container.container_id not in known:
         return "it has the labels of a task's container, but a different name"
     return ""
 
 
-def newest_containers(
+def find_newest_containers(
     containers: Iterable[Container], states: Mapping[TaskId, TaskState]
 ) -> dict[TaskId, Container]:
     """Return the container of each task's highest attempt.
@@ -95,8 +95,8 @@ def _attempt_number(container: Container) -> int:
 def adopt_task(
     state: TaskState | None,
     container: Container | None,
-    rules: TaskRules,
-    now: Now,
+    rules: RestartRules,
+    now: ClockReading,
     *,
     is_reboot: bool,
     has_lapsed: bool = False,
@@ -122,25 +122,29 @@ def adopt_task(
     if container.state is ContainerState.EXITED:
         if state.state is AttemptState.CREATING:  # a start does not wait for the disk
             state = replace(state, state=AttemptState.STARTING)
-        ended = replace(make_exit_event(container, is_reboot=is_reboot), has_lapsed=has_lapsed)
-        return step(replace(state, container_id=container.container_id), ended, rules, now)
+        ended = replace(
+            make_exit_event(container, is_reboot=is_reboot), has_lease_expired=has_lapsed
+        )
+        return apply_event(replace(state, container_id=container.container_id), ended, rules, now)
     return _adopt_live_container(state, container, rules, now)
 
 
-def is_newer(container: Container | None, state: TaskState) -> bool:
+def is_from_later_attempt(container: Container | None, state: TaskState) -> bool:
     """Return whether a container belongs to a later attempt than the stored one."""
     return container is not None and _attempt_number(container) > state.attempt
 
 
-def rebase_monotonic_times(state: TaskState, now: Now) -> TaskState:
+def rebase_monotonic_times(state: TaskState, now: ClockReading) -> TaskState:
     """Return the state with monotonic times of this boot, computed from wall-clock times."""
     wait_s = max(0.0, state.next_attempt_unix_s - now.unix_s) if state.next_attempt_unix_s else 0.0
-    wait_until_at_s = math.inf if state.is_asleep else now.at_s + min(wait_s, BACKOFF_MAX_S)
-    deadline_at_s = now.at_s + START_DEADLINE_S if state.deadline_at_s is not None else None
+    wait_until_at_s = (
+        math.inf if state.is_scaled_to_zero else now.monotonic_s + min(wait_s, BACKOFF_MAX_S)
+    )
+    deadline_at_s = now.monotonic_s + START_DEADLINE_S if state.deadline_at_s is not None else None
     return replace(state, wait_until_at_s=wait_until_at_s, deadline_at_s=deadline_at_s, tries=0)
 
 
-def _state_from_container(container: Container, now: Now) -> TaskState:
+def _state_from_container(container: Container, now: ClockReading) -> TaskState:
     """Return a state reconstructed from a container alone."""
     identity = container.identity
     assert identity is not None, container.container_id
@@ -156,31 +160,33 @@ def _state_from_container(container: Container, now: Now) -> TaskState:
         since_unix_s=container.started_unix_s or now.unix_s,
         started_unix_s=container.started_unix_s,
         image_digest=container.image_digest,
-        deadline_at_s=None if has_run else now.at_s + START_DEADLINE_S,
+        deadline_at_s=None if has_run else now.monotonic_s + START_DEADLINE_S,
     )
 
 
 def _adopt_missing_container(
-    state: TaskState, rules: TaskRules, now: Now, *, is_reboot: bool
+    state: TaskState, rules: RestartRules, now: ClockReading, *, is_reboot: bool
 ) -> TaskState:
     if state.state in (AttemptState.STARTING, AttemptState.RUNNING):
-        return step(state, ContainerGone(is_reboot=is_reboot), rules, now)
+        return apply_event(state, ContainerGone(is_reboot=is_reboot), rules, now)
     return replace(state, container_id="") if state.container_id else state
 
 
 def _adopt_live_container(
-    state: TaskState, container: Container, rules: TaskRules, now: Now
+    state: TaskState, container: Container, rules: RestartRules, now: ClockReading
 ) -> TaskState:
     """Return the state updated from the container of its attempt, which has not ended."""
     state = replace(state, container_id=container.container_id)
     if container.health is not Health.NONE and container.state is not ContainerState.PAUSED:
-        return step(state, HealthObserved(container.health, container.check_failure), rules, now)
+        return apply_event(
+            state, HealthObserved(container.health, container.check_failure), rules, now
+        )
     return state
 
 
-def make_exit_event(container: Container, *, is_reboot: bool = False) -> ContainerEnded:
+def make_exit_event(container: Container, *, is_reboot: bool = False) -> ContainerExited:
     """Return the state machine event for a container's exit."""
-    return ContainerEnded(
+    return ContainerExited(
         container.exit_code,
         oom_killed=container.oom_killed,
         error=container.error,

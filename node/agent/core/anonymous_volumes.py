@@ -7,15 +7,19 @@ import posixpath
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
-from dray.cluster.anonymous_volumes import TASK_ID_LENGTH, AnonymousKey, parse_anonymous_key
+from dray.cluster.anonymous_volumes import (
+    TASK_ID_PREFIX_LENGTH,
+    AnonymousVolumeKey,
+    parse_anonymous_key,
+)
 from dray.model import ContainerSpec, Mount, MountKind, string_map
 from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.core.volumes import (
     LABEL_VOLUME_CLUSTER,
     LABEL_VOLUME_KEY,
+    LABEL_VOLUME_LAST_USED,
     LABEL_VOLUME_PROJECT,
-    LABEL_VOLUME_USED,
-    used_unix_s,
+    read_last_used_unix_s,
 )
 from dray.node.runtime.interface import (
     Container,
@@ -26,15 +30,15 @@ from dray.node.runtime.interface import (
 )
 
 __all__ = [
-    "anonymous_targets",
+    "build_anonymous_volume_request",
+    "build_last_used_labels",
     "find_inherited_volume",
-    "labels_after_use",
-    "new_volume",
-    "with_volumes",
+    "list_anonymous_mount_paths",
+    "substitute_anonymous_volumes",
 ]
 
 
-def anonymous_targets(
+def list_anonymous_mount_paths(
     spec: ContainerSpec, image_volumes: Iterable[str], files: Iterable[str]
 ) -> list[str]:
     """Return the paths at which a container has a writable anonymous volume.
@@ -65,19 +69,19 @@ def find_inherited_volume(work: AttemptSpec, target: str, volumes: Iterable[Volu
         for volume in volumes
         if dict(volume.labels).get(LABEL_VOLUME_PROJECT) == slot.project
         and (key := _parse_volume_key(volume)) is not None
-        and (key.service, key.target) == (slot.service, target)
-        and (key.slot == slot.slot or work.entry.is_global)
+        and (key.service, key.container_path) == (slot.service, target)
+        and (key.slot == slot.slot or work.spec_entry.is_global)
     ]
-    candidates.sort(key=lambda volume: (used_unix_s(volume), volume.created_unix_s))
+    candidates.sort(key=lambda volume: (read_last_used_unix_s(volume), volume.created_unix_s))
     return candidates[-1].name if candidates else ""
 
 
-def new_volume(work: AttemptSpec, target: str) -> VolumeRequest:
+def build_anonymous_volume_request(work: AttemptSpec, target: str) -> VolumeRequest:
     """Return the volume to create for a path. A repeated step gets the same name."""
     slot = work.task.slot
     labels = {
         name: value
-        for mount in work.entry.template.container.mounts
+        for mount in work.spec_entry.template.container.mounts
         if mount.volume is not None and posixpath.normpath(mount.target) == target
         for name, value in mount.volume.labels
     }
@@ -88,7 +92,9 @@ def new_volume(work: AttemptSpec, target: str) -> VolumeRequest:
     )
 
 
-def with_volumes(mounts: Iterable[Mount], names: Mapping[str, str]) -> tuple[Mount, ...]:
+def substitute_anonymous_volumes(
+    mounts: Iterable[Mount], names: Mapping[str, str]
+) -> tuple[Mount, ...]:
     """Return the mounts with the volumes in `names`, by path, in place of anonymous ones."""
     unmounted = dict(names)
     result = []
@@ -102,7 +108,7 @@ def with_volumes(mounts: Iterable[Mount], names: Mapping[str, str]) -> tuple[Mou
     return (*result, *(Mount(MountKind.VOLUME, name, target) for target, name in unmounted.items()))
 
 
-def labels_after_use(
+def build_last_used_labels(
     container: Container, mount: MountedVolume, known: Volume | None
 ) -> dict[str, str] | None:
     """Return the labels that a container's volume should have; None: it is a named volume.
@@ -120,14 +126,16 @@ def labels_after_use(
     else:
         return None
     last_unix_s = max(container.started_unix_s, container.finished_unix_s)
-    if last_unix_s > (used_unix_s(known) if known is not None else 0.0):
-        labels[LABEL_VOLUME_USED] = repr(last_unix_s)
+    if last_unix_s > (read_last_used_unix_s(known) if known is not None else 0.0):
+        labels[LABEL_VOLUME_LAST_USED] = repr(last_unix_s)
     return labels
 
 
 def _build_owner_labels(identity: ContainerIdentity, target: str) -> dict[str, str]:
     slot = identity.slot
-    key = AnonymousKey(slot.service, slot.slot, identity.task_id[:TASK_ID_LENGTH], target)
+    key = AnonymousVolumeKey(
+        slot.service, slot.slot, identity.task_id[:TASK_ID_PREFIX_LENGTH], target
+    )
     return {
         LABEL_VOLUME_CLUSTER: identity.cluster_id,
         LABEL_VOLUME_PROJECT: slot.project,
@@ -135,7 +143,7 @@ def _build_owner_labels(identity: ContainerIdentity, target: str) -> dict[str, s
     }
 
 
-def _parse_volume_key(volume: Volume) -> AnonymousKey | None:
+def _parse_volume_key(volume: Volume) -> AnonymousVolumeKey | None:
     return parse_anonymous_key(dict(volume.labels).get(LABEL_VOLUME_KEY, ""))
 
 

@@ -24,19 +24,19 @@ from dray.names import ClusterId, NodeId, TaskId
 from dray.node.agent.core.task import TaskState
 
 __all__ = [
-    "TASKS_MAX",
+    "TASKS_PER_NODE_MAX",
     "AssignedTasks",
     "AssignmentContext",
-    "Change",
+    "AssignmentDiff",
     "RejectedAssignment",
     "RejectionKind",
-    "accept",
     "diff_assignment",
     "drop_unrelated_jobs",
     "find_unmet_dependency",
+    "validate_assignment",
 ]
 
-TASKS_MAX: Final = 508  # tasks of a node: the usable addresses of its /23 subnet
+TASKS_PER_NODE_MAX: Final = 508  # tasks of a node: the usable addresses of its /23 subnet
 
 _RevisionKey = tuple[ServiceKey, ServiceRevision]
 
@@ -62,11 +62,11 @@ class AssignedTasks:
     def _specs_by_revision(self) -> Mapping[_RevisionKey, TaskSpecEntry]:
         return {(entry.service, entry.service_revision): entry for entry in self.assignment.specs}
 
-    def entry(self, task: TaskAssignment) -> TaskSpecEntry:
+    def get_spec_entry(self, task: TaskAssignment) -> TaskSpecEntry:
         """Return the specification of a task's service revision."""
         return self._specs_by_revision[(task.slot.service_key, task.service_revision)]
 
-    def parts(self, project: str) -> ProjectParts:
+    def get_project_parts(self, project: str) -> ProjectParts:
         """Return the networks, volumes and contents of a project; none if the leader sent none."""
         return self.projects.get(project) or ProjectParts(project)
 
@@ -93,7 +93,7 @@ class RejectionKind(enum.Enum):
 
     WRONG_CLUSTER = 1
     WRONG_NODE = 2
-    OLD = 3
+    STALE_VERSION = 3
     SPEC_MISSING = 4
     TOO_LARGE = 5
     NOT_SAVED = 6
@@ -108,7 +108,7 @@ class RejectedAssignment:
     reason: str
 
 
-def accept(
+def validate_assignment(
     context: AssignmentContext, assignment: Assignment, projects: Iterable[ProjectParts]
 ) -> AssignedTasks | RejectedAssignment:
     """Return the tasks of an assignment if it replaces the current one, or why it does not.
@@ -123,13 +123,13 @@ def accept(
     if context.assigned is not None and assignment.version < context.assigned.assignment.version:
         current = _format_version(context.assigned.assignment)
         return RejectedAssignment(
-            RejectionKind.OLD,
+            RejectionKind.STALE_VERSION,
             f"it is from {_format_version(assignment)}; the current one is from {current}",
         )
-    if len(assignment.tasks) > TASKS_MAX:
+    if len(assignment.tasks) > TASKS_PER_NODE_MAX:
         return RejectedAssignment(
             RejectionKind.TOO_LARGE,
-            f"it has {len(assignment.tasks)} tasks, the limit is {TASKS_MAX}",
+            f"it has {len(assignment.tasks)} tasks, the limit is {TASKS_PER_NODE_MAX}",
         )
     known = _merge_known_specs(context, assignment)
     needed = sorted({(t.slot.service_key, t.service_revision) for t in assignment.tasks})
@@ -170,22 +170,22 @@ def _merge_known_specs(
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class AssignmentDiff:
     """The changes that a new assignment makes to the node's tasks.
 
     Attributes:
-        start: New tasks, in the assignment's order.
-        stop: Tasks to stop: marked so, or no longer listed.
-        keep: Known tasks that go on running.
+        to_start: New tasks, in the assignment's order.
+        to_stop: Tasks to stop: marked so, or no longer listed.
+        to_keep: Known tasks that go on running.
         orphans: Tasks that the cluster lost by a restore: reported, and left as they are.
-        forget: Ended tasks that are no longer listed.
+        to_forget: Ended tasks that are no longer listed.
     """
 
-    start: tuple[TaskAssignment, ...] = ()
-    stop: tuple[TaskId, ...] = ()
-    keep: tuple[TaskId, ...] = ()
+    to_start: tuple[TaskAssignment, ...] = ()
+    to_stop: tuple[TaskId, ...] = ()
+    to_keep: tuple[TaskId, ...] = ()
     orphans: tuple[TaskId, ...] = ()
-    forget: tuple[TaskId, ...] = ()
+    to_forget: tuple[TaskId, ...] = ()
 
 
 def diff_assignment(
@@ -193,7 +193,7 @@ def diff_assignment(
     before: AssignedTasks | None,
     known: Mapping[TaskId, TaskState],
     orphans: Iterable[TaskId],
-) -> Change:
+) -> AssignmentDiff:
     """Compute the task changes that a newly accepted assignment requires.
 
     Args:
@@ -217,13 +217,13 @@ def diff_assignment(
         task = tasks.get(task_id)
         if task is not None:
             (stop if task.stop else keep).append(task_id)
-        elif task_id in former_orphans or (is_restored and not state.is_done):
+        elif task_id in former_orphans or (is_restored and not state.is_finished):
             orphan_ids.append(task_id)
-        elif state.is_done:
+        elif state.is_finished:
             forget.append(task_id)
         else:
             stop.append(task_id)
-    return Change(start, tuple(stop), tuple(keep), tuple(orphan_ids), tuple(forget))
+    return AssignmentDiff(start, tuple(stop), tuple(keep), tuple(orphan_ids), tuple(forget))
 
 
 # ---- dependencies --------------------------------------------------------------------------------
@@ -283,6 +283,6 @@ def _is_condition_met(condition: DependencyCondition, state: TaskState) -> bool:
         case DependencyCondition.HEALTHY:
             # without a health check a started container counts as healthy
             is_healthy = state.health in (Health.HEALTHY, Health.NONE)
-            return state.is_asleep or (state.state is AttemptState.RUNNING and is_healthy)
+            return state.is_scaled_to_zero or (state.state is AttemptState.RUNNING and is_healthy)
         case DependencyCondition.COMPLETED:
             return state.state is AttemptState.COMPLETED

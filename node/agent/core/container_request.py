@@ -34,24 +34,24 @@ from dray.node.runtime.interface import (
     ContainerIdentity,
     ContainerNetwork,
     ContainerRequest,
-    Refusal,
+    RefusalKind,
     Refused,
-    is_anonymous,
+    is_plain_anonymous_volume,
 )
-from dray.templates.swarm import NO_STACK, service_id, service_name
+from dray.templates.swarm import STANDALONE_SERVICES_PROJECT, swarm_service_id, swarm_service_name
 
 __all__ = [
     "AttemptSpec",
-    "FileRequest",
-    "attempt_name",
-    "container_name",
-    "container_request",
-    "device_requests",
-    "file_requests",
+    "ContentFileRequest",
+    "build_container_request",
+    "build_device_requests",
+    "format_attempt_container_name",
+    "format_container_name",
+    "list_file_requests",
+    "list_namespace_providers",
     "make_placeholder_attempt",
-    "non_cluster_network",
     "registry_of",
-    "services_shared_with",
+    "resolve_non_cluster_network",
 ]
 
 _SERVICE_MODE_PREFIX: Final = "service:"
@@ -65,21 +65,21 @@ class AttemptSpec:
         cluster_id: The node's cluster.
         node_name: The node.
         task: The task.
-        entry: The specification of its service revision.
-        parts: Networks, volumes and contents of its project.
+        spec_entry: The specification of its service revision.
+        project_parts: Networks, volumes and contents of its project.
         attempt: Number of the container run.
         node_id: The node's id.
-        version: Of the assignment that it is from: epoch, and revision of the store.
+        assignment_version: Of the assignment that it is from: epoch, and revision of the store.
     """
 
     cluster_id: ClusterId
     node_name: str
     task: TaskAssignment
-    entry: TaskSpecEntry
-    parts: ProjectParts
+    spec_entry: TaskSpecEntry
+    project_parts: ProjectParts
     attempt: int
     node_id: str = ""
-    version: tuple[Epoch, StoreRevision] = (NO_EPOCH, StoreRevision(0))
+    assignment_version: tuple[Epoch, StoreRevision] = (NO_EPOCH, StoreRevision(0))
 
     @property
     def identity(self) -> ContainerIdentity:
@@ -87,25 +87,25 @@ class AttemptSpec:
         return ContainerIdentity(self.cluster_id, self.task.task_id, self.attempt, self.task.slot)
 
     @property
-    def has_task_volumes(self) -> bool:
+    def has_task_scoped_volumes(self) -> bool:
         """Whether its anonymous volumes are removed with the task, as in Swarm.
 
         Those of jobs would fill the disk, and so would those of `docker service create`, which no
         `down -v` ever removes.
         """
-        return self.entry.is_job or self.task.slot.project == NO_STACK
+        return self.spec_entry.is_job or self.task.slot.project == STANDALONE_SERVICES_PROJECT
 
 
-def container_name(work: AttemptSpec) -> str:
+def format_container_name(work: AttemptSpec) -> str:
     """Return the Docker name of an attempt's container.
 
     It depends on the attempt alone, so that a container made just before the daemon was killed is
     found again.
     """
-    return attempt_name(work.task.task_id, work.task.slot, work.attempt)
+    return format_attempt_container_name(work.task.task_id, work.task.slot, work.attempt)
 
 
-def attempt_name(task_id: TaskId, slot: SlotKey, attempt: int) -> str:
+def format_attempt_container_name(task_id: TaskId, slot: SlotKey, attempt: int) -> str:
     """Return the Docker name of the container of an attempt."""
     label = f"{slot.project}-{dns_label(slot.service)}-{slot.slot}"
     return f"dray-{label}-{task_id[:10]}-{attempt}"
@@ -127,22 +127,22 @@ def make_placeholder_attempt(
     )
 
 
-def services_shared_with(work: AttemptSpec) -> tuple[ServiceKey, ...]:
+def list_namespace_providers(work: AttemptSpec) -> tuple[ServiceKey, ...]:
     """Return the services whose containers share a network, PID or IPC namespace with this one."""
     project = work.task.slot.project
-    return tuple(ServiceKey(project, name) for name in work.entry.template.lenders)
+    return tuple(ServiceKey(project, name) for name in work.spec_entry.template.lenders)
 
 
-def non_cluster_network(
+def resolve_non_cluster_network(
     work: AttemptSpec, shared: Mapping[ServiceKey, str]
 ) -> ContainerNetwork | None:
     """Return the network of a container outside the cluster's network; None: it is inside.
 
     Args:
         work: The attempt.
-        shared: Container ids of the services that `services_shared_with` returns.
+        shared: Container ids of the services that `list_namespace_providers` returns.
     """
-    template = work.entry.template
+    template = work.spec_entry.template
     match template.network_mode:
         case NetworkMode.HOST:
             return ContainerNetwork("host")
@@ -157,7 +157,7 @@ def non_cluster_network(
             return None
 
 
-def container_request(
+def build_container_request(
     work: AttemptSpec,
     network: ContainerNetwork,
     *,
@@ -173,13 +173,13 @@ def container_request(
         network: How it is attached.
         mounts: Its mounts, with the full names of volumes.
         files: (path on the node, path in the container) of its configs and secrets.
-        shared: Container ids of the services that `services_shared_with` returns.
+        shared: Container ids of the services that `list_namespace_providers` returns.
         previous_id: Container of the previous attempt, whose anonymous volumes are kept, as when
             Docker itself restarts a container. Empty: there is none.
     """
     if previous_id:
-        mounts = tuple(mount for mount in mounts if not is_anonymous(mount))
-    template = work.entry.template
+        mounts = tuple(mount for mount in mounts if not is_plain_anonymous_volume(mount))
+    template = work.spec_entry.template
     security = replace(
         template.container.security,
         pid_mode=_resolve_namespace_mode(template.container.security.pid_mode, work, shared),
@@ -192,7 +192,7 @@ def container_request(
     keeps_id = reaches_docker(template.container)
     hostname = f"{dns_label(slot.service)}-{slot.slot}"[-63:].lstrip("-")
     return ContainerRequest(
-        name=container_name(work),
+        name=format_container_name(work),
         identity=work.identity,
         spec=replace(
             template.container,
@@ -201,31 +201,35 @@ def container_request(
             labels=string_map(_build_swarm_labels(work) | dict(template.container.labels)),
         ),
         network=network,
-        devices=device_requests(template.reservations.devices, work.task.gpu_ids),
+        devices=build_device_requests(template.reservations.devices, work.task.gpu_ids),
         files=files,
         hostname="" if shares_hostname or keeps_id or template.container.hostname else hostname,
         environment=string_map(_build_dray_environment(work)),
         volumes_from=previous_id,
-        has_task_volumes=work.has_task_volumes,
+        has_task_scoped_volumes=work.has_task_scoped_volumes,
     )
 
 
 def _build_swarm_labels(work: AttemptSpec) -> dict[str, str]:
     """Return the labels by which dashboards and log collectors of Docker Swarm know containers."""
     slot = work.task.slot
-    service = service_name(slot.project, slot.service)
-    number = work.node_id if work.entry.is_global else slot.slot
-    stack = {} if slot.project == NO_STACK else {"com.docker.stack.namespace": slot.project}
+    service = swarm_service_name(slot.project, slot.service)
+    number = work.node_id if work.spec_entry.is_global else slot.slot
+    stack = (
+        {}
+        if slot.project == STANDALONE_SERVICES_PROJECT
+        else {"com.docker.stack.namespace": slot.project}
+    )
     return stack | {
         "com.docker.swarm.node.id": work.node_id,
-        "com.docker.swarm.service.id": service_id(slot.project, slot.service),
+        "com.docker.swarm.service.id": swarm_service_id(slot.project, slot.service),
         "com.docker.swarm.service.name": service,
         "com.docker.swarm.task.id": work.task.task_id,
         "com.docker.swarm.task.name": f"{service}.{number}.{work.task.task_id}",
     }
 
 
-def device_requests(
+def build_device_requests(
     devices: tuple[DeviceRequest, ...], gpu_ids: tuple[str, ...]
 ) -> tuple[DeviceRequest, ...]:
     """Return the device requests for Docker, with the GPUs that the scheduler chose.
@@ -261,7 +265,7 @@ def _resolve_namespace_mode(mode: str, work: AttemptSpec, shared: Mapping[Servic
 def _build_dray_environment(work: AttemptSpec) -> dict[str, str]:
     """Return the `DRAY_…` variables of a container."""
     task, slot = work.task, work.task.slot
-    epoch, revision = work.version
+    epoch, revision = work.assignment_version
     return {
         "DRAY_PROJECT": slot.project,
         "DRAY_SERVICE": slot.service,
@@ -276,17 +280,17 @@ def _build_dray_environment(work: AttemptSpec) -> dict[str, str]:
 
 
 @dataclass(frozen=True, slots=True)
-class FileRequest:
+class ContentFileRequest:
     """A config or secret that an attempt needs as a file, and where it is mounted."""
 
     content: ContentRef
     mount: FileMount
 
 
-def file_requests(work: AttemptSpec) -> tuple[FileRequest, ...] | Refused:
+def list_file_requests(work: AttemptSpec) -> tuple[ContentFileRequest, ...] | Refused:
     """Return the files that an attempt needs; refused if the leader did not send one."""
-    container = work.entry.template.container
-    known = {(ref.kind, ref.key): ref for ref in work.parts.contents}
+    container = work.spec_entry.template.container
+    known = {(ref.kind, ref.key): ref for ref in work.project_parts.contents}
     requests = []
     for kind, mounts in (
         (ContentKind.CONFIG, container.configs),
@@ -297,8 +301,8 @@ def file_requests(work: AttemptSpec) -> tuple[FileRequest, ...] | Refused:
             if ref is None:
                 what = kind.name.lower()
                 return Refused(
-                    Refusal.MOUNT_MISSING,
+                    RefusalKind.MOUNT_MISSING,
                     f"the {what} {mount.source} does not exist in the cluster",
                 )
-            requests.append(FileRequest(ref, mount))
+            requests.append(ContentFileRequest(ref, mount))
     return tuple(requests)

@@ -24,7 +24,7 @@ def has_new_image_source(
 def _get_image_and_login_digest(assigned: AssignedTasks, task_id: TaskId) -> tuple[str, bytes]:
     """Return the image of a task, and the digest of its login."""
     task = assigned.tasks[task_id]
-    reference = assigned.entry(task).template.container.image.reference
+    reference = assigned.get_spec_entry(task).template.container.image.reference
     key = (ContentKind.REGISTRY_AUTH, registry_of(reference))
-    contents = assigned.parts(task.slot.project).contents
+    contents = assigned.get_project_parts(task.slot.project).contents
     return reference, next((ref.digest for ref in contents if (ref.kind, ref.key) == key), b"")

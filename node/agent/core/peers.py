@@ -11,31 +11,31 @@ from dray.node.agent.core.identity import NodeConfig
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 
 __all__ = [
-    "SUBNET_FACT",
+    "SUBNET_FACT_NAME",
+    "build_network_config",
+    "encode_subnet_fact",
     "has_other_members",
-    "network_config",
-    "peers_of",
-    "remembered_peers",
-    "subnet_fact",
+    "list_network_peers",
+    "list_stored_peers_to_keep",
 ]
 
-SUBNET_FACT: Final = "node:subnet"
+SUBNET_FACT_NAME: Final = "node:subnet"
 """Name of the fact with the subnets of a node's containers: "IPv4 [IPv6]", CIDR."""
 
 
-def subnet_fact(record: NodeRecord) -> bytes:
-    """Return the value of `SUBNET_FACT` for a node."""
+def encode_subnet_fact(record: NodeRecord) -> bytes:
+    """Return the value of `SUBNET_FACT_NAME` for a node."""
     return " ".join(filter(None, (record.subnet, record.subnet6))).encode("ascii")
 
 
-def peers_of(view: FactView, own_node_id: NodeId) -> tuple[NetworkPeer, ...]:
+def list_network_peers(view: FactView, own_node_id: NodeId) -> tuple[NetworkPeer, ...]:
     """Return all other nodes, sorted by node id, including unreachable ones.
 
     Nodes that have left and nodes without a known subnet are not among them.
     """
     peers = []
     for member in view.members():
-        fact = view.fact(FactKey(member.node_id, SUBNET_FACT))
+        fact = view.fact(FactKey(member.node_id, SUBNET_FACT_NAME))
         if member.node_id == own_node_id or member.state is MemberState.LEFT:
             continue
         if fact is None or fact.value is None:
@@ -53,7 +53,7 @@ def has_other_members(view: FactView) -> bool:
     return sum(1 for _ in view.members()) > 1
 
 
-def remembered_peers(
+def list_stored_peers_to_keep(
     view: FactView, before: Iterable[NetworkPeer], removed: Collection[NodeId]
 ) -> tuple[NetworkPeer, ...]:
     """Return the stored peers about which gossip has no news yet after a start of the daemon.
@@ -74,11 +74,11 @@ def _is_unknown_to_gossip(view: FactView, peer: NetworkPeer) -> bool:
     member = view.member(peer.node_id)
     if member is None:
         return True
-    has_subnet = view.fact(FactKey(peer.node_id, SUBNET_FACT)) is not None
+    has_subnet = view.fact(FactKey(peer.node_id, SUBNET_FACT_NAME)) is not None
     return not has_subnet and member.state is not MemberState.LEFT
 
 
-def network_config(
+def build_network_config(
     config: NodeConfig,
     address: str,
     view: FactView,
@@ -96,9 +96,9 @@ def network_config(
         closed_ports: See `NetworkConfig`.
     """
     record, cluster = config.record, config.cluster
-    gossiped = peers_of(view, record.node_id)
+    gossiped = list_network_peers(view, record.node_id)
     subnets = {peer.subnet for peer in gossiped}
-    kept = remembered_peers(view, before, config.removed_nodes)
+    kept = list_stored_peers_to_keep(view, before, config.removed_nodes)
     peers = (*gossiped, *(peer for peer in kept if peer.subnet not in subnets))
     return NetworkConfig(
         record.node_id,

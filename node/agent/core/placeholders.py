@@ -7,10 +7,15 @@ from dataclasses import replace
 from typing import Final
 
 from dray.node.agent.core.container_request import AttemptSpec
-from dray.node.runtime.interface import Refusal, Refused
-from dray.templates.swarm import Placeholders, TemplateProblems, fill_container, fill_volume
+from dray.node.runtime.interface import RefusalKind, Refused
+from dray.templates.swarm import (
+    PlaceholderValues,
+    TemplateProblems,
+    expand_container,
+    expand_volume,
+)
 
-__all__ = ["placeholders", "with_placeholders"]
+__all__ = ["build_placeholder_values", "expand_placeholders"]
 
 # Swarm names processors as the kernel does, images name them as Go does.
 _UNAME_ARCHITECTURES: Final[Mapping[str, str]] = {
@@ -21,7 +26,7 @@ _UNAME_ARCHITECTURES: Final[Mapping[str, str]] = {
 }
 
 
-def placeholders(work: AttemptSpec, platform: str) -> Placeholders:
+def build_placeholder_values(work: AttemptSpec, platform: str) -> PlaceholderValues:
     """Return the values of the placeholders for a task.
 
     Args:
@@ -29,46 +34,48 @@ def placeholders(work: AttemptSpec, platform: str) -> Placeholders:
         platform: That of the node, such as "linux/amd64".
     """
     slot, (os, _, architecture) = work.task.slot, platform.partition("/")
-    return Placeholders(
+    return PlaceholderValues(
         slot.project,
         slot.service,
-        work.entry.labels,
-        slot=0 if work.entry.is_global else slot.slot,
+        work.spec_entry.labels,
+        slot=0 if work.spec_entry.is_global else slot.slot,
         task_id=work.task.task_id,
         node_id=work.node_id,
         node_name=work.node_name,
         os=os,
-        machine=_UNAME_ARCHITECTURES.get(architecture, architecture),
+        architecture=_UNAME_ARCHITECTURES.get(architecture, architecture),
     )
 
 
-def with_placeholders(work: AttemptSpec, values: Placeholders) -> AttemptSpec | Refused:
+def expand_placeholders(work: AttemptSpec, values: PlaceholderValues) -> AttemptSpec | Refused:
     """Return an attempt with the placeholders of its container and volumes filled in.
 
     The leader lists a volume as creatable by the name that the file gives it when each task that
     mounts it may make its own here, otherwise by the names of those that are pinned to this node.
     """
-    template = work.entry.template
+    template = work.spec_entry.template
     if not template.container.placeholders:
         return work
     errors: TemplateProblems = {}
-    container = fill_container(template.container, values, errors)
+    container = expand_container(template.container, values, errors)
     mounted = {mount.source for mount in container.mounts}
     volumes = tuple(
-        fill_volume(volume, values, errors) if volume.key in mounted else volume
-        for volume in work.parts.volumes
+        expand_volume(volume, values, errors) if volume.key in mounted else volume
+        for volume in work.project_parts.volumes
     )
     if errors:
         path, error = next(iter(errors.items()))
-        return Refused(Refusal.INVALID, f"{'.'.join(map(str, path))}: {error}")
-    creatable = frozenset(work.parts.creatable_volumes)
+        return Refused(RefusalKind.INVALID, f"{'.'.join(map(str, path))}: {error}")
+    creatable = frozenset(work.project_parts.creatable_volumes)
     creatable_here = {
         filled.name
-        for volume, filled in zip(work.parts.volumes, volumes, strict=True)
+        for volume, filled in zip(work.project_parts.volumes, volumes, strict=True)
         if volume.name in creatable
     }
     parts = replace(
-        work.parts, volumes=volumes, creatable_volumes=tuple(sorted(creatable | creatable_here))
+        work.project_parts,
+        volumes=volumes,
+        creatable_volumes=tuple(sorted(creatable | creatable_here)),
     )
-    entry = replace(work.entry, template=replace(template, container=container))
-    return replace(work, entry=entry, parts=parts)
+    entry = replace(work.spec_entry, template=replace(template, container=container))
+    return replace(work, spec_entry=entry, project_parts=parts)

@@ -12,33 +12,33 @@ from typing import Final, assert_never
 from dray.model import AttemptState, RestartCondition, RestartPolicy
 
 __all__ = [
-    "DELAY_MAX_S",
-    "DELAY_MIN_S",
-    "EXITS_KEPT_MAX",
+    "EXIT_HISTORY_MAX",
+    "RESTART_DELAY_MAX_S",
+    "RESTART_DELAY_MIN_S",
     "STABLE_AFTER_S",
-    "GiveUp",
-    "RestartIn",
+    "NoRestart",
+    "RestartAfterDelay",
     "decide_restart",
     "exits_in_window",
     "has_run_stably",
 ]
 
-DELAY_MAX_S: Final = 60.0  # Docker's own cap; a longer delay of the policy is kept
-DELAY_MIN_S: Final = 0.1  # Docker's own initial delay
+RESTART_DELAY_MAX_S: Final = 60.0  # Docker's own cap; a longer delay of the policy is kept
+RESTART_DELAY_MIN_S: Final = 0.1  # Docker's own initial delay
 STABLE_AFTER_S: Final = 10.0  # Docker's own measure of a successful start
-EXITS_KEPT_MAX: Final = 200  # of one task; a policy's limit of attempts is below
+EXIT_HISTORY_MAX: Final = 200  # of one task; a policy's limit of attempts is below
 _BACKOFF_DOUBLINGS_MAX: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
-class RestartIn:
+class RestartAfterDelay:
     """A new attempt starts after `delay_s`."""
 
     delay_s: float
 
 
 @dataclass(frozen=True, slots=True)
-class GiveUp:
+class NoRestart:
     """No further attempt follows; `reason` is empty after an exit that the policy expects."""
 
     reason: str = ""
@@ -52,7 +52,7 @@ def decide_restart(
     failures: int,
     exit_count: int,
     is_transient: bool = False,
-) -> RestartIn | GiveUp:
+) -> RestartAfterDelay | NoRestart:
     """Decide what follows an attempt that has ended.
 
     Args:
@@ -67,12 +67,12 @@ def decide_restart(
     assert state in (AttemptState.COMPLETED, AttemptState.FAILED, AttemptState.REJECTED), state
     is_success = state is AttemptState.COMPLETED
     if is_job and is_success:
-        return GiveUp()
+        return NoRestart()
     match policy.condition:
         case RestartCondition.NONE if is_job or not is_transient:
-            return GiveUp("" if is_success else "its restart policy is none")
+            return NoRestart("" if is_success else "its restart policy is none")
         case RestartCondition.ON_FAILURE if is_success:
-            return GiveUp()
+            return NoRestart()
         case (
             RestartCondition.NONE
             | RestartCondition.ON_FAILURE
@@ -83,12 +83,12 @@ def decide_restart(
         case _:
             assert_never(policy.condition)
     if policy.attempts_max is not None and exit_count > min(
-        policy.attempts_max, EXITS_KEPT_MAX - 1
+        policy.attempts_max, EXIT_HISTORY_MAX - 1
     ):
         within = f" within {policy.window_s:g} s" if policy.window_s > 0 else ""
         count = "once" if policy.attempts_max == 1 else f"{policy.attempts_max} times"
-        return GiveUp(f"it was restarted {count}{within}, the limit of its restart policy")
-    return RestartIn(_compute_backoff_s(policy, state, failures))
+        return NoRestart(f"it was restarted {count}{within}, the limit of its restart policy")
+    return RestartAfterDelay(_compute_backoff_s(policy, state, failures))
 
 
 def _compute_backoff_s(policy: RestartPolicy, state: AttemptState, failures: int) -> float:
@@ -99,9 +99,15 @@ def _compute_backoff_s(policy: RestartPolicy, state: AttemptState, failures: int
     """
     if not failures:
         return 0.0
-    first_s, max_s = DELAY_MIN_S, max(policy.delay_s or RestartPolicy().delay_s, DELAY_MIN_S)
+    first_s, max_s = (
+        RESTART_DELAY_MIN_S,
+        max(policy.delay_s or RestartPolicy().delay_s, RESTART_DELAY_MIN_S),
+    )
     if policy.attempts_max is not None or state is AttemptState.REJECTED:
-        first_s, max_s = max(policy.delay_s, DELAY_MIN_S), max(policy.delay_s, DELAY_MAX_S)
+        first_s, max_s = (
+            max(policy.delay_s, RESTART_DELAY_MIN_S),
+            max(policy.delay_s, RESTART_DELAY_MAX_S),
+        )
     return float(min(first_s * 2.0 ** min(failures - 1, _BACKOFF_DOUBLINGS_MAX), max_s))
 
 
@@ -113,7 +119,7 @@ def has_run_stably(policy: RestartPolicy, ran_s: float) -> bool:
 def exits_in_window(
     policy: RestartPolicy, ends_unix_s: tuple[float, ...], now_unix_s: float
 ) -> tuple[float, ...]:
-    """Return the exit times that still count, oldest first, at most `EXITS_KEPT_MAX`."""
+    """Return the exit times that still count, oldest first, at most `EXIT_HISTORY_MAX`."""
     if policy.window_s > 0:
         ends_unix_s = tuple(at for at in ends_unix_s if at > now_unix_s - policy.window_s)
-    return ends_unix_s[-EXITS_KEPT_MAX:]
+    return ends_unix_s[-EXIT_HISTORY_MAX:]

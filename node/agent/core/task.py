@@ -1,10 +1,10 @@
 """Implements the pure state machine of a task and its attempts (container runs).
 
-`step` applies an event to a `TaskState`; `command` returns what to do next in a state. Both are
-tables over `AttemptState` and depend on nothing else, so a daemon that was killed between any two
-steps loads the state, compares it with the container (`adoption.py`), and repeats the command. All
-commands are idempotent: creating finds an existing container by its name, starting and stopping do
-nothing the second time.
+`apply_event` applies an event to a `TaskState`; `next_command` returns what to do next in a state.
+Both are tables over `AttemptState` and depend on nothing else, so a daemon that was killed between
+any two steps loads the state, compares it with the container (`adoption.py`), and repeats the
+command. All commands are idempotent: creating finds an existing container by its name, starting and
+stopping do nothing the second time.
 
     PENDING → PULLING → CREATING → STARTING → RUNNING → STOPPING → STOPPED
                 │           │          │          │          │
@@ -27,7 +27,7 @@ from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Final, TypeAlias
 
-from dray.cluster.crash_loops import record_run
+from dray.cluster.crash_loops import update_short_runs
 from dray.model import (
     ASLEEP_UNTIL_UNIX_S,
     TERMINAL_ATTEMPT_STATES,
@@ -40,55 +40,55 @@ from dray.model import (
 )
 from dray.names import TaskId
 from dray.node.agent.core.restarts import (
-    EXITS_KEPT_MAX,
-    GiveUp,
-    RestartIn,
+    EXIT_HISTORY_MAX,
+    NoRestart,
+    RestartAfterDelay,
     decide_restart,
     exits_in_window,
     has_run_stably,
 )
-from dray.node.runtime.core.signals import KILLED_EXIT_CODE, SIGNALLED_EXIT_CODE
-from dray.node.runtime.interface import Refusal, Refused
+from dray.node.runtime.core.signals import KILLED_EXIT_CODE, SIGNAL_EXIT_CODE_BASE
+from dray.node.runtime.interface import RefusalKind, Refused
 
 __all__ = [
-    "PULLS_MAX",
+    "PULL_TRIES_MAX",
     "REASON_LENGTH_MAX",
     "RETRY_DELAY_MAX_S",
     "START_DEADLINE_S",
     "BecameIdle",
+    "ClockReading",
     "Command",
     "CommandKind",
     "ConnectionArrived",
     "ContainerCreated",
-    "ContainerEnded",
+    "ContainerExited",
     "ContainerGone",
     "ContainerStarted",
     "ContainerStopped",
-    "DeadlinePassed",
-    "Event",
+    "DesiredStateChanged",
     "HealthObserved",
     "HookFailed",
     "HostShuttingDown",
     "ImageReady",
     "ImageSourceChanged",
-    "Now",
+    "RestartRules",
+    "StartDeadlineExceeded",
     "StepFailed",
-    "StepRefused",
+    "StepRejected",
     "StopCause",
-    "TaskRules",
+    "TaskEvent",
     "TaskState",
-    "WaitOver",
-    "Wanted",
-    "attempt_report",
-    "command",
-    "end_reason",
-    "restart_delay_after",
+    "WaitElapsed",
+    "apply_event",
+    "build_attempt_report",
+    "format_exit_reason",
+    "next_command",
+    "predict_restart_delay_s",
     "restarts_immediately",
-    "step",
 ]
 
 START_DEADLINE_S: Final = 120.0  # from CREATING to RUNNING; pulling the image is not counted
-PULLS_MAX: Final = 5  # tries to pull in one attempt while the registry is unreachable
+PULL_TRIES_MAX: Final = 5  # tries to pull in one attempt while the registry is unreachable
 RETRY_DELAY_MAX_S: Final = 30.0  # between two tries of one step
 REASON_LENGTH_MAX: Final = 500  # characters
 
@@ -99,22 +99,22 @@ _Attempt: TypeAlias = AttemptState
 
 
 @dataclass(frozen=True, slots=True)
-class Now:
-    """The time: `at_s` is monotonic, for decisions; `unix_s` is wall-clock time, for display."""
+class ClockReading:
+    """The time: `monotonic_s` is monotonic, for decisions; `unix_s` is wall-clock time, for display."""
 
-    at_s: float
+    monotonic_s: float
     unix_s: float
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class DesiredStateChanged:
     """Whether the assignment wants the task to run; once it was False, it stays False."""
 
     is_wanted: bool
 
 
 @dataclass(frozen=True, slots=True)
-class WaitOver:
+class WaitElapsed:
     """The wait of PENDING, or the pause before the next attempt, is over."""
 
 
@@ -133,13 +133,13 @@ class ContainerCreated:
         container_id: Docker's id.
         address: Its IPv4 address; empty without one.
         address6: Its IPv6 address; empty without one.
-        remark: Settings that the node does not support; empty: none.
+        warning: Settings that the node does not support; empty: none.
     """
 
     container_id: str
     address: str = ""
     address6: str = ""
-    remark: str = ""
+    warning: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,7 +159,7 @@ class HookFailed:
 
 
 @dataclass(frozen=True, slots=True)
-class ContainerEnded:
+class ContainerExited:
     """The container exited without being told to stop.
 
     Attributes:
@@ -167,24 +167,24 @@ class ContainerEnded:
         oom_killed: The kernel's OOM killer killed it.
         error: Docker's error message.
         is_reboot: It exited because the host went down, which does not count as a failure.
-        remark: Further explanation, such as the log tail.
-        late_s: Seconds between the exit and this event, spent finding the cause.
-        has_lapsed: It is a singleton that was killed because its lease expired, which does not
-            count as a failure either.
+        detail: Further explanation, such as the log tail.
+        report_delay_s: Seconds between the exit and this event, spent finding the cause.
+        has_lease_expired: It is a singleton that was killed because its lease expired, which does
+            not count as a failure either.
     """
 
     exit_code: int | None
     oom_killed: bool = False
     error: str = ""
     is_reboot: bool = False
-    remark: str = ""
-    late_s: float = 0.0
-    has_lapsed: bool = False
+    detail: str = ""
+    report_delay_s: float = 0.0
+    has_lease_expired: bool = False
 
     @property
-    def is_own(self) -> bool:
+    def is_caused_by_task(self) -> bool:
         """Whether the task itself caused the exit, so that its restart policy counts it."""
-        return not (self.is_reboot or self.has_lapsed)
+        return not (self.is_reboot or self.has_lease_expired)
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,7 +228,7 @@ class ImageSourceChanged:
 
 
 @dataclass(frozen=True, slots=True)
-class StepRefused:
+class StepRejected:
     """The engine, the network or a volume refused this attempt."""
 
     refused: Refused
@@ -242,28 +242,28 @@ class StepFailed:
 
 
 @dataclass(frozen=True, slots=True)
-class DeadlinePassed:
+class StartDeadlineExceeded:
     """Starting took too long."""
 
 
-Event: TypeAlias = (
-    Wanted
-    | WaitOver
+TaskEvent: TypeAlias = (
+    DesiredStateChanged
+    | WaitElapsed
     | ImageReady
     | ImageSourceChanged
     | ContainerCreated
     | ContainerStarted
     | HookFailed
-    | ContainerEnded
+    | ContainerExited
     | ContainerGone
     | HealthObserved
     | ContainerStopped
     | BecameIdle
     | ConnectionArrived
     | HostShuttingDown
-    | StepRefused
+    | StepRejected
     | StepFailed
-    | DeadlinePassed
+    | StartDeadlineExceeded
 )
 
 
@@ -271,7 +271,7 @@ Event: TypeAlias = (
 
 
 @dataclass(frozen=True, slots=True)
-class TaskRules:
+class RestartRules:
     """What the state machine needs from the task's service revision."""
 
     restart: RestartPolicy
@@ -293,7 +293,7 @@ class StopCause(enum.Enum):
     """It has no connections; the task starts again with the next one."""
 
     @property
-    def is_orderly(self) -> bool:
+    def is_graceful(self) -> bool:
         """Whether this is a graceful stop: connections drain and pre_stop hooks run."""
         return self in (StopCause.ORDERED, StopCause.MACHINE, StopCause.IDLE)
 
@@ -356,17 +356,17 @@ class TaskState:
     short_runs_s: tuple[float, ...] = ()
 
     @property
-    def is_ended(self) -> bool:
+    def has_attempt_ended(self) -> bool:
         """Whether the newest attempt is over."""
         return self.state in TERMINAL_ATTEMPT_STATES
 
     @property
-    def is_done(self) -> bool:
+    def is_finished(self) -> bool:
         """Whether the attempt is over and no other one follows."""
-        return self.is_ended and self.next_attempt_unix_s == 0.0
+        return self.has_attempt_ended and self.next_attempt_unix_s == 0.0
 
     @property
-    def is_asleep(self) -> bool:
+    def is_scaled_to_zero(self) -> bool:
         """Whether the next attempt starts with the next connection."""
         is_far = self.next_attempt_unix_s >= ASLEEP_UNTIL_UNIX_S
         return self.state is AttemptState.COMPLETED and is_far
@@ -384,15 +384,15 @@ class CommandKind(enum.Enum):
     """What a task's runner does next."""
 
     WAIT = 1
-    """Until `WaitOver`: for the leader, dependencies, or the time `until_at_s`."""
+    """Until `WaitElapsed`: for the leader, dependencies, or the time `not_before_at_s`."""
     PULL = 2
     CREATE = 3
     START = 4
-    WATCH = 5
+    WAIT_FOR_EXIT = 5
     """Wait for the container's end."""
     STOP = 6
     """Withdraw the endpoint, drain connections, signal, kill."""
-    REST = 7
+    NONE = 7
     """Nothing: the task is over."""
 
 
@@ -402,12 +402,12 @@ class Command:
 
     Attributes:
         kind: What to do.
-        until_at_s: Not before this time, monotonic.
+        not_before_at_s: Not before this time, monotonic.
         deadline_at_s: Give up at this time, monotonic; None: no limit.
     """
 
     kind: CommandKind
-    until_at_s: float = 0.0
+    not_before_at_s: float = 0.0
     deadline_at_s: float | None = None
 
 
@@ -423,20 +423,20 @@ _COMMAND_BY_STATE: Final[Mapping[AttemptState, CommandKind]] = MappingProxyType(
         _Attempt.PULLING: CommandKind.PULL,
         _Attempt.CREATING: CommandKind.CREATE,
         _Attempt.STARTING: CommandKind.START,
-        _Attempt.RUNNING: CommandKind.WATCH,
+        _Attempt.RUNNING: CommandKind.WAIT_FOR_EXIT,
         _Attempt.STOPPING: CommandKind.STOP,
-        _Attempt.COMPLETED: CommandKind.REST,
-        _Attempt.FAILED: CommandKind.REST,
-        _Attempt.REJECTED: CommandKind.REST,
-        _Attempt.STOPPED: CommandKind.REST,
+        _Attempt.COMPLETED: CommandKind.NONE,
+        _Attempt.FAILED: CommandKind.NONE,
+        _Attempt.REJECTED: CommandKind.NONE,
+        _Attempt.STOPPED: CommandKind.NONE,
     }
 )
 
 
-def command(state: TaskState) -> Command:
+def next_command(state: TaskState) -> Command:
     """Return the command for a state."""
     kind = _COMMAND_BY_STATE[state.state]
-    if kind is CommandKind.REST and state.next_attempt_unix_s:
+    if kind is CommandKind.NONE and state.next_attempt_unix_s:
         kind = CommandKind.WAIT
     return Command(kind, state.wait_until_at_s, state.deadline_at_s)
 
@@ -444,7 +444,9 @@ def command(state: TaskState) -> Command:
 # ---- transitions ---------------------------------------------------------------------------------
 
 
-def step(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
+def apply_event(
+    state: TaskState, event: TaskEvent, rules: RestartRules, now: ClockReading
+) -> TaskState:
     """Return the state after an event; the same object if the event has no effect."""
     handler = _TRANSITIONS.get((state.state, type(event)))
     after = state if handler is None else handler(state, event, rules, now)
@@ -452,20 +454,24 @@ def step(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskStat
     return after
 
 
-def restart_delay_after(state: TaskState, event: Event, rules: TaskRules, now: Now) -> float | None:
+def predict_restart_delay_s(
+    state: TaskState, event: TaskEvent, rules: RestartRules, now: ClockReading
+) -> float | None:
     """Return how many seconds after an event the next attempt is due; None: none follows."""
-    after = step(state, event, rules, now)
-    return after.wait_until_at_s - now.at_s if after.next_attempt_unix_s else None
+    after = apply_event(state, event, rules, now)
+    return after.wait_until_at_s - now.monotonic_s if after.next_attempt_unix_s else None
 
 
-def restarts_immediately(state: TaskState, rules: TaskRules, now: Now) -> bool:
+def restarts_immediately(state: TaskState, rules: RestartRules, now: ClockReading) -> bool:
     """Return whether the next attempt starts as soon as the container ends, however it does."""
     return all(
-        restart_delay_after(state, ContainerEnded(code), rules, now) == 0.0 for code in (0, 1)
+        predict_restart_delay_s(state, ContainerExited(code), rules, now) == 0.0 for code in (0, 1)
     )
 
 
-def _enter_state(state: TaskState, to: AttemptState, now: Now, reason: str = "") -> TaskState:
+def _enter_state(
+    state: TaskState, to: AttemptState, now: ClockReading, reason: str = ""
+) -> TaskState:
     """Return the attempt in another state, with the fields of the old state reset."""
     return replace(
         state,
@@ -479,31 +485,39 @@ def _enter_state(state: TaskState, to: AttemptState, now: Now, reason: str = "")
     )
 
 
-def _on_wait_elapsed(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
-    assert isinstance(event, WaitOver)
+def _on_wait_elapsed(
+    state: TaskState, event: TaskEvent, _rules: RestartRules, now: ClockReading
+) -> TaskState:
+    assert isinstance(event, WaitElapsed)
     return _enter_state(state, _Attempt.PULLING, now)
 
 
-def _on_image_ready(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_image_ready(
+    state: TaskState, event: TaskEvent, _rules: RestartRules, now: ClockReading
+) -> TaskState:
     assert isinstance(event, ImageReady)
     entered = _enter_state(state, _Attempt.CREATING, now)
     return replace(
-        entered, image_digest=event.image_digest, deadline_at_s=now.at_s + START_DEADLINE_S
+        entered, image_digest=event.image_digest, deadline_at_s=now.monotonic_s + START_DEADLINE_S
     )
 
 
-def _on_created(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_created(
+    state: TaskState, event: TaskEvent, _rules: RestartRules, now: ClockReading
+) -> TaskState:
     assert isinstance(event, ContainerCreated)
     return replace(
-        _enter_state(state, _Attempt.STARTING, now, event.remark),
-        remark=event.remark,
+        _enter_state(state, _Attempt.STARTING, now, event.warning),
+        remark=event.warning,
         container_id=event.container_id,
         address=event.address,
         address6=event.address6,
     )
 
 
-def _on_started(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
+def _on_started(
+    state: TaskState, event: TaskEvent, rules: RestartRules, now: ClockReading
+) -> TaskState:
     assert isinstance(event, ContainerStarted)
     entered = _enter_state(state, _Attempt.RUNNING, now, state.remark)
     running = replace(
@@ -518,49 +532,57 @@ def _on_started(state: TaskState, event: Event, rules: TaskRules, now: Now) -> T
 
 
 def _on_stop_requested_before_create(
-    state: TaskState, event: Event, _rules: TaskRules, now: Now
+    state: TaskState, event: TaskEvent, _rules: RestartRules, now: ClockReading
 ) -> TaskState:
     """Stop an attempt that has no container yet."""
-    assert isinstance(event, Wanted)
+    assert isinstance(event, DesiredStateChanged)
     if event.is_wanted or not state.is_wanted:
         return state
     return replace(_enter_state(state, _Attempt.STOPPED, now), is_wanted=False)
 
 
-def _on_stop_requested(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_stop_requested(
+    state: TaskState, event: TaskEvent, _rules: RestartRules, now: ClockReading
+) -> TaskState:
     """Stop an attempt whose container may run, or is being created."""
-    assert isinstance(event, Wanted)
+    assert isinstance(event, DesiredStateChanged)
     if event.is_wanted or not state.is_wanted:
         return state
     return replace(_enter_stopping(state, StopCause.ORDERED, now), is_wanted=False)
 
 
 def _on_stop_requested_after_exit(
-    state: TaskState, event: Event, _rules: TaskRules, _now: Now
+    state: TaskState, event: TaskEvent, _rules: RestartRules, _now: ClockReading
 ) -> TaskState:
     """Rule out further attempts of a task whose attempt is ending or over."""
-    assert isinstance(event, Wanted)
+    assert isinstance(event, DesiredStateChanged)
     if event.is_wanted or not state.is_wanted:
         return state
     return replace(state, is_wanted=False, next_attempt_unix_s=0.0)
 
 
-def _enter_stopping(state: TaskState, cause: StopCause, now: Now, reason: str = "") -> TaskState:
+def _enter_stopping(
+    state: TaskState, cause: StopCause, now: ClockReading, reason: str = ""
+) -> TaskState:
     entered = _enter_state(state, _Attempt.STOPPING, now, reason)
     return replace(entered, stop_cause=cause, deadline_at_s=None)
 
 
-def _on_host_shutdown(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_host_shutdown(
+    state: TaskState, event: TaskEvent, _rules: RestartRules, now: ClockReading
+) -> TaskState:
     assert isinstance(event, HostShuttingDown)
     return _enter_stopping(state, StopCause.MACHINE, now, _REBOOT_REASON)
 
 
-def _on_idle(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_idle(
+    state: TaskState, event: TaskEvent, _rules: RestartRules, now: ClockReading
+) -> TaskState:
     assert isinstance(event, BecameIdle)
     return _enter_stopping(state, StopCause.IDLE, now, "it has no connections")
 
 
-def _enter_scaled_to_zero(state: TaskState, now: Now) -> TaskState:
+def _enter_scaled_to_zero(state: TaskState, now: ClockReading) -> TaskState:
     """End an idle attempt successfully; the next one starts with the next connection."""
     return replace(
         _enter_state(state, _Attempt.COMPLETED, now, _SCALED_TO_ZERO_REASON),
@@ -573,29 +595,38 @@ def _enter_scaled_to_zero(state: TaskState, now: Now) -> TaskState:
 
 
 def _on_connection_arrived(
-    state: TaskState, event: Event, _rules: TaskRules, now: Now
+    state: TaskState, event: TaskEvent, _rules: RestartRules, now: ClockReading
 ) -> TaskState:
     assert isinstance(event, ConnectionArrived)
-    if not state.is_asleep:
+    if not state.is_scaled_to_zero:
         return state
     return replace(  # like one that has just ended: its address stays published
-        state, since_unix_s=now.unix_s, wait_until_at_s=now.at_s, next_attempt_unix_s=now.unix_s
+        state,
+        since_unix_s=now.unix_s,
+        wait_until_at_s=now.monotonic_s,
+        next_attempt_unix_s=now.unix_s,
     )
 
 
-def _on_start_deadline(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
-    assert isinstance(event, DeadlinePassed)
+def _on_start_deadline(
+    state: TaskState, event: TaskEvent, _rules: RestartRules, now: ClockReading
+) -> TaskState:
+    assert isinstance(event, StartDeadlineExceeded)
     last = f": {state.reason}" if state.reason else ""
     reason = f"it did not start within {START_DEADLINE_S:g} s{last}"
     return _enter_stopping(state, StopCause.DEADLINE, now, reason)
 
 
-def _on_hook_failed(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_hook_failed(
+    state: TaskState, event: TaskEvent, _rules: RestartRules, now: ClockReading
+) -> TaskState:
     assert isinstance(event, HookFailed)
     return _enter_stopping(state, StopCause.HOOK_FAILED, now, event.reason)
 
 
-def _on_health_observed(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
+def _on_health_observed(
+    state: TaskState, event: TaskEvent, rules: RestartRules, now: ClockReading
+) -> TaskState:
     assert isinstance(event, HealthObserved)
     is_unhealthy = state.state is _Attempt.RUNNING and event.health is Health.UNHEALTHY
     if event.health is state.health and not (is_unhealthy and _should_stop_unhealthy(rules)):
@@ -608,13 +639,13 @@ def _on_health_observed(state: TaskState, event: Event, rules: TaskRules, now: N
     return replace(updated, reason=state.remark)
 
 
-def _should_stop_unhealthy(rules: TaskRules) -> bool:
+def _should_stop_unhealthy(rules: RestartRules) -> bool:
     """Return whether to stop an unhealthy container; not if the service would never restart."""
     return rules.is_job or rules.restart.condition is not RestartCondition.NONE
 
 
 def _handle_unhealthy(
-    state: TaskState, check_failure: str, rules: TaskRules, now: Now
+    state: TaskState, check_failure: str, rules: RestartRules, now: ClockReading
 ) -> TaskState:
     """Stop an unhealthy container, unless it would not be restarted: it may still recover."""
     reason = f"{_UNHEALTHY_REASON}: {check_failure}" if check_failure else _UNHEALTHY_REASON
@@ -623,27 +654,33 @@ def _handle_unhealthy(
     return _enter_stopping(state, StopCause.UNHEALTHY, now, reason)
 
 
-def _on_exited(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
+def _on_exited(
+    state: TaskState, event: TaskEvent, rules: RestartRules, now: ClockReading
+) -> TaskState:
     """End an attempt whose container ended by itself."""
-    assert isinstance(event, ContainerEnded)
-    is_success = event.exit_code == 0 and event.is_own
+    assert isinstance(event, ContainerExited)
+    is_success = event.exit_code == 0 and event.is_caused_by_task
     to = _Attempt.COMPLETED if is_success else _Attempt.FAILED
     ended = replace(state, exit_code=event.exit_code)
-    exited_at = Now(now.at_s - event.late_s, now.unix_s - event.late_s)
-    return _end_attempt(ended, to, end_reason(event), rules, exited_at, is_own=event.is_own)
+    exited_at = ClockReading(
+        now.monotonic_s - event.report_delay_s, now.unix_s - event.report_delay_s
+    )
+    return _end_attempt(
+        ended, to, format_exit_reason(event), rules, exited_at, is_own=event.is_caused_by_task
+    )
 
 
-def end_reason(event: ContainerEnded) -> str:
+def format_exit_reason(event: ContainerExited) -> str:
     """Return why a container exited, for users; empty if there is nothing to report."""
     reason = _describe_exit(event)
-    full_reason = f"{reason}: {event.remark}" if event.remark else reason
+    full_reason = f"{reason}: {event.detail}" if event.detail else reason
     return full_reason[:REASON_LENGTH_MAX]
 
 
-def _describe_exit(event: ContainerEnded) -> str:
+def _describe_exit(event: ContainerExited) -> str:
     if event.is_reboot:
         return _REBOOT_REASON
-    if event.has_lapsed:
+    if event.has_lease_expired:
         return _LEASE_EXPIRED_REASON
     if event.oom_killed:
         return "it was killed: out of memory (raise its memory limit, or reduce its memory use)"
@@ -653,13 +690,15 @@ def _describe_exit(event: ContainerEnded) -> str:
         return "it exited with an unknown exit code"
     if event.exit_code == KILLED_EXIT_CODE:  # Docker does not always see that it was for memory
         return "it failed with exit code 137 (signal 9): it was killed, or ran out of memory"
-    if event.exit_code > SIGNALLED_EXIT_CODE:
-        number = event.exit_code - SIGNALLED_EXIT_CODE
+    if event.exit_code > SIGNAL_EXIT_CODE_BASE:
+        number = event.exit_code - SIGNAL_EXIT_CODE_BASE
         return f"it failed with exit code {event.exit_code} (signal {number})"
     return "" if event.exit_code == 0 else f"it failed with exit code {event.exit_code}"
 
 
-def _on_container_gone(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
+def _on_container_gone(
+    state: TaskState, event: TaskEvent, rules: RestartRules, now: ClockReading
+) -> TaskState:
     assert isinstance(event, ContainerGone)
     gone = replace(state, container_id="")
     reason = "its container was removed outside dray"
@@ -668,7 +707,9 @@ def _on_container_gone(state: TaskState, event: Event, rules: TaskRules, now: No
     return _end_attempt(gone, _Attempt.FAILED, reason, rules, now, is_own=not event.is_reboot)
 
 
-def _on_stopped(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
+def _on_stopped(
+    state: TaskState, event: TaskEvent, rules: RestartRules, now: ClockReading
+) -> TaskState:
     """End an attempt whose container was stopped: on request, or because it had failed."""
     assert isinstance(event, ContainerStopped)
     if state.stop_cause is StopCause.IDLE and state.is_wanted:
@@ -682,11 +723,13 @@ def _on_stopped(state: TaskState, event: Event, rules: TaskRules, now: Now) -> T
     )
 
 
-def _on_step_refused(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
+def _on_step_refused(
+    state: TaskState, event: TaskEvent, rules: RestartRules, now: ClockReading
+) -> TaskState:
     """Repeat the step if it may succeed later; otherwise reject the attempt."""
-    assert isinstance(event, StepRefused)
+    assert isinstance(event, StepRejected)
     refused = event.refused
-    tries_left = state.state is not _Attempt.PULLING or state.tries + 1 < PULLS_MAX
+    tries_left = state.state is not _Attempt.PULLING or state.tries + 1 < PULL_TRIES_MAX
     if refused.retryable and tries_left:
         return _schedule_retry(state, refused.message, now)
     return _end_attempt(
@@ -697,26 +740,28 @@ def _on_step_refused(state: TaskState, event: Event, rules: TaskRules, now: Now)
         now,
         is_own=True,
         # The credentials may be renewed, or a node that has the image may come back.
-        is_transient=refused.retryable or refused.refusal is Refusal.IMAGE_DENIED,
+        is_transient=refused.retryable or refused.kind is RefusalKind.IMAGE_DENIED,
     )
 
 
-def _on_step_failed(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_step_failed(
+    state: TaskState, event: TaskEvent, _rules: RestartRules, now: ClockReading
+) -> TaskState:
     """Repeat the step; the start deadline is extended while the engine does not respond."""
-    assert isinstance(event, StepFailed | StepRefused)
+    assert isinstance(event, StepFailed | StepRejected)
     reason = event.reason if isinstance(event, StepFailed) else event.refused.message
     has_deadline = state.deadline_at_s is not None
-    deadline_at_s = now.at_s + START_DEADLINE_S if has_deadline else None
+    deadline_at_s = now.monotonic_s + START_DEADLINE_S if has_deadline else None
     return replace(_schedule_retry(state, reason, now), deadline_at_s=deadline_at_s)
 
 
-def _schedule_retry(state: TaskState, reason: str, now: Now) -> TaskState:
+def _schedule_retry(state: TaskState, reason: str, now: ClockReading) -> TaskState:
     delay_s = min(0.5 * 2.0 ** min(state.tries, 16), RETRY_DELAY_MAX_S)
     return replace(
         state,
         reason=reason[:REASON_LENGTH_MAX],
         tries=state.tries + 1,
-        wait_until_at_s=now.at_s + delay_s,
+        wait_until_at_s=now.monotonic_s + delay_s,
     )
 
 
@@ -724,8 +769,8 @@ def _end_attempt(
     state: TaskState,
     to: AttemptState,
     reason: str,
-    rules: TaskRules,
-    now: Now,
+    rules: RestartRules,
+    now: ClockReading,
     *,
     is_own: bool,
     is_transient: bool = False,
@@ -745,9 +790,9 @@ def _end_attempt(
     failures = 0 if not is_own or has_run_stably(rules.restart, ran_s) else state.failures + 1
     exit_times = exits_in_window(rules.restart, state.ends_unix_s, now.unix_s)
     if is_own:
-        exit_times = (*exit_times, now.unix_s)[-EXITS_KEPT_MAX:]
+        exit_times = (*exit_times, now.unix_s)[-EXIT_HISTORY_MAX:]
     has_crashed = is_own and to is not _Attempt.REJECTED
-    runs_s = record_run(state.short_runs_s, ran_s, is_success=to is _Attempt.COMPLETED)
+    runs_s = update_short_runs(state.short_runs_s, ran_s, is_success=to is _Attempt.COMPLETED)
     ended = replace(
         _enter_state(state, to, now, reason),
         ends_unix_s=exit_times,
@@ -766,22 +811,24 @@ def _end_attempt(
         is_transient=is_transient or not is_own,
     )
     match decision:
-        case GiveUp(why):
+        case NoRestart(why):
             full_reason = "; ".join(part for part in (reason, why) if part)
             return replace(ended, reason=full_reason[:REASON_LENGTH_MAX])
-        case RestartIn(delay_s):
+        case RestartAfterDelay(delay_s):
             wait_s = delay_s if is_own else 0.0
             return replace(
                 ended,
-                wait_until_at_s=now.at_s + wait_s,
+                wait_until_at_s=now.monotonic_s + wait_s,
                 next_attempt_unix_s=now.unix_s + wait_s,
                 restarts_total=state.restarts_total + has_crashed,
             )
 
 
-def _begin_next_attempt(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _begin_next_attempt(
+    state: TaskState, event: TaskEvent, _rules: RestartRules, now: ClockReading
+) -> TaskState:
     """Begin the next attempt, if one is due."""
-    assert isinstance(event, WaitOver)
+    assert isinstance(event, WaitElapsed)
     if not state.next_attempt_unix_s or not state.is_wanted:
         return state
     return TaskState(
@@ -798,7 +845,9 @@ def _begin_next_attempt(state: TaskState, event: Event, _rules: TaskRules, now: 
     )
 
 
-def _retry_pull(state: TaskState, _event: Event, rules: TaskRules, now: Now) -> TaskState:
+def _retry_pull(
+    state: TaskState, _event: TaskEvent, rules: RestartRules, now: ClockReading
+) -> TaskState:
     """Retry at once a task that never got its image; a job that has given up stays failed."""
     if (
         state.image_digest
@@ -807,64 +856,66 @@ def _retry_pull(state: TaskState, _event: Event, rules: TaskRules, now: Now) -> 
     ):
         return state
     due = replace(state, next_attempt_unix_s=now.unix_s, failures=0)
-    return _begin_next_attempt(due, WaitOver(), rules, now)
+    return _begin_next_attempt(due, WaitElapsed(), rules, now)
 
 
-_TransitionHandler: TypeAlias = Callable[[TaskState, Event, TaskRules, Now], TaskState]
+_TransitionHandler: TypeAlias = Callable[
+    [TaskState, TaskEvent, RestartRules, ClockReading], TaskState
+]
 
 _TRANSITIONS: Final[Mapping[tuple[AttemptState, type], _TransitionHandler]] = MappingProxyType(
     {
-        (_Attempt.PENDING, WaitOver): _on_wait_elapsed,
-        (_Attempt.PENDING, Wanted): _on_stop_requested_before_create,
+        (_Attempt.PENDING, WaitElapsed): _on_wait_elapsed,
+        (_Attempt.PENDING, DesiredStateChanged): _on_stop_requested_before_create,
         (_Attempt.PULLING, ImageReady): _on_image_ready,
-        (_Attempt.PULLING, StepRefused): _on_step_refused,
+        (_Attempt.PULLING, StepRejected): _on_step_refused,
         (_Attempt.PULLING, StepFailed): _on_step_failed,
-        (_Attempt.PULLING, Wanted): _on_stop_requested_before_create,
+        (_Attempt.PULLING, DesiredStateChanged): _on_stop_requested_before_create,
         (_Attempt.CREATING, ContainerCreated): _on_created,
-        (_Attempt.CREATING, StepRefused): _on_step_refused,
+        (_Attempt.CREATING, StepRejected): _on_step_refused,
         (_Attempt.CREATING, StepFailed): _on_step_failed,
-        (_Attempt.CREATING, DeadlinePassed): _on_start_deadline,
-        (_Attempt.CREATING, Wanted): _on_stop_requested,
+        (_Attempt.CREATING, StartDeadlineExceeded): _on_start_deadline,
+        (_Attempt.CREATING, DesiredStateChanged): _on_stop_requested,
         (_Attempt.CREATING, HostShuttingDown): _on_host_shutdown,
         (_Attempt.STARTING, ContainerStarted): _on_started,
         (_Attempt.STARTING, HookFailed): _on_hook_failed,
         (_Attempt.STARTING, HealthObserved): _on_health_observed,
-        (_Attempt.STARTING, ContainerEnded): _on_exited,
+        (_Attempt.STARTING, ContainerExited): _on_exited,
         (_Attempt.STARTING, ContainerGone): _on_container_gone,
-        (_Attempt.STARTING, StepRefused): _on_step_refused,
+        (_Attempt.STARTING, StepRejected): _on_step_refused,
         (_Attempt.STARTING, StepFailed): _on_step_failed,
-        (_Attempt.STARTING, DeadlinePassed): _on_start_deadline,
-        (_Attempt.STARTING, Wanted): _on_stop_requested,
+        (_Attempt.STARTING, StartDeadlineExceeded): _on_start_deadline,
+        (_Attempt.STARTING, DesiredStateChanged): _on_stop_requested,
         (_Attempt.STARTING, HostShuttingDown): _on_host_shutdown,
         (_Attempt.RUNNING, HealthObserved): _on_health_observed,
-        (_Attempt.RUNNING, ContainerEnded): _on_exited,
+        (_Attempt.RUNNING, ContainerExited): _on_exited,
         (_Attempt.RUNNING, ContainerGone): _on_container_gone,
         (_Attempt.RUNNING, StepFailed): _on_step_failed,
         (
             _Attempt.RUNNING,
-            StepRefused,
+            StepRejected,
         ): _on_step_failed,  # it may run: only its end ends the attempt
-        (_Attempt.RUNNING, Wanted): _on_stop_requested,
+        (_Attempt.RUNNING, DesiredStateChanged): _on_stop_requested,
         (_Attempt.RUNNING, HostShuttingDown): _on_host_shutdown,
         (_Attempt.RUNNING, BecameIdle): _on_idle,
         (_Attempt.STOPPING, ContainerStopped): _on_stopped,
         (_Attempt.STOPPING, StepFailed): _on_step_failed,
-        (_Attempt.STOPPING, StepRefused): _on_step_failed,
-        (_Attempt.STOPPING, Wanted): _on_stop_requested_after_exit,
-        (_Attempt.COMPLETED, Wanted): _on_stop_requested_after_exit,
+        (_Attempt.STOPPING, StepRejected): _on_step_failed,
+        (_Attempt.STOPPING, DesiredStateChanged): _on_stop_requested_after_exit,
+        (_Attempt.COMPLETED, DesiredStateChanged): _on_stop_requested_after_exit,
         (_Attempt.COMPLETED, ConnectionArrived): _on_connection_arrived,
-        (_Attempt.FAILED, Wanted): _on_stop_requested_after_exit,
-        (_Attempt.REJECTED, Wanted): _on_stop_requested_after_exit,
-        (_Attempt.COMPLETED, WaitOver): _begin_next_attempt,
-        (_Attempt.FAILED, WaitOver): _begin_next_attempt,
-        (_Attempt.REJECTED, WaitOver): _begin_next_attempt,
+        (_Attempt.FAILED, DesiredStateChanged): _on_stop_requested_after_exit,
+        (_Attempt.REJECTED, DesiredStateChanged): _on_stop_requested_after_exit,
+        (_Attempt.COMPLETED, WaitElapsed): _begin_next_attempt,
+        (_Attempt.FAILED, WaitElapsed): _begin_next_attempt,
+        (_Attempt.REJECTED, WaitElapsed): _begin_next_attempt,
         (_Attempt.REJECTED, ImageSourceChanged): _retry_pull,
     }
 )
 """The transition for each pair of state and event; all other pairs change nothing."""
 
 
-def attempt_report(state: TaskState) -> AttemptReport:
+def build_attempt_report(state: TaskState) -> AttemptReport:
     """Return a task's report to the leader."""
     return AttemptReport(
         task_id=state.task_id,

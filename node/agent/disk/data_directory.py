@@ -17,7 +17,7 @@ from dray.node.agent.disk.atomic_files import lock_directory, make_directory, re
 from dray.node.agent.disk.disk_format import (
     Identity,
     NodeConfig,
-    TaskFile,
+    StoredTasks,
     pack_assignment,
     pack_config,
     pack_identity,
@@ -30,13 +30,13 @@ from dray.node.agent.disk.disk_format import (
 )
 from dray.node.interfaces import NetworkConfig
 
-__all__ = ["Disk", "load_or_create_node_id"]
+__all__ = ["DataDirectory", "load_or_create_node_id"]
 
 _BOOT_ID_PATH: Final = Path("/proc/sys/kernel/random/boot_id")
 _Value = TypeVar("_Value")
 
 
-class Disk:
+class DataDirectory:
     """The node's data directory. Its methods block: call them in a thread.
 
     Every write is atomic and durable when the method returns. Files have mode 0600: the
@@ -50,11 +50,11 @@ class Disk:
 
     def __init__(self, directory: Path) -> None:
         """Set the directory; nothing is read or created yet."""
-        self.folder = directory
+        self.path = directory
         self._lock_fd = -1
         self._decode_errors: list[str] = []
 
-    def take_problems(self) -> tuple[str, ...]:
+    def pop_decode_errors(self) -> tuple[str, ...]:
         """Return the files that could not be decoded since the last call, with the reasons."""
         problems, self._decode_errors = tuple(self._decode_errors), []
         return problems
@@ -69,9 +69,9 @@ class Disk:
         Returns:
             The node's identity, with the new boot number: max(previous + 1, Unix seconds).
         """
-        make_directory(self.folder)
+        make_directory(self.path)
         if self._lock_fd < 0:
-            self._lock_fd = lock_directory(self.folder)
+            self._lock_fd = lock_directory(self.path)
         stored = self._read_identity()
         if stored is None:
             stored = Identity(NodeId(new_id()), 0)
@@ -87,7 +87,7 @@ class Disk:
 
     def write_identity(self, identity: Identity) -> None:
         """Store the node's identity."""
-        write_file(self.folder / "identity.json", pack_identity(identity))
+        write_file(self.path / "identity.json", pack_identity(identity))
 
     def read_config(self) -> NodeConfig | None:
         """Return the node's configuration; None: it never joined a cluster."""
@@ -95,21 +95,21 @@ class Disk:
 
     def write_config(self, config: NodeConfig) -> None:
         """Store the node's configuration."""
-        write_file(self.folder / "config.json", pack_config(config))
+        write_file(self.path / "config.json", pack_config(config))
 
     def read_network(self) -> NetworkConfig | None:
         """Return the last network configuration, or None if there is no readable one.
 
         `dray node doctor` calls this while the daemon runs, so a broken file is not renamed.
         """
-        data = read_file(self.folder / "network.json")
+        data = read_file(self.path / "network.json")
         with contextlib.suppress(FailedPrecondition):
             return None if data is None else unpack_network(data)
         return None
 
     def write_network(self, config: NetworkConfig) -> None:
         """Store the network configuration, for `dray node doctor`."""
-        write_file(self.folder / "network.json", pack_network(config))
+        write_file(self.path / "network.json", pack_network(config))
 
     def read_assignment(self) -> AssignedTasks | None:
         """Return the tasks assigned last; None: what the node should run is *unknown*."""
@@ -117,17 +117,17 @@ class Disk:
 
     def write_assignment(self, assigned: AssignedTasks) -> None:
         """Store the assigned tasks."""
-        write_file(self.folder / "assignment.json", pack_assignment(assigned))
+        write_file(self.path / "assignment.json", pack_assignment(assigned))
 
-    def read_tasks(self) -> TaskFile:
+    def read_tasks(self) -> StoredTasks:
         """Return the stored tasks."""
-        return self._read_and_decode("tasks.json", unpack_tasks) or TaskFile()
+        return self._read_and_decode("tasks.json", unpack_tasks) or StoredTasks()
 
     def write_tasks(self, data: bytes) -> None:
         """Store the tasks, encoded by `pack_tasks`."""
-        write_file(self.folder / "tasks.json", data)
+        write_file(self.path / "tasks.json", data)
 
-    def boot_id(self) -> str:
+    def read_boot_id(self) -> str:
         """Return the kernel's boot id, which changes with every boot of the host."""
         return _BOOT_ID_PATH.read_text(encoding="ascii").strip()
 
@@ -137,7 +137,7 @@ class Disk:
         Raises:
             FailedPrecondition: Neither can be read. With a new identity it would be a new node.
         """
-        data = read_file(self.folder / "identity.json")
+        data = read_file(self.path / "identity.json")
         if data is None:
             return None
         try:
@@ -150,7 +150,7 @@ class Disk:
             return Identity(config.record.node_id, 0, config.record.cluster_id)
 
     def _read_and_decode(self, name: str, unpack: Callable[[bytes], _Value]) -> _Value | None:
-        data = read_file(self.folder / name)
+        data = read_file(self.path / name)
         try:
             return None if data is None else unpack(data)
         except FailedPrecondition as error:
@@ -158,7 +158,7 @@ class Disk:
             return None
 
     def _quarantine_file(self, name: str, error: FailedPrecondition) -> None:
-        path = self.folder / name
+        path = self.path / name
         quarantined = path.with_name(f"{name}.unreadable")
         with contextlib.suppress(OSError):  # the next write replaces it in any case
             os.replace(path, quarantined)
@@ -176,7 +176,7 @@ def load_or_create_node_id(directory: Path, unix_s: float) -> NodeId:
     data = read_file(directory / "identity.json")
     if data is not None:
         return unpack_identity(data).node_id
-    disk = Disk(directory)
+    disk = DataDirectory(directory)
     try:
         return disk.open(RandomIds(secrets.randbits).new, unix_s).node_id
     finally:

@@ -37,7 +37,7 @@ from dray.node.interfaces import NetworkConfig, NetworkPeer
 __all__ = [
     "Identity",
     "NodeConfig",
-    "TaskFile",
+    "StoredTasks",
     "pack_assignment",
     "pack_config",
     "pack_identity",
@@ -51,11 +51,11 @@ __all__ = [
     "unpack_tasks",
 ]
 
-FORMAT: Final = 1
+FORMAT_VERSION: Final = 1
 
 
 @dataclass(frozen=True, slots=True)
-class TaskFile:
+class StoredTasks:
     """The stored tasks.
 
     Attributes:
@@ -198,7 +198,7 @@ def pack_tasks(packed: Iterable[str], orphans: Iterable[TaskId], boot_id: str) -
     return f'{rest[:-1]},"states":[{",".join(packed)}]}}'.encode()
 
 
-def unpack_tasks(data: bytes) -> TaskFile:
+def unpack_tasks(data: bytes) -> StoredTasks:
     """Decode all tasks.
 
     Raises:
@@ -207,7 +207,7 @@ def unpack_tasks(data: bytes) -> TaskFile:
     what = "the node's tasks"
     fields = _load_versioned_json(data, what)
     try:
-        return TaskFile(
+        return StoredTasks(
             tuple(_task_from_fields(task_fields) for task_fields in fields["states"]),
             tuple(TaskId(str(task_id)) for task_id in fields["orphans"]),
             str(fields["boot_id"]),
@@ -266,7 +266,7 @@ _DECODE_ERRORS: Final = (KeyError, ValueError, TypeError, IndexError, binascii.E
 
 
 def _dump_versioned_json(**fields: Any) -> bytes:
-    return json.dumps({"format": FORMAT, **fields}, separators=_JSON_SEPARATORS).encode()
+    return json.dumps({"format": FORMAT_VERSION, **fields}, separators=_JSON_SEPARATORS).encode()
 
 
 def _load_versioned_json(data: bytes, what: str) -> dict[str, Any]:
@@ -274,9 +274,9 @@ def _load_versioned_json(data: bytes, what: str) -> dict[str, Any]:
         fields = json.loads(data)
     except ValueError as error:
         raise _make_corruption_error(what, error) from error
-    if not isinstance(fields, dict) or fields.get("format") != FORMAT:
+    if not isinstance(fields, dict) or fields.get("format") != FORMAT_VERSION:
         raise FailedPrecondition(
-            f"{what} on the disk does not have format {FORMAT}",
+            f"{what} on the disk does not have format {FORMAT_VERSION}",
             hint="run the version of dray that wrote it, or a later one",
         )
     return fields

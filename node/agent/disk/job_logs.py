@@ -23,16 +23,16 @@ from dray.node.runtime.interface import LogChunk, LogQuery, LogStream, Runtime
 from dray.views import LogLine
 from dray.views import LogStream as LineStream
 
-__all__ = ["KEPT_BYTES_MAX", "LOGS_PER_JOB_MAX", "JobLogStore", "RetainedLog"]
+__all__ = ["BYTES_PER_LOG_MAX", "LOGS_PER_JOB_MAX", "JobLogStore", "RetainedLog"]
 
-KEPT_BYTES_MAX: Final = 1_048_576  # of one container; the beginning is dropped
+BYTES_PER_LOG_MAX: Final = 1_048_576  # of one container; the beginning is dropped
 LOGS_PER_JOB_MAX: Final = 20  # containers of one job
 TOTAL_BYTES_MAX: Final = 256 * 1024 * 1024  # of all jobs
 TOTAL_LOGS_MAX: Final = 5_000  # containers of all jobs, also of projects that are gone
-LINES_MAX: Final = 20_000  # of one container
+LINES_PER_LOG_MAX: Final = 20_000  # of one container
 LINE_OVERHEAD_BYTES: Final = 40  # of a line without its text
 READ_TIMEOUT_S: Final = 10.0
-TRUNCATED: Final = (
+TRUNCATION_NOTICE: Final = (
     b"dray: earlier output is missing: the last 20,000 lines or 1 MiB of a job are kept"
 )
 _LINE_STREAM_BY_LOG_STREAM: Final = {
@@ -64,18 +64,22 @@ class JobLogStore:
         self._directory = directory
         self._runtime = runtime
 
-    async def keep(self, slot: SlotKey, task_id: TaskId, attempt: int, container_id: str) -> None:
+    async def save_log(
+        self, slot: SlotKey, task_id: TaskId, attempt: int, container_id: str
+    ) -> None:
         """Save the tail of a container's log, on a best-effort basis.
 
         The container is removed either way. While the engine is down it stays, and this is called
         again.
         """
         lines: deque[LogLine] = deque()
-        size_bytes, is_truncated = len(TRUNCATED) + LINE_OVERHEAD_BYTES, False
+        size_bytes, is_truncated = len(TRUNCATION_NOTICE) + LINE_OVERHEAD_BYTES, False
         with contextlib.suppress(TimeoutError, DrayError):  # what was read so far is kept
             async with (
                 asyncio.timeout(READ_TIMEOUT_S),
-                self._runtime.logs(container_id, LogQuery(tail_lines=LINES_MAX + 1)) as chunks,
+                self._runtime.logs(
+                    container_id, LogQuery(tail_lines=LINES_PER_LOG_MAX + 1)
+                ) as chunks,
             ):
                 async for chunk in chunks:
                     stream = _LINE_STREAM_BY_LOG_STREAM[chunk.stream]
@@ -84,22 +88,24 @@ class JobLogStore:
                     )
                     lines.append(line)
                     size_bytes += len(chunk.data) + LINE_OVERHEAD_BYTES
-                    while size_bytes > KEPT_BYTES_MAX or len(lines) > LINES_MAX:
+                    while size_bytes > BYTES_PER_LOG_MAX or len(lines) > LINES_PER_LOG_MAX:
                         size_bytes -= len(lines.popleft().line) + LINE_OVERHEAD_BYTES
                         is_truncated = True
         if is_truncated:  # a reader that resumes after the gap does not get this line
             unix_ns = lines[0].unix_ns - 1
-            lines.appendleft(LogLine(task_id, None, 0, unix_ns, LineStream.STDERR, TRUNCATED))
+            lines.appendleft(
+                LogLine(task_id, None, 0, unix_ns, LineStream.STDERR, TRUNCATION_NOTICE)
+            )
         if lines:
             parts = (slot.project, slot.service, str(slot.slot), str(attempt), task_id)
-            await asyncio.to_thread(self._write, "~".join(parts), tuple(lines))
+            await asyncio.to_thread(self._write_log, "~".join(parts), tuple(lines))
 
-    async def found(self) -> list[RetainedLog]:
+    async def list_logs(self) -> list[RetainedLog]:
         """Return all retained logs."""
         return await asyncio.to_thread(self._scan_logs)
 
-    async def logs(self, kept: RetainedLog, query: LogQuery) -> AsyncGenerator[LogChunk, None]:
-        """Read a retained log as `Runtime.logs` reads a container's."""
+    async def read_log(self, kept: RetainedLog, query: LogQuery) -> AsyncGenerator[LogChunk, None]:
+        """Read a retained log as `Runtime.read_log` reads a container's."""
         for line in await asyncio.to_thread(self._read_lines, kept, query):
             assert line.stream is not None
             yield LogChunk(
@@ -119,7 +125,7 @@ class JobLogStore:
             if (since is None or line.unix_ns > since) and (until is None or line.unix_ns <= until)
         ]
 
-    def _write(self, name: str, lines: tuple[LogLine, ...]) -> None:
+    def _write_log(self, name: str, lines: tuple[LogLine, ...]) -> None:
         with contextlib.suppress(DrayError):  # a full disk: the task's end matters more
             make_directory(self._directory)
             write_file(self._directory / name, log_lines_to_bytes(lines))

@@ -13,12 +13,12 @@ from dray.api.v1 import node_pb2, node_pb2_grpc
 from dray.names import id_bytes
 from dray.tls import Tls, client_channel
 
-__all__ = ["ask_for_original"]
+__all__ = ["query_original_host"]
 
-TIMEOUT_S: Final = 4.0  # the leader waits up to 3 s for the other host
+CHECK_TIMEOUT_S: Final = 4.0  # the leader waits up to 3 s for the other host
 
 
-async def ask_for_original(
+async def query_original_host(
     schedulers: Sequence[HostPort],
     tls: Tls | None,
     *,
@@ -40,7 +40,7 @@ async def ask_for_original(
         channel = client_channel(address, tls, insecure=insecure, has_own_connection=True)
         try:
             stub = node_pb2_grpc.NodeServiceStub(channel)
-            return (await stub.CheckIdentity(request, timeout=TIMEOUT_S)).original_address
+            return (await stub.CheckIdentity(request, timeout=CHECK_TIMEOUT_S)).original_address
         except grpc.aio.AioRpcError:
             return None
         finally:

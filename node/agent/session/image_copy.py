@@ -11,7 +11,7 @@ from dray.api.v1 import node_pb2, node_pb2_grpc
 from dray.errors import NotFound, Unavailable
 from dray.names import TaskId, id_bytes
 from dray.node.agent.session.stream import Session
-from dray.node.certificate.files import Certificate
+from dray.node.certificate.files import CertificateStore
 from dray.tls import client_channel
 
 __all__ = ["stream_peer_image"]
@@ -21,7 +21,7 @@ _NO_SOURCE_STATUS_CODES: Final = (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.UNI
 
 
 async def stream_peer_image(
-    session: Session, certificate: Certificate | None, task_id: TaskId, *, insecure: bool
+    session: Session, certificate: CertificateStore | None, task_id: TaskId, *, insecure: bool
 ) -> AsyncGenerator[bytes, None]:
     """Yield the archive of a task's image, on a connection that delays no assignment.
 
@@ -35,7 +35,7 @@ async def stream_peer_image(
     request = node_pb2.CopyImageRequest(
         node_id=id_bytes(identity.node_id), life=identity.life, task_id=id_bytes(task_id)
     )
-    tls = None if certificate is None else await certificate.current()
+    tls = None if certificate is None else await certificate.read_async()
     channel = client_channel(connection.address, tls, insecure=insecure, has_own_connection=True)
     try:
         call: Any = node_pb2_grpc.NodeServiceStub(channel).CopyImage(

@@ -11,9 +11,9 @@ from dray.images import registry_of
 from dray.model import ImageOptions
 from dray.node.runtime.core.logins import parse_credentials
 from dray.node.runtime.interface import (
-    Pulled,
     PullProgress,
-    Refusal,
+    PullResult,
+    RefusalKind,
     Refused,
     RegistryCredentials,
     Runtime,
@@ -24,9 +24,9 @@ __all__ = ["prefetch_image"]
 
 PROGRESS_INTERVAL_S: Final = 1.0
 
-_PERMANENT_ERRORS: Final[dict[Refusal, type[DrayError]]] = {
-    Refusal.IMAGE_NOT_FOUND: NotFound,
-    Refusal.IMAGE_DENIED: PermissionDenied,
+_PERMANENT_ERRORS: Final[dict[RefusalKind, type[DrayError]]] = {
+    RefusalKind.IMAGE_NOT_FOUND: NotFound,
+    RefusalKind.IMAGE_DENIED: PermissionDenied,
 }
 """Permanent errors: every node gets them until the user fixes the name or credentials."""
 
@@ -50,7 +50,7 @@ async def prefetch_image(runtime: Runtime, image: ImageFetch) -> AsyncGenerator[
         changed.set()
 
     options = ImageOptions(image.reference, image.platform)
-    pulling: asyncio.Task[Pulled | Refused] = asyncio.create_task(
+    pulling: asyncio.Task[PullResult | Refused] = asyncio.create_task(
         runtime.pull(options, credentials=credentials, progress=note), name="fetch"
     )
     pulling.add_done_callback(lambda _: changed.set())
@@ -79,7 +79,7 @@ def _parse_credentials(image: ImageFetch) -> RegistryCredentials | None:
 
 
 def _make_pull_error(image: ImageFetch, refused: Refused) -> DrayError:
-    kind = _PERMANENT_ERRORS.get(refused.refusal, FailedPrecondition)
+    kind = _PERMANENT_ERRORS.get(refused.kind, FailedPrecondition)
     kind = Unavailable if refused.retryable else kind
-    is_elsewhere = refused.refusal is Refusal.WRONG_PLATFORM  # another node may run it
+    is_elsewhere = refused.kind is RefusalKind.WRONG_PLATFORM  # another node may run it
     return kind(refused.message, context={} if is_elsewhere else {"image": image.reference})

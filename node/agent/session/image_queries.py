@@ -8,20 +8,20 @@ from dataclasses import replace
 from typing import Final
 
 from dray.errors import NotFound, Unavailable
-from dray.images import copy_reference, registry_of
+from dray.images import reference_for_copied_image, registry_of
 from dray.node.runtime.core.logins import parse_credentials
 from dray.node.runtime.interface import Refused, Runtime
 from dray.views import ImageInfo, ImageLookup, ImageQuery
 
-__all__ = ["inspect_images", "read_image"]
+__all__ = ["export_image", "inspect_images"]
 
-LOOKUPS_AT_ONCE: Final = 8
+CONCURRENT_LOOKUPS_MAX: Final = 8
 LOOKUP_TIMEOUT_S: Final = 10.0  # before a copy; after it the leader asks the next node
 
 
 async def inspect_images(runtime: Runtime, query: ImageQuery) -> AsyncGenerator[ImageInfo, None]:
     """Yield each image's information when ready, so a slow registry delays no other."""
-    slots = asyncio.Semaphore(LOOKUPS_AT_ONCE)
+    slots = asyncio.Semaphore(CONCURRENT_LOOKUPS_MAX)
 
     async def inspect(index: int, lookup: ImageLookup) -> ImageInfo:
         async with slots:
@@ -52,7 +52,7 @@ async def _resolve_in_registry(runtime: Runtime, lookup: ImageLookup) -> ImageIn
     return ImageInfo(digests=(digest,))
 
 
-async def read_image(runtime: Runtime, lookup: ImageLookup) -> AsyncGenerator[bytes, None]:
+async def export_image(runtime: Runtime, lookup: ImageLookup) -> AsyncGenerator[bytes, None]:
     """Yield a local image, pulled or copied, as an archive without tags.
 
     Raises:
@@ -63,7 +63,7 @@ async def read_image(runtime: Runtime, lookup: ImageLookup) -> AsyncGenerator[by
         async with asyncio.timeout(LOOKUP_TIMEOUT_S):
             image = await runtime.inspect_image(lookup)
             if not image.image_id and not lookup.image_id:
-                copy = replace(lookup, reference=copy_reference(lookup.reference))
+                copy = replace(lookup, reference=reference_for_copied_image(lookup.reference))
                 image = await runtime.inspect_image(copy)
     except TimeoutError:
         raise Unavailable(f"a Docker Engine did not respond for {LOOKUP_TIMEOUT_S:g} s") from None

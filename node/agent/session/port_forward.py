@@ -17,9 +17,9 @@ from typing import Final
 
 from dray.errors import FailedPrecondition
 from dray.node.runtime.interface import Container
-from dray.node.runtime.process_exit import open_process
+from dray.node.runtime.process_exit import open_pidfd
 
-__all__ = ["connection"]
+__all__ = ["connect_to_container_port"]
 
 CONNECT_TIMEOUT_S: Final = 5.0
 _CLONE_NEWNET: Final = 0x4000_0000  # CLONE_NEWNET of setns(2)
@@ -27,7 +27,7 @@ _LOOPBACK_ADDRESSES: Final = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "
 
 
 @contextlib.asynccontextmanager
-async def connection(
+async def connect_to_container_port(
     container: Container, port: int
 ) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
     """Connect to a port of a running container, and close the connection at the end.
@@ -89,7 +89,7 @@ async def _create_socket_in_netns(
 def _setns_and_create_socket(
     process_id: int, container_id: str, family: socket.AddressFamily
 ) -> socket.socket | None:
-    process = open_process(process_id, container_id)
+    process = open_pidfd(process_id, container_id)
     if process is None:
         return None
     try:

@@ -36,17 +36,17 @@ from dray.node.agent.core.task import TaskState
 from dray.node.agent.disk.disk_format import Identity
 from dray.node.agent.logs import LogReader
 from dray.node.agent.session.image_fetch import prefetch_image
-from dray.node.agent.session.image_queries import inspect_images, read_image
-from dray.node.agent.session.port_forward import connection
-from dray.node.agent.session.reports import progress_of
+from dray.node.agent.session.image_queries import export_image, inspect_images
+from dray.node.agent.session.port_forward import connect_to_container_port
+from dray.node.agent.session.reports import to_pull_progress_message
 from dray.node.agent.session.storage import remove_storage, split_storage_listing
-from dray.node.agent.session.stream import Connection
-from dray.node.certificate.files import Certificate
+from dray.node.agent.session.stream import LeaderConnection
+from dray.node.certificate.files import CertificateStore
 from dray.node.dns.service import NodeDns
 from dray.node.interfaces import Discovery
-from dray.node.resources.core.usage_history import RecentUsage
+from dray.node.resources.core.usage_history import UsageRecorder
 from dray.node.runtime.interface import (
-    VOLUME_PATH,
+    HELPER_VOLUME_PATH,
     ExecRequest,
     ExecSession,
     LogStream,
@@ -79,17 +79,17 @@ from dray.views import (
     VolumeTarget,
 )
 
-__all__ = ["RELAYS_MAX", "RelayParts", "Relays"]
+__all__ = ["CONCURRENT_RELAYS_MAX", "RelayDependencies", "RelayServer"]
 
-RELAYS_MAX: Final = 64  # relays of one node at once
-MEMBERS_MAX: Final = 1_000  # members in one message
-TERMINAL_SIGNALS: Final = {"SIGINT": b"\x03", "SIGQUIT": b"\x1c", "SIGTSTP": b"\x1a"}
+CONCURRENT_RELAYS_MAX: Final = 64  # relays of one node at once
+MEMBERS_PER_MESSAGE_MAX: Final = 1_000  # members in one message
+CONTROL_CHAR_BY_SIGNAL: Final = {"SIGINT": b"\x03", "SIGQUIT": b"\x1c", "SIGTSTP": b"\x1a"}
 LINE_OVERHEAD_BYTES: Final = 100  # size of a line's message without the line
 CLOSE_TIMEOUT_S: Final = 5.0  # for the user's side to read the final message
 QUEUE_LINES_MAX: Final = 256  # lines that wait to be sent
 
 
-class RelayParts:
+class RelayDependencies:
     """The parts of the node that relays use."""
 
     def __init__(
@@ -98,7 +98,7 @@ class RelayParts:
         runtime: Runtime,
         discovery: Discovery,
         dns: NodeDns,
-        usage: RecentUsage,
+        usage: UsageRecorder,
         identity: Identity,
         clock: Clock,
         log: Logger,
@@ -108,29 +108,29 @@ class RelayParts:
         self.runtime = runtime
         self.discovery = discovery
         self.dns = dns
-        self.usage = usage
+        self.usage_history = usage
         self.identity = identity
         self.clock = clock
         self.log = log
-        self.volumes = VolumeTransfers(runtime, log)
+        self.volume_transfers = VolumeTransfers(runtime, log)
 
 
-class Relays:
+class RelayServer:
     """The open relays of the node."""
 
     def __init__(
-        self, parts: RelayParts, certificate: Certificate | None, *, insecure: bool
+        self, parts: RelayDependencies, certificate: CertificateStore | None, *, insecure: bool
     ) -> None:
         """Start without relays; without a certificate they are plain text."""
         self._parts = parts
         self._certificate = certificate
         self._insecure = insecure
         self._pending_relays: asyncio.Queue[tuple[node_pb2.OpenRelay, HostPort]] = asyncio.Queue(
-            RELAYS_MAX
+            CONCURRENT_RELAYS_MAX
         )
-        self._count = 0
+        self._active_count = 0
 
-    def open(self, message: node_pb2.OpenRelay, connection: Connection) -> None:
+    def open(self, message: node_pb2.OpenRelay, connection: LeaderConnection) -> None:
         """Queue a relay to be opened; beyond the limit it is dropped, and its user times out."""
         with contextlib.suppress(asyncio.QueueFull):
             self._pending_relays.put_nowait((message, connection.address))
@@ -140,15 +140,15 @@ class Relays:
         async with asyncio.TaskGroup() as group:
             while True:
                 message, address = await self._pending_relays.get()
-                if self._count >= RELAYS_MAX:
-                    self._parts.log.warning("too many relays", count=self._count)
+                if self._active_count >= CONCURRENT_RELAYS_MAX:
+                    self._parts.log.warning("too many relays", count=self._active_count)
                     continue
-                self._count += 1
+                self._active_count += 1
                 group.create_task(self._serve_relay(message, address), name="relay")
 
     async def _serve_relay(self, message: node_pb2.OpenRelay, address: HostPort) -> None:
         """Serve one relay to its end; a failure is reported to its user only."""
-        tls = None if self._certificate is None else await self._certificate.current()
+        tls = None if self._certificate is None else await self._certificate.read_async()
         channel = client_channel(address, tls, insecure=self._insecure, has_own_connection=True)
         try:
             call = node_pb2_grpc.NodeServiceStub(channel).Relay()
@@ -160,14 +160,14 @@ class Relays:
                 "relay lost", error=str(error) or "timed out waiting for the close"
             )
         finally:
-            self._count -= 1
+            self._active_count -= 1
             await channel.close(0.0)
 
 
 class _Relay:
     """One relayed request, on its own gRPC call."""
 
-    def __init__(self, parts: RelayParts, call: Any) -> None:
+    def __init__(self, parts: RelayDependencies, call: Any) -> None:
         self._parts = parts
         self._call = call
         self._copied_bytes = 0
@@ -216,7 +216,7 @@ class _Relay:
             case OpenRelay(copy_to=CopyOptions() as options):
                 await self._serve_copy_to(options)
             case OpenRelay(members=MembersQuery()):
-                await self._members()
+                await self._serve_gossip_members()
             case OpenRelay(dns=DnsQuery() as question):
                 answer = await self._parts.dns.explain(question)
                 await self._send(dns=to_proto(answer, node_pb2.DnsAnswer))
@@ -239,14 +239,14 @@ class _Relay:
             case OpenRelay(connect=PortTarget() as wanted):
                 await self._serve_port_forward(wanted)
             case OpenRelay(storage=StorageQuery() as asked):
-                listing = await self._parts.runtime.storage(with_sizes=asked.with_sizes)
+                listing = await self._parts.runtime.list_storage(with_sizes=asked.with_sizes)
                 for part in split_storage_listing(listing):
                     await self._send(storage=to_proto(part, node_pb2.StorageAnswer))
             case OpenRelay(remove_storage=StorageRemoval() as removal):
                 async for result in remove_storage(self._parts.runtime, removal):
                     await self._send(removed=to_proto(result, node_pb2.StorageRemoved))
             case OpenRelay(usage=UsageQuery() as asked_usage):
-                history = self._parts.usage.history(asked_usage)
+                history = self._parts.usage_history.query_history(asked_usage)
                 await self._send(usage=to_proto(history, node_pb2.UsageHistory))
             case _:
                 raise Unimplemented(
@@ -294,7 +294,7 @@ class _Relay:
         agent = self._parts.agent
         reader = LogReader(
             *(query, cluster_id, agent.tasks, self._parts.runtime, self._parts.clock),
-            *(agent.followed, agent.outputs),
+            *(agent.log_reader_counts, agent.job_logs),
         )
         await self._run_until_closed(self._send_log_lines(reader), self._discard_input())
 
@@ -400,8 +400,8 @@ class _Relay:
 
     async def _deliver_signal(self, session: ExecSession, request: ExecRequest, name: str) -> None:
         """Send a signal: as a key of the terminal if there is one, otherwise to the process."""
-        if request.tty and name in TERMINAL_SIGNALS:
-            await session.write(TERMINAL_SIGNALS[name])
+        if request.tty and name in CONTROL_CHAR_BY_SIGNAL:
+            await session.write(CONTROL_CHAR_BY_SIGNAL[name])
         else:
             await session.send_signal(name)
 
@@ -412,7 +412,7 @@ class _Relay:
         container = await self._parts.runtime.inspect(state.container_id)
         if container is None:
             raise NotFound("the container has exited", hint="see `dray ps`")
-        async with connection(container, port_target.port) as (reader, writer):
+        async with connect_to_container_port(container, port_target.port) as (reader, writer):
             await self._send(archive=b"")
             await self._run_until_closed(
                 self._forward_socket_output(reader), self._forward_socket_input(writer)
@@ -436,9 +436,9 @@ class _Relay:
     # ---- copies ----------------------------------------------------------------------------------
 
     async def _serve_copy_from(self, options: CopyOptions) -> None:
-        volume, volumes = options.volume, self._parts.volumes
+        volume, volumes = options.volume, self._parts.volume_transfers
         if volume is not None and (
-            options.is_manifest or (options.is_exact and await volumes.is_readable(volume))
+            options.is_manifest or (options.is_exact and await volumes.is_directly_readable(volume))
         ):
             sending = self._send_volume(volume, is_manifest=options.is_manifest)
             await self._run_until_closed(sending, self._discard_input())
@@ -454,7 +454,7 @@ class _Relay:
                 self._copied_bytes += len(chunk)
 
     async def _send_volume(self, volume: VolumeTarget, *, is_manifest: bool) -> None:
-        pieces = self._parts.volumes.read(volume, is_manifest=is_manifest)
+        pieces = self._parts.volume_transfers.read(volume, is_manifest=is_manifest)
         async with contextlib.aclosing(pieces):
             async for piece in pieces:
                 await self._send(archive=piece)
@@ -464,11 +464,13 @@ class _Relay:
         if options.volume is not None and options.volume.is_emptied:
             cluster_id = self._parts.agent.cluster_id
             assert cluster_id is not None
-            await self._parts.volumes.replace(options.volume, cluster_id, self._receive_archive())
+            await self._parts.volume_transfers.replace(
+                options.volume, cluster_id, self._receive_archive()
+            )
             return
         async with (
             self._open_copy_target(options) as (container_id, path),
-            spool_chunks(self._receive_archive(), self._parts.agent.directory) as archive,
+            spool_chunks(self._receive_archive(), self._parts.agent.data_directory) as archive,
         ):
             await self._parts.runtime.write_archive(container_id, path, archive)
 
@@ -482,10 +484,10 @@ class _Relay:
         if options.volume is None:
             yield self._find_running_task(options.target).container_id, options.path
             return
-        await self._parts.volumes.check_project(options.volume)
-        with self._parts.volumes.lock(options.volume.name):
+        await self._parts.volume_transfers.check_project_owns_volume(options.volume)
+        with self._parts.volume_transfers.lock(options.volume.name):
             async with self._parts.runtime.open_volume(options.volume.name) as container_id:
-                yield container_id, posixpath.join(VOLUME_PATH, options.path.lstrip("/"))
+                yield container_id, posixpath.join(HELPER_VOLUME_PATH, options.path.lstrip("/"))
 
     async def _receive_archive(self) -> AsyncIterator[bytes]:
         """Yield the archive that the user sends.
@@ -507,7 +509,9 @@ class _Relay:
     async def _serve_image_prefetch(self, image: ImageFetch) -> None:
         async with contextlib.aclosing(prefetch_image(self._parts.runtime, image)) as pull:
             async for progress in pull:
-                message = to_proto(progress_of(image.reference, progress), node_pb2.PullProgress)
+                message = to_proto(
+                    to_pull_progress_message(image.reference, progress), node_pb2.PullProgress
+                )
                 await self._send(pull=message)
 
     async def _serve_image_inspection(self, query: ImageQuery) -> None:
@@ -516,18 +520,18 @@ class _Relay:
                 await self._send(image=to_proto(image, stream_pb2.ImageInfo))
 
     async def _serve_image_export(self, lookup: ImageLookup) -> None:
-        async with contextlib.aclosing(read_image(self._parts.runtime, lookup)) as pieces:
+        async with contextlib.aclosing(export_image(self._parts.runtime, lookup)) as pieces:
             async for piece in pieces:
                 await self._send(archive=piece)
 
     # ---- members ---------------------------------------------------------------------------------
 
-    async def _members(self) -> None:
+    async def _serve_gossip_members(self) -> None:
         now_s = self._parts.clock.monotonic_s()
         view = self._parts.discovery.view()
         members = [_to_gossip_member(member, now_s) for member in view.members()]
-        for first in range(0, max(len(members), 1), MEMBERS_MAX):
-            answer = MembersAnswer(tuple(members[first : first + MEMBERS_MAX]))
+        for first in range(0, max(len(members), 1), MEMBERS_PER_MESSAGE_MAX):
+            answer = MembersAnswer(tuple(members[first : first + MEMBERS_PER_MESSAGE_MAX]))
             await self._send(members=to_proto(answer, node_pb2.MembersAnswer))
 
 
@@ -535,7 +539,7 @@ async def _enqueue_log_lines(
     queue: asyncio.Queue[LogLine | LogNotice | None], reader: LogReader
 ) -> None:
     """Put what a reader yields into a queue, and None at its end."""
-    async with contextlib.aclosing(reader.items()) as items:
+    async with contextlib.aclosing(reader.stream_lines()) as items:
         async for item in items:
             await queue.put(item)
     await queue.put(None)

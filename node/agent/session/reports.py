@@ -29,28 +29,30 @@ from dray.errors import DeadlineExceeded, Unavailable
 from dray.model import AttemptReport, NodeCapacity, NodeUsage, RouteRequests, TaskUsage
 from dray.names import TaskId
 from dray.node.agent.agent import Agent
-from dray.node.agent.faults import Faults
+from dray.node.agent.faults import FaultRegistry
 from dray.node.core.volumes import (
     LABEL_VOLUME_CLUSTER,
     LABEL_VOLUME_KEY,
     LABEL_VOLUME_PROJECT,
-    used_unix_s,
+    read_last_used_unix_s,
 )
 from dray.node.interfaces import Discovery
 from dray.node.runtime import interface as runtime_interface
 from dray.node.runtime.interface import Runtime, Volume
 from dray.views import Orphan
 
-__all__ = ["Reports", "Send", "UsageSource", "progress_of"]
+__all__ = ["SendToLeader", "StatusReporter", "UsageSource", "to_pull_progress_message"]
 
-ATTEMPTS_PAUSE_S: Final = 0.02  # after a message; changes within this time are the next one
-EVIDENCE_PAUSE_S: Final = 0.02
-USAGE_EVERY_S: Final = 5.0
-REQUESTS_EVERY_S: Final = 2.0
-PULLS_EVERY_S: Final = 1.0
-VOLUMES_EVERY_S: Final = 60.0
+ATTEMPT_REPORT_DEBOUNCE_S: Final = (
+    0.02  # after a message; changes within this time are the next one
+)
+PROBE_REPORT_DEBOUNCE_S: Final = 0.02
+USAGE_REPORT_INTERVAL_S: Final = 5.0
+REQUEST_REPORT_INTERVAL_S: Final = 2.0
+PULL_REPORT_INTERVAL_S: Final = 1.0
+VOLUME_REPORT_INTERVAL_S: Final = 60.0
 
-Send = Callable[[Up], Awaitable[None]]
+SendToLeader = Callable[[Up], Awaitable[None]]
 """Sends one message to the leader."""
 
 
@@ -70,7 +72,7 @@ class UsageSource(Protocol):
         ...
 
 
-class Reports:
+class StatusReporter:
     """Runs the report loops of one stream."""
 
     def __init__(
@@ -79,7 +81,7 @@ class Reports:
         discovery: Discovery,
         runtime: Runtime,
         monitor: UsageSource,
-        faults: Faults,
+        faults: FaultRegistry,
         clock: Clock,
         requests: Callable[[], Sequence[RouteRequests]] = tuple,
     ) -> None:
@@ -92,14 +94,14 @@ class Reports:
         self._clock = clock
         self._get_request_counts = requests
 
-    async def run(self, send: Send) -> None:
+    async def run(self, send: SendToLeader) -> None:
         """Send everything, then what changes, until cancelled."""
         async with asyncio.TaskGroup() as group:
             for loop in (
                 self._report_attempts,
                 self._report_pull_progress,
                 self._report_orphans,
-                self._usage,
+                self._report_usage,
                 self._report_ingress_requests,
                 self._report_faults,
                 self._report_probe_results,
@@ -108,16 +110,16 @@ class Reports:
             ):
                 group.create_task(loop(send), name=loop.__name__)
 
-    async def _report_attempts(self, send: Send) -> None:
+    async def _report_attempts(self, send: SendToLeader) -> None:
         tasks = self._agent.tasks
         sent: dict[TaskId, AttemptReport] | None = None
         number = -1
         while True:
-            number = await tasks.persisted.wait(number)
+            number = await tasks.reports_changed.wait(number)
             current = {
                 task_id: report
                 for task_id, report in tasks.reports.items()
-                if task_id not in tasks.orphans
+                if task_id not in tasks.orphan_ids
             }
             before = sent or {}
             changed = [r for task_id, r in current.items() if before.get(task_id) != r]
@@ -125,7 +127,7 @@ class Reports:
             if sent is None or changed or forgotten:
                 await send(self._build_attempt_reports(sent is None, changed, forgotten))
             sent = current
-            await self._clock.sleep(ATTEMPTS_PAUSE_S)
+            await self._clock.sleep(ATTEMPT_REPORT_DEBOUNCE_S)
 
     def _build_attempt_reports(
         self,
@@ -133,35 +135,37 @@ class Reports:
         attempts: Sequence[AttemptReport] = (),
         forgotten: Sequence[TaskId] = (),
     ) -> AttemptReports:
-        pulls = tuple(progress_of(*pull) for pull in self._agent.pulls.items())
+        pulls = tuple(
+            to_pull_progress_message(*pull) for pull in self._agent.pull_progress_by_image.items()
+        )
         sent_unix_s = self._clock.unix_s()
         return AttemptReports(is_complete, tuple(attempts), tuple(forgotten), pulls, sent_unix_s)
 
-    async def _report_pull_progress(self, send: Send) -> None:
+    async def _report_pull_progress(self, send: SendToLeader) -> None:
         had_pulls = False
         while True:
-            await sleep_in_step(self._clock, PULLS_EVERY_S)
-            has_pulls = bool(self._agent.pulls)
+            await sleep_in_step(self._clock, PULL_REPORT_INTERVAL_S)
+            has_pulls = bool(self._agent.pull_progress_by_image)
             if has_pulls or had_pulls:  # the end of the last one is reported as well
                 await send(self._build_attempt_reports())
             had_pulls = has_pulls
 
-    async def _report_orphans(self, send: Send) -> None:
+    async def _report_orphans(self, send: SendToLeader) -> None:
         tasks = self._agent.tasks
         sent: object = ()
         number = -1
         while True:
-            number = await tasks.persisted.wait(number)
+            number = await tasks.reports_changed.wait(number)
             orphans = tuple(
                 Orphan(task_id, tasks.states[task_id].slot, tasks.reports[task_id])
-                for task_id in sorted(tasks.orphans)
+                for task_id in sorted(tasks.orphan_ids)
                 if task_id in tasks.reports
             )
             if orphans != sent:
                 await send(OrphanReport(orphans))
                 sent = orphans
 
-    async def _usage(self, send: Send) -> None:
+    async def _report_usage(self, send: SendToLeader) -> None:
         tasks_sent: dict[TaskId, TaskUsage] = {}
         node_sent: NodeUsage | None = None
         capacity_sent: NodeCapacity | None = None
@@ -180,9 +184,9 @@ class Reports:
             if message != UsageReport(False):
                 await send(message)
             tasks_sent, node_sent, capacity_sent = tasks, node, capacity
-            await self._clock.sleep(USAGE_EVERY_S)
+            await self._clock.sleep(USAGE_REPORT_INTERVAL_S)
 
-    async def _report_ingress_requests(self, send: Send) -> None:
+    async def _report_ingress_requests(self, send: SendToLeader) -> None:
         sent: Sequence[RouteRequests] | None = None
         while True:
             current = self._get_request_counts()
@@ -191,48 +195,50 @@ class Reports:
             if sent is None or changed:
                 await send(RequestReport(changed))
             sent = current
-            await sleep_in_step(self._clock, REQUESTS_EVERY_S)
+            await sleep_in_step(self._clock, REQUEST_REPORT_INTERVAL_S)
 
-    async def _report_faults(self, send: Send) -> None:
+    async def _report_faults(self, send: SendToLeader) -> None:
         number = -1
         while True:
             number = await self._faults.changed.wait(number)
-            await send(FaultReport(tuple(self._faults.all())))
+            await send(FaultReport(tuple(self._faults.list_faults())))
 
-    async def _report_probe_results(self, send: Send) -> None:
+    async def _report_probe_results(self, send: SendToLeader) -> None:
         number = -1
         while True:
             await send(EvidenceReport(True, tuple(self._discovery.evidence())))
-            await self._clock.sleep(EVIDENCE_PAUSE_S)
+            await self._clock.sleep(PROBE_REPORT_DEBOUNCE_S)
             number = await self._discovery.wait_evidence(number)
 
-    async def _send_lease_requests(self, send: Send) -> None:
+    async def _send_lease_requests(self, send: SendToLeader) -> None:
         singletons = self._agent.singletons
-        singletons.new_stream()
+        singletons.force_lease_request()
         while True:
-            await send(await singletons.next_request())
+            await send(await singletons.wait_for_next_request())
 
-    async def _report_volumes(self, send: Send) -> None:
+    async def _report_volumes(self, send: SendToLeader) -> None:
         sent: object = None
         while True:
             cluster_id = self._agent.cluster_id
             assert cluster_id is not None
-            number = self._agent.volumes_changed.number  # first, or a change meanwhile is missed
+            number = self._agent.volumes_changed.version  # first, or a change meanwhile is missed
             try:
-                volumes = await self._runtime.volumes((LABEL_VOLUME_CLUSTER, cluster_id))
+                volumes = await self._runtime.list_volumes((LABEL_VOLUME_CLUSTER, cluster_id))
             except (Unavailable, DeadlineExceeded):
                 volumes = None
             if volumes is not None and volumes != sent:
                 await send(VolumeReport(True, tuple(map(_to_node_volume, volumes))))
                 sent = volumes
             try:
-                async with asyncio.timeout(VOLUMES_EVERY_S):
+                async with asyncio.timeout(VOLUME_REPORT_INTERVAL_S):
                     await self._agent.volumes_changed.wait(number)
             except TimeoutError:
                 continue
 
 
-def progress_of(reference: str, progress: runtime_interface.PullProgress) -> PullProgress:
+def to_pull_progress_message(
+    reference: str, progress: runtime_interface.PullProgress
+) -> PullProgress:
     """Convert the progress of an image pull to the message for the leader."""
     total_bytes = progress.bytes_total if progress.has_sizes else 0
     return PullProgress(reference, progress.bytes_done, total_bytes)
@@ -246,5 +252,5 @@ def _to_node_volume(volume: Volume) -> NodeVolume:
         volume.name,
         volume.driver,
         volume.created_unix_s,
-        used_unix_s(volume),
+        read_last_used_unix_s(volume),
     )

@@ -10,14 +10,14 @@ from dray.views import StorageAnswer, StorageRemoval, StorageRemoved
 
 __all__ = ["remove_storage", "split_storage_listing"]
 
-ITEMS_MAX: Final = 1_000  # of each kind in one message
+ITEMS_PER_MESSAGE_MAX: Final = 1_000  # of each kind in one message
 
 
 def split_storage_listing(listing: StorageAnswer) -> Iterator[StorageAnswer]:
     """Split a storage listing into parts that each fit a message; yields at least one."""
     cache_bytes = listing.build_cache_bytes
-    for first in range(0, max(len(listing.images), len(listing.volumes), 1), ITEMS_MAX):
-        part = slice(first, first + ITEMS_MAX)
+    for first in range(0, max(len(listing.images), len(listing.volumes), 1), ITEMS_PER_MESSAGE_MAX):
+        part = slice(first, first + ITEMS_PER_MESSAGE_MAX)
         yield StorageAnswer(listing.images[part], listing.volumes[part], cache_bytes)
 
 

@@ -45,10 +45,10 @@ from dray.cluster.node_messages import (
     Welcome,
 )
 from dray.convert import WIRE_MINOR, from_proto, to_proto
-from dray.convert.node_messages import DOWN, UP
+from dray.convert.node_messages import LEADER_TO_NODE_CONVERTER, NODE_TO_LEADER_CONVERTER
 from dray.daemon.log import Logger
 from dray.errors import DeadlineExceeded, DrayError, InvalidRequest, PeerMisbehaved, Unavailable
-from dray.machine.superseded import read_superseded
+from dray.machine.superseded import read_stale_etcd_marker
 from dray.model import (
     TERMINAL_ATTEMPT_STATES,
     ClusterRecord,
@@ -62,38 +62,40 @@ from dray.model import (
 from dray.names import ClusterId, NodeId, RandomIds, id_bytes, id_text
 from dray.node.agent.agent import Agent
 from dray.node.agent.core.assignment import RejectedAssignment, RejectionKind
-from dray.node.agent.disk.data_directory import Disk
+from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.disk.disk_format import Identity, NodeConfig
-from dray.node.agent.faults import Faults
-from dray.node.agent.session.next_leader import is_host_silent, next_leader
-from dray.node.agent.session.reports import Reports
+from dray.node.agent.faults import FaultRegistry
+from dray.node.agent.session.leader_failover import is_host_unresponsive, wait_for_next_leader
+from dray.node.agent.session.reports import StatusReporter
 from dray.node.agent.tasks.contents import Content
-from dray.node.certificate.files import Certificate
+from dray.node.certificate.files import CertificateStore
 from dray.node.interfaces import Discovery
-from dray.node.resources.core.clock_check import ClockCheck
+from dray.node.resources.core.clock_skew import ClockSkewEstimator
 from dray.retry import Backoff
 from dray.tls import client_channel
 
-__all__ = ["GOODBYE_WAIT_S", "Session", "SessionParts", "SessionSettings"]
+__all__ = ["GOODBYE_TIMEOUT_S", "Session", "SessionDependencies", "SessionSettings"]
 
-MIN_VERSION: Final = "0.0.1"  # oldest version of dray that this node can work with
+MIN_SCHEDULER_VERSION: Final = "0.0.1"  # oldest version of dray that this node can work with
 CONNECT_TIMEOUT_S: Final = 5.0  # for the response to a Hello
-SILENT_HOST_TIMEOUT_S: Final = 2.0  # the same if gossip cannot reach the scheduler's host
+UNRESPONSIVE_HOST_TIMEOUT_S: Final = 2.0  # the same if gossip cannot reach the scheduler's host
 WRITE_TIMEOUT_S: Final = 30.0  # a leader that does not read for this long is disconnected
-CONTENT_TIMEOUT_S: Final = 10.0
+CONTENT_FETCH_TIMEOUT_S: Final = 10.0
 SAVE_RETRY_INTERVAL_S: Final = 2.0  # before retrying an assignment that could not be saved
-LEADER_WAIT_S: Final = 10.0  # how long a host reboot waits for a leader to announce itself to
+LEADER_WAIT_TIMEOUT_S: Final = (
+    10.0  # how long a host reboot waits for a leader to announce itself to
+)
 LEADER_POLL_INTERVAL_S: Final = 0.1
-GOODBYE_WAIT_S: Final = 2.0  # for the leader to close the stream after a goodbye
-ADDRESSES_MAX: Final = 32
+GOODBYE_TIMEOUT_S: Final = 2.0  # for the leader to close the stream after a goodbye
+SCHEDULER_ADDRESSES_MAX: Final = 32
 PORT_MAX: Final = 65_535
 REDIRECTS_MAX: Final = 2  # consecutive redirects that are followed without a delay
-REMOVED_AGAIN_S: Final = 2.0  # before a node that was refused as removed retries
-REFUSED_WAIT_S: Final = 15.0
-BACKOFF: Final = Backoff(first_s=0.25, max_s=5.0)
+REMOVED_RETRY_DELAY_S: Final = 2.0  # before a node that was refused as removed retries
+REFUSED_RETRY_DELAY_S: Final = 15.0
+RECONNECT_BACKOFF: Final = Backoff(first_s=0.25, max_s=5.0)
 
 _Value = TypeVar("_Value")
-OpenRelay = Callable[[node_pb2.OpenRelay, "Connection"], None]
+OpenRelayCallback = Callable[[node_pb2.OpenRelay, "LeaderConnection"], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,41 +106,41 @@ class SessionSettings:
         schedulers: Their addresses; a leader may name more.
         certificate: The node's client certificate, or None for plain text.
         insecure: Allow plain text beyond this host.
-        etcd_data: Data directory of a managed etcd on this host. If that is superseded, it names a
-            scheduler that this node may not know.
+        etcd_data_dir: Data directory of a managed etcd on this host. If that is superseded, it
+            names a scheduler that this node may not know.
     """
 
     schedulers: tuple[HostPort, ...]
-    certificate: Certificate | None = None
+    certificate: CertificateStore | None = None
     insecure: bool = False
-    etcd_data: Path | None = None
+    etcd_data_dir: Path | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class SessionParts:
+class SessionDependencies:
     """The parts of the node that the session connects with the leader."""
 
-    disk: Disk
+    disk: DataDirectory
     agent: Agent
     discovery: Discovery
-    reports: Reports
-    faults: Faults
+    reporter: StatusReporter
+    faults: FaultRegistry
     clock: Clock
     rng: random.Random
     log: Logger
-    info: Callable[[int], NodeInfo]
+    build_node_info: Callable[[int], NodeInfo]
     """Returns the node's description for a Hello, given its boot number."""
-    configured: Callable[[NodeConfig], Awaitable[None]]
+    on_config: Callable[[NodeConfig], Awaitable[None]]
     """Called with each new configuration, before any assignment is accepted."""
-    open_relay: OpenRelay
+    open_relay: OpenRelayCallback
     rejoin: Callable[[Rejoin], Awaitable[None]]
     """Called when the cluster switches to mTLS; rejoins this node."""
-    tell_proxy: Callable[[IngressConfig], None]
+    on_ingress_config: Callable[[IngressConfig], None]
     """Called with the ingress configuration for this node's proxy."""
 
 
 @dataclass(frozen=True, slots=True)
-class Connection:
+class LeaderConnection:
     """The leader that the node is connected to."""
 
     address: HostPort
@@ -148,10 +150,10 @@ class Connection:
 
 @dataclass(frozen=True, slots=True)
 class _Disconnect:
-    """How a connection ended; `next` None: use the list; `wait_s` None: use the backoff."""
+    """How a connection ended; `next_address` None: use the list; `retry_delay_s` None: use the backoff."""
 
-    next: HostPort | None = None
-    wait_s: float | None = None
+    next_address: HostPort | None = None
+    retry_delay_s: float | None = None
     reason: str = ""
 
 
@@ -161,7 +163,7 @@ class Session:
     def __init__(
         self,
         settings: SessionSettings,
-        parts: SessionParts,
+        parts: SessionDependencies,
         identity: Identity,
         config: NodeConfig | None,
     ) -> None:
@@ -178,11 +180,11 @@ class Session:
         self._agent = parts.agent
         self.identity = identity
         self.config = config
-        self.connection: Connection | None = None
-        self.authorities: tuple[str, ...] = ()
+        self.connection: LeaderConnection | None = None
+        self.trusted_ca_ids: tuple[str, ...] = ()
         """Ids of the cluster's trusted CAs, the signing one first."""
-        self.clock_check = ClockCheck()
-        self.is_id_taken = False
+        self.clock_skew = ClockSkewEstimator()
+        self.is_node_id_in_use = False
         """Whether the leader's last response was that another daemon has this node's id."""
         self._call: Any = None
         self._read_task: asyncio.Task[Any] | None = None
@@ -199,7 +201,7 @@ class Session:
 
     # ---- finding the leader ----------------------------------------------------------------------
 
-    async def join(self) -> None:
+    async def join_cluster(self) -> None:
         """Join the cluster: return once a leader has sent the node's configuration."""
         self._is_joining = True
         await self.run()
@@ -210,7 +212,7 @@ class Session:
         hint: HostPort | None = None
         turn = redirects = failures = 0
         while True:
-            addresses = self.addresses()
+            addresses = self.list_scheduler_addresses()
             if failures and (successor := await self._find_successor_scheduler()) is not None:
                 addresses = tuple(dict.fromkeys((*addresses, successor)))
             reachable = [
@@ -226,36 +228,36 @@ class Session:
                 await asyncio.get_running_loop().create_future()
             failures = 0 if self.connection is not None else failures + 1
             self.connection = None
-            hint = disconnect.next
+            hint = disconnect.next_address
             redirects = redirects + 1 if hint is not None else 0
             self._parts.log.info(
                 "not connected to the leader", address=str(address), reason=disconnect.reason
             )
-            if disconnect.wait_s is not None:
-                await self._parts.clock.sleep(disconnect.wait_s)
+            if disconnect.retry_delay_s is not None:
+                await self._parts.clock.sleep(disconnect.retry_delay_s)
             elif hint is None or redirects > REDIRECTS_MAX:
                 rounds = 1 + failures // len(addresses)
-                await self._parts.clock.sleep(BACKOFF.delay_s(rounds, self._parts.rng))
+                await self._parts.clock.sleep(RECONNECT_BACKOFF.delay_s(rounds, self._parts.rng))
 
-    def addresses(self) -> tuple[HostPort, ...]:
+    def list_scheduler_addresses(self) -> tuple[HostPort, ...]:
         """Return the schedulers of the command line, then those that a leader named."""
         known = self.config.schedulers if self.config is not None else ()
-        return tuple(dict.fromkeys((*self._settings.schedulers, *known)))[:ADDRESSES_MAX]
+        return tuple(dict.fromkeys((*self._settings.schedulers, *known)))[:SCHEDULER_ADDRESSES_MAX]
 
     async def _find_successor_scheduler(self) -> HostPort | None:
         """Return the scheduler that has superseded this host's own; None: there is none."""
-        if self._settings.etcd_data is None:
+        if self._settings.etcd_data_dir is None:
             return None
-        marker = await asyncio.to_thread(read_superseded, self._settings.etcd_data)
-        return None if marker is None else marker.successor
+        marker = await asyncio.to_thread(read_stale_etcd_marker, self._settings.etcd_data_dir)
+        return None if marker is None else marker.new_cluster_scheduler
 
     def _is_unresponsive(self, address: HostPort) -> bool:
-        return is_host_silent(self._parts.discovery, address.host)
+        return is_host_unresponsive(self._parts.discovery, address.host)
 
     async def _connect(self, address: HostPort) -> _Disconnect:
         """Connect to one scheduler until its stream ends."""
         certificate = self._settings.certificate
-        tls = None if certificate is None else await certificate.current()
+        tls = None if certificate is None else await certificate.read_async()
         channel = client_channel(address, tls, insecure=self._settings.insecure)
         try:
             return await self._handshake(address, channel)
@@ -283,18 +285,18 @@ class Session:
         stub = node_pb2_grpc.NodeServiceStub(channel)
         hello = self._build_hello()
         self._call = stub.Session()
-        self.clock_check.forget()
+        self.clock_skew.reset()
         requested_at_s = self._parts.clock.monotonic_s()
         async with asyncio.timeout(
-            SILENT_HOST_TIMEOUT_S if self._is_unresponsive(address) else CONNECT_TIMEOUT_S
+            UNRESPONSIVE_HOST_TIMEOUT_S if self._is_unresponsive(address) else CONNECT_TIMEOUT_S
         ):
             await self._send(hello)
             response = await self._read()
         if response is grpc.aio.EOF:
             return _Disconnect(reason="it closed the stream immediately")
         at_s = self._parts.clock.monotonic_s()
-        self.clock_check.heard(response.sent_unix_s, at_s, requested_at_s)
-        message = DOWN.from_proto(response)
+        self.clock_skew.add_sample(response.sent_unix_s, at_s, requested_at_s)
+        message = LEADER_TO_NODE_CONVERTER.from_proto(response)
         if isinstance(message, NotLeader):
             return self._on_redirect(message)
         if isinstance(message, Refused):
@@ -304,7 +306,7 @@ class Session:
             raise PeerMisbehaved(f"its first message is {kind}", retryable=True)
         epoch = self._check_epoch(response)
         await self._on_welcome(address, message, ClusterId(id_text(response.cluster_id)), epoch)
-        self.connection = Connection(address, channel, epoch)
+        self.connection = LeaderConnection(address, channel, epoch)
         self._parts.log.info(
             "connected to the leader", address=str(address), epoch=_format_epoch(epoch)
         )
@@ -319,10 +321,10 @@ class Session:
             node_id, address, epoch = self._last_leader
             probe_result = self._find_leader_probe_result(node_id, address)
         return Hello(
-            self._parts.info(self.identity.life),
+            self._parts.build_node_info(self.identity.life),
             0 if self.config is None else self.config.cluster.generation,
             WIRE_MINOR,
-            MIN_VERSION,
+            MIN_SCHEDULER_VERSION,
             self.identity.epoch,
             None if assignment is None else assignment.mod_revision,
             None if assignment is None else assignment.epoch,
@@ -345,34 +347,34 @@ class Session:
     def _on_redirect(self, message: NotLeader) -> _Disconnect:
         if message.leader is None:
             wait_s = self._parts.rng.uniform(0.5, 1.0)
-            return _Disconnect(wait_s=wait_s, reason="no leader is elected")
+            return _Disconnect(retry_delay_s=wait_s, reason="no leader is elected")
         _check_addresses(message.leader)
-        return _Disconnect(next=message.leader, reason="another scheduler is the leader")
+        return _Disconnect(next_address=message.leader, reason="another scheduler is the leader")
 
     async def _on_refused(self, message: Refused) -> _Disconnect:
         name = message.reason.name.lower()
-        self.is_id_taken = message.reason is RefusedReason.CLONE
-        clone = {FaultKind.CLONE: message.message} if self.is_id_taken else {}
-        self._parts.faults.tell("session", clone)
+        self.is_node_id_in_use = message.reason is RefusedReason.CLONE
+        clone = {FaultKind.CLONE: message.message} if self.is_node_id_in_use else {}
+        self._parts.faults.set_fault_messages("session", clone)
         self._parts.log.error("the leader refused this node", reason=name, error=message.message)
-        wait_s = min(max(message.retry_after_s or REFUSED_WAIT_S, 1.0), 300.0)
+        wait_s = min(max(message.retry_after_s or REFUSED_RETRY_DELAY_S, 1.0), 300.0)
         if message.reason is RefusedReason.REMOVED:
             if self._was_refused_as_removed:
-                await self.end_all()
+                await self.stop_all_tasks()
                 await self._reset_node_id()
             else:  # the first time the scheduler may not have the newest entries yet
-                self._was_refused_as_removed, wait_s = True, REMOVED_AGAIN_S
-        return _Disconnect(wait_s=wait_s, reason=name)
+                self._was_refused_as_removed, wait_s = True, REMOVED_RETRY_DELAY_S
+        return _Disconnect(retry_delay_s=wait_s, reason=name)
 
-    async def end_all(self) -> None:
+    async def stop_all_tasks(self) -> None:
         """Stop all tasks: this node was removed or is a clone, and they run elsewhere.
 
         The proxy's certificates and keys are dropped too.
         """
-        self._parts.tell_proxy(IngressConfig())
+        self._parts.on_ingress_config(IngressConfig())
         assigned = self._agent.assigned
         if assigned is not None and assigned.assignment.tasks:
-            await self._agent.take(replace(assigned.assignment, tasks=(), specs=()), ())
+            await self._agent.apply_assignment(replace(assigned.assignment, tasks=(), specs=()), ())
 
     async def _reset_node_id(self) -> None:
         """Give this host a new node id for the next start of its daemon; only once.
@@ -384,7 +386,7 @@ class Session:
         certificate = self._settings.certificate
         if self._has_reset_node_id or certificate is None:
             return
-        if (await certificate.current()).server_name:
+        if (await certificate.read_async()).server_name:
             new = Identity(NodeId(RandomIds(secrets.randbits).new()), 0)
             await asyncio.to_thread(self._parts.disk.write_identity, new)
         self._has_reset_node_id = True
@@ -409,7 +411,7 @@ class Session:
     ) -> None:
         """Save and apply the cluster and node configuration in the leader's Welcome."""
         config = _to_node_config(welcome.cluster, welcome.config)
-        self.authorities = welcome.config.authorities
+        self.trusted_ca_ids = welcome.config.authorities
         await self._store_config(_inherit_gossip_seeds(config, self.config))
         identity = replace(self.identity, cluster_id=cluster_id, epoch=epoch)
         if identity != self.identity:
@@ -417,19 +419,21 @@ class Session:
             await self._write_to_disk(is_new, self._parts.disk.write_identity, identity)
             self.identity = identity
         self._last_leader = (welcome.leader_node_id, address, epoch)
-        self._was_refused_as_removed = self.is_id_taken = False
-        self._parts.faults.tell("session", {})
-        await self._parts.configured(config)
+        self._was_refused_as_removed = self.is_node_id_in_use = False
+        self._parts.faults.set_fault_messages("session", {})
+        await self._parts.on_config(config)
         self._unsaved_assignment = None  # this stream will bring the newest one
-        self._agent.new_stream()
-        self._agent.join(cluster_id)
+        self._agent.clear_cached_specs()
+        self._agent.set_cluster_id(cluster_id)
 
     async def _run_stream(self, address: HostPort, epoch: Epoch) -> _Disconnect:
         """Report and listen until the stream ends, or its leader is dead and there is another."""
-        reporting = asyncio.create_task(self._parts.reports.run(self._send), name="reports")
+        reporting = asyncio.create_task(self._parts.reporter.run(self._send), name="reports")
         discovery, clock = self._parts.discovery, self._parts.clock
         failover = asyncio.create_task(
-            next_leader(address, self.addresses, self._query_current_leader, discovery, clock)
+            wait_for_next_leader(
+                address, self.list_scheduler_addresses, self._query_current_leader, discovery, clock
+            )
         )
         try:
             while True:
@@ -440,7 +444,9 @@ class Session:
                     return_when=asyncio.FIRST_COMPLETED,
                 )
                 if failover.done() and not reading.done():
-                    return _Disconnect(next=failover.result(), reason="its host is unreachable")
+                    return _Disconnect(
+                        next_address=failover.result(), reason="its host is unreachable"
+                    )
                 if reporting.done() and not reading.done():
                     return _Disconnect(reason=_describe_reporter_failure(reporting))
                 if self._unsaved_assignment is not None and not reading.done():
@@ -449,17 +455,17 @@ class Session:
                 response = await self._read()
                 if response is grpc.aio.EOF:
                     return _Disconnect(reason="it closed the stream")
-                self.clock_check.heard(response.sent_unix_s, self._parts.clock.monotonic_s())
+                self.clock_skew.add_sample(response.sent_unix_s, self._parts.clock.monotonic_s())
                 # The relay handler decodes the purpose, so that its user learns if it is malformed.
                 is_relay = response.HasField("open_relay")
-                message = None if is_relay else DOWN.from_proto(response)
+                message = None if is_relay else LEADER_TO_NODE_CONVERTER.from_proto(response)
                 if isinstance(message, NotLeader):
                     return self._on_redirect(message)
                 if isinstance(message, Refused):
                     return await self._on_refused(message)
                 if isinstance(message, Resync):
                     await _cancel_and_wait(reporting)
-                    reporting = asyncio.create_task(self._parts.reports.run(self._send))
+                    reporting = asyncio.create_task(self._parts.reporter.run(self._send))
                     continue
                 if self._check_epoch(response) != epoch:
                     raise PeerMisbehaved("its epoch changed within a stream", retryable=True)
@@ -474,7 +480,7 @@ class Session:
     async def _query_current_leader(self, address: HostPort) -> HostPort | None:
         """Report this node's probes of the leader to a scheduler; return the leader it names."""
         certificate = self._settings.certificate
-        tls = None if certificate is None else await certificate.current()
+        tls = None if certificate is None else await certificate.read_async()
         channel = client_channel(address, tls, insecure=self._settings.insecure)
         try:
             call = node_pb2_grpc.NodeServiceStub(channel).Session()
@@ -482,10 +488,15 @@ class Session:
             assert cluster_id is not None, "it has a stream"
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 await _write(
-                    call, UP.to_proto(self._build_hello(), cluster_id=id_bytes(cluster_id))
+                    call,
+                    NODE_TO_LEADER_CONVERTER.to_proto(
+                        self._build_hello(), cluster_id=id_bytes(cluster_id)
+                    ),
                 )
                 response = await _read_message(call)
-            message = None if response is grpc.aio.EOF else DOWN.from_proto(response)
+            message = (
+                None if response is grpc.aio.EOF else LEADER_TO_NODE_CONVERTER.from_proto(response)
+            )
         except (grpc.aio.AioRpcError, TimeoutError, DrayError):
             return None
         finally:
@@ -521,19 +532,19 @@ class Session:
             case AssignmentPush():
                 await self._on_assignment(message)
             case SpecPush(specs):
-                self._agent.hold_specs(specs)
+                self._agent.cache_specs(specs)
             case node_messages.NodeConfig():
                 await self._on_config(message)
             case RemoveOrphans(task_ids):
                 await self._agent.remove_orphans(task_ids)
             case RemoveVolumes(project, names):
-                self._agent.removals.ask(project, names)
+                self._agent.volume_remover.enqueue_removal(project, names)
             case GrantReply():
-                self._agent.singletons.take(message)
+                self._agent.singletons.apply_lease_reply(message)
             case Rejoin():
                 await self._parts.rejoin(message)
             case IngressConfig():
-                self._parts.tell_proxy(message)
+                self._parts.on_ingress_config(message)
             case _:
                 pass  # a newer leader sent it
 
@@ -541,7 +552,7 @@ class Session:
         assignment = message.assignment
         self._unsaved_assignment = None
         try:
-            refused = await self._agent.take(assignment, message.projects)
+            refused = await self._agent.apply_assignment(assignment, message.projects)
         except DrayError as error:
             if not error.retryable:
                 raise
@@ -561,9 +572,9 @@ class Session:
     async def _on_config(self, message: node_messages.NodeConfig) -> None:
         assert self.config is not None
         config = _inherit_gossip_seeds(_to_node_config(self.config.cluster, message), self.config)
-        self.authorities = message.authorities
+        self.trusted_ca_ids = message.authorities
         await self._store_config(config)
-        await self._parts.configured(config)
+        await self._parts.on_config(config)
 
     async def _store_config(self, config: NodeConfig) -> None:
         """Keep a configuration, and save it if it is new."""
@@ -587,7 +598,9 @@ class Session:
 
     async def _send(self, message: Up) -> None:
         cluster_id = self.identity.cluster_id
-        request = UP.to_proto(message, cluster_id=id_bytes(cluster_id) if cluster_id else b"")
+        request = NODE_TO_LEADER_CONVERTER.to_proto(
+            message, cluster_id=id_bytes(cluster_id) if cluster_id else b""
+        )
         async with self._send_lock:
             if self._write_task is not None:  # its sender was cancelled, but the write was not
                 await asyncio.wait({self._write_task}, timeout=WRITE_TIMEOUT_S)
@@ -607,7 +620,7 @@ class Session:
             with contextlib.suppress(asyncio.InvalidStateError, grpc.aio.AioRpcError):
                 await self._call.done_writing()
 
-    async def leave(self, drain_timeout_s: float) -> None:
+    async def drain_and_leave(self, drain_timeout_s: float) -> None:
         """Announce that this node leaves for good, and wait until its tasks have moved.
 
         Called while `run` is running, which still follows the leader and does not reconnect
@@ -621,20 +634,20 @@ class Session:
             async with asyncio.timeout(drain_timeout_s):
                 await self._send(Goodbye(GoodbyeKind.SHUTDOWN, drain_timeout_s))
                 while self.connection is not None:
-                    number = tasks.persisted.number
+                    number = tasks.reports_changed.version
                     states = {report.state for report in tasks.reports.values()}
                     if states <= TERMINAL_ATTEMPT_STATES:
                         return
-                    await tasks.persisted.wait(number)
+                    await tasks.reports_changed.wait(number)
 
     async def announce_reboot(self) -> None:
         """Make the goodbye announce a host reboot; return once there is a leader.
 
-        The leader may have run on this host. Returns after `LEADER_WAIT_S` in any case.
+        The leader may have run on this host. Returns after `LEADER_WAIT_TIMEOUT_S` in any case.
         """
         self._goodbye_kind = GoodbyeKind.REBOOT
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(LEADER_WAIT_S):
+            async with asyncio.timeout(LEADER_WAIT_TIMEOUT_S):
                 while self.connection is None and not self._is_leaving:
                     await self._parts.clock.sleep(LEADER_POLL_INTERVAL_S)
 
@@ -643,7 +656,7 @@ class Session:
         if self.connection is None or self._call is None or self._is_leaving:
             return
         with contextlib.suppress(TimeoutError, DrayError, grpc.aio.AioRpcError):
-            async with asyncio.timeout(GOODBYE_WAIT_S):
+            async with asyncio.timeout(GOODBYE_TIMEOUT_S):
                 await self._send(Goodbye(self._goodbye_kind))
                 await self._read_until_eof()
 
@@ -668,7 +681,7 @@ class Session:
             content=to_proto(ref, state_pb2.ContentRef),
         )
         try:
-            response = await stub.GetContent(request, timeout=CONTENT_TIMEOUT_S)
+            response = await stub.GetContent(request, timeout=CONTENT_FETCH_TIMEOUT_S)
         except grpc.aio.AioRpcError as error:
             is_final = error.code() in (
                 grpc.StatusCode.NOT_FOUND,

@@ -16,22 +16,26 @@ from dray.errors import DrayError
 from dray.model import SlotKey, string_map
 from dray.names import TaskId
 from dray.node.agent.core.anonymous_volumes import (
-    anonymous_targets,
+    build_anonymous_volume_request,
+    build_last_used_labels,
     find_inherited_volume,
-    labels_after_use,
-    new_volume,
+    list_anonymous_mount_paths,
 )
-from dray.node.agent.core.container_request import AttemptSpec, attempt_name, container_name
+from dray.node.agent.core.container_request import (
+    AttemptSpec,
+    format_attempt_container_name,
+    format_container_name,
+)
 from dray.node.agent.core.task import TaskState
-from dray.node.agent.tasks.images import TaskImages
+from dray.node.agent.tasks.images import TaskImageProvider
 from dray.node.core.volumes import LABEL_VOLUME_CLUSTER
-from dray.node.runtime.interface import Container, Refusal, Refused, Runtime
-from dray.templates.swarm import NO_STACK
+from dray.node.runtime.interface import Container, RefusalKind, Refused, Runtime
+from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 
-__all__ = ["AnonymousVolumes", "TaskVolumes"]
+__all__ = ["AnonymousVolumeManager", "TaskVolumes"]
 
-INSPECTED_WITHIN_S: Final = 5.0  # the mounts of a container never change
-STARTED_EMPTY: Final = (
+INSPECT_CACHE_MAX_AGE_S: Final = 5.0  # the mounts of a container never change
+NEW_VOLUMES_WARNING: Final = (
     "its anonymous volumes are new: the previous container was still using the old ones"
 )
 
@@ -40,17 +44,17 @@ STARTED_EMPTY: Final = (
 class TaskVolumes:
     """The anonymous volumes of a task: their names by path, and a remark for users."""
 
-    names: Mapping[str, str] = field(default_factory=dict)
-    remark: str = ""
+    names_by_path: Mapping[str, str] = field(default_factory=dict)
+    warning: str = ""
 
 
-class AnonymousVolumes:
+class AnonymousVolumeManager:
     """The anonymous volumes of the node's tasks."""
 
     def __init__(
         self,
         runtime: Runtime,
-        images: TaskImages,
+        images: TaskImageProvider,
         tasks_of: Callable[[SlotKey], Sequence[TaskState]],
         changed: Callable[[], None],
     ) -> None:
@@ -62,7 +66,7 @@ class AnonymousVolumes:
         self._volumes_by_task: dict[TaskId, TaskVolumes] = {}
         self._lock = asyncio.Lock()  # two tasks of a slot must not choose the same volume
 
-    async def provide(
+    async def ensure_volumes(
         self, work: AttemptSpec, previous_id: str, files: Iterable[str]
     ) -> TaskVolumes | Refused:
         """Return the volumes for an attempt's container, creating those that the slot lacks.
@@ -72,20 +76,20 @@ class AnonymousVolumes:
             previous_id: The container of the previous attempt; empty: there is none.
             files: The paths of its configs and secrets.
         """
-        if work.has_task_volumes:
+        if work.has_task_scoped_volumes:
             return TaskVolumes()
         if previous_id and work.task.task_id not in self._volumes_by_task:
-            await self.record_use(work, previous_id)
+            await self.record_volume_use(work, previous_id)
         known = self._volumes_by_task.get(work.task.task_id)
         if known is not None and all(
-            [await self._runtime.volume_exists(name) for name in known.names.values()]
+            [await self._runtime.volume_exists(name) for name in known.names_by_path.values()]
         ):
             return known
-        spec = work.entry.template.container
-        declared = await self._images.declared_volumes(spec.image)
+        spec = work.spec_entry.template.container
+        declared = await self._images.list_declared_volumes(spec.image)
         if isinstance(declared, Refused):
             return declared
-        targets = anonymous_targets(spec, declared, files)
+        targets = list_anonymous_mount_paths(spec, declared, files)
         if not targets:
             return self._volumes_by_task.setdefault(work.task.task_id, TaskVolumes())
         async with self._lock:
@@ -98,7 +102,7 @@ class AnonymousVolumes:
         self, work: AttemptSpec, targets: Sequence[str]
     ) -> TaskVolumes | Refused:
         """Inherit the slot's volumes, unless another task of the slot may still write to them."""
-        existing = await self._runtime.inspect(container_name(work))
+        existing = await self._runtime.inspect(format_container_name(work))
         if existing is not None and existing.identity == work.identity:  # the step is repeated
             return TaskVolumes(await self._label_volumes(existing))
         others = [
@@ -107,41 +111,43 @@ class AnonymousVolumes:
         writers = [
             state
             for state in others
-            if not state.is_done
+            if not state.is_finished
             and (state.container_id or state.attempt > 1 or state.task_id in self._volumes_by_task)
         ]
         if writers and not any(state.is_wanted for state in writers):
             text = "waits for the previous container to stop, to inherit its anonymous volumes"
-            return Refused(Refusal.OTHER, text, retryable=True)
+            return Refused(RefusalKind.OTHER, text, retryable=True)
         for state in others:  # an ended task may not have been cleaned up yet
             for attempt in range(max(1, state.attempt - 2), state.attempt + 1):
-                name = attempt_name(state.task_id, state.slot, attempt)
+                name = format_attempt_container_name(state.task_id, state.slot, attempt)
                 if (container := await self._runtime.inspect(name)) is not None:
                     await self._label_volumes(container)
-        volumes = await self._runtime.volumes((LABEL_VOLUME_CLUSTER, work.cluster_id))
+        volumes = await self._runtime.list_volumes((LABEL_VOLUME_CLUSTER, work.cluster_id))
         names, remark = {}, ""
         for target in targets:
             name = find_inherited_volume(work, target, volumes)
             if not name or writers:
-                request = new_volume(work, target)
+                request = build_anonymous_volume_request(work, target)
                 if (refused := await self._runtime.ensure_volume(request)) is not None:
                     return refused
                 self._on_volume_changed()
-                remark = STARTED_EMPTY if name else remark
+                remark = NEW_VOLUMES_WARNING if name else remark
                 name = request.name
             names[target] = name
         return TaskVolumes(names, remark)
 
-    async def record_use(self, work: AttemptSpec, container_id: str) -> None:
+    async def record_volume_use(self, work: AttemptSpec, container_id: str) -> None:
         """Label the volumes of a task's container, which an earlier daemon may have created."""
         known = self._volumes_by_task.get(work.task.task_id)
-        if work.has_task_volumes or (known is not None and not known.names):
+        if work.has_task_scoped_volumes or (known is not None and not known.names_by_path):
             return
-        container = await self._runtime.inspect(container_id, seen_within_s=INSPECTED_WITHIN_S)
+        container = await self._runtime.inspect(container_id, seen_within_s=INSPECT_CACHE_MAX_AGE_S)
         if container is not None:
-            self._volumes_by_task[work.task.task_id] = TaskVolumes(await self.keep(container))
+            self._volumes_by_task[work.task.task_id] = TaskVolumes(
+                await self.retain_volumes(container)
+            )
 
-    async def keep(self, container: Container) -> dict[str, str]:
+    async def retain_volumes(self, container: Container) -> dict[str, str]:
         """Label a container's anonymous volumes so that they outlive it; return them by path."""
         async with self._lock:
             return await self._label_volumes(container)
@@ -150,14 +156,17 @@ class AnonymousVolumes:
         identity = container.identity
         if identity is None or not container.volumes:
             return {}
-        if container.has_task_volumes or identity.slot.project == NO_STACK:
+        if (
+            container.has_task_scoped_volumes
+            or identity.slot.project == STANDALONE_SERVICES_PROJECT
+        ):
             return {}
-        volumes = await self._runtime.volumes((LABEL_VOLUME_CLUSTER, identity.cluster_id))
+        volumes = await self._runtime.list_volumes((LABEL_VOLUME_CLUSTER, identity.cluster_id))
         by_name = {volume.name: volume for volume in volumes}
         names = {}
         for mount in container.volumes:
             known = by_name.get(mount.name)
-            labels = labels_after_use(container, mount, known)
+            labels = build_last_used_labels(container, mount, known)
             if labels is None:
                 continue
             names[mount.target] = mount.name
@@ -170,6 +179,6 @@ class AnonymousVolumes:
                 self._on_volume_changed()
         return names
 
-    def forget(self, task_id: TaskId) -> None:
+    def forget_task(self, task_id: TaskId) -> None:
         """Forget a task; its volumes stay."""
         self._volumes_by_task.pop(task_id, None)

@@ -21,15 +21,15 @@ from dray.convert import CONTENT_BYTES_MAX
 from dray.errors import DrayError, PeerMisbehaved, Unavailable
 from dray.model import ContentKind, ContentRef, ProjectParts
 from dray.names import TaskId
-from dray.node.agent.core.container_request import FileRequest, registry_of
+from dray.node.agent.core.container_request import ContentFileRequest, registry_of
 from dray.node.agent.disk.atomic_files import make_directory
 from dray.node.runtime.core.logins import parse_credentials
-from dray.node.runtime.interface import Refusal, Refused, RegistryCredentials
-from dray.templates.swarm import TemplateProblem, functions_of
+from dray.node.runtime.interface import RefusalKind, Refused, RegistryCredentials
+from dray.templates.swarm import TemplateProblem, called_file_functions
 
-__all__ = ["Content", "ContentFiles", "ContentSource", "Fill", "parse_credentials"]
+__all__ = ["Content", "ContentFileStore", "ContentSource", "TemplateRenderer", "parse_credentials"]
 
-Fill: TypeAlias = Callable[
+TemplateRenderer: TypeAlias = Callable[
     [bytes, Mapping[str, bytes], Mapping[str, bytes]], bytes | TemplateProblem
 ]
 """Fills in a template for one task, from the secrets and the configs that it names, by key."""
@@ -65,7 +65,7 @@ class ContentSource(Protocol):
         ...
 
 
-class ContentFiles:
+class ContentFileStore:
     """The files of the node's tasks."""
 
     def __init__(self, source: ContentSource, data_dir: Path, run_dir: Path) -> None:
@@ -82,8 +82,12 @@ class ContentFiles:
             ContentKind.SECRET: run_dir / "secrets",
         }
 
-    async def files(
-        self, task_id: TaskId, project: str, requests: Sequence[FileRequest], fill: Fill
+    async def write_task_files(
+        self,
+        task_id: TaskId,
+        project: str,
+        requests: Sequence[ContentFileRequest],
+        fill: TemplateRenderer,
     ) -> tuple[tuple[str, str], ...] | Refused:
         """Write the files of a task; return (path on the node, path in the container) of each.
 
@@ -116,7 +120,11 @@ class ContentFiles:
         return tuple(bindings)
 
     async def _render_content(
-        self, project: str, request: FileRequest, requests: Sequence[FileRequest], fill: Fill
+        self,
+        project: str,
+        request: ContentFileRequest,
+        requests: Sequence[ContentFileRequest],
+        fill: TemplateRenderer,
     ) -> tuple[ContentKind, bytes] | Refused:
         """Return a file's kind and content; a template that uses a secret becomes a secret."""
         ref = request.content
@@ -125,7 +133,7 @@ class ContentFiles:
             return content
         if not ref.template_driver:
             return ref.kind, content
-        functions = await asyncio.to_thread(functions_of, content)
+        functions = await asyncio.to_thread(called_file_functions, content)
         contents_by_kind: dict[ContentKind, dict[str, bytes]] = {
             kind: {} for kind in self._directory_by_kind
         }
@@ -146,7 +154,7 @@ class ContentFiles:
             text = f"the {ref.kind.name.lower()} {ref.key} is a template that cannot be rendered"
             # The cause could reveal a secret.
             text += " for this task" if kind is ContentKind.SECRET else f": {filled}"
-            return Refused(Refusal.INVALID, text)
+            return Refused(RefusalKind.INVALID, text)
         return kind, filled
 
     async def _fetch_and_verify(self, project: str, ref: ContentRef) -> bytes | Refused:
@@ -158,13 +166,13 @@ class ContentFiles:
                 raise Unavailable(
                     f"the {what} cannot be fetched at the moment: {error.message}"
                 ) from error
-            return Refused(Refusal.MOUNT_MISSING, f"the {what} was refused: {error}")
+            return Refused(RefusalKind.MOUNT_MISSING, f"the {what} was refused: {error}")
         is_too_long = len(fetched.content) > CONTENT_BYTES_MAX
         if is_too_long or hashlib.sha256(fetched.salt + fetched.content).digest() != ref.digest:
             raise PeerMisbehaved(f"the content of {what} does not match its digest", retryable=True)
         return fetched.content
 
-    async def credentials(
+    async def fetch_registry_credentials(
         self, image: str, parts: ProjectParts
     ) -> RegistryCredentials | Refused | None:
         """Return the credentials for an image's registry; None: there are none.
@@ -183,12 +191,12 @@ class ContentFiles:
                 )
         return None
 
-    async def remove(self, task_id: TaskId) -> None:
+    async def remove_task_files(self, task_id: TaskId) -> None:
         """Remove the files of a task."""
         for directory in self._directory_by_kind.values():
             await asyncio.to_thread(shutil.rmtree, directory / task_id, ignore_errors=True)
 
-    async def keep_only(self, task_ids: frozenset[TaskId]) -> None:
+    async def prune_other_tasks(self, task_ids: frozenset[TaskId]) -> None:
         """Remove the files of all other tasks."""
         await asyncio.to_thread(self._prune_other_tasks, task_ids)
 
@@ -204,7 +212,7 @@ def _digest_path(path: Path) -> Path:
     return path.with_name(f"{path.name}.digest")
 
 
-def _find_current_file(paths: Iterable[Path], request: FileRequest) -> Path | None:
+def _find_current_file(paths: Iterable[Path], request: ContentFileRequest) -> Path | None:
     """Return where the file exists with this content, or None."""
     for path in paths:
         with contextlib.suppress(OSError):
@@ -213,7 +221,7 @@ def _find_current_file(paths: Iterable[Path], request: FileRequest) -> Path | No
     return None
 
 
-def _write_content_file(path: Path, content: bytes, request: FileRequest) -> Refused | None:
+def _write_content_file(path: Path, content: bytes, request: ContentFileRequest) -> Refused | None:
     """Write a file with its owner and mode, then its digest beside it, which marks it complete."""
     mount = request.mount
     try:
@@ -221,7 +229,7 @@ def _write_content_file(path: Path, content: bytes, request: FileRequest) -> Ref
     except ValueError:
         what = f"{request.content.kind.name.lower()} {mount.source}"
         return Refused(
-            Refusal.INVALID,
+            RefusalKind.INVALID,
             f"the {what} has the owner {mount.uid}:{mount.gid}: uid and gid must be numbers",
         )
     try:

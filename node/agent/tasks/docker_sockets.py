@@ -17,9 +17,11 @@ from dray.cluster.docker_sockets import (
 from dray.errors import Unavailable
 from dray.model import ContainerSpec, Mount
 
-__all__ = ["NOT_SERVED", "DockerSockets"]
+__all__ = ["API_NOT_SERVED_WARNING", "DockerSockets"]
 
-NOT_SERVED = "it gets the local Docker socket: this node does not serve the cluster's Docker API"
+API_NOT_SERVED_WARNING = (
+    "it gets the local Docker socket: this node does not serve the cluster's Docker API"
+)
 _DEFAULT_SOCKET = Path("/run/docker.sock")
 
 
@@ -28,14 +30,17 @@ class DockerSockets:
     """The Docker API sockets of a node.
 
     Attributes:
-        engine: The engine's own.
-        folder: Where the cluster's API is served, if it is; `dray docker-api` makes them.
+        engine_socket: The engine's own.
+        api_socket_directory: Where the cluster's API is served, if it is; `dray docker-api` makes
+            them.
     """
 
-    engine: Path
-    folder: Path
+    engine_socket: Path
+    api_socket_directory: Path
 
-    def mounts(self, spec: ContainerSpec, mounts: tuple[Mount, ...]) -> tuple[Mount, ...] | None:
+    def rewrite_mounts(
+        self, spec: ContainerSpec, mounts: tuple[Mount, ...]
+    ) -> tuple[Mount, ...] | None:
         """Return the mounts of a container; None: the cluster's API is not served. Blocks.
 
         Args:
@@ -47,13 +52,13 @@ class DockerSockets:
         """
         if access_of(spec) is None:
             return mounts
-        sockets = [self.folder / name for name in (ALL_CALLS, QUESTIONS)]
+        sockets = [self.api_socket_directory / name for name in (ALL_CALLS, QUESTIONS)]
         if not all(path.is_socket() for path in sockets):
             return None
         # Non-root programs get access through the group of the engine's socket. On the host itself
         # the directory keeps other users out.
         try:
-            engine_status = self.engine.stat()
+            engine_status = self.engine_socket.stat()
             for path in sockets:
                 os.chown(path, engine_status.st_uid, engine_status.st_gid)
                 os.chmod(path, stat.S_IMODE(engine_status.st_mode))

@@ -16,21 +16,21 @@ from dray.errors import DrayError
 from dray.model import AttemptState, Health
 from dray.names import TaskId
 from dray.node.agent.core.task import ContainerStopped
-from dray.node.agent.tasks.task_table import Correction, Signal, TaskTable
+from dray.node.agent.tasks.task_table import ChangeSignal, ReportOverride, TaskTable
 from dray.node.runtime.interface import Runtime
 
-__all__ = ["EngineOutage"]
+__all__ = ["EngineOutageMonitor"]
 
 CHECK_INTERVAL_S: Final = 2.0  # a healthy engine reports an exit within tenths of a second
 PING_TIMEOUT_S: Final = 2.0
-_EXITED_OVERRIDE: Final = Correction(
+_EXITED_OVERRIDE: Final = ReportOverride(
     Health.UNHEALTHY, "its process has exited, and the Docker Engine does not respond"
 )
 # Not UNHEALTHY: the reboot of a node is no failure of an update.
-_REBOOTED_OVERRIDE: Final = Correction(Health.STARTING, REBOOTED_REASON)
+_REBOOTED_OVERRIDE: Final = ReportOverride(Health.STARTING, REBOOTED_REASON)
 
 
-class EngineOutage:
+class EngineOutageMonitor:
     """Overrides the reports of tasks whose container has exited unnoticed by the engine."""
 
     def __init__(
@@ -40,20 +40,20 @@ class EngineOutage:
         self._tasks = tasks
         self._runtime = runtime
         self._clock = clock
-        self._wake = wake
-        self._unconfirmed_exits: dict[str, Correction] = {}  # by container id
+        self._wake_runner = wake
+        self._unconfirmed_exits: dict[str, ReportOverride] = {}  # by container id
         self._restarting_container_ids: set[str] = (
             set()
         )  # those whose start is retried after a reboot
-        self._exit_recorded = Signal()
+        self._exit_recorded = ChangeSignal()
 
-    def note_exit(self, container_id: str) -> None:
+    def record_process_exit(self, container_id: str) -> None:
         """Note that the kernel has reported the exit of a container's process."""
         self._unconfirmed_exits[container_id] = _EXITED_OVERRIDE
         self._restarting_container_ids.discard(container_id)
-        self._exit_recorded.send()
+        self._exit_recorded.notify()
 
-    def note_reboot(self) -> None:
+    def record_reboot(self) -> None:
         """Note that none of the stored containers runs, which is reported at once."""
         states = self._tasks.states.values()
         self._unconfirmed_exits = {
@@ -62,10 +62,10 @@ class EngineOutage:
         self._restarting_container_ids = (
             self._unconfirmed_exits.keys() - self._list_running_container_ids()
         )
-        self._tasks.correct(self._unconfirmed_exits)
-        self._exit_recorded.send()
+        self._tasks.set_report_overrides(self._unconfirmed_exits)
+        self._exit_recorded.notify()
 
-    def clear(self, container_id: str) -> None:
+    def mark_running(self, container_id: str) -> None:
         """Note that the engine has confirmed that a container runs."""
         if container_id in self._unconfirmed_exits:
             self._forget_exits_except(self._unconfirmed_exits.keys() - {container_id})
@@ -74,15 +74,15 @@ class EngineOutage:
         """Check the unconfirmed exits until cancelled."""
         while True:
             if not self._unconfirmed_exits:
-                await self._exit_recorded.wait(self._exit_recorded.number)
+                await self._exit_recorded.wait(self._exit_recorded.version)
             await self._clock.sleep(CHECK_INTERVAL_S)
             states = self._tasks.states.values()
-            active = {state.container_id for state in states if not state.is_ended}
+            active = {state.container_id for state in states if not state.has_attempt_ended}
             self._forget_exits_except(
                 active - (self._restarting_container_ids & self._list_running_container_ids())
             )
             if self._unconfirmed_exits and not await self._is_engine_responding():
-                self._tasks.correct(self._unconfirmed_exits)
+                self._tasks.set_report_overrides(self._unconfirmed_exits)
                 self._complete_pending_stops()
 
     def _list_running_container_ids(self) -> set[str]:
@@ -95,16 +95,16 @@ class EngineOutage:
             key: self._unconfirmed_exits[key]
             for key in self._unconfirmed_exits.keys() & container_ids
         }
-        corrected = self._tasks.corrections.keys() & container_ids
-        self._tasks.correct({key: self._unconfirmed_exits[key] for key in corrected})
+        corrected = self._tasks.report_overrides.keys() & container_ids
+        self._tasks.set_report_overrides({key: self._unconfirmed_exits[key] for key in corrected})
 
     def _complete_pending_stops(self) -> None:
         """End the tasks that were told to stop, so that a singleton can start elsewhere."""
         for state in tuple(self._tasks.states.values()):
             is_ordered = state.state is AttemptState.STOPPING and not state.is_wanted
             if is_ordered and state.container_id in self._unconfirmed_exits:
-                self._tasks.apply(state.task_id, ContainerStopped())
-                self._wake(state.task_id)
+                self._tasks.apply_event(state.task_id, ContainerStopped())
+                self._wake_runner(state.task_id)
 
     async def _is_engine_responding(self) -> bool:
         try:

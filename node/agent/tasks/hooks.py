@@ -9,7 +9,7 @@ from typing import Final
 from dray.clock import Clock
 from dray.errors import DrayError, NotFound
 from dray.model import ContainerSpec, Hook
-from dray.node.runtime.core.last_output import last_output
+from dray.node.runtime.core.output_tail import format_output_tail
 from dray.node.runtime.interface import ExecRequest, Runtime
 
 __all__ = ["HOOK_OUTPUT_BYTES_MAX", "run_hook", "stop_gracefully"]
@@ -36,7 +36,7 @@ async def run_hook(runtime: Runtime, container_id: str, hook: Hook) -> str:
         return ""  # the container has exited, which the next step reports
     if status == 0:
         return ""
-    tail = last_output(output)
+    tail = format_output_tail(output)
     return f"failed with exit code {status}" + (f": {tail}" if tail else "")
 
 

@@ -10,47 +10,51 @@ from typing import Final, TypeAlias
 from weakref import WeakValueDictionary
 
 from dray.errors import DrayError, NotFound
-from dray.images import copy_reference, is_sent, short_digests
+from dray.images import abbreviate_digests, is_sent, reference_for_copied_image
 from dray.model import ImageOptions, PullPolicy
 from dray.names import TaskId
 from dray.node.agent.core.container_request import AttemptSpec
-from dray.node.agent.tasks.contents import ContentFiles
+from dray.node.agent.tasks.contents import ContentFileStore
 from dray.node.runtime.interface import (
     ContainerRequest,
-    Created,
-    Pulled,
+    CreateResult,
     PullProgress,
-    Refusal,
+    PullResult,
+    RefusalKind,
     Refused,
     RegistryCredentials,
     Runtime,
 )
 
-__all__ = ["PeerImage", "TaskImages", "is_local_enough"]
+__all__ = ["PeerImageFetcher", "TaskImageProvider", "can_use_local_image"]
 
-PeerImage: TypeAlias = Callable[[TaskId], AsyncGenerator[bytes, None]]
+PeerImageFetcher: TypeAlias = Callable[[TaskId], AsyncGenerator[bytes, None]]
 """Yields the archive of a task's image from another node; raises `NotFound` if none has it."""
 
-REGISTRY_PATIENCE_S: Final = 10.0  # without a manifest from the registry, before a copy is tried
+PEER_COPY_DELAY_S: Final = 10.0  # without a manifest from the registry, before a copy is tried
 
 _ProgressCallback: TypeAlias = Callable[[PullProgress], None]
-_NO_PEER_COPY_REFUSALS: Final = (Refusal.DISK_FULL, Refusal.WRONG_PLATFORM, Refusal.INVALID)
+_NO_PEER_COPY_REFUSALS: Final = (
+    RefusalKind.DISK_FULL,
+    RefusalKind.WRONG_PLATFORM,
+    RefusalKind.INVALID,
+)
 
 
-def is_local_enough(image: ImageOptions) -> bool:
+def can_use_local_image(image: ImageOptions) -> bool:
     """Return whether an image that is on the node needs no pull; a digest never changes."""
     return image.pull_policy in (PullPolicy.MISSING, PullPolicy.NEVER) or "@" in image.reference
 
 
-class TaskImages:
+class TaskImageProvider:
     """The images of the node's tasks."""
 
     def __init__(
         self,
         runtime: Runtime,
-        contents: ContentFiles,
-        peer: PeerImage | None,
-        patience_s: float = REGISTRY_PATIENCE_S,
+        contents: ContentFileStore,
+        peer: PeerImageFetcher | None,
+        patience_s: float = PEER_COPY_DELAY_S,
     ) -> None:
         """Set where images come from; without `peer` none is copied."""
         self._runtime = runtime
@@ -59,62 +63,72 @@ class TaskImages:
         self._peer_copy_delay_s = patience_s
         self._copy_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
-    async def ensure(self, work: AttemptSpec, progress: _ProgressCallback) -> Pulled | Refused:
+    async def ensure_image(
+        self, work: AttemptSpec, progress: _ProgressCallback
+    ) -> PullResult | Refused:
         """Bring the image of an attempt to the node, as its pull policy says.
 
         Raises:
             Unavailable: There is no leader to fetch the project's credentials from.
         """
-        image = work.entry.template.container.image
-        if is_local_enough(image):  # first: credentials come from a leader, which may be away
+        image = work.spec_entry.template.container.image
+        if can_use_local_image(image):  # first: credentials come from a leader, which may be away
             local = await self._find_local_image(image)
-            if isinstance(local, Pulled):
+            if isinstance(local, PullResult):
                 return local
             if image.pull_policy is PullPolicy.NEVER:
                 return _add_image_name_to_refusal(image, local)
-        credentials = await self._contents.credentials(image.reference, work.parts)
+        credentials = await self._contents.fetch_registry_credentials(
+            image.reference, work.project_parts
+        )
         if isinstance(credentials, Refused):
             return credentials
-        if self._fetch_peer_image is not None and is_local_enough(image):
+        if self._fetch_peer_image is not None and can_use_local_image(image):
             pulled = await self._pull_or_copy(work, credentials, self._fetch_peer_image, progress)
         else:
             pulled = await self._runtime.pull(image, credentials=credentials, progress=progress)
-        return pulled if isinstance(pulled, Pulled) else _add_image_name_to_refusal(image, pulled)
+        return (
+            pulled if isinstance(pulled, PullResult) else _add_image_name_to_refusal(image, pulled)
+        )
 
-    async def create(self, request: ContainerRequest) -> Created | Refused:
+    async def create_container(self, request: ContainerRequest) -> CreateResult | Refused:
         """Create a container, from the copy of its image if that was not pulled."""
         created, image = await self._runtime.create(request), request.spec.image
-        is_missing = isinstance(created, Refused) and created.refusal is Refusal.IMAGE_NOT_FOUND
+        is_missing = isinstance(created, Refused) and created.kind is RefusalKind.IMAGE_NOT_FOUND
         if not is_missing or "@" not in image.reference:
             return created
-        copy = replace(image, reference=copy_reference(image.reference))
+        copy = replace(image, reference=reference_for_copied_image(image.reference))
         return await self._runtime.create(replace(request, spec=replace(request.spec, image=copy)))
 
-    async def declared_volumes(self, image: ImageOptions) -> tuple[str, ...] | Refused:
+    async def list_declared_volumes(self, image: ImageOptions) -> tuple[str, ...] | Refused:
         """Return the `VOLUME` paths of an image that was pulled or copied."""
-        paths = await self._runtime.image_volumes(image.reference)
+        paths = await self._runtime.list_image_volumes(image.reference)
         if isinstance(paths, Refused) and "@" in image.reference:
-            return await self._runtime.image_volumes(copy_reference(image.reference))
+            return await self._runtime.list_image_volumes(
+                reference_for_copied_image(image.reference)
+            )
         return paths
 
-    async def _find_local_image(self, image: ImageOptions) -> Pulled | Refused:
+    async def _find_local_image(self, image: ImageOptions) -> PullResult | Refused:
         """Return the image if it was pulled or copied before."""
         never = replace(image, pull_policy=PullPolicy.NEVER)
         local = await self._runtime.pull(never)
-        if isinstance(local, Pulled) or "@" not in image.reference:
+        if isinstance(local, PullResult) or "@" not in image.reference:
             return local
-        copy = await self._runtime.pull(replace(never, reference=copy_reference(image.reference)))
-        return copy if isinstance(copy, Pulled) else local
+        copy = await self._runtime.pull(
+            replace(never, reference=reference_for_copied_image(image.reference))
+        )
+        return copy if isinstance(copy, PullResult) else local
 
     async def _pull_or_copy(
         self,
         work: AttemptSpec,
         credentials: RegistryCredentials | None,
-        peer: PeerImage,
+        peer: PeerImageFetcher,
         progress: _ProgressCallback,
-    ) -> Pulled | Refused:
+    ) -> PullResult | Refused:
         """Pull an image; copy it if its registry refuses, or is slow to respond."""
-        image = work.entry.template.container.image
+        image = work.spec_entry.template.container.image
         has_layers = asyncio.Event()
 
         def note(pulled: PullProgress) -> None:
@@ -133,7 +147,7 @@ class TaskImages:
         finally:
             pulling.cancel()
             await asyncio.gather(pulling, return_exceptions=True)
-        if isinstance(result, Pulled) or result.refusal in _NO_PEER_COPY_REFUSALS:
+        if isinstance(result, PullResult) or result.kind in _NO_PEER_COPY_REFUSALS:
             return result
         try:
             return await self._copy_from_peer(work, peer, progress)
@@ -144,22 +158,24 @@ class TaskImages:
             return replace(result, message=text, retryable=True)
 
     async def _copy_from_peer(
-        self, work: AttemptSpec, peer: PeerImage, progress: _ProgressCallback
-    ) -> Pulled:
+        self, work: AttemptSpec, peer: PeerImageFetcher, progress: _ProgressCallback
+    ) -> PullResult:
         """Copy an image from another node, once for all tasks that need it.
 
         Raises:
             NotFound: No node has it.
             DrayError: The copy failed.
         """
-        image = work.entry.template.container.image
+        image = work.spec_entry.template.container.image
         async with self._copy_locks.setdefault(image.reference, asyncio.Lock()):
-            if isinstance(local := await self._find_local_image(image), Pulled):
+            if isinstance(local := await self._find_local_image(image), PullResult):
                 return local
             async with contextlib.aclosing(peer(work.task.task_id)) as pieces:
                 first = await anext(pieces, b"")
                 archive = _stream_with_progress(first, pieces, progress)
-                await self._runtime.import_image(copy_reference(image.reference), archive)
+                await self._runtime.import_image(
+                    reference_for_copied_image(image.reference), archive
+                )
             if isinstance(local := await self._find_local_image(image), Refused):
                 raise NotFound(local.message)
             return local
@@ -178,10 +194,10 @@ async def _stream_with_progress(
 
 def _add_image_name_to_refusal(image: ImageOptions, refused: Refused) -> Refused:
     """Return a refusal whose message names the image."""
-    if refused.refusal is Refusal.IMAGE_NOT_FOUND and is_sent(image.reference):
+    if refused.kind is RefusalKind.IMAGE_NOT_FOUND and is_sent(image.reference):
         text = f"{image.reference} was built by `dray up`, and is not on this node"
         return replace(refused, message=f"{text}: run `dray up` again")
     prefix = "" if image.reference in refused.message else f"image {image.reference}: "
-    is_gone = refused.refusal is Refusal.IMAGE_NOT_FOUND and "@" in image.reference
+    is_gone = refused.kind is RefusalKind.IMAGE_NOT_FOUND and "@" in image.reference
     hint = "; if its tag has moved, run `dray up --pull`" if is_gone else ""
-    return replace(refused, message=short_digests(prefix + refused.message + hint))
+    return replace(refused, message=abbreviate_digests(prefix + refused.message + hint))

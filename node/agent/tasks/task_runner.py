@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final, Protocol
 
 from dray.clock import Clock
-from dray.daemon.tasks import fail_if_abandoned
+from dray.daemon.tasks import convert_foreign_cancellation
 from dray.errors import DrayError, InternalError
 from dray.model import AttemptState
 from dray.names import TaskId
@@ -16,21 +16,23 @@ from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.agent.core.task import (
     Command,
     CommandKind,
-    DeadlinePassed,
-    Event,
+    StartDeadlineExceeded,
     StepFailed,
-    StepRefused,
+    StepRejected,
+    TaskEvent,
     TaskState,
-    WaitOver,
-    command,
+    WaitElapsed,
+    next_command,
 )
-from dray.node.agent.tasks.task_steps import Steps
+from dray.node.agent.tasks.task_steps import TaskStepExecutor
 from dray.node.agent.tasks.task_table import TaskTable
-from dray.node.runtime.interface import PullProgress, Refusal, Refused
+from dray.node.runtime.interface import PullProgress, RefusalKind, Refused
 
 __all__ = ["TaskContext", "TaskRunner"]
 
-_INTERRUPTIBLE_COMMANDS: Final = frozenset({CommandKind.WAIT, CommandKind.PULL, CommandKind.WATCH})
+_INTERRUPTIBLE_COMMANDS: Final = frozenset(
+    {CommandKind.WAIT, CommandKind.PULL, CommandKind.WAIT_FOR_EXIT}
+)
 """Commands that are cancelled when the task is to stop.
 
 Creating and starting a container are not: a cancelled call leaves open whether it took effect.
@@ -42,23 +44,23 @@ _COMMANDS_WITH_LIVE_CONTAINER: Final = frozenset({CommandKind.CREATE, CommandKin
 class TaskContext(Protocol):
     """What a task's runner needs to know of the node."""
 
-    def work(self, state: TaskState) -> AttemptSpec:
+    def get_attempt_spec(self, state: TaskState) -> AttemptSpec:
         """Return the spec of the task's newest attempt."""
         ...
 
-    def is_listed(self, task_id: TaskId) -> bool:
+    def is_assigned(self, task_id: TaskId) -> bool:
         """Return whether the task is assigned to the node."""
         ...
 
-    async def may_start(self, task_id: TaskId) -> None:
+    async def wait_until_startable(self, task_id: TaskId) -> None:
         """Wait until an attempt of the task may start: leader known, dependencies met."""
         ...
 
-    def attempt_ended(self, state: TaskState, event: Event) -> None:
+    def on_attempt_ended(self, state: TaskState, event: TaskEvent) -> None:
         """Handle the end of an attempt by this event, when another attempt follows."""
         ...
 
-    def progress(self, reference: str, progress: PullProgress | None) -> None:
+    def set_pull_progress(self, reference: str, progress: PullProgress | None) -> None:
         """Record the progress of an image's pull; None: it is over."""
         ...
 
@@ -70,7 +72,7 @@ class TaskRunner:
         self,
         task_id: TaskId,
         tasks: TaskTable,
-        steps: Steps,
+        steps: TaskStepExecutor,
         context: TaskContext,
         clock: Clock,
     ) -> None:
@@ -92,23 +94,23 @@ class TaskRunner:
     async def run(self) -> None:
         """Execute commands until the task is removed from the table."""
         while (state := self._tasks.states.get(self.task_id)) is not None:
-            current = command(state)
-            if current.kind is CommandKind.REST:
+            current = next_command(state)
+            if current.kind is CommandKind.NONE:
                 if await self._wait_or_remove_finished_task(state):
                     return
                 continue
             event = await self._execute(current, state)
-            if current.kind in _COMMANDS_WITH_LIVE_CONTAINER and isinstance(event, StepRefused):
+            if current.kind in _COMMANDS_WITH_LIVE_CONTAINER and isinstance(event, StepRejected):
                 event = await self._stop_rejected_container(event, state)
             if event is not None and self.task_id in self._tasks.states:
-                after = self._tasks.apply(self.task_id, event)
-                if after.next_attempt_unix_s and not state.is_ended:
-                    self._context.attempt_ended(after, event)
+                after = self._tasks.apply_event(self.task_id, event)
+                if after.next_attempt_unix_s and not state.has_attempt_ended:
+                    self._context.on_attempt_ended(after, event)
 
-    async def _execute(self, current: Command, state: TaskState) -> Event | None:
+    async def _execute(self, current: Command, state: TaskState) -> TaskEvent | None:
         """Execute a command and return the resulting event; None: `wake` interrupted it."""
         try:
-            with fail_if_abandoned():  # the leader may change while a secret is fetched
+            with convert_foreign_cancellation():  # the leader may change while a secret is fetched
                 if current.kind in _INTERRUPTIBLE_COMMANDS:
                     return await self._execute_interruptible(current, state)
                 return await self._execute_with_deadline(current, state)
@@ -117,20 +119,20 @@ class TaskRunner:
         except DrayError as error:
             if error.retryable:
                 return StepFailed(str(error))
-            return StepRefused(Refused(Refusal.OTHER, str(error)))
+            return StepRejected(Refused(RefusalKind.OTHER, str(error)))
 
-    async def _stop_rejected_container(self, event: StepRefused, state: TaskState) -> Event:
+    async def _stop_rejected_container(self, event: StepRejected, state: TaskState) -> TaskEvent:
         """Stop any container of a refused attempt, then return the refusal."""
         if not event.refused.retryable:
             try:
-                await self._steps.stop(self._context.work(state), state)
+                await self._steps.stop(self._context.get_attempt_spec(state), state)
             except InternalError:
                 raise
             except DrayError as error:
                 return StepFailed(str(error))
         return event
 
-    async def _execute_interruptible(self, current: Command, state: TaskState) -> Event | None:
+    async def _execute_interruptible(self, current: Command, state: TaskState) -> TaskEvent | None:
         try:
             async with asyncio.timeout(None) as self._interrupt_scope:
                 await self._wait_until_due(current)
@@ -140,18 +142,18 @@ class TaskRunner:
         finally:
             self._interrupt_scope = None
 
-    async def _execute_with_deadline(self, current: Command, state: TaskState) -> Event | None:
+    async def _execute_with_deadline(self, current: Command, state: TaskState) -> TaskEvent | None:
         if not await self._wait_unless_woken(current):
             return None
         if current.kind is CommandKind.STOP:
-            return await self._steps.stop(self._context.work(state), state)
+            return await self._steps.stop(self._context.get_attempt_spec(state), state)
         assert current.deadline_at_s is not None, state
         remaining_s = current.deadline_at_s - self._clock.monotonic_s()
         try:
             async with asyncio.timeout(max(remaining_s, 0.0)):
                 return await self._run_step(current.kind, state)
         except TimeoutError:
-            return DeadlinePassed()
+            return StartDeadlineExceeded()
 
     async def _wait_unless_woken(self, current: Command) -> bool:
         """Wait until the command is due; return False if `wake` interrupted the wait."""
@@ -166,65 +168,65 @@ class TaskRunner:
 
     async def _wait_until_due(self, current: Command) -> None:
         """Wait until the command is due."""
-        remaining_s = current.until_at_s - self._clock.monotonic_s()
+        remaining_s = current.not_before_at_s - self._clock.monotonic_s()
         if remaining_s > 0:
             await self._clock.sleep(remaining_s)
 
-    async def _run_step(self, kind: CommandKind, state: TaskState) -> Event | None:
-        work = self._context.work(state)
+    async def _run_step(self, kind: CommandKind, state: TaskState) -> TaskEvent | None:
+        work = self._context.get_attempt_spec(state)
         match kind:
             case CommandKind.WAIT:
                 if state.state is AttemptState.PENDING:
-                    await self._context.may_start(self.task_id)
-                return WaitOver()
+                    await self._context.wait_until_startable(self.task_id)
+                return WaitElapsed()
             case CommandKind.PULL:
                 return await self._pull_image(work)
             case CommandKind.CREATE:
-                await (
-                    self._tasks.wait_flushed()
-                )  # the attempt's number, before its container exists
-                # Usually already gone: `Agent.attempt_ended` removes it in the background.
-                await self._steps.remove_outdated(replace(work, attempt=work.attempt - 1))
+                await self._tasks.flush()  # the attempt's number, before its container exists
+                # Usually already gone: `Agent.on_attempt_ended` removes it in the background.
+                await self._steps.remove_outdated_container(replace(work, attempt=work.attempt - 1))
                 return await self._steps.create(work)
             case CommandKind.START:
                 return await self._steps.start(work, state)
-            case CommandKind.WATCH:
-                return await self._steps.watch(work, state)
-            case CommandKind.STOP | CommandKind.REST:
+            case CommandKind.WAIT_FOR_EXIT:
+                return await self._steps.wait_for_exit(work, state)
+            case CommandKind.STOP | CommandKind.NONE:
                 raise AssertionError(kind)
 
-    async def _pull_image(self, work: AttemptSpec) -> Event:
-        reference = work.entry.template.container.image.reference
+    async def _pull_image(self, work: AttemptSpec) -> TaskEvent:
+        reference = work.spec_entry.template.container.image.reference
 
         def note(progress: PullProgress) -> None:
-            self._context.progress(reference, progress)
+            self._context.set_pull_progress(reference, progress)
 
         try:
             return await self._steps.pull(work, note)
         finally:
-            self._context.progress(reference, None)
+            self._context.set_pull_progress(reference, None)
 
     async def _wait_or_remove_finished_task(self, state: TaskState) -> bool:
         """Wait for a change of an ended task; remove it if no longer listed, and return whether."""
-        if self._context.is_listed(self.task_id) or self.task_id in self._tasks.orphans:
+        if self._context.is_assigned(self.task_id) or self.task_id in self._tasks.orphan_ids:
             try:
                 async with asyncio.timeout(None) as self._interrupt_scope:
                     with contextlib.suppress(DrayError):  # `forget` retries
-                        await self._steps.drop_precreated(self._context.work(state))
+                        await self._steps.remove_precreated_container(
+                            self._context.get_attempt_spec(state)
+                        )
                     await asyncio.get_running_loop().create_future()
             except TimeoutError:
                 return False
             finally:
                 self._interrupt_scope = None
         try:
-            await self._tasks.wait_flushed()
-            await self._steps.forget(self._context.work(state), state)
+            await self._tasks.flush()
+            await self._steps.clean_up_task(self._context.get_attempt_spec(state), state)
         except DrayError as error:
             if not error.retryable:
                 raise
             await self._clock.sleep(1.0)
             return False
-        if self._context.is_listed(self.task_id):
+        if self._context.is_assigned(self.task_id):
             return False  # an assignment listed it again meanwhile
         self._tasks.remove(self.task_id)
         return True

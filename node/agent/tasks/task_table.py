@@ -1,11 +1,12 @@
 """Holds the states of all the node's tasks, persists them, and derives the leader's reports.
 
-Every event goes through `TaskTable.apply`. Only persisted state is reported to the leader, so
+Every event goes through `TaskTable.apply_event`. Only persisted state is reported to the leader, so
 (attempt, state) never goes back, even if the daemon is killed before a write. Changes within a
 short time share one write.
 
 A container may be restarted before the cause of its exit is known. So the exit is reported once the
-cause is known, and the next attempt only after that: `hold`, `report_exit`, `release`.
+cause is known, and the next attempt only after that: `freeze_report`, `report_exit`,
+`unfreeze_report`.
 """
 
 from __future__ import annotations
@@ -24,34 +25,34 @@ from dray.names import TaskId
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.task import (
     REASON_LENGTH_MAX,
-    Event,
-    Now,
-    TaskRules,
+    ClockReading,
+    RestartRules,
+    TaskEvent,
     TaskState,
-    attempt_report,
-    step,
+    apply_event,
+    build_attempt_report,
 )
 from dray.node.agent.disk.disk_format import pack_task, pack_tasks
 
-__all__ = ["Correction", "Signal", "TaskTable"]
+__all__ = ["ChangeSignal", "ReportOverride", "TaskTable"]
 
 _WRITE_DEBOUNCE_S = 0.01
 _WRITE_RETRY_INTERVAL_S = 1.0  # after a failed write
-_DEFAULT_RESTART_RULES = TaskRules(
+_DEFAULT_RESTART_RULES = RestartRules(
     RestartPolicy(delay_s=0.0)
 )  # such a task waits for an assignment anyway
 
 
-class Signal:
+class ChangeSignal:
     """A change counter that can be waited on."""
 
     def __init__(self) -> None:
-        self.number = 0
+        self.version = 0
         self._waiters: set[asyncio.Future[None]] = set()
 
-    def send(self) -> None:
+    def notify(self) -> None:
         """Increase the number and wake all waiters."""
-        self.number += 1
+        self.version += 1
         waiting, self._waiters = self._waiters, set()
         for future in waiting:
             if not future.done():
@@ -59,18 +60,18 @@ class Signal:
 
     async def wait(self, after: int) -> int:
         """Return the number once it is above `after`."""
-        while self.number <= after:
+        while self.version <= after:
             future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiters.add(future)
             try:
                 await future
             finally:
                 self._waiters.discard(future)
-        return self.number
+        return self.version
 
 
 @dataclass(frozen=True, slots=True)
-class Correction:
+class ReportOverride:
     """The health and reason to report for a running task whose container is dead or paused."""
 
     health: Health
@@ -86,12 +87,12 @@ class _FrozenReport:
 
 
 @dataclass(frozen=True, slots=True)
-class _Entry:
+class _EncodedTask:
     """A task's state, encoded for the disk and the leader; cached until the state changes."""
 
     state: TaskState
     report: AttemptReport
-    packed: str
+    encoded: str
 
 
 class TaskTable:
@@ -107,24 +108,24 @@ class TaskTable:
         """
         self._clock = clock
         self._log = log
-        self._write = write
+        self._write_to_disk = write
         self._boot_id = ""
         self._states: dict[TaskId, TaskState] = {}
-        self._rules_by_task: dict[TaskId, TaskRules] = {}
-        self._encoded_tasks: dict[TaskId, _Entry] = {}
-        self._persisted_tasks: dict[TaskId, _Entry] = {}
+        self._rules_by_task: dict[TaskId, RestartRules] = {}
+        self._encoded_tasks: dict[TaskId, _EncodedTask] = {}
+        self._persisted_tasks: dict[TaskId, _EncodedTask] = {}
         self._frozen_reports: dict[TaskId, _FrozenReport] = {}
-        self.corrections: Mapping[str, Correction] = {}
-        """By container id; set by `correct`."""
-        self.paused: frozenset[str] = frozenset()
+        self.report_overrides: Mapping[str, ReportOverride] = {}
+        """By container id; set by `set_report_overrides`."""
+        self.paused_container_ids: frozenset[str] = frozenset()
         """The ids of containers that a user has paused; set by `set_paused`."""
         self._reports: dict[TaskId, AttemptReport] = {}
         self._persisted_version = -1
         self._write_lock = asyncio.Lock()
-        self.orphans: frozenset[TaskId] = frozenset()
-        self.changed = Signal()
+        self.orphan_ids: frozenset[TaskId] = frozenset()
+        self.changed = ChangeSignal()
         """Sent when any task changes."""
-        self.persisted = Signal()
+        self.reports_changed = ChangeSignal()
         """Sent when `reports` changes."""
 
     @property
@@ -137,26 +138,26 @@ class TaskTable:
         """The reports for the leader: each task's state that is on the disk, or an earlier one."""
         return MappingProxyType(self._reports)
 
-    def now(self) -> Now:
+    def now(self) -> ClockReading:
         """Return the time on both clocks."""
-        return Now(self._clock.monotonic_s(), self._clock.unix_s())
+        return ClockReading(self._clock.monotonic_s(), self._clock.unix_s())
 
     def load(self, states: Iterable[TaskState], orphans: Iterable[TaskId], boot_id: str) -> None:
         """Load the stored tasks; `boot_id`, the kernel's current one, is stored with them."""
         self._boot_id = boot_id
         self._states = {state.task_id: state for state in states}
-        self.orphans = frozenset(orphans) & self._states.keys()
-        self.changed.send()
+        self.orphan_ids = frozenset(orphans) & self._states.keys()
+        self.changed.notify()
 
-    def set_rules(self, assigned: AssignedTasks) -> None:
+    def set_restart_rules(self, assigned: AssignedTasks) -> None:
         """Store the restart rules of the assigned tasks."""
         for task in assigned.assignment.tasks:
-            entry = assigned.entry(task)
-            self._rules_by_task[task.task_id] = TaskRules(
+            entry = assigned.get_spec_entry(task)
+            self._rules_by_task[task.task_id] = RestartRules(
                 entry.template.restart, is_job=entry.is_job
             )
 
-    def rules(self, task_id: TaskId) -> TaskRules:
+    def get_restart_rules(self, task_id: TaskId) -> RestartRules:
         """Return the restart rules of a task; the default ones when its revision is not known."""
         return self._rules_by_task.get(task_id, _DEFAULT_RESTART_RULES)
 
@@ -164,54 +165,54 @@ class TaskTable:
         """Add a task."""
         assert state.task_id not in self._states, state
         self._states[state.task_id] = state
-        self.changed.send()
+        self.changed.notify()
 
-    def apply(self, task_id: TaskId, event: Event) -> TaskState:
+    def apply_event(self, task_id: TaskId, event: TaskEvent) -> TaskState:
         """Apply an event to a task; return its state after it."""
         before = self._states[task_id]
-        after = step(before, event, self.rules(task_id), self.now())
+        after = apply_event(before, event, self.get_restart_rules(task_id), self.now())
         if after is not before:
             self._states[task_id] = after
             self._log_change(before, after)
-            self.changed.send()
+            self.changed.notify()
         return after
 
-    def put(self, state: TaskState) -> None:
+    def replace_state(self, state: TaskState) -> None:
         """Replace a task's state by a later one."""
         before = self._states[state.task_id]
         assert state.version >= before.version, (before, state)
         if state != before:
             self._states[state.task_id] = state
-            self.changed.send()
+            self.changed.notify()
 
-    def note(self, task_id: TaskId, reason: str) -> None:
+    def set_wait_reason(self, task_id: TaskId, reason: str) -> None:
         """Set the reason for which a pending task waits."""
         state = self._states[task_id]
         if state.state is AttemptState.PENDING and state.reason != reason:
             self._states[task_id] = replace(state, reason=reason[:REASON_LENGTH_MAX])
-            self.changed.send()
+            self.changed.notify()
 
     def set_paused(self, container_id: str, *, is_paused: bool) -> None:
         """Note whether a container is paused, which is reported but never stored."""
-        if is_paused != (container_id in self.paused):
+        if is_paused != (container_id in self.paused_container_ids):
             known = {state.container_id for state in self._states.values()}
-            self.paused = (self.paused ^ {container_id}) & known
+            self.paused_container_ids = (self.paused_container_ids ^ {container_id}) & known
             self._update_reports()
-            self.changed.send()
+            self.changed.notify()
 
-    def correct(self, corrections: Mapping[str, Correction]) -> None:
+    def set_report_overrides(self, corrections: Mapping[str, ReportOverride]) -> None:
         """Replace the corrections of reports, by container id. They are never stored."""
-        if corrections != self.corrections:
-            self.corrections = dict(corrections)
+        if corrections != self.report_overrides:
+            self.report_overrides = dict(corrections)
             self._update_reports()
 
-    def hold(self, state: TaskState) -> None:
+    def freeze_report(self, state: TaskState) -> None:
         """Freeze the report of a task whose attempt has ended, until `report_exit`."""
-        last = self._reports.get(state.task_id) or attempt_report(state)
+        last = self._reports.get(state.task_id) or build_attempt_report(state)
         self._frozen_reports[state.task_id] = _FrozenReport(state.attempt, last)
 
     def report_exit(self, state: TaskState, reason: str) -> None:
-        """Report the end of an attempt; the report stays until `release`, even after a restart.
+        """Report the end of an attempt; the report stays until `unfreeze_report`, even after a restart.
 
         Args:
             state: The task's state when the attempt ended.
@@ -223,22 +224,22 @@ class TaskTable:
             current = self._states.get(state.task_id)
             if current is not None and current.version == state.version:
                 self._states[state.task_id] = replace(current, reason=reason)
-                self.changed.send()
+                self.changed.notify()
         held = self._frozen_reports.get(state.task_id)
         if held is not None and held.attempt == state.attempt:
             self._frozen_reports[state.task_id] = _FrozenReport(
-                state.attempt, attempt_report(explained)
+                state.attempt, build_attempt_report(explained)
             )
             self._update_reports()
 
-    def release(self, state: TaskState) -> None:
+    def unfreeze_report(self, state: TaskState) -> None:
         """Resume reporting a task's current state, unless a later attempt has ended meanwhile."""
         held = self._frozen_reports.get(state.task_id)
         if held is not None and held.attempt == state.attempt:
             del self._frozen_reports[state.task_id]
             self._update_reports()
 
-    def release_all(self) -> None:
+    def unfreeze_all_reports(self) -> None:
         """Resume reporting the current state of all tasks."""
         self._frozen_reports.clear()
         self._update_reports()
@@ -248,10 +249,10 @@ class TaskTable:
         self._states.pop(task_id, None)
         self._frozen_reports.pop(task_id, None)
         self._rules_by_task.pop(task_id, None)
-        self.orphans -= {task_id}
-        self.changed.send()
+        self.orphan_ids -= {task_id}
+        self.changed.notify()
 
-    def by_service(self) -> Mapping[ServiceKey, list[TaskState]]:
+    def group_by_service(self) -> Mapping[ServiceKey, list[TaskState]]:
         """Return the tasks by service."""
         by_key: defaultdict[ServiceKey, list[TaskState]] = defaultdict(list)
         for state in self._states.values():
@@ -289,7 +290,7 @@ class TaskTable:
             number = await self.changed.wait(number)
             await asyncio.sleep(_WRITE_DEBOUNCE_S)
             try:
-                await self.wait_flushed()
+                await self.flush()
             except DrayError as error:
                 if not error.retryable:
                     raise
@@ -297,31 +298,31 @@ class TaskTable:
                 await self._clock.sleep(_WRITE_RETRY_INTERVAL_S)
                 number = -1
 
-    async def wait_flushed(self) -> None:
+    async def flush(self) -> None:
         """Return once all changes so far are on the disk. Callers at the same time share a write.
 
         Raises:
             DrayError: The write failed (retryable).
         """
-        required_version = self.changed.number
+        required_version = self.changed.version
         async with self._write_lock:
             if self._persisted_version >= required_version:
                 return
-            number = self.changed.number
+            number = self.changed.version
             self._encoded_tasks = {
                 task_id: entry
                 if (entry := self._encoded_tasks.get(task_id)) is not None and entry.state is state
-                else _Entry(state, attempt_report(state), pack_task(state))
+                else _EncodedTask(state, build_attempt_report(state), pack_task(state))
                 for task_id, state in self._states.items()
             }
             reports = {task_id: entry.report for task_id, entry in self._encoded_tasks.items()}
-            packed = [entry.packed for entry in self._encoded_tasks.values()]
-            data = pack_tasks(packed, self.orphans, self._boot_id)
+            packed = [entry.encoded for entry in self._encoded_tasks.values()]
+            data = pack_tasks(packed, self.orphan_ids, self._boot_id)
             try:
-                await asyncio.to_thread(self._write, data)
+                await asyncio.to_thread(self._write_to_disk, data)
             except DrayError as error:
                 self._reports = _annotate_unsaved_reports(self._reports, reports, str(error))
-                self.persisted.send()
+                self.reports_changed.notify()
                 raise
             self._persisted_tasks = self._encoded_tasks
             self._persisted_version = number
@@ -335,20 +336,20 @@ class TaskTable:
             task_id: self._build_report(task_id, entry)
             for task_id, entry in self._persisted_tasks.items()
         }
-        self.persisted.send()
+        self.reports_changed.notify()
 
-    def _build_report(self, task_id: TaskId, entry: _Entry) -> AttemptReport:
+    def _build_report(self, task_id: TaskId, entry: _EncodedTask) -> AttemptReport:
         """Return a task's report, which is never ahead of the persisted state."""
         held, state = self._frozen_reports.get(task_id), entry.state
-        correction = self.corrections.get(state.container_id)
-        if correction is None and state.container_id in self.paused:
+        correction = self.report_overrides.get(state.container_id)
+        if correction is None and state.container_id in self.paused_container_ids:
             reason = (
                 f"its container is paused; run `docker unpause {state.container_id[:12]}` there"
             )
-            correction = Correction(Health.UNHEALTHY, reason)
+            correction = ReportOverride(Health.UNHEALTHY, reason)
         if correction is not None and state.state is AttemptState.RUNNING:
             return replace(entry.report, health=correction.health, reason=correction.reason)
-        if held is None or state.is_done or not state.is_wanted:
+        if held is None or state.is_finished or not state.is_wanted:
             return entry.report
         held_report = held.report
         return (

@@ -4,10 +4,10 @@ Most queries are the same few, byte for byte, except for the id. So complete res
 per client identity (`DnsClient`), keyed by the query without its id: a hit costs one lookup and one
 concatenation. A response has several variants with different record orders, sent round-robin.
 
-- A response depends on zone keys; `forget` drops those that depend on a changed key. Otherwise a
-  response from the zone stays valid at any age.
+- A response depends on zone keys; `invalidate_zone_keys` drops those that depend on a changed key.
+  Otherwise a response from the zone stays valid at any age.
 - A dropped response may be prefetched (`is_ahead`): rebuilt before the next query for it.
-- A short-lived response (`is_brief`: forwarded, or about nodes) lasts until the next
+- A short-lived response (`is_short_lived`: forwarded, or about nodes) lasts until the next
   `drop_short_lived`, which runs every second.
 - The cache is bounded in entries per client and in total bytes. The oldest entries of the largest
   client are evicted first, so one client's flood does not evict the entries of others.
@@ -21,11 +21,11 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from dray.node.dns.core.resolver import Answer
+from dray.node.dns.core.resolver import EncodedResponse
 from dray.node.dns.core.zone import DnsClient
 
 __all__ = [
-    "BYTES_MAX",
+    "CACHE_BYTES_MAX",
     "RESPONSES_PER_CLIENT_MAX",
     "VARIANTS_BYTES_MAX",
     "ResponseCache",
@@ -33,7 +33,7 @@ __all__ = [
 ]
 
 RESPONSES_PER_CLIENT_MAX: Final = 8_192
-BYTES_MAX: Final = 64 * 2**20
+CACHE_BYTES_MAX: Final = 64 * 2**20
 VARIANTS_BYTES_MAX: Final = 65_536  # total for one response; a larger one keeps fewer variants
 _ENTRY_OVERHEAD_BYTES: Final = 600  # per response: its table entries, iterator and tuple
 
@@ -46,18 +46,18 @@ class _ClientCache:
     """The cached responses of one client identity.
 
     Attributes:
-        ready: The responses.
-        kept: The size in bytes and the zone keys of each, in insertion order.
+        responses: The responses.
+        sizes_and_zone_keys: The size in bytes and the zone keys of each, in insertion order.
         size_bytes: The total size.
-        brief: Queries whose responses expire at the next tick.
-        ahead: Queries that were prefetched and not requested since.
+        short_lived_queries: Queries whose responses expire at the next tick.
+        prefetched_queries: Queries that were prefetched and not requested since.
     """
 
-    ready: ResponseTable = field(default_factory=dict)
-    kept: dict[bytes, tuple[int, frozenset[str]]] = field(default_factory=dict)
+    responses: ResponseTable = field(default_factory=dict)
+    sizes_and_zone_keys: dict[bytes, tuple[int, frozenset[str]]] = field(default_factory=dict)
     size_bytes: int = 0
-    brief: set[bytes] = field(default_factory=set)
-    ahead: set[bytes] = field(default_factory=set)
+    short_lived_queries: set[bytes] = field(default_factory=set)
+    prefetched_queries: set[bytes] = field(default_factory=set)
 
 
 class ResponseCache:
@@ -67,7 +67,7 @@ class ResponseCache:
         self,
         *,
         answers_per_asker_max: int = RESPONSES_PER_CLIENT_MAX,
-        bytes_max: int = BYTES_MAX,
+        bytes_max: int = CACHE_BYTES_MAX,
     ) -> None:
         self._responses_per_client_max = answers_per_asker_max
         self._bytes_max = bytes_max
@@ -76,19 +76,19 @@ class ResponseCache:
         self._size_bytes = 0
 
     def __len__(self) -> int:
-        return sum(len(client_cache.ready) for client_cache in self._caches_by_client.values())
+        return sum(len(client_cache.responses) for client_cache in self._caches_by_client.values())
 
     @property
     def size_bytes(self) -> int:
         """The approximate size of all cached responses."""
         return self._size_bytes
 
-    def ready(self, asker: DnsClient) -> ResponseTable:
-        """Return a client's live response table, which stays valid until `retain` drops it."""
-        return self._get_client_cache(asker).ready
+    def get_response_table(self, asker: DnsClient) -> ResponseTable:
+        """Return a client's live response table, which stays valid until `retain_clients` drops it."""
+        return self._get_client_cache(asker).responses
 
     def put(
-        self, asker: DnsClient, query: bytes, answer: Answer, *, is_ahead: bool = False
+        self, asker: DnsClient, query: bytes, answer: EncodedResponse, *, is_ahead: bool = False
     ) -> None:
         """Cache a response if it is reusable.
 
@@ -98,7 +98,7 @@ class ResponseCache:
             answer: The response; its variants may have any id.
             is_ahead: Whether it was prefetched.
         """
-        if not answer.is_reusable:
+        if not answer.is_cacheable:
             return
         self._drop_response(asker, query)
         variants = tuple(_limit_variants(answer.variants))
@@ -106,22 +106,22 @@ class ResponseCache:
         client_cache = self._get_client_cache(asker)
         variant_cycle: Iterator[bytes] = itertools.cycle(variants)
         if is_ahead:
-            client_cache.ahead.add(query)
+            client_cache.prefetched_queries.add(query)
             first = _yield_with_callback(
-                next(variant_cycle), lambda: client_cache.ahead.discard(query)
+                next(variant_cycle), lambda: client_cache.prefetched_queries.discard(query)
             )
             variant_cycle = itertools.chain(first, variant_cycle)
-        client_cache.ready[query] = variant_cycle
-        client_cache.kept[query] = (size, answer.keys)
+        client_cache.responses[query] = variant_cycle
+        client_cache.sizes_and_zone_keys[query] = (size, answer.zone_keys)
         client_cache.size_bytes += size
         self._size_bytes += size
-        if answer.is_brief:
-            client_cache.brief.add(query)
-        for key in answer.keys:
+        if answer.is_short_lived:
+            client_cache.short_lived_queries.add(query)
+        for key in answer.zone_keys:
             self._queries_by_zone_key.setdefault(key, set()).add((asker, query))
         self._evict_over_limit(asker)
 
-    def forget(self, keys: Iterable[str]) -> list[tuple[DnsClient, bytes]]:
+    def invalidate_zone_keys(self, keys: Iterable[str]) -> list[tuple[DnsClient, bytes]]:
         """Drop the responses that depend on any of these zone keys.
 
         Returns:
@@ -130,26 +130,26 @@ class ResponseCache:
         requested: list[tuple[DnsClient, bytes]] = []
         for key in keys:
             for asker, query in tuple(self._queries_by_zone_key.get(key, ())):
-                if query not in self._caches_by_client[asker].ahead:
+                if query not in self._caches_by_client[asker].prefetched_queries:
                     requested.append((asker, query))
                 self._drop_response(asker, query)
         return requested
 
-    def lacks(self, asker: DnsClient, query: bytes) -> bool:
+    def is_response_missing(self, asker: DnsClient, query: bytes) -> bool:
         """Return whether a known client has no cached response to a query."""
         client_cache = self._caches_by_client.get(asker)
-        return client_cache is not None and query not in client_cache.ready
+        return client_cache is not None and query not in client_cache.responses
 
     def drop_short_lived(self) -> None:
         """Drop the short-lived responses, which no zone key invalidates."""
         for asker, client_cache in self._caches_by_client.items():
-            for query in tuple(client_cache.brief):
+            for query in tuple(client_cache.short_lived_queries):
                 self._drop_response(asker, query)
 
-    def retain(self, askers: Iterable[DnsClient]) -> None:
+    def retain_clients(self, askers: Iterable[DnsClient]) -> None:
         """Drop the entries of all clients except these."""
         for asker in self._caches_by_client.keys() - set(askers):
-            for query in tuple(self._caches_by_client[asker].kept):
+            for query in tuple(self._caches_by_client[asker].sizes_and_zone_keys):
                 self._drop_response(asker, query)
             del self._caches_by_client[asker]
 
@@ -161,12 +161,12 @@ class ResponseCache:
 
     def _drop_response(self, asker: DnsClient, query: bytes) -> None:
         client_cache = self._caches_by_client.get(asker)
-        if client_cache is None or query not in client_cache.kept:
+        if client_cache is None or query not in client_cache.sizes_and_zone_keys:
             return
-        size, keys = client_cache.kept.pop(query)
-        del client_cache.ready[query]
-        client_cache.brief.discard(query)
-        client_cache.ahead.discard(query)
+        size, keys = client_cache.sizes_and_zone_keys.pop(query)
+        del client_cache.responses[query]
+        client_cache.short_lived_queries.discard(query)
+        client_cache.prefetched_queries.discard(query)
         client_cache.size_bytes -= size
         self._size_bytes -= size
         for key in keys:
@@ -177,11 +177,13 @@ class ResponseCache:
 
     def _evict_over_limit(self, asker: DnsClient) -> None:
         client_cache = self._caches_by_client[asker]
-        if len(client_cache.kept) > self._responses_per_client_max:
-            self._drop_response(asker, next(iter(client_cache.kept)))
+        if len(client_cache.sizes_and_zone_keys) > self._responses_per_client_max:
+            self._drop_response(asker, next(iter(client_cache.sizes_and_zone_keys)))
         while self._size_bytes > self._bytes_max:
             largest = max(self._caches_by_client, key=self._client_size_bytes)
-            self._drop_response(largest, next(iter(self._caches_by_client[largest].kept)))
+            self._drop_response(
+                largest, next(iter(self._caches_by_client[largest].sizes_and_zone_keys))
+            )
 
     def _client_size_bytes(self, asker: DnsClient) -> int:
         return self._caches_by_client[asker].size_bytes

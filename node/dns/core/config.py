@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.addresses import HostPort
-from dray.node.dns.core.rate_limit import BURST, RATE_PER_S
+from dray.node.dns.core.rate_limit import BURST_QUERIES, QUERIES_PER_S
 from dray.node.dns.core.zone import ZoneConfig
 
 __all__ = ["SOCKETS_PER_ADDRESS", "UPSTREAM_TIMEOUT_S", "ServerConfig", "ServerCounts"]
@@ -33,7 +33,7 @@ class ServerConfig:
     client_ranges: tuple[str, ...] = ()
     sockets_per_address: int = SOCKETS_PER_ADDRESS
     upstream_deadline_s: float = UPSTREAM_TIMEOUT_S
-    rates: tuple[float, float] = (RATE_PER_S, BURST)
+    rates: tuple[float, float] = (QUERIES_PER_S, BURST_QUERIES)
 
 
 @dataclass(slots=True)

@@ -23,7 +23,7 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId
 
-__all__ = ["DeltaEncoder", "ServiceUpdate", "ViewReplica", "members_of"]
+__all__ = ["DeltaEncoder", "ServiceUpdate", "ViewReplica", "extract_zone_members"]
 
 ServiceUpdate = tuple[ServiceKey, ServiceFacts | None, list[int | EndpointView]]
 """(service, its own addresses or None if it is unpublished, endpoints).
@@ -40,12 +40,12 @@ class DeltaEncoder:
     def __init__(self) -> None:
         self._endpoints: dict[ServiceKey, tuple[EndpointView, ...]] = {}
 
-    def services(self) -> frozenset[ServiceKey]:
+    def sent_services(self) -> frozenset[ServiceKey]:
         """Return the services that the process knows."""
         return frozenset(self._endpoints)
 
-    def update(self, view: FactView, service: ServiceKey) -> ServiceUpdate:
-        """Return the update for one service of a view, for `ViewReplica.put`.
+    def encode_update(self, view: FactView, service: ServiceKey) -> ServiceUpdate:
+        """Return the update for one service of a view, for `ViewReplica.apply_update`.
 
         The process has to get every update, in the order of these calls.
         """
@@ -74,7 +74,7 @@ def _endpoint_key(view: EndpointView) -> tuple[NodeId, TaskId]:
     return (view.node_id, view.endpoint.task_id)
 
 
-def members_of(view: FactView) -> tuple[Member, ...]:
+def extract_zone_members(view: FactView) -> tuple[Member, ...]:
     """Return a view's members, reduced to the fields that the zone uses."""
     return tuple(
         Member(member.node_id, member.name, member.address, 0, member.life, 0, member.state)
@@ -90,7 +90,7 @@ class ViewReplica:
         self._services: dict[ServiceKey, tuple[ServiceFacts, tuple[EndpointView, ...]]] = {}
         self._members: dict[NodeId, Member] = {}
 
-    def put(self, update: ServiceUpdate) -> ServiceKey:
+    def apply_update(self, update: ServiceUpdate) -> ServiceKey:
         """Apply an update; return the service that it is for."""
         self.sequence += 1
         service, addresses, endpoints = update

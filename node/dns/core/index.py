@@ -14,7 +14,14 @@ from dray.model import EndpointView, FactView, ServiceKey
 from dray.names import dns_label, is_project_name
 from dray.node.dns.core.names import service_short_names
 
-__all__ = ["Entry", "Index", "address_key", "alias_key", "entry_of", "name_key"]
+__all__ = [
+    "ServiceEntry",
+    "ServiceIndex",
+    "address_key",
+    "alias_key",
+    "build_service_entry",
+    "name_key",
+]
 
 _K = TypeVar("_K", bound=Hashable)
 
@@ -35,53 +42,53 @@ def address_key(address: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class ServiceEntry:
     """The zone's data for one service.
 
     Attributes:
         key: The service.
         vip: Its own address; empty without one.
         endpoints: All known ones, by (slot, node id).
-        texts: How it is called in its project.
+        short_names: How it is called in its project.
         aliases: (network, alias) pairs of any endpoint, aliases in lower case.
         networks: Networks of any endpoint.
-        static: Further addresses of its own, as (network, address).
+        static_addresses: Further addresses of its own, as (network, address).
     """
 
     key: ServiceKey
     vip: str
     endpoints: tuple[EndpointView, ...]
-    texts: frozenset[str]
+    short_names: frozenset[str]
     aliases: frozenset[tuple[str, str]]
     networks: frozenset[str]
-    static: tuple[tuple[str, str], ...] = ()
+    static_addresses: tuple[tuple[str, str], ...] = ()
 
-    def names(self) -> frozenset[str]:
+    def names_and_aliases(self) -> frozenset[str]:
         """Return its names and aliases within its project."""
-        return self.texts.union(alias for _, alias in self.aliases)
+        return self.short_names.union(alias for _, alias in self.aliases)
 
-    def on_networks(self) -> Iterator[tuple[str, str]]:
+    def network_name_pairs(self) -> Iterator[tuple[str, str]]:
         """Yield (network, name) pairs: its own names are aliases on each of its networks."""
         yield from self.aliases
-        yield from ((network, text) for network in self.networks for text in self.texts)
+        yield from ((network, text) for network in self.networks for text in self.short_names)
 
     def addresses(self) -> Iterator[str]:
         """Yield every address that it or an endpoint has."""
         if self.vip:
             yield self.vip
-        yield from (address for _, address in self.static)
+        yield from (address for _, address in self.static_addresses)
         for view in self.endpoints:
             yield from filter(None, (view.endpoint.address, view.endpoint.address6))
 
-    def keys(self) -> Iterator[str]:
+    def lookup_keys(self) -> Iterator[str]:
         """Yield the keys of all lookups that it can be a result of."""
-        names = self.names()
+        names = self.names_and_aliases()
         yield from (name_key(text, self.key.project) for text in names)
         yield from map(alias_key, names)
         yield from map(address_key, self.addresses())
 
 
-def entry_of(view: FactView, service: ServiceKey) -> Entry | None:
+def build_service_entry(view: FactView, service: ServiceKey) -> ServiceEntry | None:
     """Build a service's entry from a view.
 
     Returns None if no node publishes the service, or if its names are not valid in DNS. The cluster
@@ -102,7 +109,7 @@ def entry_of(view: FactView, service: ServiceKey) -> Entry | None:
             aliases.update((network, alias.lower()) for network, alias in shared[0])
             networks.update(shared[1])
             last_shared = shared
-    return Entry(
+    return ServiceEntry(
         service,
         facts.vip,
         endpoints,
@@ -114,7 +121,7 @@ def entry_of(view: FactView, service: ServiceKey) -> Entry | None:
 
 
 @dataclass(slots=True)
-class Index:
+class ServiceIndex:
     """The services, indexed by name, alias and address.
 
     Attributes:
@@ -124,12 +131,12 @@ class Index:
         by_address: By VIP and endpoints' addresses.
     """
 
-    services: dict[ServiceKey, Entry] = field(default_factory=dict)
+    services: dict[ServiceKey, ServiceEntry] = field(default_factory=dict)
     by_name: dict[tuple[str, str], set[ServiceKey]] = field(default_factory=dict)
     by_alias: dict[tuple[str, str], set[ServiceKey]] = field(default_factory=dict)
     by_address: dict[str, set[ServiceKey]] = field(default_factory=dict)
 
-    def put(self, entry: Entry) -> Entry | None:
+    def put(self, entry: ServiceEntry) -> ServiceEntry | None:
         """Store a service's entry; return the previous one, or None."""
         previous = self.services.get(entry.key)
         previous_names = (previous.aliases, previous.networks) if previous is not None else None
@@ -144,7 +151,7 @@ class Index:
         self.services[entry.key] = entry
         return previous
 
-    def take(self, service: ServiceKey) -> Entry | None:
+    def remove(self, service: ServiceKey) -> ServiceEntry | None:
         """Remove a service; return its entry, or None."""
         entry = self.services.pop(service, None)
         if entry is not None:
@@ -153,33 +160,33 @@ class Index:
                 _discard_from_index(self.by_address, address, service)
         return entry
 
-    def named(self, project: str, text: str) -> list[Entry]:
+    def find_by_name(self, project: str, text: str) -> list[ServiceEntry]:
         """Return the services that have this name or alias in their project, in order."""
         return self._sorted_entries(self.by_name.get((project, text)))
 
-    def on_network(self, network: str, text: str) -> list[Entry]:
+    def find_on_network(self, network: str, text: str) -> list[ServiceEntry]:
         """Return the services that have this name or alias on a network, in order."""
         return self._sorted_entries(self.by_alias.get((network, text)))
 
-    def at(self, address: str) -> list[Entry]:
+    def find_by_address(self, address: str) -> list[ServiceEntry]:
         """Return the services that have this address, or an endpoint that does, in order."""
         return self._sorted_entries(self.by_address.get(address))
 
-    def _sorted_entries(self, keys: set[ServiceKey] | None) -> list[Entry]:
+    def _sorted_entries(self, keys: set[ServiceKey] | None) -> list[ServiceEntry]:
         return [self.services[key] for key in sorted(keys)] if keys else []
 
-    def _reindex_names(self, previous: Entry | None, entry: Entry) -> None:
+    def _reindex_names(self, previous: ServiceEntry | None, entry: ServiceEntry) -> None:
         if previous is not None:
             self._remove_names(previous)
-        for text in entry.names():
+        for text in entry.names_and_aliases():
             self.by_name.setdefault((entry.key.project, text), set()).add(entry.key)
-        for pair in entry.on_networks():
+        for pair in entry.network_name_pairs():
             self.by_alias.setdefault(pair, set()).add(entry.key)
 
-    def _remove_names(self, entry: Entry) -> None:
-        for text in entry.names():
+    def _remove_names(self, entry: ServiceEntry) -> None:
+        for text in entry.names_and_aliases():
             _discard_from_index(self.by_name, (entry.key.project, text), entry.key)
-        for pair in entry.on_networks():
+        for pair in entry.network_name_pairs():
             _discard_from_index(self.by_alias, pair, entry.key)
 
 

@@ -14,32 +14,34 @@ from typing import Final
 from dray.names import dns_label
 
 __all__ = [
-    "NODE",
-    "TASKS",
-    "ZONE",
+    "NODE_LABEL",
+    "TASKS_LABEL",
     "ZONE_LABELS",
+    "ZONE_NAME",
     "Labels",
-    "node_name",
-    "reverse_address",
-    "service_name",
+    "format_absolute_name",
+    "node_fqdn",
+    "parse_reverse_name",
+    "service_fqdn",
     "service_short_names",
-    "slot_name",
-    "stack_names",
+    "slot_fqdn",
+    "split_swarm_service_name",
     "strip_zone_suffix",
-    "text_of",
 ]
 
 Labels = tuple[str, ...]
 
-ZONE: Final = "dray.internal"
+ZONE_NAME: Final = "dray.internal"
 ZONE_LABELS: Final[Labels] = ("dray", "internal")
-NODE: Final = "node"  # names of nodes are below it; a project of this name loses its short names
-TASKS: Final = "tasks"  # before a service's name: all its replicas, also where it has a VIP
+NODE_LABEL: Final = (
+    "node"  # names of nodes are below it; a project of this name loses its short names
+)
+TASKS_LABEL: Final = "tasks"  # before a service's name: all its replicas, also where it has a VIP
 _IPV4_REVERSE_LABEL_COUNT: Final = 4
 _IPV6_REVERSE_LABEL_COUNT: Final = 32
 
 
-def text_of(labels: Labels) -> str:
+def format_absolute_name(labels: Labels) -> str:
     """Return an absolute name, the dot at its end included."""
     return ".".join(labels) + "."
 
@@ -54,7 +56,7 @@ def service_short_names(service: str) -> frozenset[str]:
     return frozenset((service.lower(), dns_label(service)))
 
 
-def stack_names(text: str) -> Iterator[tuple[str, str]]:
+def split_swarm_service_name(text: str) -> Iterator[tuple[str, str]]:
     """Yield the (project, service) pairs that a Swarm-style name, `shop_web`, may stand for.
 
     Swarm service names contain no dots, so names with one (most external names) yield nothing.
@@ -65,22 +67,22 @@ def stack_names(text: str) -> Iterator[tuple[str, str]]:
         index = text.find("_", index + 1)
 
 
-def service_name(project: str, service: str) -> Labels:
+def service_fqdn(project: str, service: str) -> Labels:
     """Return the full name of a service."""
     return (dns_label(service), project, *ZONE_LABELS)
 
 
-def slot_name(project: str, service: str, slot: int) -> Labels:
+def slot_fqdn(project: str, service: str, slot: int) -> Labels:
     """Return the full name of one slot."""
     return (str(slot), dns_label(service), project, *ZONE_LABELS)
 
 
-def node_name(name: str) -> Labels:
+def node_fqdn(name: str) -> Labels:
     """Return the full name of a node."""
-    return (name, NODE, *ZONE_LABELS)
+    return (name, NODE_LABEL, *ZONE_LABELS)
 
 
-def reverse_address(labels: Labels) -> str | None:
+def parse_reverse_name(labels: Labels) -> str | None:
     """Return the address that a name below in-addr.arpa or ip6.arpa stands for, or None."""
     parts = labels[-3::-1]
     if labels[-2:] == ("in-addr", "arpa") and len(parts) == _IPV4_REVERSE_LABEL_COUNT:

@@ -8,10 +8,10 @@ from __future__ import annotations
 import collections
 from typing import Final
 
-__all__ = ["BURST", "CLIENTS_MAX", "RATE_PER_S", "ClientRateLimiter"]
+__all__ = ["BURST_QUERIES", "CLIENTS_MAX", "QUERIES_PER_S", "ClientRateLimiter"]
 
-RATE_PER_S: Final = 2_000.0  # a few percent of one CPU
-BURST: Final = 5_000.0  # allows a starting client to look up thousands of names
+QUERIES_PER_S: Final = 2_000.0  # a few percent of one CPU
+BURST_QUERIES: Final = 5_000.0  # allows a starting client to look up thousands of names
 CLIENTS_MAX: Final = 4_096  # buckets; the least recently used is evicted, which refills it
 
 
@@ -21,8 +21,8 @@ class ClientRateLimiter:
     def __init__(
         self,
         *,
-        rate_per_s: float = RATE_PER_S,
-        burst: float = BURST,
+        rate_per_s: float = QUERIES_PER_S,
+        burst: float = BURST_QUERIES,
         clients_max: int = CLIENTS_MAX,
     ) -> None:
         self._rate_per_s = rate_per_s
@@ -30,7 +30,7 @@ class ClientRateLimiter:
         self._clients_max = clients_max
         self._buckets: collections.OrderedDict[str, tuple[float, float]] = collections.OrderedDict()
 
-    def allows(self, client: str, now_s: float) -> bool:
+    def try_acquire(self, client: str, now_s: float) -> bool:
         """Return whether a client may make one more query now, and count it if so."""
         tokens, updated_at_s = self._buckets.pop(client, (self._burst, now_s))
         tokens = min(self._burst, tokens + (now_s - updated_at_s) * self._rate_per_s)

@@ -17,15 +17,15 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.addresses import HostPort, is_ip
-from dray.node.dns.core.names import ZONE
+from dray.node.dns.core.names import ZONE_NAME
 
 __all__ = [
     "DNS_PORT",
     "NAMESERVERS_MAX",
     "HostResolvConf",
-    "container_resolv_conf",
     "parse_resolv_conf",
-    "upstreams_of",
+    "render_container_resolv_conf",
+    "select_upstreams",
 ]
 
 DNS_PORT: Final = 53
@@ -63,7 +63,7 @@ def parse_resolv_conf(text: str) -> HostResolvConf:
     return HostResolvConf(tuple(dict.fromkeys(nameservers))[:NAMESERVERS_MAX], search)
 
 
-def upstreams_of(machine: HostResolvConf, own: Iterable[HostPort]) -> tuple[HostPort, ...]:
+def select_upstreams(machine: HostResolvConf, own: Iterable[HostPort]) -> tuple[HostPort, ...]:
     """Return the upstream servers: the host's name servers, except our own addresses."""
     own_addresses = {(address.host, address.port) for address in own}
     return tuple(
@@ -73,7 +73,7 @@ def upstreams_of(machine: HostResolvConf, own: Iterable[HostPort]) -> tuple[Host
     )
 
 
-def container_resolv_conf(
+def render_container_resolv_conf(
     servers: Sequence[str],
     project: str,
     *,
@@ -94,7 +94,7 @@ def container_resolv_conf(
     """
     lines = [f"nameserver {host}" for host in (*servers, *dns)[:NAMESERVERS_MAX]]
     search = _limit_search_domains(
-        tuple(dns_search) or (f"{project}.{ZONE}", ZONE, *machine_search)
+        tuple(dns_search) or (f"{project}.{ZONE_NAME}", ZONE_NAME, *machine_search)
     )
     if search and search != ["."]:
         lines.append(f"search {' '.join(search)}")

@@ -1,7 +1,7 @@
 """Resolves a DNS query: answers it from the cluster's zone, refuses it, or has it forwarded.
 
-- Zone responses are authoritative (AA) with a TTL of `TTL_S`. Negative responses carry the zone's
-  SOA record, so they are cached no longer than that (RFC 2308).
+- Zone responses are authoritative (AA) with a TTL of `RECORD_TTL_S`. Negative responses carry the
+  zone's SOA record, so they are cached no longer than that (RFC 2308).
 - ANY, zone transfers and classes other than IN are refused (RFC 8482), because their responses
   are much larger than the queries.
 - Each variant of a response orders the addresses differently, which balances clients that use the
@@ -21,31 +21,31 @@ from typing import Any, Final, Protocol
 
 from dray.node.dns.core.names import ZONE_LABELS
 from dray.node.dns.core.wire import (
+    CLASS_IN,
     HEADER_BYTES,
-    IN,
     Query,
     RCode,
     Record,
     RType,
     answer_count,
+    encode_name,
+    encode_response,
     is_truncated,
-    name_bytes,
-    render,
 )
-from dray.node.dns.core.zone import DnsClient, LookupResult, Srv, Zone
+from dray.node.dns.core.zone import DnsClient, LookupResult, SrvRecord, Zone
 
 __all__ = [
-    "TTL_S",
-    "VARIANTS_MAX",
-    "Answer",
-    "Forward",
-    "Rng",
+    "RECORD_TTL_S",
+    "RESPONSE_VARIANTS_MAX",
+    "EncodedResponse",
+    "ForwardDecision",
+    "Shuffler",
     "build_error_response",
     "resolve",
 ]
 
-TTL_S: Final = 1  # of every response from the zone
-VARIANTS_MAX: Final = 64  # cached record orders per response
+RECORD_TTL_S: Final = 1  # of every response from the zone
+RESPONSE_VARIANTS_MAX: Final = 64  # cached record orders per response
 ADDRESS_CACHE_SIZE: Final = 65_536  # enough for every endpoint of the largest supported cluster
 _VARIABLE_LENGTH_VARIANTS_MAX: Final = 8  # more only if the records do not all fit in one
 _REFUSED_TYPES: Final = frozenset({RType.ANY, RType.AXFR, RType.IXFR})
@@ -54,7 +54,7 @@ _SRV_WEIGHT: Final = 1
 _LOOPBACK_ADDRESSES: Final = ("127.0.0.1", "::1")
 
 
-class Rng(Protocol):
+class Shuffler(Protocol):
     """Shuffles addresses; `random.Random` implements it."""
 
     def shuffle(self, x: MutableSequence[Any]) -> None:
@@ -63,38 +63,38 @@ class Rng(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class EncodedResponse:
     """An encoded response.
 
     Attributes:
         variants: The same response with its records in different orders; at least one.
-        keys: The zone keys that it depends on.
-        is_brief: No key invalidates it, so cache it for at most a second.
-        is_reusable: It may be cached for queries that differ only in their id.
+        zone_keys: The zone keys that it depends on.
+        is_short_lived: No key invalidates it, so cache it for at most a second.
+        is_cacheable: It may be cached for queries that differ only in their id.
     """
 
     variants: tuple[bytes, ...]
-    keys: frozenset[str] = frozenset()
-    is_brief: bool = False
-    is_reusable: bool = True
+    zone_keys: frozenset[str] = frozenset()
+    is_short_lived: bool = False
+    is_cacheable: bool = True
 
 
 @dataclass(frozen=True, slots=True)
-class Forward:
+class ForwardDecision:
     """The name is outside the zone, so the query goes to an upstream server.
 
     Attributes:
         query: The query.
-        keys: The zone's keys on which that depends.
+        zone_keys: The zone's keys on which that depends.
     """
 
     query: Query
-    keys: frozenset[str]
+    zone_keys: frozenset[str]
 
 
 def resolve(
-    query: Query, zone: Zone, asker: DnsClient, rng: Rng, size_bytes_max: int
-) -> Answer | Forward:
+    query: Query, zone: Zone, asker: DnsClient, rng: Shuffler, size_bytes_max: int
+) -> EncodedResponse | ForwardDecision:
     """Return the answer to a query, or that it is to be forwarded.
 
     Args:
@@ -102,26 +102,26 @@ def resolve(
         zone: The zone as it is now.
         asker: Who asks.
         rng: Draws the order of addresses.
-        size_bytes_max: Largest answer: see `limit_bytes`, or the limit of TCP.
+        size_bytes_max: Largest answer: see `max_udp_response_bytes`, or the limit of TCP.
     """
     if query.edns is not None and query.edns.version > 0:
         return build_error_response(query, RCode.BADVERS, size_bytes_max)
-    if query.rclass != IN or query.rtype in _REFUSED_TYPES:
+    if query.rclass != CLASS_IN or query.rtype in _REFUSED_TYPES:
         return build_error_response(query, RCode.REFUSED, size_bytes_max)
     if query.labels and query.labels[-1] in ("localhost", "invalid"):
         return _resolve_special_name(query, size_bytes_max)
-    lookup = zone.find(query.labels, asker)
-    if lookup.is_ours:
+    lookup = zone.look_up(query.labels, asker)
+    if lookup.is_authoritative:
         return _build_response(query, lookup, rng, size_bytes_max)
     if asker.has_servers or not query.is_recursion_desired:
         return build_error_response(query, RCode.REFUSED, size_bytes_max)
-    return Forward(query, lookup.keys)
+    return ForwardDecision(query, lookup.zone_keys)
 
 
-def build_error_response(query: Query, code: RCode, size_bytes_max: int) -> Answer:
+def build_error_response(query: Query, code: RCode, size_bytes_max: int) -> EncodedResponse:
     """Return a response with only a response code."""
-    data = render(query, code, size_bytes_max=size_bytes_max)
-    return Answer((data,), is_brief=True, is_reusable=query.is_reusable)
+    data = encode_response(query, code, size_bytes_max=size_bytes_max)
+    return EncodedResponse((data,), is_short_lived=True, is_cacheable=query.is_cacheable)
 
 
 def _encode_records(lookup: LookupResult, rtype: int) -> list[bytes]:
@@ -139,22 +139,24 @@ def _encode_records(lookup: LookupResult, rtype: int) -> list[bytes]:
             if len(data) == 16
         ]
     if rtype == RType.SRV:
-        rdatas = [_encode_srv_rdata(srv) for srv in lookup.ports]
+        rdatas = [_encode_srv_rdata(srv) for srv in lookup.srv_records]
     elif rtype == RType.PTR:
-        rdatas = [name_bytes(pointer) for pointer in lookup.pointers]
+        rdatas = [encode_name(pointer) for pointer in lookup.ptr_targets]
     elif rtype == RType.SOA and lookup.name == ZONE_LABELS:
         rdatas = [_SOA_RDATA]
     else:
         rdatas = []
-    return [Record(rtype, TTL_S, data).on_wire() for data in rdatas]
+    return [Record(rtype, RECORD_TTL_S, data).to_wire() for data in rdatas]
 
 
-def _build_response(query: Query, lookup: LookupResult, rng: Rng, size_bytes_max: int) -> Answer:
+def _build_response(
+    query: Query, lookup: LookupResult, rng: Shuffler, size_bytes_max: int
+) -> EncodedResponse:
     encoded_records = _encode_records(lookup, query.rtype) if lookup.exists else []
     if not encoded_records:
         code = RCode.NOERROR if lookup.exists else RCode.NXDOMAIN
         variants: tuple[bytes, ...] = (
-            render(
+            encode_response(
                 query,
                 code,
                 authorities=(_SOA_RECORD,),
@@ -163,13 +165,13 @@ def _build_response(query: Query, lookup: LookupResult, rng: Rng, size_bytes_max
             ),
         )
     else:
-        if lookup.turns:
+        if lookup.weighted_addresses:
             encoded_records = _encode_records(
-                dataclasses.replace(lookup, addresses=lookup.turns), query.rtype
+                dataclasses.replace(lookup, addresses=lookup.weighted_addresses), query.rtype
             )
         rng.shuffle(encoded_records)
         variants = _build_variants(query, lookup, encoded_records, size_bytes_max)
-    return Answer(variants, lookup.keys, lookup.is_node, query.is_reusable)
+    return EncodedResponse(variants, lookup.zone_keys, lookup.is_node_name, query.is_cacheable)
 
 
 def _build_variants(
@@ -179,7 +181,7 @@ def _build_variants(
     additional = _encode_additional_records(lookup) if query.rtype == RType.SRV else ()
 
     def rendered(order: list[bytes]) -> bytes:
-        return render(
+        return encode_response(
             query,
             RCode.NOERROR,
             order,
@@ -188,8 +190,8 @@ def _build_variants(
             size_bytes_max=size_bytes_max,
         )
 
-    if lookup.turns:
-        count = min(len(encoded_records), VARIANTS_MAX)
+    if lookup.weighted_addresses:
+        count = min(len(encoded_records), RESPONSE_VARIANTS_MAX)
         rotations = [len(encoded_records) * n // count for n in range(count)]
         return tuple(
             rendered(list(dict.fromkeys(encoded_records[at:] + encoded_records[:at])))
@@ -212,7 +214,7 @@ def _build_variants(
     size = len(encoded_records[0])
     end = start + size * len(encoded_records)
     head, twice, tail = first[:start], first[start:end] * 2, first[end:]
-    count = min(len(encoded_records), VARIANTS_MAX)
+    count = min(len(encoded_records), RESPONSE_VARIANTS_MAX)
     at_bytes = [len(encoded_records) * n // count * size for n in range(count)]
     return tuple(head + twice[at : at + end - start] + tail for at in at_bytes)
 
@@ -220,23 +222,23 @@ def _build_variants(
 def _encode_additional_records(lookup: LookupResult) -> tuple[bytes, ...]:
     """Return the addresses of the targets of service records, each once."""
     records: dict[bytes, None] = {}
-    for srv in lookup.ports:
-        owner = name_bytes(srv.target)
+    for srv in lookup.srv_records:
+        owner = encode_name(srv.target)
         for address in filter(None, (srv.address, srv.address6)):
             data = _pack_address(address)
             rtype = RType.A if len(data) == 4 else RType.AAAA
-            records[Record(rtype, TTL_S, data, owner).on_wire()] = None
+            records[Record(rtype, RECORD_TTL_S, data, owner).to_wire()] = None
     return tuple(records)
 
 
-def _resolve_special_name(query: Query, size_bytes_max: int) -> Answer:
+def _resolve_special_name(query: Query, size_bytes_max: int) -> EncodedResponse:
     is_local = query.labels[-1] == "localhost"
     lookup = LookupResult(addresses=_LOOPBACK_ADDRESSES if is_local else ())
     records = _encode_records(lookup, query.rtype)
     code = RCode.NOERROR if is_local else RCode.NXDOMAIN
-    return Answer(
-        (render(query, code, records, size_bytes_max=size_bytes_max),),
-        is_reusable=query.is_reusable,
+    return EncodedResponse(
+        (encode_response(query, code, records, size_bytes_max=size_bytes_max),),
+        is_cacheable=query.is_cacheable,
     )
 
 
@@ -246,18 +248,18 @@ def _pack_address(address: str) -> bytes:
     return ipaddress.ip_address(address).packed
 
 
-def _encode_srv_rdata(srv: Srv) -> bytes:
-    return struct.pack("!HHH", _SRV_PRIORITY, _SRV_WEIGHT, srv.port) + name_bytes(srv.target)
+def _encode_srv_rdata(srv: SrvRecord) -> bytes:
+    return struct.pack("!HHH", _SRV_PRIORITY, _SRV_WEIGHT, srv.port) + encode_name(srv.target)
 
 
 def _encode_soa_rdata() -> bytes:
     """Return the zone's SOA data. The zone is its own name server and is never transferred."""
-    names = name_bytes(ZONE_LABELS) + name_bytes(("hostmaster", *ZONE_LABELS))
-    serial, refresh_s, retry_s, expire_s, negative_s = 1, 60, 60, 60, TTL_S
+    names = encode_name(ZONE_LABELS) + encode_name(("hostmaster", *ZONE_LABELS))
+    serial, refresh_s, retry_s, expire_s, negative_s = 1, 60, 60, 60, RECORD_TTL_S
     return names + struct.pack("!IIIII", serial, refresh_s, retry_s, expire_s, negative_s)
 
 
 _SOA_RDATA: Final = _encode_soa_rdata()
-_SOA_RECORD: Final = Record(RType.SOA, TTL_S, _SOA_RDATA, name_bytes(ZONE_LABELS)).on_wire()
-_A_RECORD_PREFIX: Final = Record(RType.A, TTL_S, bytes(4)).on_wire()[:-4]
-_AAAA_RECORD_PREFIX: Final = Record(RType.AAAA, TTL_S, bytes(16)).on_wire()[:-16]
+_SOA_RECORD: Final = Record(RType.SOA, RECORD_TTL_S, _SOA_RDATA, encode_name(ZONE_LABELS)).to_wire()
+_A_RECORD_PREFIX: Final = Record(RType.A, RECORD_TTL_S, bytes(4)).to_wire()[:-4]
+_AAAA_RECORD_PREFIX: Final = Record(RType.AAAA, RECORD_TTL_S, bytes(16)).to_wire()[:-16]

@@ -27,9 +27,9 @@ import dns.rrset
 from dray.node.dns.core.names import Labels
 from dray.node.dns.core.resolver import build_error_response
 from dray.node.dns.core.wire import (
-    EDNS_BYTES,
+    CLASS_IN,
     HEADER_BYTES,
-    IN,
+    OPT_RECORD_BYTES,
     TCP_BYTES_MAX,
     UDP_BYTES_MAX,
     UDP_BYTES_MIN,
@@ -37,32 +37,32 @@ from dray.node.dns.core.wire import (
     Query,
     RCode,
     Record,
-    name_bytes,
-    opt_record,
-    render,
-    ttl_offsets,
+    encode_name,
+    encode_opt_record,
+    encode_response,
+    find_ttl_offsets,
 )
 
 __all__ = [
     "FAILURE_TTL_S",
-    "SERVE_STALE_S",
+    "SERVE_STALE_MAX_AGE_S",
     "TTL_MAX_S",
-    "Question",
-    "Rejected",
+    "RejectionReason",
     "UpstreamCache",
+    "UpstreamQuestion",
     "UpstreamResponse",
-    "accept",
     "adapt_response",
-    "failure",
-    "question_bytes",
-    "question_of",
+    "build_servfail_response",
+    "encode_upstream_query",
+    "to_upstream_question",
+    "validate_response",
 ]
 
 TTL_MAX_S: Final = 300  # caps the upstream's TTL
 TTL_MIN_S: Final = 1
 NEGATIVE_TTL_MAX_S: Final = 30
 FAILURE_TTL_S: Final = 1  # how long a failure is cached
-SERVE_STALE_S: Final = (
+SERVE_STALE_MAX_AGE_S: Final = (
     3_600  # how long an expired response is served while all upstreams fail (RFC 8767)
 )
 CACHE_ENTRIES_MAX: Final = 8_192  # answers
@@ -80,28 +80,28 @@ _GOLDEN_RATIO: Final = 0.618_033_988_749_895
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
+class UpstreamQuestion:
     """An upstream question; queries with the same question share one response.
 
     Attributes:
         labels: The name.
         rtype: The type.
         has_edns: The client speaks EDNS, so the upstream is asked with it.
-        is_dnssec: It wants signatures.
+        is_dnssec_ok: It wants signatures.
         is_checking_disabled: It checks them itself.
     """
 
     labels: Labels
     rtype: int
     has_edns: bool = False
-    is_dnssec: bool = False
+    is_dnssec_ok: bool = False
     is_checking_disabled: bool = False
 
 
-class Rejected(enum.Enum):
+class RejectionReason(enum.Enum):
     """Why an upstream response is rejected."""
 
-    NOT_THE_ANSWER = 1
+    INVALID_OR_MISMATCHED = 1
     """Malformed, or not a response to this question: possibly spoofed. Keep waiting."""
     TRUNCATED = 2
     """Retry over TCP."""
@@ -113,7 +113,7 @@ class UpstreamResponse:
 
     Attributes:
         data: The message without EDNS; its id and the case of its question are arbitrary.
-        ttl_at: The offsets of its TTL fields.
+        ttl_offsets: The offsets of its TTL fields.
         code: Its response code.
         ttl_s: How long it is valid.
         source: The server that sent it, for display.
@@ -121,7 +121,7 @@ class UpstreamResponse:
     """
 
     data: bytes
-    ttl_at: tuple[int, ...]
+    ttl_offsets: tuple[int, ...]
     code: int
     ttl_s: int
     source: str
@@ -133,39 +133,41 @@ class UpstreamResponse:
         return self.code not in (RCode.NOERROR, RCode.NXDOMAIN)
 
 
-def question_of(query: Query) -> Question:
+def to_upstream_question(query: Query) -> UpstreamQuestion:
     """Return what to ask upstream for a query."""
     edns = query.edns
-    return Question(
+    return UpstreamQuestion(
         query.labels,
         query.rtype,
         edns is not None,
-        edns is not None and edns.is_dnssec,
+        edns is not None and edns.is_dnssec_ok,
         query.is_checking_disabled,
     )
 
 
-def question_bytes(question: Question, ident: int) -> bytes:
+def encode_upstream_query(question: UpstreamQuestion, ident: int) -> bytes:
     """Return the query to send upstream."""
     flags = _RD_FLAG | (_CD_FLAG if question.is_checking_disabled else 0)
     opt = b""
     if question.has_edns:
-        opt = opt_record(Edns(UDP_BYTES_MAX, is_dnssec=question.is_dnssec))
+        opt = encode_opt_record(Edns(UDP_BYTES_MAX, is_dnssec_ok=question.is_dnssec_ok))
     header = struct.pack("!HHHHHH", ident, flags, 1, 0, 0, 1 if opt else 0)
-    fixed = struct.pack("!HH", question.rtype, IN)
-    return header + name_bytes(question.labels) + fixed + opt
+    fixed = struct.pack("!HH", question.rtype, CLASS_IN)
+    return header + encode_name(question.labels) + fixed + opt
 
 
-def accept(question: Question, ident: int, data: bytes, source: str) -> UpstreamResponse | Rejected:
+def validate_response(
+    question: UpstreamQuestion, ident: int, data: bytes, source: str
+) -> UpstreamResponse | RejectionReason:
     """Validate an upstream response; return it in cacheable form, or why it is rejected."""
     try:
         message = dns.message.from_wire(data)
     except (dns.exception.DNSException, ValueError):
-        return Rejected.NOT_THE_ANSWER
+        return RejectionReason.INVALID_OR_MISMATCHED
     if not _is_response_to(message, question, ident):
-        return Rejected.NOT_THE_ANSWER
+        return RejectionReason.INVALID_OR_MISMATCHED
     if message.flags & dns.flags.TC:
-        return Rejected.TRUNCATED
+        return RejectionReason.TRUNCATED
     code = int(message.rcode())
     message.use_edns(False)
     message.flags &= ~(dns.flags.AA | 0xF)
@@ -174,10 +176,10 @@ def accept(question: Question, ident: int, data: bytes, source: str) -> Upstream
     try:
         encoded = message.to_wire(max_size=TCP_BYTES_MAX)
     except (dns.exception.DNSException, ValueError):
-        return Rejected.NOT_THE_ANSWER
-    offsets = ttl_offsets(encoded)
+        return RejectionReason.INVALID_OR_MISMATCHED
+    offsets = find_ttl_offsets(encoded)
     assert offsets is not None, "what dnspython writes is whole"
-    is_large = len(encoded) + EDNS_BYTES > UDP_BYTES_MIN
+    is_large = len(encoded) + OPT_RECORD_BYTES > UDP_BYTES_MIN
     records = tuple(_iter_uncompressed_records(message.answer)) if is_large else ()
     return UpstreamResponse(
         encoded, tuple(offsets), int(message.rcode()), _response_ttl_s(message), source, records
@@ -199,24 +201,24 @@ def adapt_response(
         size_bytes_max: Largest answer.
         turn: How many answers there were before: each begins with another record, if not all fit.
     """
-    opt = opt_record(query.edns) if query.edns is not None else b""
+    opt = encode_opt_record(query.edns) if query.edns is not None else b""
     if len(kept.data) + len(opt) > size_bytes_max and kept.records and not kept.is_failure:
         records = _encode_compressed(kept.records, query, ttl_s, turn)
-        return render(query, RCode(kept.code), records, size_bytes_max=size_bytes_max)
+        return encode_response(query, RCode(kept.code), records, size_bytes_max=size_bytes_max)
     if len(kept.data) + len(opt) > size_bytes_max:
         head = _encode_id_and_flags(kept.data, query, is_truncated=True)
         return head + _SECTION_COUNTS.pack(1, 0, 0, bool(opt)) + query.question + opt
     counts = list(_SECTION_COUNTS.unpack_from(kept.data, 4))
     counts[3] += bool(opt)
     body = bytearray(kept.data)
-    for at in kept.ttl_at:
+    for at in kept.ttl_offsets:
         _TTL_FIELD.pack_into(body, at, min(ttl_s, _TTL_FIELD.unpack_from(body, at)[0]))
     rest = body[HEADER_BYTES + len(query.question) :]
     head = _encode_id_and_flags(kept.data, query, is_truncated=False)
     return head + _SECTION_COUNTS.pack(*counts) + query.question + rest + opt
 
 
-def failure(query: Query, size_bytes_max: int) -> bytes:
+def build_servfail_response(query: Query, size_bytes_max: int) -> bytes:
     """Return a SERVFAIL response, for when no upstream answered."""
     return build_error_response(query, RCode.SERVFAIL, size_bytes_max).variants[0]
 
@@ -229,7 +231,7 @@ class UpstreamCache:
     ) -> None:
         self._entries_max = kept_max
         self._bytes_max = bytes_max
-        self._entries: collections.OrderedDict[Question, tuple[UpstreamResponse, float]] = (
+        self._entries: collections.OrderedDict[UpstreamQuestion, tuple[UpstreamResponse, float]] = (
             collections.OrderedDict()
         )
         self._size_bytes = 0
@@ -237,7 +239,7 @@ class UpstreamCache:
     def __len__(self) -> int:
         return len(self._entries)
 
-    def get(self, question: Question, now_s: float) -> tuple[UpstreamResponse, int] | None:
+    def get(self, question: UpstreamQuestion, now_s: float) -> tuple[UpstreamResponse, int] | None:
         """Return an unexpired response and its remaining TTL (at least 1 s), or None."""
         entry = self._entries.get(question)
         if entry is None or entry[1] <= now_s:
@@ -245,16 +247,16 @@ class UpstreamCache:
         self._entries.move_to_end(question)
         return entry[0], max(1, int(entry[1] - now_s))
 
-    def stale(self, question: Question, now_s: float) -> UpstreamResponse | None:
-        """Return a successful response that is valid, or expired at most `SERVE_STALE_S` ago."""
+    def get_stale(self, question: UpstreamQuestion, now_s: float) -> UpstreamResponse | None:
+        """Return a successful response that is valid, or expired at most `SERVE_STALE_MAX_AGE_S` ago."""
         entry = self._entries.get(question)
-        if entry is None or entry[1] + SERVE_STALE_S <= now_s or entry[0].is_failure:
+        if entry is None or entry[1] + SERVE_STALE_MAX_AGE_S <= now_s or entry[0].is_failure:
             return None
         return entry[0]
 
-    def put(self, question: Question, kept: UpstreamResponse, now_s: float) -> None:
+    def put(self, question: UpstreamQuestion, kept: UpstreamResponse, now_s: float) -> None:
         """Cache a response. A failure never replaces a success, even a stale one."""
-        if kept.is_failure and self.stale(question, now_s) is not None:
+        if kept.is_failure and self.get_stale(question, now_s) is not None:
             return
         self._drop(question)
         self._entries[question] = (kept, now_s + kept.ttl_s)
@@ -267,7 +269,7 @@ class UpstreamCache:
         self._entries.clear()
         self._size_bytes = 0
 
-    def _drop(self, question: Question) -> None:
+    def _drop(self, question: UpstreamQuestion) -> None:
         entry = self._entries.pop(question, None)
         if entry is not None:
             self._size_bytes -= len(entry[0].data)
@@ -307,19 +309,19 @@ def _encode_compressed(
             if offset is None
             else struct.pack("!H", _COMPRESSION_POINTER_FLAG | offset)
         )
-        wire = Record(record.rtype, min(ttl_s, record.ttl_s), record.data, owner).on_wire()
+        wire = Record(record.rtype, min(ttl_s, record.ttl_s), record.data, owner).to_wire()
         at += len(wire)
         if record.rtype == _CNAME_TYPE and at < _COMPRESSION_OFFSET_LIMIT:
             offsets[record.data.lower()] = at - len(record.data)
         yield wire
 
 
-def _is_response_to(message: dns.message.Message, question: Question, ident: int) -> bool:
+def _is_response_to(message: dns.message.Message, question: UpstreamQuestion, ident: int) -> bool:
     if message.id != ident or not message.flags & dns.flags.QR or len(message.question) != 1:
         return False
     echoed_question = message.question[0]
     labels = tuple(label.lower().decode("latin-1") for label in echoed_question.name.labels[:-1])
-    is_standard_query = message.opcode() == dns.opcode.QUERY and echoed_question.rdclass == IN
+    is_standard_query = message.opcode() == dns.opcode.QUERY and echoed_question.rdclass == CLASS_IN
     return is_standard_query and (labels, echoed_question.rdtype) == (
         question.labels,
         question.rtype,
@@ -346,4 +348,4 @@ def _encode_id_and_flags(data: bytes, query: Query, *, is_truncated: bool) -> by
         | (query.flags & (_RD_FLAG | _CD_FLAG))
         | (0x0200 if is_truncated else 0)
     )
-    return struct.pack("!HH", query.ident, flags)
+    return struct.pack("!HH", query.message_id, flags)

@@ -19,29 +19,29 @@ from typing import Final
 from dray.node.dns.core.names import Labels
 
 __all__ = [
-    "EDNS_BYTES",
+    "CLASS_IN",
     "HEADER_BYTES",
-    "IN",
     "LABEL_BYTES_MAX",
     "NAME_BYTES_MAX",
+    "OPT_RECORD_BYTES",
     "TCP_BYTES_MAX",
     "UDP_BYTES_MAX",
     "UDP_BYTES_MIN",
     "Edns",
-    "Malformed",
+    "MalformedQuery",
     "Query",
     "RCode",
     "RType",
     "Record",
     "answer_count",
-    "error_answer",
+    "encode_header_only_error",
+    "encode_name",
+    "encode_opt_record",
+    "encode_response",
+    "find_ttl_offsets",
     "is_truncated",
-    "limit_bytes",
-    "name_bytes",
-    "opt_record",
+    "max_udp_response_bytes",
     "parse_query",
-    "render",
-    "ttl_offsets",
 ]
 
 HEADER_BYTES: Final = 12
@@ -50,8 +50,8 @@ NAME_BYTES_MAX: Final = 255  # on the wire, with the lengths and the root
 UDP_BYTES_MIN: Final = 512  # every client accepts this (RFC 1035)
 UDP_BYTES_MAX: Final = 1_232  # what fits into every path's packet (DNS flag day 2020)
 TCP_BYTES_MAX: Final = 65_535
-EDNS_BYTES: Final = 11  # of the OPT record of an answer
-IN: Final = 1
+OPT_RECORD_BYTES: Final = 11  # of the OPT record of an answer
+CLASS_IN: Final = 1
 
 _HEADER: Final = struct.Struct("!HHHHHH")
 _QUESTION_TYPE_AND_CLASS: Final = struct.Struct("!HH")
@@ -104,15 +104,15 @@ class Edns:
     """The OPT record of a query.
 
     Attributes:
-        size_bytes: Largest datagram that the client takes.
+        udp_payload_bytes: Largest datagram that the client takes.
         version: Version of EDNS that it speaks.
-        is_dnssec: It wants signatures (DO).
+        is_dnssec_ok: It wants signatures (DO).
         has_options: There are options, such as a cookie, that make each query different.
     """
 
-    size_bytes: int
+    udp_payload_bytes: int
     version: int = 0
-    is_dnssec: bool = False
+    is_dnssec_ok: bool = False
     has_options: bool = False
 
 
@@ -121,7 +121,7 @@ class Query:
     """A well-formed query of one question.
 
     Attributes:
-        ident: Its id.
+        message_id: Its id.
         flags: Its flags, all 16 bits.
         question: The question's bytes as they came: the answer repeats them with the case of every
             letter, which is what clients with random case (0x20) check.
@@ -131,12 +131,12 @@ class Query:
         edns: Its OPT record; None without one.
     """
 
-    ident: int
+    message_id: int
     flags: int
     question: bytes
     labels: Labels
     rtype: int
-    rclass: int = IN
+    rclass: int = CLASS_IN
     edns: Edns | None = None
 
     @property
@@ -145,7 +145,7 @@ class Query:
         return bool(self.flags & _RD_FLAG)
 
     @property
-    def is_reusable(self) -> bool:
+    def is_cacheable(self) -> bool:
         """Whether the same bytes, but for the id, may come again; a client's cookie never does."""
         return self.edns is None or not self.edns.has_options
 
@@ -156,16 +156,16 @@ class Query:
 
 
 @dataclass(frozen=True, slots=True)
-class Malformed:
+class MalformedQuery:
     """A message that is not a query that can be answered.
 
     Attributes:
-        answer: What to send back; None: nothing. Answering an answer would make a loop, and what
-            has no header has no id to answer to.
+        error_response: What to send back; None: nothing. Answering an answer would make a loop, and
+            what has no header has no id to answer to.
         reason: Why.
     """
 
-    answer: bytes | None
+    error_response: bytes | None
     reason: str
 
 
@@ -185,9 +185,9 @@ class Record:
     data: bytes
     owner: bytes = b""
 
-    def on_wire(self) -> bytes:
+    def to_wire(self) -> bytes:
         """Return the whole record."""
-        fixed = _RECORD_HEADER.pack(self.rtype, IN, self.ttl_s, len(self.data))
+        fixed = _RECORD_HEADER.pack(self.rtype, CLASS_IN, self.ttl_s, len(self.data))
         return (self.owner or _POINTER_TO_QUESTION_NAME) + fixed + self.data
 
 
@@ -201,7 +201,7 @@ def answer_count(answer: bytes) -> int:
     return int.from_bytes(answer[6:8], "big")
 
 
-def name_bytes(labels: Labels) -> bytes:
+def encode_name(labels: Labels) -> bytes:
     """Encode a name without compression. The caller must respect the length limits."""
     parts = []
     for label in labels:
@@ -213,50 +213,50 @@ def name_bytes(labels: Labels) -> bytes:
     return wire
 
 
-def opt_record(edns: Edns, code: RCode = RCode.NOERROR) -> bytes:
+def encode_opt_record(edns: Edns, code: RCode = RCode.NOERROR) -> bytes:
     """Return our OPT record for a peer that sent `edns`."""
-    flags = _DNSSEC_OK_FLAG if edns.is_dnssec else 0
+    flags = _DNSSEC_OK_FLAG if edns.is_dnssec_ok else 0
     return _OPT_RECORD.pack(0, _OPT_TYPE, UDP_BYTES_MAX, code >> 4, 0, flags, 0)
 
 
-def parse_query(data: bytes) -> Query | Malformed:
+def parse_query(data: bytes) -> Query | MalformedQuery:
     """Return the query that a datagram holds."""
     if len(data) < HEADER_BYTES:
-        return Malformed(None, "no header")
+        return MalformedQuery(None, "no header")
     ident, flags, questions, answers, authorities, additional = _HEADER.unpack_from(data)
     if flags & _QR_FLAG:
-        return Malformed(None, "not a query but an answer")
+        return MalformedQuery(None, "not a query but an answer")
     if flags & _OPCODE_MASK:
-        return Malformed(error_answer(data, RCode.NOTIMP), "no plain query")
+        return MalformedQuery(encode_header_only_error(data, RCode.NOTIMP), "no plain query")
     if questions != 1 or answers or authorities or additional > _ADDITIONAL_RECORDS_MAX:
-        return Malformed(error_answer(data, RCode.FORMERR), "not one question")
+        return MalformedQuery(encode_header_only_error(data, RCode.FORMERR), "not one question")
     name = _parse_name(data)
     if name is None:
-        return Malformed(error_answer(data, RCode.FORMERR), "no name")
+        return MalformedQuery(encode_header_only_error(data, RCode.FORMERR), "no name")
     labels, end = name
     rtype, rclass = _QUESTION_TYPE_AND_CLASS.unpack_from(data, end)
     end += _QUESTION_TYPE_AND_CLASS.size
     edns = _parse_edns(data, end, additional)
     if isinstance(edns, str):
-        return Malformed(error_answer(data, RCode.FORMERR), edns)
+        return MalformedQuery(encode_header_only_error(data, RCode.FORMERR), edns)
     return Query(ident, flags, data[HEADER_BYTES:end], labels, rtype, rclass, edns)
 
 
-def error_answer(data: bytes, code: RCode) -> bytes:
+def encode_header_only_error(data: bytes, code: RCode) -> bytes:
     """Return a header-only error response to a message that has at least a header."""
     ident, flags = struct.unpack_from("!HH", data)
     kept = flags & (_OPCODE_MASK | _RD_FLAG | _CD_FLAG)
     return _HEADER.pack(ident, _QR_FLAG | _RA_FLAG | kept | code, 0, 0, 0, 0)
 
 
-def limit_bytes(query: Query) -> int:
+def max_udp_response_bytes(query: Query) -> int:
     """Return how large a datagram may be that answers this query."""
     if query.edns is None:
         return UDP_BYTES_MIN
-    return min(max(query.edns.size_bytes, UDP_BYTES_MIN), UDP_BYTES_MAX)
+    return min(max(query.edns.udp_payload_bytes, UDP_BYTES_MIN), UDP_BYTES_MAX)
 
 
-def render(
+def encode_response(
     query: Query,
     code: RCode,
     answers: Iterable[bytes] = (),
@@ -281,7 +281,7 @@ def render(
         is_authoritative: The answer is the zone's own.
         size_bytes_max: Largest size.
     """
-    opt = opt_record(query.edns, code) if query.edns is not None else b""
+    opt = encode_opt_record(query.edns, code) if query.edns is not None else b""
     remaining_bytes = size_bytes_max - HEADER_BYTES - len(query.question) - len(opt)
     kept: list[list[bytes]] = [[], [], []]
     is_truncated = False
@@ -296,11 +296,11 @@ def render(
     flags = _QR_FLAG | _RA_FLAG | (query.flags & (_RD_FLAG | _CD_FLAG)) | (code & 0xF)
     flags |= (_AA_FLAG if is_authoritative else 0) | (_TC_FLAG if is_truncated else 0)
     counts = (len(kept[0]), len(kept[1]), len(kept[2]) + bool(opt))
-    header = _HEADER.pack(query.ident, flags, 1, *counts)
+    header = _HEADER.pack(query.message_id, flags, 1, *counts)
     return b"".join((header, query.question, *kept[0], *kept[1], *kept[2], opt))
 
 
-def ttl_offsets(data: bytes) -> list[int] | None:
+def find_ttl_offsets(data: bytes) -> list[int] | None:
     """Return where the TTLs of all records of a message are, its OPT record's excepted.
 
     None when the message is cut short or malformed.

@@ -33,40 +33,49 @@ from typing import Final, TypeAlias
 from dray.model import EndpointView, FactView, Member, MemberState, ServiceKey
 from dray.names import NodeId, dns_label
 from dray.node.core.usable_endpoints import (
+    EndpointSelection,
     EndpointStatus,
-    Selection,
     classify_endpoint,
     repeat_by_weight,
-    select,
+    select_endpoints,
 )
-from dray.node.dns.core.index import Entry, Index, address_key, alias_key, entry_of, name_key
+from dray.node.dns.core.index import (
+    ServiceEntry,
+    ServiceIndex,
+    address_key,
+    alias_key,
+    build_service_entry,
+    name_key,
+)
 from dray.node.dns.core.names import (
-    NODE,
-    TASKS,
+    NODE_LABEL,
+    TASKS_LABEL,
     ZONE_LABELS,
     Labels,
-    node_name,
-    reverse_address,
-    service_name,
+    node_fqdn,
+    parse_reverse_name,
+    service_fqdn,
     service_short_names,
-    slot_name,
-    stack_names,
+    slot_fqdn,
+    split_swarm_service_name,
     strip_zone_suffix,
 )
 
 __all__ = [
     "HOST_CLIENT",
-    "Change",
     "DnsClient",
     "LookupResult",
     "ServiceMatch",
-    "Srv",
+    "SrvRecord",
     "Zone",
+    "ZoneChange",
     "ZoneConfig",
 ]
 
 CLIENT_IDENTITIES_MAX: Final = 1_024  # interned client identities; more than a node has services
-ANOTHER_NETWORK: Final = "another network"  # the reason of `select` for what the asker cannot see
+OTHER_NETWORK_REASON: Final = (
+    "another network"  # the reason of `select_endpoints` for what the asker cannot see
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,7 +114,7 @@ HOST_CLIENT: Final = DnsClient()
 
 
 @dataclass(frozen=True, slots=True)
-class Srv:
+class SrvRecord:
     """One service record: a port, and the name and addresses of the slot that listens on it."""
 
     port: int
@@ -126,7 +135,7 @@ class ServiceMatch:
 
     service: ServiceKey
     vip: str
-    selection: Selection
+    selection: EndpointSelection
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,45 +143,48 @@ class LookupResult:
     """The result of a lookup.
 
     Attributes:
-        keys: The zone keys that it was looked up by.
-        is_ours: The zone is authoritative for the name, even if it does not exist.
+        zone_keys: The zone keys that it was looked up by.
+        is_authoritative: The zone is authoritative for the name, even if it does not exist.
         exists: The name exists for this client.
         name: The fully qualified name that matched.
         addresses: IPv4 and IPv6 addresses; unique, unless the client is the host.
-        turns: Addresses, repeated by how often each should come first; empty: equal weights.
-        ports: SRV records.
-        pointers: PTR targets.
-        considered: The services that matched.
-        is_node: The name is a node's. No key invalidates it, so cache it for at most a second.
+        weighted_addresses: Addresses, repeated by how often each should come first; empty: equal
+            weights.
+        srv_records: SRV records.
+        ptr_targets: PTR targets.
+        matched_services: The services that matched.
+        is_node_name: The name is a node's. No key invalidates it, so cache it for at most a second.
     """
 
-    keys: frozenset[str] = frozenset()
-    is_ours: bool = True
+    zone_keys: frozenset[str] = frozenset()
+    is_authoritative: bool = True
     exists: bool = True
     name: Labels = ()
     addresses: tuple[str, ...] = ()
-    ports: tuple[Srv, ...] = ()
-    pointers: tuple[Labels, ...] = ()
-    considered: tuple[ServiceMatch, ...] = ()
-    is_node: bool = False
-    turns: tuple[str, ...] = ()
+    srv_records: tuple[SrvRecord, ...] = ()
+    ptr_targets: tuple[Labels, ...] = ()
+    matched_services: tuple[ServiceMatch, ...] = ()
+    is_node_name: bool = False
+    weighted_addresses: tuple[str, ...] = ()
 
     @property
-    def is_last_resort(self) -> bool:
+    def uses_unready_endpoints(self) -> bool:
         """Whether unready endpoints are served because there are no better ones."""
-        return any(match.selection.is_last_resort and not match.vip for match in self.considered)
+        return any(
+            match.selection.is_last_resort and not match.vip for match in self.matched_services
+        )
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class ZoneChange:
     """The changes that a newer view brought.
 
     Attributes:
-        keys: Keys whose answers may have changed.
+        zone_keys: Keys whose answers may have changed.
         are_clients_changed: `Zone.local_clients` is different.
     """
 
-    keys: frozenset[str]
+    zone_keys: frozenset[str]
     are_clients_changed: bool
 
 
@@ -184,7 +196,7 @@ class _NodeIndex:
     by_address: Mapping[str, Member]
 
 
-_ServiceLookupFn: TypeAlias = Callable[[str, str, DnsClient, set[str]], list[Entry]]
+_ServiceLookupFn: TypeAlias = Callable[[str, str, DnsClient, set[str]], list[ServiceEntry]]
 """Returns the services with a name in a project that a client sees, and adds the keys."""
 
 
@@ -194,16 +206,16 @@ class Zone:
     def __init__(self, config: ZoneConfig) -> None:
         self._node_id = config.node_id
         self._cluster_cidrs = [ipaddress.ip_network(text) for text in config.ranges if text]
-        self._index = Index()
+        self._index = ServiceIndex()
         self.view: FactView | None = None
         self._node_index: _NodeIndex | None = None
         self._local_clients: dict[ServiceKey, dict[str, DnsClient]] = {}
 
-    def update(self, view: FactView) -> Change:
+    def update(self, view: FactView) -> ZoneChange:
         """Apply all changes of a newer view."""
-        return self.take(view, self.changed(view))
+        return self.update_services(view, self.changed_services(view))
 
-    def changed(self, view: FactView) -> tuple[ServiceKey, ...]:
+    def changed_services(self, view: FactView) -> tuple[ServiceKey, ...]:
         """Return the services that changed in a newer view, or all if the view cannot tell."""
         changed = view.changed_since(self.view.sequence) if self.view is not None else None
         if changed is None:
@@ -211,21 +223,22 @@ class Zone:
             return (*(self._index.services.keys() - set(view.services())), *view.services())
         return tuple(changed)
 
-    def take(self, view: FactView, services: Iterable[ServiceKey]) -> Change:
+    def update_services(self, view: FactView, services: Iterable[ServiceKey]) -> ZoneChange:
         """Apply the changes of some services from a newer view, leaving the others as they are.
 
-        The caller must eventually apply every service that `changed` returned for the view.
+        The caller must eventually apply every service that `changed_services` returned for the
+        view.
         """
         self.view = view
         keys: set[str] = set()
         are_clients_changed = False
         for service in services:
-            changed_keys, is_own = self._replace(service, view)
+            changed_keys, is_own = self._update_service(service, view)
             keys |= changed_keys
             are_clients_changed |= is_own
-        return Change(frozenset(keys), are_clients_changed)
+        return ZoneChange(frozenset(keys), are_clients_changed)
 
-    def refresh_nodes(self) -> None:
+    def invalidate_node_names(self) -> None:
         """Invalidate the node name cache; views do not report which members changed."""
         self._node_index = None
 
@@ -241,12 +254,12 @@ class Zone:
         """Return whether any service of a project is published."""
         return any(key.project == project for key in self._index.services)
 
-    def networks_of(self, service: ServiceKey) -> frozenset[str] | None:
+    def get_service_networks(self, service: ServiceKey) -> frozenset[str] | None:
         """Return the networks that a service's endpoints are on; None: it is not known."""
         entry = self._index.services.get(service)
         return entry.networks if entry is not None else None
 
-    def find(self, labels: Labels, asker: DnsClient) -> LookupResult:
+    def look_up(self, labels: Labels, asker: DnsClient) -> LookupResult:
         """Look up a name for a client.
 
         Args:
@@ -259,7 +272,7 @@ class Zone:
             return found
         swarm_result = self._find_name(labels, asker, self._lookup_swarm_name)
         result = swarm_result if swarm_result.exists else found
-        return dataclasses.replace(result, keys=found.keys | swarm_result.keys)
+        return dataclasses.replace(result, zone_keys=found.zone_keys | swarm_result.zone_keys)
 
     def _find_name(
         self, labels: Labels, asker: DnsClient, lookup: _ServiceLookupFn
@@ -267,7 +280,7 @@ class Zone:
         relative_labels = strip_zone_suffix(labels)
         if relative_labels is not None:
             return self._find_in_zone(relative_labels, labels, asker, lookup)
-        address = reverse_address(labels)
+        address = parse_reverse_name(labels)
         if address is not None:
             return self._find_reverse(address, labels, asker)
         keys: frozenset[str] = frozenset()
@@ -277,27 +290,27 @@ class Zone:
                     found = self._find_in_zone(short, labels, asker, lookup)
                     if found.exists:
                         return found
-                    keys |= found.keys
-        return LookupResult(keys, is_ours=False, exists=False, name=labels)
+                    keys |= found.zone_keys
+        return LookupResult(keys, is_authoritative=False, exists=False, name=labels)
 
     # ---- following the view
 
-    def _replace(self, service: ServiceKey, view: FactView) -> tuple[set[str], bool]:
+    def _update_service(self, service: ServiceKey, view: FactView) -> tuple[set[str], bool]:
         """Update one service; return its old and new keys, and whether local clients changed."""
-        entry = entry_of(view, service)
-        previous = self._index.take(service) if entry is None else self._index.put(entry)
+        entry = build_service_entry(view, service)
+        previous = self._index.remove(service) if entry is None else self._index.put(entry)
         if entry == previous:
             return set(), False
-        keys = set(previous.keys()) if previous is not None else set()
+        keys = set(previous.lookup_keys()) if previous is not None else set()
         if entry is not None:
-            keys.update(entry.keys())
+            keys.update(entry.lookup_keys())
         clients = self._build_local_clients(entry) if entry is not None else {}
         old = self._local_clients.pop(service, {})
         if clients:
             self._local_clients[service] = clients
         return keys, clients != old
 
-    def _build_local_clients(self, entry: Entry) -> dict[str, DnsClient]:
+    def _build_local_clients(self, entry: ServiceEntry) -> dict[str, DnsClient]:
         clients: dict[str, DnsClient] = {}
         for view in entry.endpoints:
             # With host networking an endpoint shares the host's address with other clients.
@@ -308,7 +321,7 @@ class Zone:
                         clients[address] = asker
         return clients
 
-    def _members(self) -> _NodeIndex:
+    def _get_node_index(self) -> _NodeIndex:
         if self._node_index is None:
             by_name: dict[str, Member] = {}
             by_address: dict[str, Member] = {}
@@ -328,17 +341,17 @@ class Zone:
         """Look up a name in the zone; `relative_labels` lacks the zone suffix."""
         if any("." in label for label in relative_labels):
             return LookupResult(exists=False, name=labels)
-        if not relative_labels or relative_labels in ((NODE,), (asker.project,)):
+        if not relative_labels or relative_labels in ((NODE_LABEL,), (asker.project,)):
             return LookupResult(name=(*relative_labels, *ZONE_LABELS))
         if len(relative_labels) == 1:
             return LookupResult(exists=False, name=labels)
         name = (*relative_labels, *ZONE_LABELS)
-        if relative_labels[1:] == (NODE,):
-            member = self._members().by_name.get(relative_labels[0])
+        if relative_labels[1:] == (NODE_LABEL,):
+            member = self._get_node_index().by_name.get(relative_labels[0])
             if member is not None:
-                return LookupResult(name=name, addresses=(member.address,), is_node=True)
+                return LookupResult(name=name, addresses=(member.address,), is_node_name=True)
         found = self._find_in_project(relative_labels[:-1], relative_labels[-1], asker, lookup)
-        return dataclasses.replace(found, name=name, is_node=relative_labels[-1] == NODE)
+        return dataclasses.replace(found, name=name, is_node_name=relative_labels[-1] == NODE_LABEL)
 
     def _find_in_project(
         self, parts: Labels, project: str, asker: DnsClient, lookup: _ServiceLookupFn
@@ -350,9 +363,9 @@ class Zone:
         if entries:
             return _build_service_result(entries, text, asker, keys)
         text = ".".join(parts[1:])
-        if text and (parts[0] == TASKS or parts[0].isdecimal()):
+        if text and (parts[0] == TASKS_LABEL or parts[0].isdecimal()):
             entries = lookup(text, project, asker, keys)
-            if entries and parts[0] == TASKS:
+            if entries and parts[0] == TASKS_LABEL:
                 return _build_tasks_result(entries, text, asker, keys)
             if entries:
                 return _build_slot_result(entries, text, int(parts[0]), asker, keys)
@@ -364,40 +377,48 @@ class Zone:
 
     def _lookup_services(
         self, text: str, project: str, asker: DnsClient, keys: set[str]
-    ) -> list[Entry]:
+    ) -> list[ServiceEntry]:
         """Return the services with this name in a project that the client sees; add the keys."""
         keys.add(name_key(text, project))
         if project != asker.project:
-            return [e for e in self._index.named(project, text) if _is_name_visible(e, text, asker)]
+            return [
+                e
+                for e in self._index.find_by_name(project, text)
+                if _is_name_visible(e, text, asker)
+            ]
         for alias, service in asker.links:
             if text in service_short_names(alias):
                 keys.add(name_key(service.service.lower(), service.project))
                 linked = self._index.services.get(service)
                 if linked is not None and _is_service_visible(linked, asker):
                     return [linked]
-        entries = [e for e in self._index.named(project, text) if _is_name_visible(e, text, asker)]
+        entries = [
+            e for e in self._index.find_by_name(project, text) if _is_name_visible(e, text, asker)
+        ]
         if entries:
             return entries
         keys.add(alias_key(text))
-        others: dict[ServiceKey, Entry] = {}
+        others: dict[ServiceKey, ServiceEntry] = {}
         for network in asker.networks or ():
-            others.update((entry.key, entry) for entry in self._index.on_network(network, text))
+            others.update(
+                (entry.key, entry) for entry in self._index.find_on_network(network, text)
+            )
         return [others[key] for key in sorted(others)]
 
     def _lookup_swarm_name(
         self, text: str, project: str, asker: DnsClient, keys: set[str]
-    ) -> list[Entry]:
+    ) -> list[ServiceEntry]:
         """Return the service with this Swarm-style name; add the keys.
 
         If the name is ambiguous, the client's project wins, then the shortest project name.
         """
-        entries: list[Entry] = []
-        for owner, service in stack_names(text) if project == asker.project else ():
+        entries: list[ServiceEntry] = []
+        for owner, service in split_swarm_service_name(text) if project == asker.project else ():
             keys.add(name_key(service, owner))
             entries += [
                 entry
-                for entry in self._index.named(owner, service)
-                if service in entry.texts and _is_service_visible(entry, asker)
+                for entry in self._index.find_by_name(owner, service)
+                if service in entry.short_names and _is_service_visible(entry, asker)
             ]
         return sorted(entries, key=lambda entry: entry.key.project != asker.project)[:1]
 
@@ -405,30 +426,32 @@ class Zone:
         """Return the names that an address has."""
         keys = frozenset((address_key(address),))
         names: list[Labels] = []
-        for entry in self._index.at(address):
+        for entry in self._index.find_by_address(address):
             project, service = entry.key.project, entry.key.service
             is_own = entry.vip == address or _has_static_address(entry, address, asker)
             if is_own and _is_service_visible(entry, asker):
-                names.append(service_name(project, service))
+                names.append(service_fqdn(project, service))
             selection = (
                 _select_endpoints(entry, entry.endpoints, asker)
                 if _is_service_visible(entry, asker)
                 else None
             )
-            for judged in selection.judged if selection is not None else ():
+            for judged in selection.decisions if selection is not None else ():
                 endpoint = judged.view.endpoint
                 has_address = address in (endpoint.address, endpoint.address6)
-                if has_address and judged.reason != ANOTHER_NETWORK:
-                    names.append(slot_name(project, service, endpoint.slot.slot))
+                if has_address and judged.reason != OTHER_NETWORK_REASON:
+                    names.append(slot_fqdn(project, service, endpoint.slot.slot))
         if names:
-            return LookupResult(keys, name=labels, pointers=tuple(dict.fromkeys(names)))
+            return LookupResult(keys, name=labels, ptr_targets=tuple(dict.fromkeys(names)))
         parsed = ipaddress.ip_address(address)
         if any(parsed in network for network in self._cluster_cidrs):
             return LookupResult(keys, exists=False, name=labels)
-        member = self._members().by_address.get(address)
+        member = self._get_node_index().by_address.get(address)
         if member is not None:
-            return LookupResult(keys, name=labels, pointers=(node_name(member.name),), is_node=True)
-        return LookupResult(keys, is_ours=False, exists=False, name=labels)
+            return LookupResult(
+                keys, name=labels, ptr_targets=(node_fqdn(member.name),), is_node_name=True
+            )
+        return LookupResult(keys, is_authoritative=False, exists=False, name=labels)
 
 
 def _member_precedence(member: Member) -> tuple[bool, int]:
@@ -442,15 +465,15 @@ def _intern_client(project: str, networks: tuple[str, ...]) -> DnsClient:
     return DnsClient(project, frozenset(networks))
 
 
-def _has_static_address(entry: Entry, address: str, asker: DnsClient) -> bool:
+def _has_static_address(entry: ServiceEntry, address: str, asker: DnsClient) -> bool:
     """Return whether `address` is a service's static address on one of the client's networks."""
     return any(
         static_address == address and (asker.networks is None or network in asker.networks)
-        for network, static_address in entry.static
+        for network, static_address in entry.static_addresses
     )
 
 
-def _is_service_visible(entry: Entry, asker: DnsClient) -> bool:
+def _is_service_visible(entry: ServiceEntry, asker: DnsClient) -> bool:
     """Return whether a service is visible to a client."""
     if asker.networks is None:
         return True
@@ -459,23 +482,27 @@ def _is_service_visible(entry: Entry, asker: DnsClient) -> bool:
     return not asker.networks.isdisjoint(entry.networks)
 
 
-def _is_name_visible(entry: Entry, text: str, asker: DnsClient) -> bool:
+def _is_name_visible(entry: ServiceEntry, text: str, asker: DnsClient) -> bool:
     """Return whether a service's name or alias is visible to a client."""
-    if text in entry.texts:
+    if text in entry.short_names:
         return _is_service_visible(entry, asker)
     if asker.networks is None:
         return True
     return any((network, text) in entry.aliases for network in asker.networks)
 
 
-def _select_endpoints(entry: Entry, views: Iterable[EndpointView], asker: DnsClient) -> Selection:
+def _select_endpoints(
+    entry: ServiceEntry, views: Iterable[EndpointView], asker: DnsClient
+) -> EndpointSelection:
     """Select the endpoints of a service that are served to a client."""
-    return select(views, asker.networks if entry.networks else None)
+    return select_endpoints(views, asker.networks if entry.networks else None)
 
 
-def _endpoints_for_name(entry: Entry, text: str, asker: DnsClient) -> tuple[EndpointView, ...]:
+def _endpoints_for_name(
+    entry: ServiceEntry, text: str, asker: DnsClient
+) -> tuple[EndpointView, ...]:
     """Return the endpoints that a name of a service stands for; those of an alias that have it."""
-    if text in entry.texts or text not in entry.names():
+    if text in entry.short_names or text not in entry.names_and_aliases():
         return entry.endpoints
     named = tuple(
         view
@@ -493,7 +520,7 @@ def _endpoint_addresses(views: Iterable[EndpointView]) -> list[str]:
 
 
 def _build_service_result(
-    entries: list[Entry], text: str, asker: DnsClient, keys: set[str]
+    entries: list[ServiceEntry], text: str, asker: DnsClient, keys: set[str]
 ) -> LookupResult:
     matches = [
         ServiceMatch(
@@ -514,7 +541,7 @@ def _build_service_result(
 
 
 def _build_tasks_result(
-    entries: list[Entry], text: str, asker: DnsClient, keys: set[str]
+    entries: list[ServiceEntry], text: str, asker: DnsClient, keys: set[str]
 ) -> LookupResult:
     matches = [
         ServiceMatch(
@@ -526,13 +553,13 @@ def _build_tasks_result(
         a for match in matches for a in _endpoint_addresses(repeat_by_weight(match.selection.used))
     ]
     found = _build_address_result(keys, addresses, matches)
-    if asker == HOST_CLIENT and found.turns:
-        return dataclasses.replace(found, addresses=found.turns, turns=())
+    if asker == HOST_CLIENT and found.weighted_addresses:
+        return dataclasses.replace(found, addresses=found.weighted_addresses, weighted_addresses=())
     return found
 
 
 def _build_slot_result(
-    entries: list[Entry], text: str, slot: int, asker: DnsClient, keys: set[str]
+    entries: list[ServiceEntry], text: str, slot: int, asker: DnsClient, keys: set[str]
 ) -> LookupResult:
     matches: list[ServiceMatch] = []
     for entry in entries:
@@ -540,7 +567,7 @@ def _build_slot_result(
         slot_selection = _select_endpoints(
             entry, (v for v in views if v.endpoint.slot.slot == slot), asker
         )
-        if any(judged.reason != ANOTHER_NETWORK for judged in slot_selection.judged):
+        if any(judged.reason != OTHER_NETWORK_REASON for judged in slot_selection.decisions):
             matches.append(
                 ServiceMatch(
                     entry.key,
@@ -554,40 +581,45 @@ def _build_slot_result(
     return _build_address_result(keys, addresses, matches)
 
 
-def _drop_if_node_lost(slot_selection: Selection, service_selection: Selection) -> Selection:
+def _drop_if_node_lost(
+    slot_selection: EndpointSelection, service_selection: EndpointSelection
+) -> EndpointSelection:
     """Return what is served of a slot: nothing on a dead node while others are served."""
     is_lost = (
         bool(slot_selection.used)
-        and classify_endpoint(slot_selection.used[0])[0] is EndpointStatus.LOST
+        and classify_endpoint(slot_selection.used[0])[0] is EndpointStatus.ON_DEAD_NODE
     )
-    if not is_lost or classify_endpoint(service_selection.used[0])[0] is EndpointStatus.LOST:
+    if (
+        not is_lost
+        or classify_endpoint(service_selection.used[0])[0] is EndpointStatus.ON_DEAD_NODE
+    ):
         return slot_selection
     judged = tuple(
-        dataclasses.replace(judgement, is_used=False) for judgement in slot_selection.judged
+        dataclasses.replace(judgement, is_used=False) for judgement in slot_selection.decisions
     )
-    return Selection((), judged, is_last_resort=False)
+    return EndpointSelection((), judged, is_last_resort=False)
 
 
 def _build_srv_result(
-    entries: list[Entry], text: str, port: tuple[str, str], asker: DnsClient, keys: set[str]
+    entries: list[ServiceEntry], text: str, port: tuple[str, str], asker: DnsClient, keys: set[str]
 ) -> LookupResult:
     """Return the service records of a port, by (name, protocol)."""
-    records: list[Srv] = []
+    records: list[SrvRecord] = []
     matches: list[ServiceMatch] = []
     for entry in entries:
         selection = _select_endpoints(entry, _endpoints_for_name(entry, text, asker), asker)
         matches.append(ServiceMatch(entry.key, "", selection))
         for view in selection.used:
             endpoint = view.endpoint
-            target = slot_name(entry.key.project, entry.key.service, endpoint.slot.slot)
+            target = slot_fqdn(entry.key.project, entry.key.service, endpoint.slot.slot)
             records += [
-                Srv(endpoint_port.number, target, endpoint.address, endpoint.address6)
+                SrvRecord(endpoint_port.number, target, endpoint.address, endpoint.address6)
                 for endpoint_port in endpoint.ports
                 if (endpoint_port.name.lower(), endpoint_port.protocol) == port
             ]
     exists = bool(records)
     return LookupResult(
-        frozenset(keys), exists=exists, ports=tuple(records), considered=tuple(matches)
+        frozenset(keys), exists=exists, srv_records=tuple(records), matched_services=tuple(matches)
     )
 
 
@@ -600,5 +632,8 @@ def _build_address_result(
     )
     turns = tuple(addresses) if has_shares else ()
     return LookupResult(
-        frozenset(keys), addresses=unique, considered=tuple(considered), turns=turns
+        frozenset(keys),
+        addresses=unique,
+        matched_services=tuple(considered),
+        weighted_addresses=turns,
     )

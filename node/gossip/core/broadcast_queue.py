@@ -11,14 +11,14 @@ from collections import OrderedDict
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-__all__ = ["ITEMS_MAX", "BroadcastQueue", "pack_items", "sends_max"]
+__all__ = ["QUEUED_ITEMS_MAX", "BroadcastQueue", "pack_items", "retransmit_limit"]
 
-ITEMS_MAX: Final = 1_024  # when it is full, the item that was sent most often is dropped
+QUEUED_ITEMS_MAX: Final = 1_024  # when it is full, the item that was sent most often is dropped
 SCANNED_ITEMS_MAX: Final = 64  # items tried for one datagram
-DUPLICATE_WEIGHT: Final = 0.5  # of a send; at 1.0, one update in fifty needs anti-entropy
+DUPLICATE_SEND_WEIGHT: Final = 0.5  # of a send; at 1.0, one update in fifty needs anti-entropy
 
 
-def sends_max(members: int, factor: int) -> int:
+def retransmit_limit(members: int, factor: int) -> int:
     """Return how often an item is sent: factor · ⌈log10(members + 1)⌉, in integers."""
     return factor * len(str(max(1, members)))
 
@@ -47,25 +47,25 @@ class BroadcastQueue:
     def __len__(self) -> int:
         return len(self._items_by_subject)
 
-    def has(self, subject: object) -> bool:
+    def has_subject(self, subject: object) -> bool:
         """Return whether an item about this subject is still to be sent."""
         return subject in self._items_by_subject
 
-    def put(self, subject: object, item: bytes) -> None:
+    def enqueue(self, subject: object, item: bytes) -> None:
         """Queue an item for broadcast, replacing any older one about its subject."""
         self._items_by_subject.pop(subject, None)
-        if len(self._items_by_subject) >= ITEMS_MAX:
+        if len(self._items_by_subject) >= QUEUED_ITEMS_MAX:
             self._items_by_subject.popitem()
         self._items_by_subject[subject] = (item, 0)
         self._items_by_subject.move_to_end(subject, last=False)
 
-    def heard(self, subject: object) -> None:
+    def record_duplicate(self, subject: object) -> None:
         """Record that a peer sent the same item, so it needs fewer retransmissions."""
         entry = self._items_by_subject.get(subject)
         if entry is not None:
-            self._items_by_subject[subject] = (entry[0], entry[1] + DUPLICATE_WEIGHT)
+            self._items_by_subject[subject] = (entry[0], entry[1] + DUPLICATE_SEND_WEIGHT)
 
-    def take(self, room_bytes: int, times_max: int) -> list[bytes]:
+    def take_for_datagram(self, room_bytes: int, times_max: int) -> list[bytes]:
         """Return items that fit, and count them as sent once more.
 
         Args:

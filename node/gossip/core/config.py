@@ -6,23 +6,23 @@ from dataclasses import dataclass, field, fields
 
 from dray.errors import InvalidRequest
 from dray.names import ClusterId, NodeId
-from dray.node.gossip.core.interface import Address
-from dray.node.gossip.core.wire.binary import Malformed, WireError
-from dray.node.gossip.core.wire.datagrams import decode, encode
-from dray.node.gossip.core.wire.messages import Gossip, Sender
+from dray.node.gossip.core.interface import GossipAddress
+from dray.node.gossip.core.wire.binary import MalformedData, WireError
+from dray.node.gossip.core.wire.datagrams import decode_datagram, encode_datagram
+from dray.node.gossip.core.wire.messages import PiggybackOnly, SenderHeader
 
-__all__ = ["Identity", "Parameters"]
+__all__ = ["NodeIdentity", "SwimParameters"]
 
 
 @dataclass(frozen=True, slots=True)
-class Identity:
-    """This node's identity. `life` is the daemon's boot number, which grows at each restart."""
+class NodeIdentity:
+    """This node's identity. `boot_number` is the daemon's boot number, which grows at each restart."""
 
     cluster_id: ClusterId
     node_id: NodeId
     name: str
-    address: Address
-    life: int
+    address: GossipAddress
+    boot_number: int
 
     def __post_init__(self) -> None:
         """Check that the identity can be encoded.
@@ -31,16 +31,16 @@ class Identity:
             InvalidRequest: An id, the name, the address or the life is malformed.
         """
         try:
-            data = encode(bytes(8), self.sender(0), 0, Gossip())
+            data = encode_datagram(bytes(8), self.make_sender_header(0), 0, PiggybackOnly())
         except WireError as error:
             raise InvalidRequest(f"node {self.name!r} cannot gossip: {error}") from error
-        problem = decode(data)
-        if isinstance(problem, Malformed):
+        problem = decode_datagram(data)
+        if isinstance(problem, MalformedData):
             raise InvalidRequest(f"node {self.name!r} cannot gossip: {problem.reason}")
 
-    def sender(self, incarnation: int) -> Sender:
+    def make_sender_header(self, incarnation: int) -> SenderHeader:
         """Return the sender header of this node's datagrams."""
-        return Sender(self.node_id, self.life, incarnation, self.name, self.address)
+        return SenderHeader(self.node_id, self.boot_number, incarnation, self.name, self.address)
 
 
 def _bounds(low: float, high: float) -> dict[str, tuple[float, float]]:
@@ -49,7 +49,7 @@ def _bounds(low: float, high: float) -> dict[str, tuple[float, float]]:
 
 
 @dataclass(frozen=True, slots=True)
-class Parameters:
+class SwimParameters:
     """Protocol parameters, which must be the same on all nodes of a cluster.
 
     A member that dies is probed after 0.6 · `probe_period_s` on average, suspected 0.4 to 0.9 s
@@ -61,7 +61,7 @@ class Parameters:
         probe_timeout_min_s: Minimum wait before indirect probes; the actual timeout follows the
             member's round-trip time. Too low: every pause of a busy host triggers them.
         probe_timeout_max_s: Maximum of that timeout, before scaling by local health.
-        verdict_factor: A member is suspected after this many timeouts without a response.
+        suspect_after_timeouts: A member is suspected after this many timeouts without a response.
         helpers: Members asked for an indirect probe. 0: a few lost datagrams cause a suspicion.
         parallel_probes: Members probed per period while several are suspect.
         witnesses: How many of a suspect's ring successors verify the suspicion immediately. Below 3
@@ -69,66 +69,71 @@ class Parameters:
         confirmations: Witnesses that must agree for the shortest suspicion timeout.
         suspicion_s: Shortest time that a suspect has to refute. Below 1 s a busy host is declared
             dead.
-        suspicion_factor: Ratio of the longest suspicion timeout to the shortest. Nodes that are not
-            witnesses always use the longest.
+        suspicion_timeout_max_factor: Ratio of the longest suspicion timeout to the shortest. Nodes
+            that are not witnesses always use the longest.
         verify_pings: Pings that a witness sends. Below 3 packet loss is mistaken for death.
-        verify_gap_s: Interval between those pings.
-        last_chances: Final pings before a suspect is declared dead or stalled.
-        last_chance_gap_s: Interval between those pings.
-        contact_s: A member that was heard directly within this time is not declared dead.
-        reach_timeout_s: Timeout of the TCP connect probe.
-        refused_s: Suspicion timeout after two connections to the member were refused.
-        stalled_check_s: Interval at which witnesses check a stalled member.
-        stalled_s: How long a member may be stalled before it is declared dead.
-        health_max: Highest local health score; probe timeouts are multiplied by 1 + score.
+        verify_ping_interval_s: Interval between those pings.
+        final_pings: Final pings before a suspect is declared dead or stalled.
+        final_ping_interval_s: Interval between those pings.
+        recent_contact_window_s: A member that was heard directly within this time is not declared
+            dead.
+        tcp_probe_timeout_s: Timeout of the TCP connect probe.
+        suspicion_timeout_if_refused_s: Suspicion timeout after two connections to the member were
+            refused.
+        stalled_check_interval_s: Interval at which witnesses check a stalled member.
+        stalled_until_dead_s: How long a member may be stalled before it is declared dead.
+        local_health_score_max: Highest local health score; probe timeouts are multiplied by 1 +
+            score.
         gossip_period_s: Interval at which queued updates are sent.
         gossip_fanout: Members that they are sent to; 0: updates only piggyback on probes.
         spread_factor: An update is sent `spread_factor` · ⌈log10(members + 1)⌉ times. Below 2 many
             updates are left to anti-entropy.
         join_period_s: Interval at which seeds are pinged until one responds.
-        heal_period_s: Interval at which one dead member and one absent seed are pinged; determines
-            how soon a partition heals.
-        sync_after_s: How long digests may differ before a sync; allows for updates in flight.
+        partition_heal_period_s: Interval at which one dead member and one absent seed are pinged;
+            determines how soon a partition heals.
+        sync_after_mismatch_s: How long digests may differ before a sync; allows for updates in
+            flight.
         sync_period_s: Minimum interval between syncs that a node starts; bounds the traffic if
             views never converge.
-        sync_busy_s: The same while updates are queued, since most arrive without a sync.
+        sync_period_while_busy_s: The same while updates are queued, since most arrive without a
+            sync.
         pull_timeout_s: Timeout of a pull over TCP.
-        gone_keep_s: Retention of members that are dead or have left.
-        tombstone_keep_s: Retention of fact tombstones. Must exceed any usual partition, or deleted
-            facts reappear briefly.
+        departed_member_retention_s: Retention of members that are dead or have left.
+        tombstone_retention_s: Retention of fact tombstones. Must exceed any usual partition, or
+            deleted facts reappear briefly.
     """
 
     probe_period_s: float = field(default=1.0, metadata=_bounds(0.05, 60.0))
     probe_timeout_min_s: float = field(default=0.12, metadata=_bounds(0.01, 30.0))
     probe_timeout_max_s: float = field(default=0.5, metadata=_bounds(0.01, 30.0))
-    verdict_factor: float = field(default=3.0, metadata=_bounds(1.5, 10.0))
+    suspect_after_timeouts: float = field(default=3.0, metadata=_bounds(1.5, 10.0))
     helpers: int = field(default=3, metadata=_bounds(0, 8))
     parallel_probes: int = field(default=4, metadata=_bounds(1, 16))
     witnesses: int = field(default=7, metadata=_bounds(1, 32))
     confirmations: int = field(default=3, metadata=_bounds(1, 8))
     suspicion_s: float = field(default=1.2, metadata=_bounds(0.1, 600.0))
-    suspicion_factor: float = field(default=4.0, metadata=_bounds(1.0, 20.0))
+    suspicion_timeout_max_factor: float = field(default=4.0, metadata=_bounds(1.0, 20.0))
     verify_pings: int = field(default=4, metadata=_bounds(1, 16))
-    verify_gap_s: float = field(default=0.15, metadata=_bounds(0.01, 10.0))
-    last_chances: int = field(default=3, metadata=_bounds(0, 16))
-    last_chance_gap_s: float = field(default=0.12, metadata=_bounds(0.01, 10.0))
-    contact_s: float = field(default=1.0, metadata=_bounds(0.0, 60.0))
-    reach_timeout_s: float = field(default=0.5, metadata=_bounds(0.05, 10.0))
-    refused_s: float = field(default=0.6, metadata=_bounds(0.0, 60.0))
-    stalled_check_s: float = field(default=1.0, metadata=_bounds(0.1, 60.0))
-    stalled_s: float = field(default=30.0, metadata=_bounds(1.0, 600.0))
-    health_max: int = field(default=8, metadata=_bounds(0, 32))
+    verify_ping_interval_s: float = field(default=0.15, metadata=_bounds(0.01, 10.0))
+    final_pings: int = field(default=3, metadata=_bounds(0, 16))
+    final_ping_interval_s: float = field(default=0.12, metadata=_bounds(0.01, 10.0))
+    recent_contact_window_s: float = field(default=1.0, metadata=_bounds(0.0, 60.0))
+    tcp_probe_timeout_s: float = field(default=0.5, metadata=_bounds(0.05, 10.0))
+    suspicion_timeout_if_refused_s: float = field(default=0.6, metadata=_bounds(0.0, 60.0))
+    stalled_check_interval_s: float = field(default=1.0, metadata=_bounds(0.1, 60.0))
+    stalled_until_dead_s: float = field(default=30.0, metadata=_bounds(1.0, 600.0))
+    local_health_score_max: int = field(default=8, metadata=_bounds(0, 32))
     gossip_period_s: float = field(default=0.2, metadata=_bounds(0.02, 60.0))
     gossip_fanout: int = field(default=3, metadata=_bounds(0, 16))
     spread_factor: int = field(default=4, metadata=_bounds(1, 16))
     join_period_s: float = field(default=1.0, metadata=_bounds(0.05, 60.0))
-    heal_period_s: float = field(default=2.0, metadata=_bounds(0.1, 600.0))
-    sync_after_s: float = field(default=0.6, metadata=_bounds(0.0, 60.0))
+    partition_heal_period_s: float = field(default=2.0, metadata=_bounds(0.1, 600.0))
+    sync_after_mismatch_s: float = field(default=0.6, metadata=_bounds(0.0, 60.0))
     sync_period_s: float = field(default=0.5, metadata=_bounds(0.05, 60.0))
-    sync_busy_s: float = field(default=2.0, metadata=_bounds(0.0, 60.0))
+    sync_period_while_busy_s: float = field(default=2.0, metadata=_bounds(0.0, 60.0))
     pull_timeout_s: float = field(default=5.0, metadata=_bounds(0.1, 60.0))
-    gone_keep_s: float = field(default=3_600.0, metadata=_bounds(1.0, 604_800.0))
-    tombstone_keep_s: float = field(default=600.0, metadata=_bounds(1.0, 604_800.0))
+    departed_member_retention_s: float = field(default=3_600.0, metadata=_bounds(1.0, 604_800.0))
+    tombstone_retention_s: float = field(default=600.0, metadata=_bounds(1.0, 604_800.0))
 
     def __post_init__(self) -> None:
         """Check every bound.

@@ -23,33 +23,33 @@ from dray.names import NodeId
 __all__ = [
     "DATAGRAM_BYTES_MAX",
     "STREAM_MESSAGE_BYTES_MAX",
-    "Address",
-    "AnswerStream",
     "ArmTimer",
-    "ClockRead",
-    "Core",
-    "Counts",
     "DatagramReceived",
     "EchoRepliesStopped",
     "Effect",
     "Event",
     "EvidenceChanged",
     "FactRefused",
-    "Join",
-    "Leave",
+    "GossipAddress",
+    "GossipCore",
+    "GossipCounters",
+    "JoinCluster",
+    "LeaveCluster",
     "LoopLagged",
     "MemberChanged",
     "OpenStream",
     "PublishFact",
-    "Remove",
+    "RemoveMembers",
     "Rng",
     "SendDatagram",
+    "SendStreamResponse",
     "StartTcpProbe",
     "StreamReceived",
     "TcpProbeFinished",
     "TimerFired",
     "TimerKey",
     "ViewChanged",
+    "WallClockRead",
 ]
 
 # With its seal (30 bytes, `sealing`) and IP and UDP headers it has below 1,240: fits every path
@@ -59,7 +59,7 @@ STREAM_MESSAGE_BYTES_MAX: Final = 1_048_576  # one chunk of a full sync
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Address:
+class GossipAddress:
     """Where a peer's gossip listens: IP address and port (UDP and TCP)."""
 
     host: str
@@ -96,7 +96,7 @@ class Rng(Protocol):
 class DatagramReceived:
     """A datagram arrived; `data` is as it came, at most 64 KiB, and not to be trusted."""
 
-    source: Address
+    source: GossipAddress
     data: bytes
 
 
@@ -105,10 +105,11 @@ class StreamReceived:
     """One message of a TCP exchange arrived, at most `STREAM_MESSAGE_BYTES_MAX`, not to be trusted.
 
     The answer to an `OpenStream` has its `stream_id`, from 1. A peer's request has a negative one,
-    new each time; it is answered by an `AnswerStream` among the effects of this event, or not.
+    new each time; it is answered by an `SendStreamResponse` among the effects of this event, or
+    not.
     """
 
-    source: Address
+    source: GossipAddress
     stream_id: int
     data: bytes
 
@@ -133,7 +134,7 @@ class TcpProbeFinished:
     """
 
     target: NodeId
-    reach: ReachKind
+    probe_result: ReachKind
     data: bytes = b""
 
 
@@ -152,7 +153,7 @@ class LoopLagged:
 
 
 @dataclass(frozen=True, slots=True)
-class ClockRead:
+class WallClockRead:
     """The wall-clock time in Unix seconds; read every minute.
 
     Only the order of probes depends on it; with a wrong clock they come at uneven times.
@@ -162,17 +163,17 @@ class ClockRead:
 
 
 @dataclass(frozen=True, slots=True)
-class Join:
+class JoinCluster:
     """Command: make contact with these addresses.
 
     Repeated by the core until one of them answers.
     """
 
-    seeds: tuple[Address, ...]
+    seeds: tuple[GossipAddress, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Leave:
+class LeaveCluster:
     """Command: announce to the peers that this node is leaving."""
 
 
@@ -188,7 +189,7 @@ class PublishFact:
 
 
 @dataclass(frozen=True, slots=True)
-class Remove:
+class RemoveMembers:
     """Command: an operator removed these members permanently; they cannot rejoin."""
 
     node_ids: tuple[NodeId, ...]
@@ -201,11 +202,11 @@ Event: TypeAlias = (
     | TcpProbeFinished
     | EchoRepliesStopped
     | LoopLagged
-    | ClockRead
-    | Join
-    | Leave
+    | WallClockRead
+    | JoinCluster
+    | LeaveCluster
     | PublishFact
-    | Remove
+    | RemoveMembers
 )
 
 
@@ -216,7 +217,7 @@ Event: TypeAlias = (
 class SendDatagram:
     """Send one datagram of at most `DATAGRAM_BYTES_MAX`; a failure to send is a loss."""
 
-    to: Address
+    destination: GossipAddress
     data: bytes
 
 
@@ -224,17 +225,17 @@ class SendDatagram:
 class OpenStream:
     """Connect, send one message, and pass the answer back as `StreamReceived` with this id.
 
-    Within `deadline_s` seconds; else nothing comes back.
+    Within `timeout_s` seconds; else nothing comes back.
     """
 
-    to: Address
+    destination: GossipAddress
     stream_id: int
     data: bytes
-    deadline_s: float
+    timeout_s: float
 
 
 @dataclass(frozen=True, slots=True)
-class AnswerStream:
+class SendStreamResponse:
     """Send the response to a peer's TCP request; at most `STREAM_MESSAGE_BYTES_MAX`."""
 
     stream_id: int
@@ -258,12 +259,12 @@ class StartTcpProbe:
     """Probe a member's gossip port by TCP connect, and report the result as `TcpProbeFinished`.
 
     Once connected, `data` is sent as a stream's message; an answer counts as ANSWERED. Within
-    `deadline_s`.
+    `timeout_s`.
     """
 
     target: NodeId
-    to: Address
-    deadline_s: float
+    destination: GossipAddress
+    timeout_s: float
     data: bytes
 
 
@@ -280,7 +281,7 @@ class MemberChanged:
 
 @dataclass(frozen=True, slots=True)
 class ViewChanged:
-    """Facts, or states of members, changed: readers take the newer view (`Core.view`).
+    """Facts, or states of members, changed: readers take the newer view (`GossipCore.view`).
 
     At most one an event, the last of its effects. `keys`: the facts that changed, in order.
     """
@@ -299,18 +300,18 @@ class FactRefused:
 
 @dataclass(frozen=True, slots=True)
 class EvidenceChanged:
-    """The results of this node's own probes (`Core.evidence`) changed.
+    """The results of this node's own probes (`GossipCore.evidence`) changed.
 
-    `number` grows with each change.
+    `change_count` grows with each change.
     """
 
-    number: int
+    change_count: int
 
 
 Effect: TypeAlias = (
     SendDatagram
     | OpenStream
-    | AnswerStream
+    | SendStreamResponse
     | ArmTimer
     | StartTcpProbe
     | MemberChanged
@@ -321,8 +322,8 @@ Effect: TypeAlias = (
 
 
 @dataclass(slots=True)
-class Counts:
-    """A core's counters since its start; `Core.counted` returns them by name.
+class GossipCounters:
+    """A core's counters since its start; `GossipCore.counter_values` returns them by name.
 
     Attributes:
         junk: Datagrams and messages that cannot be decoded.
@@ -357,7 +358,7 @@ class Counts:
     hastened: int = 0
 
 
-class Core(Protocol):
+class GossipCore(Protocol):
     """The gossip protocol of one node, without input or output."""
 
     def start(self, now_s: float) -> list[Effect]:
@@ -376,7 +377,7 @@ class Core(Protocol):
         """Return the current view. O(1): views share what did not change."""
         ...
 
-    def neighbour(self) -> Member | None:
+    def ring_successor(self) -> Member | None:
         """Return the next live member on the ring of ids, whose host this node monitors."""
         ...
 
@@ -391,17 +392,17 @@ class Core(Protocol):
         """Return this node's network and timing faults, each with a message for users."""
         ...
 
-    def is_spreading(self, name: str) -> bool:
+    def is_broadcast_pending(self, name: str) -> bool:
         """Return whether a fact of this node is still queued for its initial broadcast.
 
         An empty name refers to the node's own state, that is, its leave announcement.
         """
         ...
 
-    def sizes(self) -> dict[str, tuple[int, int]]:
+    def state_sizes_and_limits(self) -> dict[str, tuple[int, int]]:
         """Return the size of each part of the state, and its limit."""
         ...
 
-    def counted(self) -> dict[str, int]:
+    def counter_values(self) -> dict[str, int]:
         """Return the counters since the start, by name; for metrics."""
         ...

@@ -10,34 +10,34 @@ from collections.abc import Iterable
 from typing import Final
 
 from dray.model import Member, MemberState
-from dray.node.gossip.core.broadcast_queue import BroadcastQueue, sends_max
-from dray.node.gossip.core.config import Identity, Parameters
+from dray.node.gossip.core.broadcast_queue import BroadcastQueue, retransmit_limit
+from dray.node.gossip.core.config import NodeIdentity, SwimParameters
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.gossip.core.interface import (
     DATAGRAM_BYTES_MAX,
-    Address,
-    AnswerStream,
     ArmTimer,
-    Counts,
     Effect,
+    GossipAddress,
+    GossipCounters,
     MemberChanged,
     SendDatagram,
+    SendStreamResponse,
     TimerFired,
     TimerKey,
 )
-from dray.node.gossip.core.members.roster import Roster
-from dray.node.gossip.core.members.rumours import rumour_of
-from dray.node.gossip.core.wire.datagrams import encode, encode_rumour
-from dray.node.gossip.core.wire.messages import Gossip, Message, cluster_tag
+from dray.node.gossip.core.members.roster import MemberList
+from dray.node.gossip.core.members.rumours import rumour_from_member
+from dray.node.gossip.core.wire.datagrams import encode_datagram, encode_rumour
+from dray.node.gossip.core.wire.messages import Message, PiggybackOnly, cluster_tag
 
-__all__ = ["Outbox", "Timers", "address_of"]
+__all__ = ["Outbox", "Timers", "gossip_address_of"]
 
-SEQUENCES: Final = 2**32
+SEQUENCE_MODULUS: Final = 2**32
 
 
-def address_of(member: Member) -> Address:
+def gossip_address_of(member: Member) -> GossipAddress:
     """Return where a member's gossip listens."""
-    return Address(member.address, member.gossip_port)
+    return GossipAddress(member.address, member.gossip_port)
 
 
 class Timers:
@@ -69,7 +69,7 @@ class Timers:
         """Ignore a timer when it fires."""
         self._armed_timers.pop(TimerKey(kind, about), None)
 
-    def take(self, fired: TimerFired) -> float | None:
+    def pop_due_time(self, fired: TimerFired) -> float | None:
         """Return when a timer that fired was due, and forget it; None: it is to be ignored."""
         armed = self._armed_timers.get(fired.key)
         if armed is None or armed[0] != fired.generation:
@@ -82,61 +82,69 @@ class Outbox:
     """Collects the effects of the event that is being handled, and makes them."""
 
     def __init__(
-        self, identity: Identity, parameters: Parameters, store: FactStore, roster: Roster
+        self,
+        identity: NodeIdentity,
+        parameters: SwimParameters,
+        store: FactStore,
+        roster: MemberList,
     ) -> None:
         self.identity = identity
         self.parameters = parameters
-        self.queue = BroadcastQueue()
+        self.broadcast_queue = BroadcastQueue()
         self.timers = Timers()
-        self.tag = cluster_tag(identity.cluster_id)
-        self.counts = Counts()
+        self.cluster_tag = cluster_tag(identity.cluster_id)
+        self.counters = GossipCounters()
         self.store = store
         self.roster = roster
         self._last_sequence = 0
         self._effects: list[Effect] = []
         self._is_member_changed = False
 
-    def take(self) -> tuple[list[Effect], bool]:
+    def take_effects(self) -> tuple[list[Effect], bool]:
         """Return the effects since the last call, and whether a member changed among them."""
         effects, self._effects = self._effects, []
         is_changed, self._is_member_changed = self._is_member_changed, False
         return effects, is_changed
 
-    def add(self, effect: Effect) -> None:
+    def add_effect(self, effect: Effect) -> None:
         """Add an effect."""
         self._is_member_changed |= isinstance(effect, MemberChanged)
         self._effects.append(effect)
 
-    def arm(self, kind: str, about: str, at_s: float) -> None:
+    def arm_timer(self, kind: str, about: str, at_s: float) -> None:
         """Arm a timer; an earlier one of the same kind and member no longer counts."""
         self._effects.append(self.timers.arm(kind, about, at_s))
 
     def next_sequence(self) -> int:
         """Return the number of a new request."""
-        self._last_sequence = (self._last_sequence + 1) % SEQUENCES
+        self._last_sequence = (self._last_sequence + 1) % SEQUENCE_MODULUS
         return self._last_sequence
 
-    def me(self) -> Member:
+    def own_member(self) -> Member:
         """Return this node as a member."""
         own_member = self.store.member(self.identity.node_id)
         assert own_member is not None, "a node is always a member of its own view"
         return own_member
 
-    def compose(self, message: Message, items: Iterable[bytes] = ()) -> bytes:
+    def encode_message(self, message: Message, items: Iterable[bytes] = ()) -> bytes:
         """Encode a message with the sender header and no piggybacked updates."""
-        sender = self.identity.sender(self.me().incarnation)
-        return encode(self.tag, sender, self.store.digest, message, items)
+        sender = self.identity.make_sender_header(self.own_member().incarnation)
+        return encode_datagram(self.cluster_tag, sender, self.store.digest, message, items)
 
     def payload_bytes_max(self) -> int:
         """Return how many bytes of items fit a datagram that carries nothing else."""
-        return DATAGRAM_BYTES_MAX - len(self.compose(Gossip()))
+        return DATAGRAM_BYTES_MAX - len(self.encode_message(PiggybackOnly()))
 
-    def send(self, to: Address, message: Message, items: Iterable[bytes] = ()) -> None:
+    def send(self, to: GossipAddress, message: Message, items: Iterable[bytes] = ()) -> None:
         """Send a message with `items`, and piggyback as many queued updates as fit."""
-        data = self.compose(message, items)
-        if len(self.queue):
-            times_max = sends_max(self.roster.present + 1, self.parameters.spread_factor)
-            updates = self.queue.take(DATAGRAM_BYTES_MAX - len(data), times_max)
+        data = self.encode_message(message, items)
+        if len(self.broadcast_queue):
+            times_max = retransmit_limit(
+                self.roster.present_peer_count + 1, self.parameters.spread_factor
+            )
+            updates = self.broadcast_queue.take_for_datagram(
+                DATAGRAM_BYTES_MAX - len(data), times_max
+            )
             data += b"".join(updates)
         assert len(data) <= DATAGRAM_BYTES_MAX, "items are chosen to fit"
         self._effects.append(SendDatagram(to, data))
@@ -145,17 +153,21 @@ class Outbox:
         self, member: Member, message: Message, items: tuple[bytes, ...] = ()
     ) -> None:
         """Send to a member; if we hold it to be suspect or dead, tell it so that it can refute."""
-        self.send(address_of(member), message, self._rumour_items_if_not_alive(member) + items)
+        self.send(
+            gossip_address_of(member), message, self._rumour_items_if_not_alive(member) + items
+        )
 
-    def compose_to_member(self, member: Member, message: Message) -> bytes:
+    def encode_message_for_member(self, member: Member, message: Message) -> bytes:
         """Encode a TCP message to a member, including our view of it if that is not ALIVE."""
-        return self.compose(message, self._rumour_items_if_not_alive(member))
+        return self.encode_message(message, self._rumour_items_if_not_alive(member))
 
-    def answer(self, stream_id: int, message: Message, items: Iterable[bytes] = ()) -> None:
+    def send_stream_response(
+        self, stream_id: int, message: Message, items: Iterable[bytes] = ()
+    ) -> None:
         """Answer a peer's request on a stream."""
-        self._effects.append(AnswerStream(stream_id, self.compose(message, items)))
+        self._effects.append(SendStreamResponse(stream_id, self.encode_message(message, items)))
 
     def _rumour_items_if_not_alive(self, member: Member) -> tuple[bytes, ...]:
         if member.state is MemberState.ALIVE:
             return ()
-        return (encode_rumour(rumour_of(member)),)
+        return (encode_rumour(rumour_from_member(member)),)

@@ -20,96 +20,101 @@ from typing import Final
 
 from dray.clock import Clock, SystemClock
 from dray.node.gossip.core.interface import (
-    Address,
-    AnswerStream,
     ArmTimer,
-    ClockRead,
-    Core,
     DatagramReceived,
     EchoRepliesStopped,
     Effect,
     Event,
+    GossipAddress,
+    GossipCore,
     LoopLagged,
     OpenStream,
     SendDatagram,
+    SendStreamResponse,
     StartTcpProbe,
     StreamReceived,
     TcpProbeFinished,
     TimerFired,
     TimerKey,
+    WallClockRead,
 )
 from dray.node.gossip.core.members.echo_monitor import ECHO_INTERVAL_S, EchoMonitor
-from dray.node.gossip.core.wire.binary import Malformed
-from dray.node.gossip.core.wire.sealing import SALT_BYTES, Decrypted, Sealer
+from dray.node.gossip.core.wire.binary import MalformedData
+from dray.node.gossip.core.wire.encryption import SALT_BYTES, DecryptedMessage, GossipCipher
 from dray.node.gossip.io import sockets
 from dray.node.gossip.io.echoes import EchoSocket
 
-__all__ = ["Driver", "Traffic"]
+__all__ = ["GossipIoDriver", "TrafficCounters"]
 
 DATAGRAMS_PER_READ_MAX: Final = 64  # datagrams read before the loop does other work
-ACCEPTED_AT_ONCE_MAX: Final = 16  # likewise, connections: a starved daemon has its datagrams, too
+ACCEPT_BATCH_MAX: Final = 16  # likewise, connections: a starved daemon has its datagrams, too
 RECEIVED_BYTES_MAX: Final = 65_536
-CONNECTIONS_MAX: Final = 64  # of its own at a time; beyond it a connect counts as unanswered
-ACCEPTED_MAX: Final = 64  # of peers at a time; further ones are closed at once
-ACCEPT_PAUSE_S: Final = 1.0  # after the kernel has refused to hand over a connection
-PEERS_MAX: Final = 4_096  # whose keys are remembered; beyond it the longest silent one is forgotten
+OUTBOUND_CONNECTIONS_MAX: Final = (
+    64  # of its own at a time; beyond it a connect counts as unanswered
+)
+INBOUND_CONNECTIONS_MAX: Final = 64  # of peers at a time; further ones are closed at once
+ACCEPT_RETRY_DELAY_S: Final = 1.0  # after the kernel has refused to hand over a connection
+PEER_KEY_CACHE_SIZE: Final = (
+    4_096  # whose keys are remembered; beyond it the longest silent one is forgotten
+)
 REQUEST_TIMEOUT_S: Final = 5.0  # a peer's request and its answer take at most this long
-TICK_S: Final = ECHO_INTERVAL_S
-CLOCK_TICKS: Final = 600  # between reads of the wall clock, which may be stepped
+TICK_INTERVAL_S: Final = ECHO_INTERVAL_S
+TICKS_PER_WALL_CLOCK_READ: Final = 600  # between reads of the wall clock, which may be stepped
 LAG_THRESHOLD_S: Final = 0.04  # less lag than this is normal scheduling jitter
 
 
 @dataclass(slots=True)
-class Traffic:
+class TrafficCounters:
     """Traffic counters since the start.
 
     Attributes:
-        sent: Datagrams.
+        datagrams_sent: Datagrams.
         sent_bytes: Of them, as UDP payload.
-        received: Datagrams.
+        datagrams_received: Datagrams.
         received_bytes: Of them.
-        dropped: Datagrams and messages that did not open: wrong key, another cluster, replay, junk.
-        connections: Made.
-        accepted: Connections of peers.
-        late_s: Greatest lateness of the loop since it was last taken.
+        undecryptable_dropped: Datagrams and messages that did not open: wrong key, another cluster,
+            replay, junk.
+        connections_opened: Made.
+        connections_accepted: Connections of peers.
+        max_loop_lag_s: Greatest lateness of the loop since it was last taken.
     """
 
-    sent: int = 0
+    datagrams_sent: int = 0
     sent_bytes: int = 0
-    received: int = 0
+    datagrams_received: int = 0
     received_bytes: int = 0
-    dropped: int = 0
-    connections: int = 0
-    accepted: int = 0
-    late_s: float = 0.0
+    undecryptable_dropped: int = 0
+    connections_opened: int = 0
+    connections_accepted: int = 0
+    max_loop_lag_s: float = 0.0
 
-    def counted(self) -> dict[str, int]:
+    def counter_values(self) -> dict[str, int]:
         """Return the counters by name; for metrics."""
         return {
-            "datagrams_sent": self.sent,
+            "datagrams_sent": self.datagrams_sent,
             "datagram_bytes_sent": self.sent_bytes,
-            "datagrams_received": self.received,
+            "datagrams_received": self.datagrams_received,
             "datagram_bytes_received": self.received_bytes,
-            "sealed_dropped": self.dropped,
-            "connections": self.connections,
-            "accepted": self.accepted,
+            "sealed_dropped": self.undecryptable_dropped,
+            "connections": self.connections_opened,
+            "accepted": self.connections_accepted,
         }
 
-    def take_late_s(self) -> float:
+    def take_max_loop_lag_s(self) -> float:
         """Return the greatest lateness since this was last asked."""
-        lag_s, self.late_s = self.late_s, 0.0
+        lag_s, self.max_loop_lag_s = self.max_loop_lag_s, 0.0
         return lag_s
 
 
-class Driver:
+class GossipIoDriver:
     """Drives one core until `close`, and passes its notification effects to `tell`, in order."""
 
     def __init__(
         self,
-        core: Core,
+        core: GossipCore,
         bound: socket.socket,
         tell: Callable[[Effect], None],
-        sealer: Sealer | None = None,
+        sealer: GossipCipher | None = None,
         clock: Clock | None = None,
     ) -> None:
         """Take a bound UDP socket, and listen on its address by TCP as well.
@@ -121,10 +126,10 @@ class Driver:
             Unavailable: The TCP port is taken.
         """
         host, port = bound.getsockname()[:2]
-        self._tcp_listener = sockets.listen(Address(host, port))
-        self.traffic = Traffic()
+        self._tcp_listener = sockets.listen_tcp(GossipAddress(host, port))
+        self.traffic = TrafficCounters()
         self._core = core
-        self._socket = bound
+        self._udp_socket = bound
         self._on_notification = tell
         self._cipher = sealer
         self._clock = clock or SystemClock()
@@ -133,12 +138,12 @@ class Driver:
         self._tasks: set[asyncio.Task[None]] = set()
         self._inbound_connection_count = 0
         self._responses_by_stream_id: dict[int, bytes] = {}
-        self._primary_key_ids_by_peer: OrderedDict[Address, int] = OrderedDict()
+        self._primary_key_ids_by_peer: OrderedDict[GossipAddress, int] = OrderedDict()
         self._is_closed = False
         self._echo_socket = EchoSocket(host)
         self._echo_monitor = EchoMonitor(self._echo_socket)
         self._tick_timer: asyncio.TimerHandle | None = None
-        self._loop.add_reader(bound, self._drain)
+        self._loop.add_reader(bound, self._read_datagrams)
         self._start_accepting()
         self._apply_effects(core.start(self._loop.time()))
         self._tick_count = 0
@@ -155,8 +160,8 @@ class Driver:
         if self._is_closed:
             return
         self._is_closed = True
-        self._loop.remove_reader(self._socket)
-        self._socket.close()
+        self._loop.remove_reader(self._udp_socket)
+        self._udp_socket.close()
         self._echo_socket.close()
         if self._tick_timer is not None:
             self._tick_timer.cancel()
@@ -171,19 +176,19 @@ class Driver:
 
     # ---- datagrams and timers
 
-    def _drain(self) -> None:
+    def _read_datagrams(self) -> None:
         for _ in range(DATAGRAMS_PER_READ_MAX):
             try:
-                data, source = self._socket.recvfrom(RECEIVED_BYTES_MAX)
+                data, source = self._udp_socket.recvfrom(RECEIVED_BYTES_MAX)
             except OSError:  # empty, or an ICMP error about an earlier datagram
                 return
-            self.traffic.received += 1
+            self.traffic.datagrams_received += 1
             self.traffic.received_bytes += len(data)
             decrypted = self._decrypt(data)
             if decrypted is not None:
-                peer = Address(source[0], source[1])
+                peer = GossipAddress(source[0], source[1])
                 self._remember_peer_key(peer, decrypted)
-                self.handle(DatagramReceived(peer, decrypted.plain))
+                self.handle(DatagramReceived(peer, decrypted.plaintext))
 
     def _apply_effects(self, effects: list[Effect]) -> None:
         for effect in effects:
@@ -200,17 +205,17 @@ class Driver:
                 self._spawn_outbound_request(self._run_tcp_probe(effect))
             elif isinstance(effect, OpenStream):
                 self._spawn_outbound_request(self._run_stream_request(effect))
-            elif isinstance(effect, AnswerStream):
+            elif isinstance(effect, SendStreamResponse):
                 self._responses_by_stream_id[effect.stream_id] = effect.data
             else:
                 self._on_notification(effect)
 
     def _send_datagram(self, effect: SendDatagram) -> None:
-        data = self._encrypt(effect.data, self._primary_key_ids_by_peer.get(effect.to))
-        self.traffic.sent += 1
+        data = self._encrypt(effect.data, self._primary_key_ids_by_peer.get(effect.destination))
+        self.traffic.datagrams_sent += 1
         self.traffic.sent_bytes += len(data)
         with contextlib.suppress(OSError):  # not sent is lost
-            self._socket.sendto(data, (effect.to.host, effect.to.port))
+            self._udp_socket.sendto(data, (effect.destination.host, effect.destination.port))
 
     def _on_timer_fired(self, armed: ArmTimer) -> None:
         del self._timers[armed.key]
@@ -218,23 +223,23 @@ class Driver:
         self.handle(TimerFired(armed.key, armed.generation, lateness_s))
 
     def _arm_tick(self) -> None:
-        due_s = self._loop.time() + TICK_S
+        due_s = self._loop.time() + TICK_INTERVAL_S
         self._tick_timer = self._loop.call_at(due_s, self._on_tick, due_s)
 
     def _on_tick(self, due_s: float) -> None:
         lag_s = self._loop.time() - due_s
-        self.traffic.late_s = max(self.traffic.late_s, lag_s)
+        self.traffic.max_loop_lag_s = max(self.traffic.max_loop_lag_s, lag_s)
         if lag_s > LAG_THRESHOLD_S:
             self.handle(LoopLagged(lag_s))
-        if (silent := self._echo_monitor.send_next_echo(self._core.neighbour())) is not None:
+        if (silent := self._echo_monitor.send_next_echo(self._core.ring_successor())) is not None:
             self.handle(EchoRepliesStopped(silent))
         self._tick_count += 1
-        if self._tick_count % CLOCK_TICKS == 0:
+        if self._tick_count % TICKS_PER_WALL_CLOCK_READ == 0:
             self._read_wall_clock()
         self._arm_tick()
 
     def _read_wall_clock(self) -> None:
-        self.handle(ClockRead(self._clock.unix_s()))
+        self.handle(WallClockRead(self._clock.unix_s()))
 
     # ---- connections
 
@@ -245,43 +250,53 @@ class Driver:
         return task
 
     def _spawn_outbound_request(self, work: Coroutine[None, None, None]) -> None:
-        if len(self._tasks) - self._inbound_connection_count > CONNECTIONS_MAX:
+        if len(self._tasks) - self._inbound_connection_count > OUTBOUND_CONNECTIONS_MAX:
             work.close()
             return
-        self.traffic.connections += 1
+        self.traffic.connections_opened += 1
         self._spawn_task(work)
 
     async def _run_tcp_probe(self, effect: StartTcpProbe) -> None:
-        encrypted = self._encrypt(effect.data, self._primary_key_ids_by_peer.get(effect.to))
-        reach, answer = await sockets.probe(effect.to, encrypted, effect.deadline_s)
+        encrypted = self._encrypt(
+            effect.data, self._primary_key_ids_by_peer.get(effect.destination)
+        )
+        reach, answer = await sockets.send_tcp_request(
+            effect.destination, encrypted, effect.timeout_s
+        )
         decrypted = self._decrypt(answer) if answer else None
-        self.handle(TcpProbeFinished(effect.target, reach, decrypted.plain if decrypted else b""))
+        self.handle(
+            TcpProbeFinished(effect.target, reach, decrypted.plaintext if decrypted else b"")
+        )
 
     async def _run_stream_request(self, effect: OpenStream) -> None:
-        encrypted = self._encrypt(effect.data, self._primary_key_ids_by_peer.get(effect.to))
-        _, answer = await sockets.probe(effect.to, encrypted, effect.deadline_s)
+        encrypted = self._encrypt(
+            effect.data, self._primary_key_ids_by_peer.get(effect.destination)
+        )
+        _, answer = await sockets.send_tcp_request(effect.destination, encrypted, effect.timeout_s)
         decrypted = self._decrypt(answer) if answer else None
         if decrypted is not None:
-            self.handle(StreamReceived(effect.to, effect.stream_id, decrypted.plain))
+            self.handle(StreamReceived(effect.destination, effect.stream_id, decrypted.plaintext))
 
     def _accept_connections(self) -> None:
         """Take peers' connections. asyncio's server would leak one that comes while it closes."""
-        for _ in range(ACCEPTED_AT_ONCE_MAX):
+        for _ in range(ACCEPT_BATCH_MAX):
             try:
                 connection, source = self._tcp_listener.accept()
             except (BlockingIOError, ConnectionAbortedError):
                 return
             except OSError:  # out of files or memory; the socket stays readable
                 self._loop.remove_reader(self._tcp_listener)
-                self._loop.call_later(ACCEPT_PAUSE_S, self._start_accepting)
+                self._loop.call_later(ACCEPT_RETRY_DELAY_S, self._start_accepting)
                 return
-            if self._inbound_connection_count >= ACCEPTED_MAX:
+            if self._inbound_connection_count >= INBOUND_CONNECTIONS_MAX:
                 connection.close()
                 continue
             self._inbound_connection_count += 1
-            self.traffic.accepted += 1
-            peer = Address(source[0], source[1])
-            task = self._spawn_task(self._serve_request(-self.traffic.accepted, peer, connection))
+            self.traffic.connections_accepted += 1
+            peer = GossipAddress(source[0], source[1])
+            task = self._spawn_task(
+                self._serve_request(-self.traffic.connections_accepted, peer, connection)
+            )
             task.add_done_callback(functools.partial(self._on_request_done, connection))
 
     def _start_accepting(self) -> None:
@@ -294,7 +309,7 @@ class Driver:
         connection.close()
 
     async def _serve_request(
-        self, stream_id: int, peer: Address, connection: socket.socket
+        self, stream_id: int, peer: GossipAddress, connection: socket.socket
     ) -> None:
         connection.setblocking(False)
         try:
@@ -303,11 +318,11 @@ class Driver:
                 decrypted = self._decrypt(data) if data is not None else None
                 if decrypted is None:
                     return
-                self.handle(StreamReceived(peer, stream_id, decrypted.plain))
+                self.handle(StreamReceived(peer, stream_id, decrypted.plaintext))
                 answer = self._responses_by_stream_id.pop(stream_id, None)
                 if answer is not None:
                     await sockets.write_message(
-                        connection, self._encrypt(answer, decrypted.primary)
+                        connection, self._encrypt(answer, decrypted.sender_primary_key_id)
                     )
         except (OSError, TimeoutError):
             pass  # the peer went away: it will ask again
@@ -317,23 +332,23 @@ class Driver:
     def _encrypt(self, plain: bytes, key_id: int | None) -> bytes:
         if self._cipher is None:
             return plain
-        return self._cipher.seal(plain, os.urandom(SALT_BYTES), key_id)
+        return self._cipher.encrypt(plain, os.urandom(SALT_BYTES), key_id)
 
-    def _decrypt(self, data: bytes) -> Decrypted | None:
+    def _decrypt(self, data: bytes) -> DecryptedMessage | None:
         if self._cipher is None:
-            return Decrypted(data, 0)
-        decrypted = self._cipher.open(data)
-        if isinstance(decrypted, Malformed):
-            self.traffic.dropped += 1
+            return DecryptedMessage(data, 0)
+        decrypted = self._cipher.decrypt(data)
+        if isinstance(decrypted, MalformedData):
+            self.traffic.undecryptable_dropped += 1
             return None
         return decrypted
 
-    def _remember_peer_key(self, peer: Address, decrypted: Decrypted) -> None:
+    def _remember_peer_key(self, peer: GossipAddress, decrypted: DecryptedMessage) -> None:
         """Remember a peer's primary key, which it can certainly decrypt with."""
         while (
             peer not in self._primary_key_ids_by_peer
-            and len(self._primary_key_ids_by_peer) >= PEERS_MAX
+            and len(self._primary_key_ids_by_peer) >= PEER_KEY_CACHE_SIZE
         ):
             self._primary_key_ids_by_peer.popitem(last=False)
-        self._primary_key_ids_by_peer[peer] = decrypted.primary
+        self._primary_key_ids_by_peer[peer] = decrypted.sender_primary_key_id
         self._primary_key_ids_by_peer.move_to_end(peer)

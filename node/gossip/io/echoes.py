@@ -8,11 +8,13 @@ import socket
 import struct
 from typing import Final
 
-from dray.node.core.icmp import echo_request, parse_echo_reply
+from dray.node.core.icmp import build_echo_request, parse_echo_reply
 
 __all__ = ["EchoSocket"]
 
-REPLIES_MAX: Final = 16  # read at a time; other programs' pings of the same host are among them
+REPLIES_PER_READ_MAX: Final = (
+    16  # read at a time; other programs' pings of the same host are among them
+)
 _SOL_RAW: Final = 255  # linux/icmp.h: the set bits of a filter are the types that are dropped
 _ICMP_FILTER: Final = 1
 _ECHO_REPLY_ONLY_FILTER: Final = struct.pack("=I", 0xFFFF_FFFE)
@@ -25,11 +27,11 @@ class EchoSocket:
     def __init__(self, own_host: str) -> None:
         """Send from the address at which this node gossips."""
         self._identifier = int.from_bytes(os.urandom(2))
-        self._echo_request = echo_request(self._identifier, 0)  # a late reply counts as well
+        self._echo_request = build_echo_request(self._identifier, 0)  # a late reply counts as well
         self._connected_host = ""
         self._socket = _open_socket(own_host)
 
-    def ask(self, host: str) -> None:
+    def send_echo_request(self, host: str) -> None:
         """Send a request."""
         if self._socket is None:
             return
@@ -39,13 +41,13 @@ class EchoSocket:
                 self._connected_host = host
             self._socket.send(self._echo_request)
 
-    def has_answered(self, host: str) -> bool:
+    def has_new_reply(self, host: str) -> bool:
         """Return whether a reply of this host has come since the last call."""
         if self._socket is None:
             return False
         has_reply = False
         with contextlib.suppress(OSError):  # empty, or an ICMP error about an earlier request
-            for _ in range(REPLIES_MAX):
+            for _ in range(REPLIES_PER_READ_MAX):
                 source, _ = parse_echo_reply(self._socket.recv(_PACKET_BYTES_MAX), self._identifier)
                 has_reply |= source == host
         return has_reply

@@ -33,43 +33,45 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId
-from dray.node.gossip.core.config import Identity, Parameters
-from dray.node.gossip.core.facts.carryover import Carryover
-from dray.node.gossip.core.facts.packing import pack_service, service_fact_name
+from dray.node.gossip.core.config import NodeIdentity, SwimParameters
+from dray.node.gossip.core.facts.carryover import RestartFactRetainer
+from dray.node.gossip.core.facts.packing import encode_service_facts, service_fact_name
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.gossip.core.interface import (
-    Address,
-    Core,
     Effect,
     Event,
     EvidenceChanged,
     FactRefused,
-    Join,
-    Leave,
+    GossipAddress,
+    GossipCore,
+    JoinCluster,
+    LeaveCluster,
     MemberChanged,
     PublishFact,
-    Remove,
+    RemoveMembers,
     ViewChanged,
 )
 from dray.node.gossip.core.swim import SwimCore
-from dray.node.gossip.core.wire.binary import Malformed
-from dray.node.gossip.core.wire.sealing import Sealer
+from dray.node.gossip.core.wire.binary import MalformedData
+from dray.node.gossip.core.wire.encryption import GossipCipher
 from dray.node.gossip.io import sockets
-from dray.node.gossip.io.driver import Driver, Traffic
+from dray.node.gossip.io.driver import GossipIoDriver, TrafficCounters
 from dray.node.gossip.io.peer_addresses import read_addresses, write_addresses
 
 __all__ = ["GossipConfig", "GossipService"]
 
-REFRESH_S: Final = 1.0  # ages in views and evidence are at most this old
-LAG_SAMPLES: Final = 60  # refreshes whose greatest lateness is remembered: a minute
-SAVE_INTERVAL_S: Final = 10.0  # addresses of the others are written this often, when they changed
-BROADCAST_TIMEOUT_S: Final = 1.0  # the longest that `withdrawn` and `leave` wait
+SNAPSHOT_INTERVAL_S: Final = 1.0  # ages in views and evidence are at most this old
+LAG_SAMPLES_MAX: Final = 60  # refreshes whose greatest lateness is remembered: a minute
+ADDRESS_SAVE_INTERVAL_S: Final = (
+    10.0  # addresses of the others are written this often, when they changed
+)
+BROADCAST_TIMEOUT_S: Final = 1.0  # the longest that `wait_until_propagated` and `leave` wait
 POLL_INTERVAL_S: Final = 0.05
-COMMANDS_MAX: Final = 4_096  # given before gossip runs
+REPLAYED_COMMANDS_MAX: Final = 4_096  # given before gossip runs
 # How long a thread of Python keeps the lock that gossip waits for: with 4 threads that burn it, a
 # fifth of the default makes gossip a quarter as late (`python -m benchmarks.gossip thread`).
 GIL_SWITCH_INTERVAL_S: Final = 0.001
-SEQUENCE_GAP: Final = 1_000_000  # from one core's views to those of the next
+VIEW_SEQUENCE_GAP_PER_RUN: Final = 1_000_000  # from one core's views to those of the next
 
 T = TypeVar("T")
 
@@ -84,8 +86,8 @@ class GossipConfig:
         addresses_path: Where the others' addresses survive a restart; None: they do not.
     """
 
-    identity: Identity
-    parameters: Parameters = dataclasses.field(default_factory=Parameters)
+    identity: NodeIdentity
+    parameters: SwimParameters = dataclasses.field(default_factory=SwimParameters)
     addresses_path: Path | None = None
 
 
@@ -93,10 +95,10 @@ class GossipConfig:
 class _StatusSnapshot:
     """A snapshot of probe results, faults and counters."""
 
-    at_s: float = 0.0
+    taken_at_s: float = 0.0
     evidence: tuple[WitnessEvidence, ...] = ()
     faults: tuple[tuple[FaultKind, str], ...] = ()
-    counted: dict[str, int] = dataclasses.field(default_factory=dict)
+    counter_values: dict[str, int] = dataclasses.field(default_factory=dict)
 
 
 class GossipService:
@@ -125,27 +127,27 @@ class GossipService:
         self._config = config
         self._rng = rng
         self._log = log
-        self._cipher: Sealer | None = None
+        self._cipher: GossipCipher | None = None
         view: FactView = FactStore().view()
         self._view = self._announced_view = view
-        self._fact_retainer = Carryover(view)
+        self._fact_retainer = RestartFactRetainer(view)
         self._snapshot = _StatusSnapshot()
         self._evidence_change_count = 0
-        self._lag_samples_s: deque[float] = deque(maxlen=LAG_SAMPLES)
+        self._lag_samples_s: deque[float] = deque(maxlen=LAG_SAMPLES_MAX)
         self._published_facts: dict[str, bytes] = {}
-        self._seeds: tuple[Address, ...] = ()
+        self._seeds: tuple[GossipAddress, ...] = ()
         self._removed_node_ids: tuple[NodeId, ...] = ()
         self._change_event = asyncio.Event()
         self._is_wakeup_pending = False
         self._has_keys = asyncio.Event()
         self._daemon_loop: asyncio.AbstractEventLoop | None = None
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._driver: Driver | None = None
-        self._core: Core | None = None
+        self._gossip_loop: asyncio.AbstractEventLoop | None = None
+        self._driver: GossipIoDriver | None = None
+        self._core: GossipCore | None = None
         self._stop_event: asyncio.Event | None = None
         self._failure: BaseException | None = None
         self._run_count = 0
-        self.traffic = Traffic()
+        self.traffic = TrafficCounters()
         keyring = tuple(keys)
         if keyring:
             self.set_keyring(keyring)
@@ -165,7 +167,7 @@ class GossipService:
     def evidence(self) -> tuple[WitnessEvidence, ...]:
         """Return this node's own probe results, with their ages updated to now."""
         snapshot = self._snapshot
-        snapshot_age_s = max(0.0, time.monotonic() - snapshot.at_s)
+        snapshot_age_s = max(0.0, time.monotonic() - snapshot.taken_at_s)
         return tuple(
             dataclasses.replace(
                 report,
@@ -189,13 +191,13 @@ class GossipService:
 
     def counted(self) -> dict[str, int]:
         """Return the counters since gossip last started, by name; for metrics."""
-        return self._snapshot.counted
+        return self._snapshot.counter_values
 
     def lateness_s(self) -> float:
         """Return the worst lag of the gossip loop in the last minute."""
-        return max(self.latenesses_s(), default=0.0)
+        return max(self.loop_lag_samples_s(), default=0.0)
 
-    def latenesses_s(self) -> tuple[float, ...]:
+    def loop_lag_samples_s(self) -> tuple[float, ...]:
         """Return how late it ran at worst in each second of the last minute, oldest first."""
         return tuple(self._lag_samples_s.copy())
 
@@ -211,18 +213,18 @@ class GossipService:
         What cannot be packed (too many endpoints) is logged, and the earlier value stands.
         """
         name = service_fact_name(service)
-        value = None if facts is None else pack_service(facts)
-        if isinstance(value, Malformed):
+        value = None if facts is None else encode_service_facts(facts)
+        if isinstance(value, MalformedData):
             self._log.error("service not published", service=name, reason=value.reason)
             return
-        self.publish(name, value)
+        self.publish_fact(name, value)
 
-    def publish(self, name: str, value: bytes | None) -> None:
+    def publish_fact(self, name: str, value: bytes | None) -> None:
         """Publish another fact of this node; None withdraws it."""
         if value is None:
             self._published_facts.pop(name, None)
         else:
-            assert len(self._published_facts) < COMMANDS_MAX, "a node publishes few facts"
+            assert len(self._published_facts) < REPLAYED_COMMANDS_MAX, "a node publishes few facts"
             self._published_facts[name] = value
         self._send_command(PublishFact(name, value))
 
@@ -234,37 +236,37 @@ class GossipService:
         """
         keyring = tuple(keys)
         if self._cipher is None:
-            self._cipher = Sealer(self._config.identity.cluster_id, keyring)
-        elif self._loop is None:
+            self._cipher = GossipCipher(self._config.identity.cluster_id, keyring)
+        elif self._gossip_loop is None:
             self._cipher.set_keyring(keyring)
         else:
-            Sealer(self._config.identity.cluster_id, keyring)  # checks it, in this thread
-            self._loop.call_soon_threadsafe(self._cipher.set_keyring, keyring)
+            GossipCipher(self._config.identity.cluster_id, keyring)  # checks it, in this thread
+            self._gossip_loop.call_soon_threadsafe(self._cipher.set_keyring, keyring)
         self._has_keys.set()
 
     def join(self, seeds: Iterable[HostPort]) -> None:
         """Join gossip by these members' addresses; repeated until one answers."""
-        self._seeds = tuple(Address(seed.host, seed.port) for seed in seeds)
-        self._send_command(Join(self._seeds))
+        self._seeds = tuple(GossipAddress(seed.host, seed.port) for seed in seeds)
+        self._send_command(JoinCluster(self._seeds))
 
-    def remove(self, node_ids: Iterable[NodeId]) -> None:
+    def remove_nodes(self, node_ids: Iterable[NodeId]) -> None:
         """Forget nodes that an operator removed permanently; they cannot rejoin."""
         node_ids = tuple(node_ids)
-        self._removed_node_ids = (*self._removed_node_ids, *node_ids)[-COMMANDS_MAX:]
-        self._send_command(Remove(node_ids))
+        self._removed_node_ids = (*self._removed_node_ids, *node_ids)[-REPLAYED_COMMANDS_MAX:]
+        self._send_command(RemoveMembers(node_ids))
 
-    async def withdrawn(self, service: ServiceKey) -> None:
+    async def wait_until_propagated(self, service: ServiceKey) -> None:
         """Wait at most 1 s for the last change to a service's fact to be broadcast."""
         await self._wait_for_broadcast(service_fact_name(service))
 
     async def leave(self) -> None:
         """Tell the peers that this node leaves, wait until they were told, and stop."""
-        if self._loop is None:
+        if self._gossip_loop is None:
             return
-        self._send_command(Leave())
+        self._send_command(LeaveCluster())
         await self._wait_for_broadcast("")
-        if self._loop is not None and self._stop_event is not None:
-            self._loop.call_soon_threadsafe(self._stop_event.set)
+        if self._gossip_loop is not None and self._stop_event is not None:
+            self._gossip_loop.call_soon_threadsafe(self._stop_event.set)
 
     # ---- running
 
@@ -287,13 +289,13 @@ class GossipService:
             await asyncio.shield(thread_done)
         finally:
             while not thread_done.done():  # also when it had not yet begun
-                if self._loop is not None:
-                    self._loop.call_soon_threadsafe(stop.set)
+                if self._gossip_loop is not None:
+                    self._gossip_loop.call_soon_threadsafe(stop.set)
                 await asyncio.wait([thread_done], timeout=POLL_INTERVAL_S)
 
     def _run_thread(self, stop: asyncio.Event) -> None:
         """Run the thread: a loop of its own."""
-        sockets.raise_priority(is_alone=False)
+        sockets.raise_thread_priority(is_alone=False)
         sys.setswitchinterval(GIL_SWITCH_INTERVAL_S)  # for the whole process
         asyncio.run(self._run_core(stop))
 
@@ -304,19 +306,21 @@ class GossipService:
         seeds = await asyncio.to_thread(self._load_saved_addresses)
         self._run_count += 1
         rng = random.Random(self._rng.random())
-        first = self._run_count * SEQUENCE_GAP + self._announced_view.sequence
+        first = self._run_count * VIEW_SEQUENCE_GAP_PER_RUN + self._announced_view.sequence
         self._core = SwimCore(config.identity, config.parameters, rng, first)
-        self._fact_retainer = Carryover(self._core.view())
-        bound = sockets.bind(config.identity.address, is_sealed=self._cipher is not None)
+        self._fact_retainer = RestartFactRetainer(self._core.view())
+        bound = sockets.bind_udp(config.identity.address, is_sealed=self._cipher is not None)
         try:
-            self._driver = Driver(self._core, bound, self._on_effect, self._cipher)
+            self._driver = GossipIoDriver(self._core, bound, self._on_effect, self._cipher)
         except DrayError:
             bound.close()
             raise
         self.traffic = self._driver.traffic
-        self._loop = loop  # from now on commands are passed on; earlier ones are repeated here
-        self._driver.handle(Join((*self._seeds, *seeds)))
-        self._driver.handle(Remove(self._removed_node_ids))
+        self._gossip_loop = (
+            loop  # from now on commands are passed on; earlier ones are repeated here
+        )
+        self._driver.handle(JoinCluster((*self._seeds, *seeds)))
+        self._driver.handle(RemoveMembers(self._removed_node_ids))
         for name, value in self._published_facts.copy().items():
             self._driver.handle(PublishFact(name, value))
         try:
@@ -325,7 +329,7 @@ class GossipService:
                 await stop.wait()
                 refresh.cancel()
         finally:
-            self._loop = None
+            self._gossip_loop = None
             await self._driver.close()
             self._driver = None
         if self._failure is not None:
@@ -333,35 +337,35 @@ class GossipService:
 
     async def _refresh_snapshots(self) -> None:
         """Periodically publish fresh snapshots to the daemon's loop and save peer addresses."""
-        saved: tuple[Address, ...] = ()
+        saved: tuple[GossipAddress, ...] = ()
         save_at_s = 0.0
         while True:
             self._publish_snapshot()
-            self._lag_samples_s.append(self.traffic.take_late_s())
-            await asyncio.sleep(REFRESH_S)
+            self._lag_samples_s.append(self.traffic.take_max_loop_lag_s())
+            await asyncio.sleep(SNAPSHOT_INTERVAL_S)
             if self._config.addresses_path is not None and time.monotonic() >= save_at_s:
                 addresses = self._alive_peer_addresses()
                 if addresses not in (saved, ()):
-                    save_at_s = time.monotonic() + SAVE_INTERVAL_S
+                    save_at_s = time.monotonic() + ADDRESS_SAVE_INTERVAL_S
                     await asyncio.to_thread(
                         self._save_addresses, self._config.addresses_path, addresses
                     )
                     saved = addresses
 
-    def _alive_peer_addresses(self) -> tuple[Address, ...]:
+    def _alive_peer_addresses(self) -> tuple[GossipAddress, ...]:
         assert self._core is not None, "it is made before anything is refreshed"
         own_id = self._config.identity.node_id
         return tuple(
-            Address(member.address, member.gossip_port)
+            GossipAddress(member.address, member.gossip_port)
             for member in self._core.view().members()
             if member.state is MemberState.ALIVE and member.node_id != own_id
         )
 
-    def _load_saved_addresses(self) -> tuple[Address, ...]:
+    def _load_saved_addresses(self) -> tuple[GossipAddress, ...]:
         path = self._config.addresses_path
         return () if path is None else read_addresses(path, self._config.identity.cluster_id)
 
-    def _save_addresses(self, path: Path, addresses: tuple[Address, ...]) -> None:
+    def _save_addresses(self, path: Path, addresses: tuple[GossipAddress, ...]) -> None:
         try:
             write_addresses(path, self._config.identity.cluster_id, addresses)
         except DrayError as error:
@@ -391,9 +395,9 @@ class GossipService:
         assert self._daemon_loop is not None, "it runs, so somebody runs it"
         stored, now_s = self._core.view(), time.monotonic()
         if isinstance(effect, ViewChanged):
-            self._fact_retainer.follow(stored, effect.keys, now_s)
-        has_expired = effect is None and self._fact_retainer.expire(stored, now_s)
-        self._view = self._fact_retainer.view(stored)
+            self._fact_retainer.track_view_change(stored, effect.keys, now_s)
+        has_expired = effect is None and self._fact_retainer.expire_retained_facts(stored, now_s)
+        self._view = self._fact_retainer.with_retained_facts(stored)
         if has_expired or isinstance(effect, ViewChanged):
             self._announced_view = self._view
         if not isinstance(effect, ViewChanged):
@@ -401,13 +405,13 @@ class GossipService:
                 now_s,
                 self._core.evidence(now_s),
                 self._core.faults(now_s),
-                {**self._core.counted(), **self.traffic.counted()},
+                {**self._core.counter_values(), **self.traffic.counter_values()},
             )
         if isinstance(effect, EvidenceChanged):
             self._evidence_change_count += 1
         if (has_expired or effect is not None) and not self._is_wakeup_pending:
             self._is_wakeup_pending = True
-            self._daemon_loop.call_soon_threadsafe(self._wake)
+            self._daemon_loop.call_soon_threadsafe(self._wake_waiters)
 
     def _on_loop_exception(
         self, loop: asyncio.AbstractEventLoop, context: dict[str, object]
@@ -422,14 +426,14 @@ class GossipService:
 
     # ---- inside, in the daemon's loop
 
-    def _wake(self) -> None:
+    def _wake_waiters(self) -> None:
         self._is_wakeup_pending = False
         changed, self._change_event = self._change_event, asyncio.Event()
         changed.set()
 
     def _send_command(self, event: Event) -> None:
         """Send a command to the core if it is running; the next start replays the state."""
-        loop = self._loop
+        loop = self._gossip_loop
         if loop is not None:
             loop.call_soon_threadsafe(self._forward_to_driver, event)
 
@@ -439,14 +443,14 @@ class GossipService:
 
     async def _wait_for_broadcast(self, name: str) -> None:
         end_s = time.monotonic() + BROADCAST_TIMEOUT_S
-        while self._loop is not None and time.monotonic() < end_s:
-            if not await self._query_core(lambda core: core.is_spreading(name)):
+        while self._gossip_loop is not None and time.monotonic() < end_s:
+            if not await self._query_core(lambda core: core.is_broadcast_pending(name)):
                 return
             await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def _query_core(self, query: Callable[[Core], T]) -> T | None:
+    async def _query_core(self, query: Callable[[GossipCore], T]) -> T | None:
         """Run a query on the core in its thread; return None if the core is not running."""
-        loop, core = self._loop, self._core
+        loop, core = self._gossip_loop, self._core
         if loop is None or core is None:
             return None
 

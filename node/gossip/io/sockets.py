@@ -13,24 +13,24 @@ from typing import Final
 
 from dray.errors import InvalidRequest, Unavailable
 from dray.model import ReachKind
-from dray.node.gossip.core.interface import STREAM_MESSAGE_BYTES_MAX, Address
-from dray.node.gossip.core.wire.sealing import SEAL_BYTES
+from dray.node.gossip.core.interface import STREAM_MESSAGE_BYTES_MAX, GossipAddress
+from dray.node.gossip.core.wire.encryption import ENCRYPTION_OVERHEAD_BYTES
 
 __all__ = [
-    "BACKLOG",
-    "bind",
+    "TCP_BACKLOG",
+    "bind_udp",
     "is_loopback",
-    "listen",
-    "probe",
-    "raise_priority",
+    "listen_tcp",
+    "raise_thread_priority",
     "read_message",
+    "send_tcp_request",
     "write_message",
 ]
 
 # Connections that the kernel accepts while the daemon is stalled: one a second from each witness,
 # for eight minutes. Linux caps it at net.core.somaxconn, 4,096 by default.
-BACKLOG: Final = 4_096
-NICENESS: Final = -10
+TCP_BACKLOG: Final = 4_096
+THREAD_NICENESS: Final = -10
 READ_CHUNK_BYTES: Final = 65_536
 RECEIVE_BUFFER_BYTES: Final = 4_194_304
 _LENGTH_PREFIX: Final = struct.Struct(">I")
@@ -41,7 +41,7 @@ def is_loopback(host: str) -> bool:
     return ipaddress.ip_address(host).is_loopback
 
 
-def bind(address: Address, *, is_sealed: bool) -> socket.socket:
+def bind_udp(address: GossipAddress, *, is_sealed: bool) -> socket.socket:
     """Return a UDP socket at an address; port 0 lets the kernel choose one.
 
     Raises:
@@ -59,7 +59,7 @@ def bind(address: Address, *, is_sealed: bool) -> socket.socket:
     return _bind_or_close(bound, address)
 
 
-def listen(address: Address) -> socket.socket:
+def listen_tcp(address: GossipAddress) -> socket.socket:
     """Return a listening TCP socket at an address.
 
     Raises:
@@ -68,15 +68,15 @@ def listen(address: Address) -> socket.socket:
     listening = socket.socket(_address_family(address), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     _bind_or_close(listening, address)
-    listening.listen(BACKLOG)
+    listening.listen(TCP_BACKLOG)
     return listening
 
 
-def _address_family(address: Address) -> socket.AddressFamily:
+def _address_family(address: GossipAddress) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in address.host else socket.AF_INET
 
 
-def _bind_or_close(unbound: socket.socket, address: Address) -> socket.socket:
+def _bind_or_close(unbound: socket.socket, address: GossipAddress) -> socket.socket:
     try:
         unbound.bind((address.host, address.port))
     except OSError as error:
@@ -98,7 +98,7 @@ async def read_message(connection: socket.socket) -> bytes | None:
     """Return the next message, or None when there is none, or one that is too long."""
     try:
         (size,) = _LENGTH_PREFIX.unpack(await _read_exactly(connection, _LENGTH_PREFIX.size))
-        if size > STREAM_MESSAGE_BYTES_MAX + SEAL_BYTES:
+        if size > STREAM_MESSAGE_BYTES_MAX + ENCRYPTION_OVERHEAD_BYTES:
             return None
         return await _read_exactly(connection, size)
     except (EOFError, OSError):
@@ -116,7 +116,9 @@ async def _read_exactly(connection: socket.socket, size: int) -> bytes:
     return bytes(data)
 
 
-async def probe(to: Address, data: bytes, deadline_s: float) -> tuple[ReachKind, bytes]:
+async def send_tcp_request(
+    to: GossipAddress, data: bytes, deadline_s: float
+) -> tuple[ReachKind, bytes]:
     """Connect and send a message; return the probe result and the response, if any."""
     reach = ReachKind.SILENT
     connecting = socket.socket(_address_family(to), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
@@ -148,7 +150,7 @@ def _is_connected(connecting: socket.socket) -> bool:
     return True
 
 
-def raise_priority(*, is_alone: bool) -> str:
+def raise_thread_priority(*, is_alone: bool) -> str:
     """Let this thread run before others, where that is permitted; return how.
 
     Args:
@@ -161,6 +163,6 @@ def raise_priority(*, is_alone: bool) -> str:
             os.sched_setscheduler(0, flags, os.sched_param(1))
             return "real-time"
     with contextlib.suppress(OSError):
-        os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICENESS)
-        return f"nice {NICENESS}"
+        os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), THREAD_NICENESS)
+        return f"nice {THREAD_NICENESS}"
     return "usual"

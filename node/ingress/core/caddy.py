@@ -18,25 +18,29 @@ from dray.cluster.ingress import REQUESTS, SOCKET
 from dray.cluster.node_messages import IngressConfig, IngressTarget
 from dray.model import IngressRoute, IngressScheme
 from dray.names import dns_label
-from dray.node.dns.core.names import TASKS, ZONE
-from dray.node.ingress.core.requests import SAMPLE_EVERY, SAMPLED_FROM, route_tag
+from dray.node.dns.core.names import TASKS_LABEL, ZONE_NAME
+from dray.node.ingress.core.requests import (
+    SAMPLE_EVERY_NTH,
+    SAMPLING_THRESHOLD_PER_S,
+    route_log_tag,
+)
 
-__all__ = ["HOST_HEADER", "caddy_config"]
+__all__ = ["ADMIN_HOST_HEADER", "build_caddy_config"]
 
 Json: TypeAlias = dict[str, Any]
 
-HOST_HEADER: Final = "dray"  # of the daemon's requests to the proxy
+ADMIN_HOST_HEADER: Final = "dray"  # of the daemon's requests to the proxy
 # The proxy's DNS refresh interval. Stopping containers accept requests for one more second, the DNS
 # TTL. Each refresh briefly blocks all requests, so with hundreds of routes it is longer.
-REFRESH_MIN_MS: Final = 250
-REFRESH_MAX_MS: Final = 1_000
+DNS_REFRESH_MIN_MS: Final = 250
+DNS_REFRESH_MAX_MS: Final = 1_000
 # Below servers' keep-alive timeouts (5 s in Node.js), so a request never races with a close.
 IDLE_TIMEOUT_S: Final = 2
 IDLE_CONNECTIONS_MAX: Final = 32  # per container; with an idle timeout Caddy defaults to two
 DIAL_TIMEOUT_S: Final = 1
 STREAM_CLOSE_DELAY_H: Final = 24  # how long a WebSocket outlives a configuration reload
 SHARED_HANDLER_ROUTES_MIN: Final = 100  # routes without options, on one port, that share a handler
-TRY_DURATION_S: Final = 10  # retries while no container accepts, as during a replacement
+UPSTREAM_RETRY_DURATION_S: Final = 10  # retries while no container accepts, as during a replacement
 _ACCESS_LOGGER_NAME: Final = "http.log.access"  # Caddy's name for its access log
 # The latency (empty without a response), the gRPC status if any, and the upstream address.
 _UPSTREAM_LOG_PLACEHOLDERS: Final = (
@@ -51,12 +55,12 @@ ACME_CHALLENGE_PATH: Final = r"^/\.well-known/acme-challenge/([A-Za-z0-9_-]+)$"
 class _ProxySettings:
     """The settings that all reverse proxy handlers share."""
 
-    resolver: str
-    refresh_ms: int
-    keeps_streams: bool
+    resolver_address: str
+    dns_refresh_ms: int
+    keeps_streams_on_reload: bool
 
 
-def caddy_config(
+def build_caddy_config(
     told: IngressConfig, directory: str, resolver: str, *, keeps_streams: bool = False
 ) -> Json:
     """Return the Caddy configuration of a node's proxy.
@@ -67,7 +71,7 @@ def caddy_config(
         resolver: Address of the node's DNS server.
         keeps_streams: Keep WebSockets open across reloads. Caddy 2.6 rejects that.
     """
-    refresh_ms = min(max(REFRESH_MIN_MS, len(told.targets)), REFRESH_MAX_MS)
+    refresh_ms = min(max(DNS_REFRESH_MIN_MS, len(told.targets)), DNS_REFRESH_MAX_MS)
     proxy = _ProxySettings(resolver, refresh_ms, keeps_streams)
     https = _sort_targets(
         target for target in told.targets if target.route.scheme is IngressScheme.HTTPS
@@ -102,7 +106,7 @@ def caddy_config(
     return {
         "admin": {
             "listen": f"unix/{directory}/{SOCKET}",
-            "origins": [HOST_HEADER],
+            "origins": [ADMIN_HOST_HEADER],
             "config": {"persist": False},
         },
         "logging": {"logs": _build_logging_config(directory, has_access_log=told.has_access_log)},
@@ -121,7 +125,11 @@ def _build_logging_config(directory: str, *, has_access_log: bool) -> Json:
         "level": "INFO",
         "include": [_ACCESS_LOGGER_NAME],
         "encoder": _log_encoder_without_fields("request", "resp_headers", "size", "bytes_read"),
-        "sampling": {"interval": 10**9, "first": SAMPLED_FROM, "thereafter": SAMPLE_EVERY},
+        "sampling": {
+            "interval": 10**9,
+            "first": SAMPLING_THRESHOLD_PER_S,
+            "thereafter": SAMPLE_EVERY_NTH,
+        },
         "writer": {
             "output": "file",
             "filename": f"{directory}/{REQUESTS}",
@@ -231,7 +239,7 @@ def _build_routes(
                 "port": str(target.route.port),
                 "vip": target.vip,
             }
-            values["tag"] = route_tag(target)
+            values["tag"] = route_log_tag(target)
             routes.append(
                 {
                     "match": [_build_route_matcher(target.route)],
@@ -272,7 +280,7 @@ def _build_route_matcher(route: IngressRoute) -> Json:
 def _upstream_dns_name(target: IngressTarget) -> str:
     """Return the DNS name that resolves to a service's containers."""
     service = target.service
-    return f"{TASKS}.{dns_label(service.service)}.{service.project}.{ZONE}."
+    return f"{TASKS_LABEL}.{dns_label(service.service)}.{service.project}.{ZONE_NAME}."
 
 
 def _log_tag_handler(tag: str) -> Json:
@@ -298,7 +306,11 @@ def _proxy_route(target: IngressTarget, proxy: _ProxySettings) -> Json:
         handler["transport"]["versions"] = ["h2c", "2"]
     if route.timeout_s:
         handler["transport"]["response_header_timeout"] = _format_duration(route.timeout_s)
-    handlers = [_log_tag_handler(route_tag(target)), *_build_middleware_handlers(route), handler]
+    handlers = [
+        _log_tag_handler(route_log_tag(target)),
+        *_build_middleware_handlers(route),
+        handler,
+    ]
     return {"match": [_build_route_matcher(route)], "handle": handlers, "terminal": True}
 
 
@@ -310,13 +322,13 @@ def _proxy_handler(name: str, port: str, vip: str, policy: Json, proxy: _ProxySe
             "source": "a",
             "name": name,
             "port": port,
-            "refresh": f"{proxy.refresh_ms}ms",
-            "resolver": {"addresses": [proxy.resolver]},
+            "refresh": f"{proxy.dns_refresh_ms}ms",
+            "resolver": {"addresses": [proxy.resolver_address]},
             "dial_timeout": f"{DIAL_TIMEOUT_S}s",
         },
         "load_balancing": {
             "selection_policy": policy,
-            "try_duration": f"{TRY_DURATION_S}s",
+            "try_duration": f"{UPSTREAM_RETRY_DURATION_S}s",
             "try_interval": "100ms",
         },
         "transport": {
@@ -329,5 +341,9 @@ def _proxy_handler(name: str, port: str, vip: str, policy: Json, proxy: _ProxySe
             },
         },
         **({"upstreams": [{"dial": f"{vip}:{port}"}]} if vip else {}),
-        **({"stream_close_delay": f"{STREAM_CLOSE_DELAY_H}h"} if proxy.keeps_streams else {}),
+        **(
+            {"stream_close_delay": f"{STREAM_CLOSE_DELAY_H}h"}
+            if proxy.keeps_streams_on_reload
+            else {}
+        ),
     }

@@ -1,8 +1,8 @@
 """Counts the ingress proxy's requests, errors and latencies from its sampled access log.
 
 Each line names the route, the last upstream address tried, and its response. Caddy logs the first
-`SAMPLED_FROM` requests of each second and then every `SAMPLE_EVERY`th, separately for failed and
-successful ones; such a line counts for that many requests.
+`SAMPLING_THRESHOLD_PER_S` requests of each second and then every `SAMPLE_EVERY_NTH`th, separately
+for failed and successful ones; such a line counts for that many requests.
 """
 
 from __future__ import annotations
@@ -17,17 +17,23 @@ from dray.cluster.node_messages import IngressTarget
 from dray.model import DURATIONS_S, RouteRequests, ServiceKey
 from dray.names import TaskId
 
-__all__ = ["ENTRIES_MAX", "SAMPLED_FROM", "SAMPLE_EVERY", "RequestCounter", "route_tag"]
+__all__ = [
+    "COUNTER_ENTRIES_MAX",
+    "SAMPLE_EVERY_NTH",
+    "SAMPLING_THRESHOLD_PER_S",
+    "RequestCounter",
+    "route_log_tag",
+]
 
-SAMPLED_FROM: Final = 500
-SAMPLE_EVERY: Final = 20
-ENTRIES_MAX: Final = 10_000  # (route, task) pairs; the least recently used are evicted
+SAMPLING_THRESHOLD_PER_S: Final = 500
+SAMPLE_EVERY_NTH: Final = 20
+COUNTER_ENTRIES_MAX: Final = 10_000  # (route, task) pairs; the least recently used are evicted
 
 # UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, DATA_LOSS
 _GRPC_SERVER_FAULTS: Final = frozenset({"2", "4", "12", "13", "14", "15"})
 _STATUS_CLIENT_CLOSED: Final = 499
 
-_Key = tuple[str, TaskId | None]
+_CounterKey = tuple[str, TaskId | None]
 
 
 class _RequestOutcome(enum.Enum):
@@ -52,7 +58,7 @@ def _classify_request(status: int, details: list[str]) -> _RequestOutcome:
     return _RequestOutcome.SUCCESS
 
 
-def route_tag(target: IngressTarget) -> str:
+def route_log_tag(target: IngressTarget) -> str:
     """Return how a route is named in the log of requests, as Caddy's configuration has it."""
     service = target.service
     return f"{service.project}/{service.service} {target.route.url}"
@@ -63,15 +69,17 @@ class RequestCounter:
 
     def __init__(self) -> None:
         """Start at zero."""
-        self._counts_by_route_and_task: dict[_Key, RouteRequests] = {}
+        self._counts_by_route_and_task: dict[_CounterKey, RouteRequests] = {}
         self._partial_line = b""
         self._sampling_windows_by_level: dict[str, tuple[float, int]] = {}  # (start, line count)
 
-    def entries(self) -> tuple[RouteRequests, ...]:
+    def route_counts(self) -> tuple[RouteRequests, ...]:
         """Return all counts; may be called from any thread."""
         return tuple(self._counts_by_route_and_task.copy().values())
 
-    def take(self, data: bytes, task_of: Callable[[ServiceKey, str], TaskId | None]) -> None:
+    def consume_log_chunk(
+        self, data: bytes, task_of: Callable[[ServiceKey, str], TaskId | None]
+    ) -> None:
         """Count the requests of a piece of the log, which may end within a line.
 
         Args:
@@ -103,7 +111,7 @@ class RequestCounter:
         if not since_s <= at_s < since_s + 1.0:
             since_s, lines = at_s, 0
         self._sampling_windows_by_level[level] = since_s, lines + 1
-        return 1 if lines < SAMPLED_FROM else SAMPLE_EVERY
+        return 1 if lines < SAMPLING_THRESHOLD_PER_S else SAMPLE_EVERY_NTH
 
     def _add_requests(
         self, new: RouteRequests, count: int, outcome: _RequestOutcome, duration_s: float
@@ -122,5 +130,5 @@ class RequestCounter:
             totals.silent_errors + count * (outcome is _RequestOutcome.SILENT_ERROR),
             totals.client_errors + count * (outcome is _RequestOutcome.CLIENT_ERROR),
         )
-        if len(self._counts_by_route_and_task) > ENTRIES_MAX:
+        if len(self._counts_by_route_and_task) > COUNTER_ENTRIES_MAX:
             del self._counts_by_route_and_task[next(iter(self._counts_by_route_and_task))]

@@ -21,86 +21,94 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from dray.node.network.core.observed import ObservedNetwork
-from dray.node.network.core.steps import Step, StepKind
-from dray.node.network.core.table.ruleset import BRIDGE, TUNNEL, Layout
+from dray.node.network.core.steps import RepairStep, RepairStepKind
+from dray.node.network.core.table.ruleset import BRIDGE_NAME, TUNNEL_NAME, AddressLayout
 
-__all__ = ["DOCKER_RAW", "DOCKER_TABLE", "accept_steps", "find_dray_handles", "find_dray_rules"]
+__all__ = [
+    "DOCKER_NFT_TABLE",
+    "DOCKER_RAW_CHAIN",
+    "find_dray_rule_handles",
+    "find_dray_rules",
+    "plan_accept_rules",
+]
 
-DOCKER_TABLE: Final = "docker-bridges"  # of Docker's nftables backend
-DOCKER_RAW: Final = "raw-PREROUTING"
-_DOCKER_FORWARD_CHAIN: Final = f"filter-forward-in__{BRIDGE}"
+DOCKER_NFT_TABLE: Final = "docker-bridges"  # of Docker's nftables backend
+DOCKER_RAW_CHAIN: Final = "raw-PREROUTING"
+_DOCKER_FORWARD_CHAIN: Final = f"filter-forward-in__{BRIDGE_NAME}"
 _DNS_PORT: Final = 53
-# What `accept_steps` has added for whichever subnet the node had, as `iptables -S` prints it.
+# What `plan_accept_rules` has added for whichever subnet the node had, as `iptables -S` prints it.
 _DRAY_RULE_PATTERN: Final = re.compile(
-    rf"-A (?:(?:FORWARD|DOCKER-USER) -[io] (?:{BRIDGE}|{TUNNEL})"
-    rf"|INPUT -d \S+ -i {BRIDGE} -p (?:udp -m udp|tcp -m tcp) --dport {_DNS_PORT}"
-    rf"|INPUT -d \S+ -i {TUNNEL} -p icmp -m icmp --icmp-type 8"
-    rf"|PREROUTING -d \S+ -i {TUNNEL}) -j ACCEPT"
+    rf"-A (?:(?:FORWARD|DOCKER-USER) -[io] (?:{BRIDGE_NAME}|{TUNNEL_NAME})"
+    rf"|INPUT -d \S+ -i {BRIDGE_NAME} -p (?:udp -m udp|tcp -m tcp) --dport {_DNS_PORT}"
+    rf"|INPUT -d \S+ -i {TUNNEL_NAME} -p icmp -m icmp --icmp-type 8"
+    rf"|PREROUTING -d \S+ -i {TUNNEL_NAME}) -j ACCEPT"
 )
 _DRAY_RULE_HANDLE_PATTERN: Final = re.compile(
-    rf'iifname "{TUNNEL}" ip daddr \S+ accept # handle (\d+)'
+    rf'iifname "{TUNNEL_NAME}" ip daddr \S+ accept # handle (\d+)'
 )
 
 
-def accept_steps(layout: Layout, observed: ObservedNetwork) -> Iterator[Step]:
+def plan_accept_rules(layout: AddressLayout, observed: ObservedNetwork) -> Iterator[RepairStep]:
     """Yield steps for the rules that are missing in the host's other firewall chains."""
     yield from _plan_forward_rules(observed)
     yield from _plan_input_rules(layout, observed)
     network = observed.docker_network
-    if network is not None and not network.is_open:
+    if network is not None and not network.is_nat_unprotected:
         yield from _plan_docker_accept_rules(layout, observed)
 
 
-def _plan_forward_rules(observed: ObservedNetwork) -> Iterator[Step]:
+def _plan_forward_rules(observed: ObservedNetwork) -> Iterator[RepairStep]:
     chain = observed.forward_chain
-    matches = [f"-o {BRIDGE}", f"-i {TUNNEL}", f"-o {TUNNEL}"]
+    matches = [f"-o {BRIDGE_NAME}", f"-i {TUNNEL_NAME}", f"-o {TUNNEL_NAME}"]
     if chain == "FORWARD":
-        matches.append(f"-i {BRIDGE}")  # Docker's own rules accept this otherwise
+        matches.append(f"-i {BRIDGE_NAME}")  # Docker's own rules accept this otherwise
     before_return = _rules_before(observed.forward_rules, f"-A {chain} -j RETURN")
     for match in matches:
         if f"-A {chain} {match} -j ACCEPT" not in before_return:
-            yield Step(
-                StepKind.FORWARD_RULE,
+            yield RepairStep(
+                RepairStepKind.FORWARD_RULE,
                 f"{match} -j ACCEPT",
                 f"the host's firewall does not accept containers' packets ({match})",
             )
 
 
-def _plan_input_rules(layout: Layout, observed: ObservedNetwork) -> Iterator[Step]:
+def _plan_input_rules(layout: AddressLayout, observed: ObservedNetwork) -> Iterator[RepairStep]:
     gateway = f"-d {layout.gateway}/32"
     dns_problem = "the host's firewall does not accept containers' DNS queries"
     for rule, problem in (
         (
-            f"{gateway} -i {BRIDGE} -p udp -m udp --dport {_DNS_PORT} -j ACCEPT",
+            f"{gateway} -i {BRIDGE_NAME} -p udp -m udp --dport {_DNS_PORT} -j ACCEPT",
             f"{dns_problem} (UDP)",
         ),
         (
-            f"{gateway} -i {BRIDGE} -p tcp -m tcp --dport {_DNS_PORT} -j ACCEPT",
+            f"{gateway} -i {BRIDGE_NAME} -p tcp -m tcp --dport {_DNS_PORT} -j ACCEPT",
             f"{dns_problem} (TCP)",
         ),
         (
-            f"{gateway} -i {TUNNEL} -p icmp -m icmp --icmp-type 8 -j ACCEPT",
+            f"{gateway} -i {TUNNEL_NAME} -p icmp -m icmp --icmp-type 8 -j ACCEPT",
             "the host's firewall does not accept other nodes' pings through the tunnel",
         ),
     ):
         if f"-A INPUT {rule}" not in observed.input_rules:
-            yield Step(StepKind.ACCEPT_RULE, f"-I INPUT {rule}", problem)
+            yield RepairStep(RepairStepKind.ACCEPT_RULE, f"-I INPUT {rule}", problem)
 
 
-def _plan_docker_accept_rules(layout: Layout, observed: ObservedNetwork) -> Iterator[Step]:
+def _plan_docker_accept_rules(
+    layout: AddressLayout, observed: ObservedNetwork
+) -> Iterator[RepairStep]:
     problem = "Docker drops what other nodes send to containers of this node"
-    if observed.raw_rules is not None:
-        rule = f"PREROUTING -d {layout.subnet} -i {TUNNEL} -j ACCEPT"
-        if f"-A {rule}" not in _rules_before(observed.raw_rules, "-j DROP"):
-            yield Step(StepKind.ACCEPT_RULE, f"-t raw -I {rule}", problem)
+    if observed.raw_prerouting_rules is not None:
+        rule = f"PREROUTING -d {layout.subnet} -i {TUNNEL_NAME} -j ACCEPT"
+        if f"-A {rule}" not in _rules_before(observed.raw_prerouting_rules, "-j DROP"):
+            yield RepairStep(RepairStepKind.ACCEPT_RULE, f"-t raw -I {rule}", problem)
     for chain, rule in (
-        (DOCKER_RAW, f'iifname "{TUNNEL}" ip daddr {layout.subnet} accept'),
+        (DOCKER_RAW_CHAIN, f'iifname "{TUNNEL_NAME}" ip daddr {layout.subnet} accept'),
         (_DOCKER_FORWARD_CHAIN, "accept"),
     ):
         rules = observed.docker_chains.get(chain)
         if rules is not None and rule not in map(str.strip, rules.splitlines()):
-            command = f"insert rule ip {DOCKER_TABLE} {chain} {rule}"
-            yield Step(StepKind.DOCKER_RULE, command, f"{problem} ({chain})")
+            command = f"insert rule ip {DOCKER_NFT_TABLE} {chain} {rule}"
+            yield RepairStep(RepairStepKind.DOCKER_NFT_RULE, command, f"{problem} ({chain})")
 
 
 def _rules_before(rules: Sequence[str], end: str) -> Sequence[str]:
@@ -114,6 +122,6 @@ def find_dray_rules(rules: Iterable[str]) -> list[str]:
     return [rule for rule in rules if _DRAY_RULE_PATTERN.fullmatch(rule)]
 
 
-def find_dray_handles(listing: str) -> list[int]:
-    """Return the handles of dray's rules in `DOCKER_RAW`, as `nft -a list chain` printed it."""
+def find_dray_rule_handles(listing: str) -> list[int]:
+    """Return the handles of dray's rules in `DOCKER_RAW_CHAIN`, as `nft -a list chain` printed it."""
     return [int(match[1]) for match in _DRAY_RULE_HANDLE_PATTERN.finditer(listing)]

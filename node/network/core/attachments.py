@@ -10,11 +10,23 @@ from typing import Any, Final
 
 from dray.model import ServiceKey
 from dray.names import TaskId
-from dray.node.network.core.ipam import Pool, adopt, empty_pool, release
-from dray.node.network.core.table.isolation import LocalTask, derive_mac_address
+from dray.node.network.core.ipam import (
+    AddressPool,
+    adopt_container_address,
+    empty_pool,
+    quarantine_task_address,
+)
+from dray.node.network.core.table.isolation import TaskFirewallInfo, derive_mac_address
 from dray.node.network.core.table.load_balancing import NodePort
 
-__all__ = ["AttachedTask", "Attachments", "adopt_address", "pack", "release_address", "unpack"]
+__all__ = [
+    "AttachedTask",
+    "Attachments",
+    "adopt_address",
+    "parse_attachments",
+    "release_address",
+    "serialize_attachments",
+]
 
 _FILE_FORMAT_VERSION: Final = 1
 
@@ -25,20 +37,20 @@ class AttachedTask:
 
     Attributes:
         service: Its service; the names are empty if it is unknown.
-        filtered: Its data in the nftables table.
-        ports: Its host-mode published ports.
+        firewall_info: Its data in the nftables table.
+        host_ports: Its host-mode published ports.
     """
 
     service: ServiceKey
-    filtered: LocalTask
-    ports: tuple[NodePort, ...] = ()
+    firewall_info: TaskFirewallInfo
+    host_ports: tuple[NodePort, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class Attachments:
     """All attached tasks of this node, and the pool of their addresses."""
 
-    pool: Pool
+    address_pool: AddressPool
     tasks: Mapping[TaskId, AttachedTask] = field(default_factory=lambda: MappingProxyType({}))
 
 
@@ -47,19 +59,23 @@ def adopt_address(attachments: Attachments, task_id: TaskId, address: str) -> At
 
     A task that the file does not have is on no Compose network until it is attached again.
     """
-    pool = adopt(attachments.pool, task_id, address)
+    pool = adopt_container_address(attachments.address_pool, task_id, address)
     saved_task = attachments.tasks.get(task_id)
-    is_known = saved_task is not None and saved_task.filtered.address == address
-    if pool is attachments.pool and (is_known or pool.held.get(task_id) != address):
+    is_known = saved_task is not None and saved_task.firewall_info.address == address
+    if pool is attachments.address_pool and (
+        is_known or pool.addresses_by_task.get(task_id) != address
+    ):
         return attachments
     tasks = {
         other: task
         for other, task in attachments.tasks.items()
-        if task.filtered.address != address or other == task_id
+        if task.firewall_info.address != address or other == task_id
     }
     known = tasks.get(task_id)
-    if known is None or known.filtered.address != address:
-        firewall_info = LocalTask(address, derive_mac_address(address), (), may_leave=True)
+    if known is None or known.firewall_info.address != address:
+        firewall_info = TaskFirewallInfo(
+            address, derive_mac_address(address), (), allows_egress=True
+        )
         tasks[task_id] = AttachedTask(ServiceKey("", ""), firewall_info)
     return Attachments(pool, tasks)
 
@@ -67,36 +83,42 @@ def adopt_address(attachments: Attachments, task_id: TaskId, address: str) -> At
 def release_address(attachments: Attachments, task_id: TaskId, now_unix_s: float) -> Attachments:
     """Return the state without a task; its address is released."""
     tasks = {other: task for other, task in attachments.tasks.items() if other != task_id}
-    return replace(attachments, pool=release(attachments.pool, task_id, now_unix_s), tasks=tasks)
+    return replace(
+        attachments,
+        address_pool=quarantine_task_address(attachments.address_pool, task_id, now_unix_s),
+        tasks=tasks,
+    )
 
 
-def pack(attachments: Attachments) -> bytes:
+def serialize_attachments(attachments: Attachments) -> bytes:
     """Serialise the attachments as the content of addresses.json."""
     tasks = {
         task_id: {
             "project": task.service.project,
             "service": task.service.service,
-            "address": task.filtered.address,
-            "mac_address": task.filtered.mac_address,
-            "networks": list(task.filtered.networks),
-            "may_leave": task.filtered.may_leave,
-            "ports": [[p.protocol, p.host_ip, p.number, p.target] for p in task.ports],
+            "address": task.firewall_info.address,
+            "mac_address": task.firewall_info.mac_address,
+            "networks": list(task.firewall_info.networks),
+            "may_leave": task.firewall_info.allows_egress,
+            "ports": [
+                [p.protocol, p.host_ip, p.published_port, p.target_port] for p in task.host_ports
+            ],
         }
         for task_id, task in attachments.tasks.items()
     }
-    pool = attachments.pool
+    pool = attachments.address_pool
     content = {
         "format": _FILE_FORMAT_VERSION,
         "subnet": pool.subnet,
-        "held": dict(pool.held),
-        "resting": dict(pool.resting),
-        "last": pool.last,
+        "held": dict(pool.addresses_by_task),
+        "resting": dict(pool.quarantined_since_unix_s),
+        "last": pool.last_allocated_address,
         "tasks": tasks,
     }
     return json.dumps(content, sort_keys=True, indent=1).encode()
 
 
-def unpack(data: bytes | None, subnet: str) -> Attachments:
+def parse_attachments(data: bytes | None, subnet: str) -> Attachments:
     """Parse addresses.json for a subnet.
 
     A damaged file, or one of another subnet, counts as none: running containers are adopted with
@@ -105,13 +127,16 @@ def unpack(data: bytes | None, subnet: str) -> Attachments:
     empty = Attachments(empty_pool(subnet))
     try:
         content = json.loads(data or b"{}")
-        if content.get("format") != _FILE_FORMAT_VERSION or content["subnet"] != empty.pool.subnet:
+        if (
+            content.get("format") != _FILE_FORMAT_VERSION
+            or content["subnet"] != empty.address_pool.subnet
+        ):
             return empty
-        pool = Pool(
+        pool = AddressPool(
             subnet=str(content["subnet"]),
-            held={TaskId(str(k)): str(v) for k, v in content["held"].items()},
-            resting={str(k): float(v) for k, v in content["resting"].items()},
-            last=str(content["last"]),
+            addresses_by_task={TaskId(str(k)): str(v) for k, v in content["held"].items()},
+            quarantined_since_unix_s={str(k): float(v) for k, v in content["resting"].items()},
+            last_allocated_address=str(content["last"]),
         )
         tasks = {TaskId(str(k)): _parse_task(v) for k, v in content["tasks"].items()}
     except (ValueError, KeyError, TypeError, AttributeError):
@@ -122,7 +147,7 @@ def unpack(data: bytes | None, subnet: str) -> Attachments:
 def _parse_task(content: Mapping[str, Any]) -> AttachedTask:
     return AttachedTask(
         ServiceKey(str(content["project"]), str(content["service"])),
-        LocalTask(
+        TaskFirewallInfo(
             str(content["address"]),
             str(content["mac_address"]),
             tuple(str(network) for network in content["networks"]),

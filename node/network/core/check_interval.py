@@ -4,22 +4,24 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["INTERVAL_MAX_S", "INTERVAL_MIN_S", "QUIET_INTERVAL_MAX_S", "CheckInterval"]
+__all__ = ["INTERVAL_MAX_S", "INTERVAL_MIN_S", "QUIET_INTERVAL_MAX_S", "CheckBackoff"]
 
 INTERVAL_MIN_S: Final = 1.0  # however much changes
 INTERVAL_MAX_S: Final = 10.0
 QUIET_INTERVAL_MAX_S: Final = 5.0  # while containers churn and checks find no problem
-CHECK_SHARE_MAX: Final = 0.1  # of the time that is spent checking while things keep changing
+CHECK_TIME_FRACTION_MAX: Final = (
+    0.1  # of the time that is spent checking while things keep changing
+)
 
 
-class CheckInterval:
+class CheckBackoff:
     """Backs off while changes keep waking the checks and these find nothing to repair."""
 
     def __init__(self) -> None:
         """Begin with the shortest interval."""
         self._interval_s = INTERVAL_MIN_S
 
-    def after(self, took_s: float, *, is_calm: bool, is_well: bool) -> float:
+    def next_delay_s(self, took_s: float, *, is_calm: bool, is_well: bool) -> float:
         """Return the seconds until the next check may start.
 
         Args:
@@ -29,4 +31,4 @@ class CheckInterval:
         """
         doubled_s = min(2 * self._interval_s, QUIET_INTERVAL_MAX_S)
         self._interval_s = INTERVAL_MIN_S if is_calm or not is_well else doubled_s
-        return min(max(self._interval_s, took_s / CHECK_SHARE_MAX), INTERVAL_MAX_S)
+        return min(max(self._interval_s, took_s / CHECK_TIME_FRACTION_MAX), INTERVAL_MAX_S)

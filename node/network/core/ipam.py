@@ -4,7 +4,7 @@ Each node has its own subnet, so nodes cannot collide. The first address is the 
 released address is quarantined for `QUARANTINE_S`, because clients may have cached it, or only for
 `QUARANTINE_MIN_S` if no other address is left.
 
-`Pool` is immutable: each function returns a new one.
+`AddressPool` is immutable: each function returns a new one.
 """
 
 from __future__ import annotations
@@ -22,52 +22,56 @@ from dray.names import TaskId
 __all__ = [
     "QUARANTINE_MIN_S",
     "QUARANTINE_S",
-    "Allocated",
-    "NoAddress",
-    "Pool",
-    "adopt",
-    "allocate",
+    "AddressAllocation",
+    "AddressPool",
+    "NoFreeAddress",
+    "adopt_container_address",
+    "allocate_address",
     "empty_pool",
-    "gateway",
-    "release",
+    "gateway_address_of",
+    "quarantine_task_address",
 ]
 
 QUARANTINE_S: Final = 120.0  # for which resolvers and connection pools may cache an address
 QUARANTINE_MIN_S: Final = 5.0  # gossip and dray's DNS forget it within two seconds
 PREFIX_LENGTH_MIN: Final = 16  # of a node's subnet; 65,533 addresses
 PREFIX_LENGTH_MAX: Final = 29  # five addresses
-SEARCHED_MAX: Final = 2**16  # addresses; the rest of a larger IPv6 subnet is not used
+SEARCHED_ADDRESSES_MAX: Final = 2**16  # addresses; the rest of a larger IPv6 subnet is not used
 
 _IpNetwork: TypeAlias = "ipaddress.IPv4Network | ipaddress.IPv6Network"
 
 
 @dataclass(frozen=True, slots=True)
-class Pool:
+class AddressPool:
     """The address allocations of one subnet.
 
     Attributes:
         subnet: The node's share of the cluster's range, CIDR.
-        held: Address of each task.
-        resting: When each address that may not be reused yet was released, Unix seconds.
-        last: The address that was allocated last, where the search continues; empty: none yet.
+        addresses_by_task: Address of each task.
+        quarantined_since_unix_s: When each address that may not be reused yet was released, Unix
+            seconds.
+        last_allocated_address: The address that was allocated last, where the search continues;
+            empty: none yet.
     """
 
     subnet: str
-    held: Mapping[TaskId, str] = field(default_factory=lambda: MappingProxyType({}))
-    resting: Mapping[str, float] = field(default_factory=lambda: MappingProxyType({}))
-    last: str = ""
+    addresses_by_task: Mapping[TaskId, str] = field(default_factory=lambda: MappingProxyType({}))
+    quarantined_since_unix_s: Mapping[str, float] = field(
+        default_factory=lambda: MappingProxyType({})
+    )
+    last_allocated_address: str = ""
 
 
 @dataclass(frozen=True, slots=True)
-class Allocated:
+class AddressAllocation:
     """A task has an address; `pool` is the new state."""
 
-    pool: Pool
+    pool: AddressPool
     address: str
 
 
 @dataclass(frozen=True, slots=True)
-class NoAddress:
+class NoFreeAddress:
     """No address is free; nothing was changed.
 
     Attributes:
@@ -81,7 +85,7 @@ class NoAddress:
     retry_after_s: float = 0.0
 
 
-def empty_pool(subnet: str) -> Pool:
+def empty_pool(subnet: str) -> AddressPool:
     """Return a pool without tasks.
 
     Raises:
@@ -93,16 +97,18 @@ def empty_pool(subnet: str) -> Pool:
             f"a node's subnet has a prefix of {PREFIX_LENGTH_MIN} to {PREFIX_LENGTH_MAX} bits, "
             f"{subnet} has {network.prefixlen}"
         )
-    return Pool(str(network))
+    return AddressPool(str(network))
 
 
 @functools.lru_cache(maxsize=4_096)  # called for every peer whenever one of them changes
-def gateway(subnet: str) -> str:
+def gateway_address_of(subnet: str) -> str:
     """Return the address of the node itself in its subnet: the first one."""
     return str(_parse_subnet(subnet)[1])
 
 
-def allocate(pool: Pool, task_id: TaskId, now_unix_s: float) -> Allocated | NoAddress:
+def allocate_address(
+    pool: AddressPool, task_id: TaskId, now_unix_s: float
+) -> AddressAllocation | NoFreeAddress:
     """Return an address for a task; it keeps one that it has.
 
     Args:
@@ -110,19 +116,19 @@ def allocate(pool: Pool, task_id: TaskId, now_unix_s: float) -> Allocated | NoAd
         task_id: The task.
         now_unix_s: Wall clock.
     """
-    if held := pool.held.get(task_id):
-        return Allocated(pool, held)
+    if held := pool.addresses_by_task.get(task_id):
+        return AddressAllocation(pool, held)
     address = _next_free_address(pool, now_unix_s) or _oldest_reusable_address(pool, now_unix_s)
     if address is not None:
         return _assign_address(pool, task_id, address)
-    oldest_s = min(pool.resting.values(), default=None)
+    oldest_s = min(pool.quarantined_since_unix_s.values(), default=None)
     if oldest_s is None:
-        return NoAddress(
+        return NoFreeAddress(
             f"all addresses of {pool.subnet} are in use: the node cannot run more tasks",
             True,
         )
     wait_s = max(0.0, oldest_s + QUARANTINE_MIN_S - now_unix_s)
-    return NoAddress(
+    return NoFreeAddress(
         f"all addresses of {pool.subnet} are in use or were just released: the "
         f"next one is free in {wait_s:.0f} s",
         True,
@@ -130,47 +136,65 @@ def allocate(pool: Pool, task_id: TaskId, now_unix_s: float) -> Allocated | NoAd
     )
 
 
-def adopt(pool: Pool, task_id: TaskId, address: str) -> Pool:
+def adopt_container_address(pool: AddressPool, task_id: TaskId, address: str) -> AddressPool:
     """Return the pool with a task holding the address of its running container.
 
     The engine is authoritative: another task loses the address. If nothing changes, the same pool
     is returned, because a starting daemon calls this for every container.
     """
-    if not _is_allocatable(pool, address) or pool.held.get(task_id) == address:
+    if not _is_allocatable(pool, address) or pool.addresses_by_task.get(task_id) == address:
         return pool
-    held = {task: other for task, other in pool.held.items() if other != address}
+    held = {task: other for task, other in pool.addresses_by_task.items() if other != address}
     held[task_id] = address
-    return replace(pool, held=held, resting=_without_address(pool.resting, address))
+    return replace(
+        pool,
+        addresses_by_task=held,
+        quarantined_since_unix_s=_without_address(pool.quarantined_since_unix_s, address),
+    )
 
 
-def release(pool: Pool, task_id: TaskId, now_unix_s: float) -> Pool:
+def quarantine_task_address(pool: AddressPool, task_id: TaskId, now_unix_s: float) -> AddressPool:
     """Return the pool in which a task's address is released; a task without one is fine."""
-    address = pool.held.get(task_id)
+    address = pool.addresses_by_task.get(task_id)
     if address is None:
         return pool
-    held = {task: other for task, other in pool.held.items() if task != task_id}
-    quarantined = {**pool.resting, address: now_unix_s}
-    return replace(pool, held=held, resting=quarantined)
+    held = {task: other for task, other in pool.addresses_by_task.items() if task != task_id}
+    quarantined = {**pool.quarantined_since_unix_s, address: now_unix_s}
+    return replace(pool, addresses_by_task=held, quarantined_since_unix_s=quarantined)
 
 
-def _assign_address(pool: Pool, task_id: TaskId, address: str) -> Allocated:
-    held = {**pool.held, task_id: address}
-    quarantined = _without_address(pool.resting, address)
-    return Allocated(replace(pool, held=held, resting=quarantined, last=address), address)
+def _assign_address(pool: AddressPool, task_id: TaskId, address: str) -> AddressAllocation:
+    held = {**pool.addresses_by_task, task_id: address}
+    quarantined = _without_address(pool.quarantined_since_unix_s, address)
+    return AddressAllocation(
+        replace(
+            pool,
+            addresses_by_task=held,
+            quarantined_since_unix_s=quarantined,
+            last_allocated_address=address,
+        ),
+        address,
+    )
 
 
-def _next_free_address(pool: Pool, now_unix_s: float) -> str | None:
+def _next_free_address(pool: AddressPool, now_unix_s: float) -> str | None:
     """Return the next free, unquarantined address after the last allocated one."""
     network = _parse_subnet(pool.subnet)
     base = int(network.network_address)
     # A release in the future was dated by a wrong clock, and must not block its address until then.
     quarantined = (
-        address for address, at_s in pool.resting.items() if abs(now_unix_s - at_s) < QUARANTINE_S
+        address
+        for address, at_s in pool.quarantined_since_unix_s.items()
+        if abs(now_unix_s - at_s) < QUARANTINE_S
     )
-    taken = {*pool.held.values(), *quarantined}
+    taken = {*pool.addresses_by_task.values(), *quarantined}
     # Neither the network's own address, the gateway's nor the broadcast address.
-    count = min(network.num_addresses, SEARCHED_MAX) - 3
-    start = int(ipaddress.ip_address(pool.last)) - base - 1 if pool.last else 0
+    count = min(network.num_addresses, SEARCHED_ADDRESSES_MAX) - 3
+    start = (
+        int(ipaddress.ip_address(pool.last_allocated_address)) - base - 1
+        if pool.last_allocated_address
+        else 0
+    )
     for step in range(count):
         address = str(network[2 + (start + step) % count])
         if address not in taken:
@@ -178,16 +202,16 @@ def _next_free_address(pool: Pool, now_unix_s: float) -> str | None:
     return None
 
 
-def _oldest_reusable_address(pool: Pool, now_unix_s: float) -> str | None:
+def _oldest_reusable_address(pool: AddressPool, now_unix_s: float) -> str | None:
     ready = [
         (since_s, address)
-        for address, since_s in pool.resting.items()
+        for address, since_s in pool.quarantined_since_unix_s.items()
         if since_s + QUARANTINE_MIN_S <= now_unix_s
     ]
     return min(ready)[1] if ready else None
 
 
-def _is_allocatable(pool: Pool, address: str) -> bool:
+def _is_allocatable(pool: AddressPool, address: str) -> bool:
     """Return whether an address of the subnet can be a task's."""
     network = _parse_subnet(pool.subnet)
     try:

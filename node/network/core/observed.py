@@ -16,16 +16,16 @@ __all__ = [
     "Link",
     "ObservedNetwork",
     "Route",
+    "find_detached_container_veths",
     "find_links_with_address",
+    "find_unbridged_veths",
     "parse_fdb",
+    "parse_iptables_rules",
     "parse_links",
     "parse_neighbours",
+    "parse_nft_chains",
+    "parse_nft_set_elements",
     "parse_routes",
-    "parse_rules",
-    "set_elements",
-    "table_chains",
-    "unattached_interfaces",
-    "unbridged_links",
 ]
 
 _Json: TypeAlias = "Mapping[str, object]"
@@ -43,11 +43,11 @@ class Link:
         mtu: Largest packet, bytes.
         is_up: Whether it is set up.
         addresses: IPv4 addresses with prefix length.
-        hardware: Hardware address.
+        mac_address: Hardware address.
         index: The kernel's number of it.
         master: Bridge that it is a port of; empty: none.
         peer: The other end of a pair, or the device below it, if it is in the same namespace.
-        details: Options of its kind by name, as text.
+        link_options: Options of its kind by name, as text.
     """
 
     name: str
@@ -55,11 +55,11 @@ class Link:
     mtu: int = 1500
     is_up: bool = True
     addresses: tuple[str, ...] = ()
-    hardware: str = ""
+    mac_address: str = ""
     index: int = 0
     master: str = ""
     peer: str = ""
-    details: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
+    link_options: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,11 +95,11 @@ class DockerNetwork:
         bridge: The bridge's interface name.
         mtu: The containers' MTU, in bytes.
         masquerades: Whether Docker masquerades the containers' traffic.
-        containers: Names of the attached, running containers.
-        is_open: Whether Docker admits all external traffic to the containers (gateway mode
-            `nat-unprotected`).
-        is_kept: Whether containers, running or not, belong to it; they could not start with a
-            recreated network.
+        running_containers: Names of the attached, running containers.
+        is_nat_unprotected: Whether Docker admits all external traffic to the containers (gateway
+            mode `nat-unprotected`).
+        has_stopped_containers: Whether containers, running or not, belong to it; they could not
+            start with a recreated network.
     """
 
     subnet: str
@@ -107,9 +107,9 @@ class DockerNetwork:
     bridge: str
     mtu: int
     masquerades: bool
-    containers: tuple[str, ...] = ()
-    is_open: bool = False
-    is_kept: bool = False
+    running_containers: tuple[str, ...] = ()
+    is_nat_unprotected: bool = False
+    has_stopped_containers: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,16 +123,18 @@ class ObservedNetwork:
         forward_chain: The iptables chain for forwarded packets: "DOCKER-USER", or "FORWARD" if
             Docker's is not used.
         forward_rules: Its rules, as `iptables -S` prints them.
-        is_engine_there: Whether the Docker Engine responds.
+        is_engine_reachable: Whether the Docker Engine responds.
         docker_network: dray's Docker network; None if it is missing or unknown.
-        strays: Interfaces of that network's containers that are not attached to its bridge.
-        is_table_whole: Whether dray's nftables table is still what was last written.
-        neighbours: The tunnel's permanent neighbours: MAC addresses by IPv4 address.
-        ends: The tunnel's forwarding database (FDB): node addresses by MAC address.
+        detached_veths: Interfaces of that network's containers that are not attached to its bridge.
+        is_nft_table_intact: Whether dray's nftables table is still what was last written.
+        tunnel_neighbours: The tunnel's permanent neighbours: MAC addresses by IPv4 address.
+        tunnel_fdb: The tunnel's forwarding database (FDB): node addresses by MAC address.
         input_rules: Rules of the iptables chain INPUT, as `-S` prints them.
-        raw_rules: Rules of PREROUTING in the `raw` table; None if the kernel has no such table.
+        raw_prerouting_rules: Rules of PREROUTING in the `raw` table; None if the kernel has no such
+            table.
         docker_chains: Chains of Docker's nftables backend, by name.
-        opens_networks: Whether the engine supports `nat-unprotected` (Docker 28 and later).
+        supports_nat_unprotected: Whether the engine supports `nat-unprotected` (Docker 28 and
+            later).
     """
 
     links: Mapping[str, Link]
@@ -140,16 +142,16 @@ class ObservedNetwork:
     sysctls: Mapping[str, str]
     forward_chain: str = "DOCKER-USER"
     forward_rules: tuple[str, ...] = ()
-    is_engine_there: bool = True
+    is_engine_reachable: bool = True
     docker_network: DockerNetwork | None = None
-    strays: tuple[str, ...] = ()
-    is_table_whole: bool = True
-    neighbours: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
-    ends: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
+    detached_veths: tuple[str, ...] = ()
+    is_nft_table_intact: bool = True
+    tunnel_neighbours: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
+    tunnel_fdb: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
     input_rules: tuple[str, ...] = ()
-    raw_rules: tuple[str, ...] | None = None
+    raw_prerouting_rules: tuple[str, ...] | None = None
     docker_chains: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
-    opens_networks: bool = False
+    supports_nat_unprotected: bool = False
 
 
 def parse_links(text: str) -> dict[str, Link]:
@@ -176,12 +178,12 @@ def _parse_link(item: _Json) -> Link:
             for address in addresses
             if address.get("family") == "inet"
         ),
-        hardware=str(item.get("address", "")),
+        mac_address=str(item.get("address", "")),
         index=int(str(item.get("ifindex", 0))),
         master=str(item.get("master", "")),
         peer=str(item.get("link") or ""),
         # A flag of newer releases is null where it is set, and absent where it is not.
-        details={
+        link_options={
             name: "true" if value is None else str(value).lower() for name, value in details.items()
         },
     )
@@ -229,7 +231,7 @@ def parse_fdb(text: str) -> dict[str, str]:
     return {str(item["mac"]): str(item["dst"]) for item in items if "dst" in item}
 
 
-def parse_rules(text: str) -> dict[str, tuple[str, ...]]:
+def parse_iptables_rules(text: str) -> dict[str, tuple[str, ...]]:
     """Return the rules that `iptables -S` printed, by chain."""
     by_chain: dict[str, list[str]] = {}
     for line in text.splitlines():
@@ -248,7 +250,7 @@ def _parse_json_list(text: str, command: str) -> list[_Json]:
     return [item for item in parsed if isinstance(item, dict)]
 
 
-def table_chains(listing: str, table: str) -> dict[str, str]:
+def parse_nft_chains(listing: str, table: str) -> dict[str, str]:
     """Return the rules of every chain of one table, by name; nothing without the table.
 
     Args:
@@ -260,14 +262,14 @@ def table_chains(listing: str, table: str) -> dict[str, str]:
     return {match[1]: match[2] for match in _NFT_CHAIN_PATTERN.finditer(f"{table_text}\n")}
 
 
-def set_elements(listing: str) -> frozenset[str]:
+def parse_nft_set_elements(listing: str) -> frozenset[str]:
     """Return the elements of a set that `nft list set` printed."""
     match = _NFT_ELEMENTS_PATTERN.search(listing)
     elements = match[1].split(",") if match else ()
     return frozenset(text for element in elements if (text := element.strip()))
 
 
-def unbridged_links(links: Mapping[str, Link]) -> tuple[Link, ...]:
+def find_unbridged_veths(links: Mapping[str, Link]) -> tuple[Link, ...]:
     """Return the interfaces that may be a container's and are in no bridge.
 
     Docker names them "veth…". One whose other end is still in this namespace belongs to a container
@@ -281,14 +283,16 @@ def unbridged_links(links: Mapping[str, Link]) -> tuple[Link, ...]:
     )
 
 
-def unattached_interfaces(links: Mapping[str, Link], ends: Collection[int]) -> tuple[str, ...]:
+def find_detached_container_veths(
+    links: Mapping[str, Link], ends: Collection[int]
+) -> tuple[str, ...]:
     """Return the interfaces of containers that are in no bridge.
 
     Args:
         links: All interfaces.
         ends: The kernel's numbers of the host's ends of the containers' interfaces.
     """
-    return tuple(sorted(link.name for link in unbridged_links(links) if link.index in ends))
+    return tuple(sorted(link.name for link in find_unbridged_veths(links) if link.index in ends))
 
 
 def find_links_with_address(address: str, links: Mapping[str, Link]) -> Iterator[Link]:

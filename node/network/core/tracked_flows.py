@@ -11,13 +11,18 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-from dray.node.network.core.netlink import ATTRIBUTE, attributes, messages, value
+from dray.node.network.core.netlink import (
+    ATTRIBUTE_HEADER,
+    get_attribute_value,
+    iter_messages,
+    parse_attributes,
+)
 
-__all__ = ["DELETE", "DUMP", "IPV4", "FlowFilter"]
+__all__ = ["CT_DELETE_MESSAGE", "CT_DUMP_MESSAGE", "IPV4_BODY_HEADER", "ConntrackFilter"]
 
-DUMP: Final = 0x101  # types of messages
-DELETE: Final = 0x102
-IPV4: Final = bytes((2, 0, 0, 0))
+CT_DUMP_MESSAGE: Final = 0x101  # types of messages
+CT_DELETE_MESSAGE: Final = 0x102
+IPV4_BODY_HEADER: Final = bytes((2, 0, 0, 0))
 """How the body of each message begins."""
 
 _CTA_TUPLE_ORIG, _CTA_TUPLE_REPLY, _CTA_ID, _CTA_ZONE = 1, 2, 12, 18  # attributes of a connection
@@ -28,30 +33,30 @@ _UDP_PROTOCOL_NUMBER: Final = bytes((17,))
 # Other bytes may look like a header, with a real one in their "value": so values are not consumed.
 # Headers are, since a pattern that begins with plain bytes is searched several times as fast.
 _SOURCE_ADDRESS_PATTERN: Final = re.compile(
-    b"%b(?=(....))" % re.escape(ATTRIBUTE.pack(8, _CTA_IP_V4_SRC)), re.DOTALL
+    b"%b(?=(....))" % re.escape(ATTRIBUTE_HEADER.pack(8, _CTA_IP_V4_SRC)), re.DOTALL
 )
 _DESTINATION_PORT_PATTERN: Final = re.compile(
-    b"%b(?=(..))" % re.escape(ATTRIBUTE.pack(6, _CTA_PROTO_DST_PORT)), re.DOTALL
+    b"%b(?=(..))" % re.escape(ATTRIBUTE_HEADER.pack(6, _CTA_PROTO_DST_PORT)), re.DOTALL
 )
 
 
-class FlowFilter:
+class ConntrackFilter:
     """Selects the connections from or answered by some addresses, and UDP flows to some ports."""
 
     def __init__(self, addresses: Iterable[str] = (), udp_ports: Iterable[int] = ()) -> None:
         """Take IPv4 addresses, and ports as clients name them."""
         self._addresses = frozenset(ipaddress.IPv4Address(address).packed for address in addresses)
-        self._ports = frozenset(port.to_bytes(2, "big") for port in udp_ports)
+        self._udp_ports = frozenset(port.to_bytes(2, "big") for port in udp_ports)
 
-    def deletions(self, part: bytes) -> list[bytes]:
-        """Return the body of a `DELETE` for each selected connection in a part of a dump."""
+    def build_delete_requests(self, part: bytes) -> list[bytes]:
+        """Return the body of a `CT_DELETE_MESSAGE` for each selected connection in a part of a dump."""
         if not self._may_match(part):
             return []
-        bodies = (body for _, _, body in messages(part) if self._may_match(body))
-        flows = (attributes(body[len(IPV4) :]) for body in bodies)
+        bodies = (body for _, _, body in iter_messages(part) if self._may_match(body))
+        flows = (parse_attributes(body[len(IPV4_BODY_HEADER) :]) for body in bodies)
         # With its id, so that a newer connection between the same ports stays.
         return [
-            IPV4
+            IPV4_BODY_HEADER
             + b"".join(
                 flow.get(attribute, b"") for attribute in (_CTA_TUPLE_ORIG, _CTA_ID, _CTA_ZONE)
             )
@@ -60,17 +65,22 @@ class FlowFilter:
         ]
 
     def _may_match(self, data: bytes) -> bool:
-        pairs = (self._addresses, _SOURCE_ADDRESS_PATTERN), (self._ports, _DESTINATION_PORT_PATTERN)
+        pairs = (
+            (self._addresses, _SOURCE_ADDRESS_PATTERN),
+            (self._udp_ports, _DESTINATION_PORT_PATTERN),
+        )
         return any(
             wanted and not wanted.isdisjoint(pattern.findall(data)) for wanted, pattern in pairs
         )
 
     def _matches_flow(self, flow: dict[int, bytes]) -> bool:
         sources = {
-            value(flow, direction, _CTA_TUPLE_IP, _CTA_IP_V4_SRC)
+            get_attribute_value(flow, direction, _CTA_TUPLE_IP, _CTA_IP_V4_SRC)
             for direction in (_CTA_TUPLE_ORIG, _CTA_TUPLE_REPLY)
         }
         return bool(sources & self._addresses) or (
-            value(flow, _CTA_TUPLE_ORIG, _CTA_TUPLE_PROTO, _CTA_PROTO_NUM) == _UDP_PROTOCOL_NUMBER
-            and value(flow, _CTA_TUPLE_ORIG, _CTA_TUPLE_PROTO, _CTA_PROTO_DST_PORT) in self._ports
+            get_attribute_value(flow, _CTA_TUPLE_ORIG, _CTA_TUPLE_PROTO, _CTA_PROTO_NUM)
+            == _UDP_PROTOCOL_NUMBER
+            and get_attribute_value(flow, _CTA_TUPLE_ORIG, _CTA_TUPLE_PROTO, _CTA_PROTO_DST_PORT)
+            in self._udp_ports
         )

@@ -10,14 +10,14 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-from dray.node.network.core.netlink import attributes, messages, value
+from dray.node.network.core.netlink import get_attribute_value, iter_messages, parse_attributes
 
-__all__ = ["BRIDGE_JOIN_TIMEOUT_S", "UnbridgedLinks"]
+__all__ = ["BRIDGE_JOIN_TIMEOUT_S", "UnbridgedVethTracker"]
 
 BRIDGE_JOIN_TIMEOUT_S: Final = (
     0.5  # a container's interface has joined the bridge by then, or has gone
 )
-LINKS_MAX: Final = 4_096  # that are outside at a time; one more needs a check
+TRACKED_LINKS_MAX: Final = 4_096  # that are outside at a time; one more needs a check
 
 # linux/rtnetlink.h and linux/if_link.h
 _RTM_NEWLINK, _RTM_DELLINK = 16, 17
@@ -29,29 +29,29 @@ _IFLA_EVENT_FEATURES: Final = struct.pack(
 _VETH_PREFIX: Final = b"veth"  # Docker's interface name prefix
 
 
-class UnbridgedLinks:
+class UnbridgedVethTracker:
     """The container interfaces that were outside any bridge in their last rtnetlink message."""
 
     def __init__(self) -> None:
         """Know of none."""
         self._unbridged_since_s: dict[int, float] = {}  # by index, oldest first
 
-    def note(self, datagram: bytes, now_s: float) -> bool:
+    def absorb_routine_event(self, datagram: bytes, now_s: float) -> bool:
         """Process an rtnetlink datagram; return whether it needs no check."""
         others = [
             kind
-            for kind, _, body in messages(datagram)
+            for kind, _, body in iter_messages(datagram)
             if not self._track_message(kind, body, now_s)
         ]
-        return not others and len(self._unbridged_since_s) <= LINKS_MAX
+        return not others and len(self._unbridged_since_s) <= TRACKED_LINKS_MAX
 
     def _track_message(self, kind: int, body: bytes, now_s: float) -> bool:
         if kind not in (_RTM_NEWLINK, _RTM_DELLINK) or len(body) < _IFINFOMSG.size:
             return False
         family, index = _IFINFOMSG.unpack_from(body)
-        attrs = attributes(body[_IFINFOMSG.size :])
-        if not value(attrs, _IFLA_IFNAME).startswith(_VETH_PREFIX):
-            return value(attrs, _IFLA_EVENT) == _IFLA_EVENT_FEATURES
+        attrs = parse_attributes(body[_IFINFOMSG.size :])
+        if not get_attribute_value(attrs, _IFLA_IFNAME).startswith(_VETH_PREFIX):
+            return get_attribute_value(attrs, _IFLA_EVENT) == _IFLA_EVENT_FEATURES
         if family:  # a bridge port message; the interface's own message follows
             return True
         if kind == _RTM_DELLINK or _IFLA_MASTER in attrs:
@@ -61,13 +61,13 @@ class UnbridgedLinks:
         return True
 
     @property
-    def due_at_s(self) -> float | None:
+    def next_join_deadline_s(self) -> float | None:
         """When the oldest one has been outside for too long; None: there is none."""
         return next(
             (since_s + BRIDGE_JOIN_TIMEOUT_S for since_s in self._unbridged_since_s.values()), None
         )
 
-    def take_overdue(self, now_s: float) -> bool:
+    def drop_overdue_links(self, now_s: float) -> bool:
         """Return whether any has been outside for too long, and forget those."""
         count = len(self._unbridged_since_s)
         self._unbridged_since_s = {

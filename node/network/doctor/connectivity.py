@@ -14,52 +14,53 @@ from types import MappingProxyType
 from typing import Final
 
 from dray.cluster.ports import TUNNEL_PORT
-from dray.machine.admin_firewall import active_tools
-from dray.machine.core.firewall_rules import default_drop_chains, open_ports_command
+from dray.machine.admin_firewall import list_active_firewalls
+from dray.machine.core.firewall_rules import find_default_drop_chains, open_ports_command
 from dray.machine.tools import run_tool
 from dray.node.interfaces import NetworkConfig, NetworkPeer
-from dray.node.network.core.ipam import gateway
-from dray.node.network.core.plan import layout
-from dray.node.network.core.table.ruleset import BRIDGE, TUNNEL, Layout
+from dray.node.network.core.ipam import gateway_address_of
+from dray.node.network.core.plan import build_address_layout
+from dray.node.network.core.table.ruleset import BRIDGE_NAME, TUNNEL_NAME, AddressLayout
 from dray.node.network.doctor.container_probe import ContainerProbeResult, probe_as_container
-from dray.node.network.linux.ping import SIZE_MIN, probe_path_mtus
-from dray.node.network.peer_paths import path_mtu_problem
+from dray.node.network.linux.ping import PROBE_BYTES_MIN, probe_path_mtus
+from dray.node.network.peer_paths import describe_low_path_mtu
 
-__all__ = ["Connectivity", "connectivity_problems", "probe_connectivity"]
+__all__ = ["ConnectivityReport", "connectivity_problems", "probe_connectivity"]
 
-PINGED_MAX: Final = 3  # containers of one node: one may have ended meanwhile
+PINGED_CONTAINERS_PER_NODE_MAX: Final = 3  # containers of one node: one may have ended meanwhile
 
 
 @dataclass(frozen=True, slots=True)
-class Connectivity:
+class ConnectivityReport:
     """The results of the connectivity test.
 
     Attributes:
         tunnel_mtu: Size of the largest packet sent, in bytes.
-        unreachable: Nodes that do not respond through the tunnel.
+        unreachable_peers: Nodes that do not respond through the tunnel.
         path_mtus: The path MTU of each node for which it is below `tunnel_mtu`.
-        without_containers: Nodes that respond, but whose containers do not.
-        not_from_containers: Nodes that respond to this node, but not to its containers.
-        names: The result of a container's DNS query; see `ContainerProbeResult`.
-        tools: Firewall tools in use on this host; see `admin_firewall.py`.
-        closed_input: nftables chains that drop traffic from containers to the node.
-        closed_forward: nftables chains that drop traffic between containers.
+        peers_with_unreachable_containers: Nodes that respond, but whose containers do not.
+        peers_unreachable_from_containers: Nodes that respond to this node, but not to its
+            containers.
+        dns_result: The result of a container's DNS query; see `ContainerProbeResult`.
+        firewall_tools: Firewall tools in use on this host; see `admin_firewall.py`.
+        dropping_input_chains: nftables chains that drop traffic from containers to the node.
+        dropping_forward_chains: nftables chains that drop traffic between containers.
     """
 
     tunnel_mtu: int = 0
-    unreachable: tuple[NetworkPeer, ...] = ()
+    unreachable_peers: tuple[NetworkPeer, ...] = ()
     path_mtus: Mapping[NetworkPeer, int] = field(default_factory=lambda: MappingProxyType({}))
-    without_containers: tuple[NetworkPeer, ...] = ()
-    not_from_containers: tuple[NetworkPeer, ...] = ()
-    names: str = "answered"
-    tools: tuple[str, ...] = ()
-    closed_input: tuple[str, ...] = ()
-    closed_forward: tuple[str, ...] = ()
+    peers_with_unreachable_containers: tuple[NetworkPeer, ...] = ()
+    peers_unreachable_from_containers: tuple[NetworkPeer, ...] = ()
+    dns_result: str = "answered"
+    firewall_tools: tuple[str, ...] = ()
+    dropping_input_chains: tuple[str, ...] = ()
+    dropping_forward_chains: tuple[str, ...] = ()
 
 
 async def probe_connectivity(
     config: NetworkConfig, tunnel_mtu: int, known: Collection[str]
-) -> Connectivity:
+) -> ConnectivityReport:
     """Send test traffic as containers would, and return the results.
 
     Args:
@@ -71,7 +72,7 @@ async def probe_connectivity(
         DrayError: It cannot be tested: the process is not root …
     """
     peers = {
-        gateway(peer.subnet): peer
+        gateway_address_of(peer.subnet): peer
         for peer in config.peers
         if peer.subnet and peer.node_id != config.node_id
     }
@@ -83,31 +84,35 @@ async def probe_connectivity(
     container_mtus = await probe_path_mtus(
         [container for sample in containers.values() for container in sample], 28
     )
-    local_addresses = [address for address in known if layout(config).is_own(address)]
+    local_addresses = [
+        address for address in known if build_address_layout(config).is_local_address(address)
+    ]
     container_result: ContainerProbeResult = await asyncio.to_thread(
-        probe_as_container, layout(config), responding, tunnel_mtu, local_addresses
+        probe_as_container, build_address_layout(config), responding, tunnel_mtu, local_addresses
     )
     ruleset = await asyncio.to_thread(run_tool, "nft", "-s", "-t", "list", "ruleset")
-    return Connectivity(
+    return ConnectivityReport(
         tunnel_mtu,
-        unreachable=tuple(peer for address, peer in peers.items() if not sizes[address]),
+        unreachable_peers=tuple(peer for address, peer in peers.items() if not sizes[address]),
         path_mtus={
             peers[address]: sizes[address]
             for address in responding
-            if SIZE_MIN <= sizes[address] < tunnel_mtu
+            if PROBE_BYTES_MIN <= sizes[address] < tunnel_mtu
         },
-        without_containers=tuple(
+        peers_with_unreachable_containers=tuple(
             peers[address]
             for address, sample in containers.items()
             if sample and not any(container_mtus[container] for container in sample)
         ),
-        not_from_containers=tuple(
-            peers[address] for address in responding if not container_result.sizes[address]
+        peers_unreachable_from_containers=tuple(
+            peers[address]
+            for address in responding
+            if not container_result.path_mtus_by_gateway[address]
         ),
-        names=container_result.names,
-        tools=await asyncio.to_thread(active_tools),
-        closed_input=default_drop_chains(ruleset, "input"),
-        closed_forward=default_drop_chains(ruleset, "forward"),
+        dns_result=container_result.dns_result,
+        firewall_tools=await asyncio.to_thread(list_active_firewalls),
+        dropping_input_chains=find_default_drop_chains(ruleset, "input"),
+        dropping_forward_chains=find_default_drop_chains(ruleset, "forward"),
     )
 
 
@@ -115,14 +120,18 @@ def _sample_containers(
     peer: NetworkPeer, config: NetworkConfig, known: Collection[str]
 ) -> list[str]:
     """Return a few containers of another node."""
-    peer_layout = Layout(peer.subnet, config.range_cidr, config.vip_range_cidr)
-    return [address for address in sorted(known) if peer_layout.is_own(address)][:PINGED_MAX]
+    peer_layout = AddressLayout(peer.subnet, config.range_cidr, config.vip_range_cidr)
+    return [address for address in sorted(known) if peer_layout.is_local_address(address)][
+        :PINGED_CONTAINERS_PER_NODE_MAX
+    ]
 
 
-def connectivity_problems(config: NetworkConfig, found: Connectivity) -> Iterator[tuple[str, str]]:
+def connectivity_problems(
+    config: NetworkConfig, found: ConnectivityReport
+) -> Iterator[tuple[str, str]]:
     """Yield (problem, suggested fix) for each failed test."""
-    open_command = open_ports_command((f"{TUNNEL_PORT}/udp",), found.tools)
-    for peer in found.unreachable:
+    open_command = open_ports_command((f"{TUNNEL_PORT}/udp",), found.firewall_tools)
+    for peer in found.unreachable_peers:
         yield (
             f"{peer.address} does not respond through the tunnel",
             (
@@ -131,29 +140,29 @@ def connectivity_problems(config: NetworkConfig, found: Connectivity) -> Iterato
             ),
         )
     for peer, size in found.path_mtus.items():
-        yield path_mtu_problem(peer, size, found.tunnel_mtu), ""
-    for peer in found.without_containers:
+        yield describe_low_path_mtu(peer, size, found.tunnel_mtu), ""
+    for peer in found.peers_with_unreachable_containers:
         yield (
             f"the node {peer.address} responds, but its containers do not",
             "run there: dray node doctor",
         )
-    resolver = layout(config).gateway
-    if found.names == "refused":
+    resolver = build_address_layout(config).gateway
+    if found.dns_result == "refused":
         yield (
             f"containers get no response from the DNS server at {resolver}",
             "start the daemon: systemctl start dray-node",
         )
-    elif found.names == "silent":
-        match = f'iifname "{BRIDGE}" meta l4proto {{ tcp, udp }} th dport 53 accept'
+    elif found.dns_result == "silent":
+        match = f'iifname "{BRIDGE_NAME}" meta l4proto {{ tcp, udp }} th dport 53 accept'
         yield (
             f"containers' DNS queries to {resolver} are dropped",
-            _suggest_accept_rules(found.closed_input, match),
+            _suggest_accept_rules(found.dropping_input_chains, match),
         )
-    for peer in found.not_from_containers:
-        match = f'iifname {{ "{BRIDGE}", "{TUNNEL}" }} accept'
+    for peer in found.peers_unreachable_from_containers:
+        match = f'iifname {{ "{BRIDGE_NAME}", "{TUNNEL_NAME}" }} accept'
         yield (
             f"the node {peer.address} can reach this one, but not its containers",
-            _suggest_accept_rules(found.closed_forward, match),
+            _suggest_accept_rules(found.dropping_forward_chains, match),
         )
 
 

@@ -20,12 +20,12 @@ from typing import Final
 from dray.errors import DrayError
 from dray.machine.tools import CommandFailed, run_tool
 from dray.node.network.core.table.isolation import derive_mac_address
-from dray.node.network.core.table.ruleset import BRIDGE, TABLE, Layout
+from dray.node.network.core.table.ruleset import BRIDGE_NAME, NFT_TABLE_NAME, AddressLayout
 from dray.node.network.linux.ping import probe_path_mtus
 
 __all__ = ["ContainerProbeResult", "probe_as_container"]
 
-INTERFACE: Final = "dray-test"
+PROBE_INTERFACE_NAME: Final = "dray-test"
 PROBE_TIMEOUT_S: Final = 20.0
 DNS_ATTEMPTS: Final = 3
 DNS_TIMEOUT_S: Final = 1.0
@@ -40,17 +40,18 @@ class ContainerProbeResult:
     """What a container of this node reaches.
 
     Attributes:
-        names: Result of a DNS query: "answered"; "refused": no server; "silent": the query or its
-            answer is dropped.
-        sizes: The largest packet that comes to each gateway and back, bytes; 0: none does.
+        dns_result: Result of a DNS query: "answered"; "refused": no server; "silent": the query or
+            its answer is dropped.
+        path_mtus_by_gateway: The largest packet that comes to each gateway and back, bytes; 0: none
+            does.
     """
 
-    names: str
-    sizes: Mapping[str, int]
+    dns_result: str
+    path_mtus_by_gateway: Mapping[str, int]
 
 
 def probe_as_container(
-    layout: Layout, gateways: Collection[str], packet_bytes: int, taken: Collection[str]
+    layout: AddressLayout, gateways: Collection[str], packet_bytes: int, taken: Collection[str]
 ) -> ContainerProbeResult:
     """Return what a container of this node reaches; blocks.
 
@@ -85,7 +86,7 @@ def probe_as_container(
     return ContainerProbeResult(result["names"], result["sizes"])
 
 
-def _find_free_address(layout: Layout, taken: Collection[str]) -> str:
+def _find_free_address(layout: AddressLayout, taken: Collection[str]) -> str:
     network = ipaddress.ip_network(layout.subnet)
     for back in range(2, network.num_addresses - 2):  # the last ones are given out last
         if (address := str(network[-back])) not in taken:
@@ -97,19 +98,33 @@ def _find_free_address(layout: Layout, taken: Collection[str]) -> str:
 def _attach_to_bridge(process: subprocess.Popen[str], address: str, mtu: int) -> Iterator[None]:
     """Give a process's namespace an interface on the bridge, known to the filter."""
     mac_address = derive_mac_address(address)
-    source = f"element ip {TABLE} sources {{ {address} . {mac_address} }}"
+    source = f"element ip {NFT_TABLE_NAME} sources {{ {address} . {mac_address} }}"
     assert process.stdout is not None
     process.stdout.readline()  # it is in its own namespace now
     try:
         run_tool(
-            *("ip", "link", "add", INTERFACE, "mtu", str(mtu), "type", "veth", "peer", "name"),
+            *(
+                "ip",
+                "link",
+                "add",
+                PROBE_INTERFACE_NAME,
+                "mtu",
+                str(mtu),
+                "type",
+                "veth",
+                "peer",
+                "name",
+            ),
             *("eth0", "address", mac_address, "mtu", str(mtu), "netns", str(process.pid)),
         )
-        run_tool("ip", "link", "set", INTERFACE, "master", BRIDGE, "up")
+        run_tool("ip", "link", "set", PROBE_INTERFACE_NAME, "master", BRIDGE_NAME, "up")
         run_tool("nft", f"add {source}")
         yield
     finally:
-        for command in (["nft", f"delete {source}"], ["ip", "link", "delete", INTERFACE]):
+        for command in (
+            ["nft", f"delete {source}"],
+            ["ip", "link", "delete", PROBE_INTERFACE_NAME],
+        ):
             with contextlib.suppress(DrayError):  # what was not made, or is gone with the process
                 run_tool(*command)
 

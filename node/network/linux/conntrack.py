@@ -13,8 +13,13 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from dray.errors import Unavailable
-from dray.node.network.core.netlink import ACK, error_number, messages, request
-from dray.node.network.core.tracked_flows import DELETE, DUMP, IPV4, FlowFilter
+from dray.node.network.core.netlink import NLM_F_ACK, encode_request, iter_messages, parse_errno
+from dray.node.network.core.tracked_flows import (
+    CT_DELETE_MESSAGE,
+    CT_DUMP_MESSAGE,
+    IPV4_BODY_HEADER,
+    ConntrackFilter,
+)
 
 __all__ = ["delete_flows"]
 
@@ -30,7 +35,7 @@ _NLMSG_ERROR, _NLMSG_DONE = 2, 3
 _RECEIVE_BYTES_MAX: Final = 65_536  # the kernel sends at most half of that
 
 
-def delete_flows(wanted: FlowFilter) -> int:
+def delete_flows(wanted: ConntrackFilter) -> int:
     """Delete the selected connections; return how many were found.
 
     Raises:
@@ -44,7 +49,7 @@ def delete_flows(wanted: FlowFilter) -> int:
             deletions = [
                 body
                 for part in _dump_conntrack_table(netlink_socket)
-                for body in wanted.deletions(part)
+                for body in wanted.build_delete_requests(part)
             ]
             for at in range(0, len(deletions), DELETE_BATCH_SIZE):
                 _send_deletions(netlink_socket, deletions[at : at + DELETE_BATCH_SIZE])
@@ -57,11 +62,11 @@ def delete_flows(wanted: FlowFilter) -> int:
 
 
 def _dump_conntrack_table(netlink_socket: socket.socket) -> Iterator[bytes]:
-    netlink_socket.send(request(DUMP, _NLM_F_DUMP, 0, IPV4))
+    netlink_socket.send(encode_request(CT_DUMP_MESSAGE, _NLM_F_DUMP, 0, IPV4_BODY_HEADER))
     while True:
         part = netlink_socket.recv(_RECEIVE_BYTES_MAX)
         yield part
-        for kind, _, body in messages(part):
+        for kind, _, body in iter_messages(part):
             if kind in (_NLMSG_DONE, _NLMSG_ERROR):
                 _raise_for_errno(body)
                 return
@@ -72,12 +77,12 @@ def _send_deletions(netlink_socket: socket.socket, bodies: Sequence[bytes]) -> N
     last = len(bodies)
     netlink_socket.send(
         b"".join(
-            request(DELETE, ACK if number == last else 0, number, body)
+            encode_request(CT_DELETE_MESSAGE, NLM_F_ACK if number == last else 0, number, body)
             for number, body in enumerate(bodies, 1)
         )
     )
     while True:
-        for _, number, body in messages(netlink_socket.recv(_RECEIVE_BYTES_MAX)):
+        for _, number, body in iter_messages(netlink_socket.recv(_RECEIVE_BYTES_MAX)):
             _raise_for_errno(body)
             if number == last:
                 return
@@ -85,6 +90,6 @@ def _send_deletions(netlink_socket: socket.socket, bodies: Sequence[bytes]) -> N
 
 def _raise_for_errno(answer: bytes) -> None:
     """Raise the kernel's error, unless it says that a connection has ended meanwhile."""
-    number = error_number(answer)
+    number = parse_errno(answer)
     if number not in (0, errno.ENOENT):
         raise OSError(number, os.strerror(number))

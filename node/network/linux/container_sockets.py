@@ -13,13 +13,13 @@ from typing import Final
 
 from dray.errors import Unavailable
 
-__all__ = ["count_inbound_connections", "is_listening", "listening_ports", "open_connections"]
+__all__ = ["count_inbound_connections", "count_open_connections", "is_listening", "listening_ports"]
 
 _TCP_ESTABLISHED: Final = "01"  # include/net/tcp_states.h
 _TCP_LISTEN: Final = "0A"
 
 
-def open_connections(pid: int) -> int:
+def count_open_connections(pid: int) -> int:
     """Return the number of inbound TCP connections of a container on this host.
 
     Args:
@@ -28,7 +28,7 @@ def open_connections(pid: int) -> int:
     Raises:
         Unavailable: The process has ended.
     """
-    return count_inbound_connections(_tables(pid))
+    return count_inbound_connections(_read_tcp_tables(pid))
 
 
 def is_listening(pid: int) -> bool:
@@ -52,12 +52,12 @@ def listening_ports(pid: int) -> tuple[int, ...]:
     Raises:
         Unavailable: The process has ended.
     """
-    lines = (line.split() for table in _tables(pid) for line in table.splitlines()[1:])
+    lines = (line.split() for table in _read_tcp_tables(pid) for line in table.splitlines()[1:])
     sockets = [line[1].split(":") for line in lines if line and line[3] == _TCP_LISTEN]
     return tuple(sorted({int(port, 16) for host, port in sockets if not _is_loopback(host)}))
 
 
-def _tables(pid: int) -> list[str]:
+def _read_tcp_tables(pid: int) -> list[str]:
     directory = Path(f"/proc/{pid}/net")
     try:
         tables = [(directory / "tcp").read_text()]

@@ -11,17 +11,17 @@ from pathlib import Path
 from typing import Final
 
 from dray.machine.tools import CommandFailed
-from dray.node.network.core.observed import set_elements, table_chains
+from dray.node.network.core.observed import parse_nft_chains, parse_nft_set_elements
 from dray.node.network.core.table.ruleset import (
-    ARRIVED_SET,
     BASE_CHAINS,
-    TABLE,
+    CONNECTION_SEEN_SET,
+    NFT_TABLE_NAME,
     conntrack_timeout_commands,
 )
-from dray.node.network.core.table.state import TableState
-from dray.node.network.core.tracked_flows import FlowFilter
+from dray.node.network.core.table.state import NftTableState
+from dray.node.network.core.tracked_flows import ConntrackFilter
 from dray.node.network.linux.conntrack import delete_flows
-from dray.node.network.linux.nft import Nft
+from dray.node.network.linux.nft import NftClient
 
 __all__ = ["Firewall"]
 
@@ -38,28 +38,32 @@ class Firewall:
 
     def __init__(self) -> None:
         """Write nothing yet."""
-        self._nft = Nft()
+        self._nft = NftClient()
         self._last_written_chains: dict[str, str] = {}
 
-    def is_own(self, port: int) -> bool:
-        """Return whether it was this object that changed nftables; see `Nft.is_own`."""
-        return self._nft.is_own(port)
+    def is_own_netlink_port(self, port: int) -> bool:
+        """Return whether it was this object that changed nftables; see `NftClient.is_own_netlink_port`."""
+        return self._nft.is_own_netlink_port(port)
 
     def close(self) -> None:
         """Stop the nftables helper process; the table stays as it is."""
         self._nft.close()
 
-    def exists(self) -> bool:
+    def table_exists(self) -> bool:
         """Return whether dray's table exists, regardless of which process wrote it."""
         return bool(self._list_chains())
 
-    def listing(self) -> str:
+    def list_table(self) -> str:
         """Return the present table with its elements; empty without one.
 
         Raises:
             DrayError: The library is missing.
         """
-        return self._nft.listed(f"list table ip {TABLE}") if self.exists() else ""
+        return (
+            self._nft.run_list_command(f"list table ip {NFT_TABLE_NAME}")
+            if self.table_exists()
+            else ""
+        )
 
     def chain_names(self) -> frozenset[str]:
         """Return the chains of the present table; none without one."""
@@ -67,70 +71,76 @@ class Firewall:
 
     def list_tunnel_peers(self) -> frozenset[str]:
         """Return the nodes whose packets the table lets into the tunnel; none without one."""
-        if not self.exists():
+        if not self.table_exists():
             return frozenset()
-        return set_elements(self._nft.listed(f"list set ip {TABLE} peers"))
+        return parse_nft_set_elements(
+            self._nft.run_list_command(f"list set ip {NFT_TABLE_NAME} peers")
+        )
 
-    def known_containers(self) -> frozenset[str]:
+    def list_known_container_ips(self) -> frozenset[str]:
         """Return the addresses in the set `known`; none without a table."""
-        if not self.exists():
+        if not self.table_exists():
             return frozenset()
-        return set_elements(self._nft.listed(f"list set ip {TABLE} known"))
+        return parse_nft_set_elements(
+            self._nft.run_list_command(f"list set ip {NFT_TABLE_NAME} known")
+        )
 
-    def arrivals(self) -> frozenset[str]:
+    def take_addresses_with_new_connections(self) -> frozenset[str]:
         """Return the watched addresses that received a connection since the last call."""
-        addresses = set_elements(self._nft.listed(f"list set ip {TABLE} {ARRIVED_SET}"))
+        addresses = parse_nft_set_elements(
+            self._nft.run_list_command(f"list set ip {NFT_TABLE_NAME} {CONNECTION_SEEN_SET}")
+        )
         if addresses:
-            self._nft.carry_out(
-                f"delete element ip {TABLE} {ARRIVED_SET} {{ {', '.join(addresses)} }}"
+            self._nft.run_transaction(
+                f"delete element ip {NFT_TABLE_NAME} {CONNECTION_SEEN_SET} {{ {', '.join(addresses)} }}"
             )
         return addresses
 
-    def is_whole(self) -> bool:
+    def is_table_intact(self) -> bool:
         """Return whether the chains are those that were written last."""
         if not self._last_written_chains:
             return False
         chains = self._list_chains()
         return all(chains.get(name) == rules for name, rules in self._last_written_chains.items())
 
-    def rebuild(self, tables: TableState) -> None:
+    def rebuild_table(self, tables: NftTableState) -> None:
         """Replace the whole table, in one transaction.
 
         Raises:
             DrayError: It was not replaced; what was there stands.
         """
-        self._nft.carry_out(tables.rebuild_text())
-        tables.written()
+        self._nft.run_transaction(tables.render_rebuild_transaction())
+        tables.mark_written()
         with contextlib.suppress(CommandFailed):  # not all kernels have such timeouts
-            self._nft.carry_out(
+            self._nft.run_transaction(
                 "\n".join(conntrack_timeout_commands(tables.layout, _read_conntrack_timeouts_s()))
                 + "\n"
             )
-        if rest := tables.change_text():
-            self._nft.carry_out(rest)
-            tables.written()
+        if rest := tables.render_update_transaction():
+            self._nft.run_transaction(rest)
+            tables.mark_written()
         self._last_written_chains = {
             name: rules for name, rules in self._list_chains().items() if name in BASE_CHAINS
         }
 
-    def update(self, tables: TableState) -> None:
+    def update_table(self, tables: NftTableState) -> None:
         """Write what changed; a table that others have changed is replaced.
 
         Raises:
             DrayError: It was neither changed nor replaced.
         """
-        change = tables.change_text()
+        change = tables.render_update_transaction()
         if not change:
-            tables.written()
+            tables.mark_written()
             return
         try:
-            self._nft.carry_out(change)
+            self._nft.run_transaction(change)
         except CommandFailed:
-            self.rebuild(tables)
+            self.rebuild_table(tables)
         else:
-            tables.written()
+            tables.mark_written()
 
-    def end_flows(self, addresses: Collection[str]) -> None:
+    def delete_conntrack_entries(self, addresses: Collection[str]) -> None:
         """End all connections to and from these addresses, so that clients connect again.
 
         Those from them too: the next container with an address must not inherit what its
@@ -139,14 +149,14 @@ class Firewall:
         Raises:
             DrayError: Not all were ended.
         """
-        delete_flows(FlowFilter(addresses))
+        delete_flows(ConntrackFilter(addresses))
 
-    def end_datagram_flows(self, ports: Collection[int]) -> None:
+    def delete_udp_conntrack_entries(self, ports: Collection[int]) -> None:
         """End the UDP flows to newly published ports of the node.
 
         Otherwise a client that was sending before goes on reaching the node itself.
         """
-        delete_flows(FlowFilter(udp_ports=ports))
+        delete_flows(ConntrackFilter(udp_ports=ports))
 
     def _list_chains(self) -> dict[str, str]:
         """Return the rules of every chain of the table; nothing without a table.
@@ -154,8 +164,8 @@ class Firewall:
         It lists all tables, since nft does not read elements then; for a single table it does, and
         takes ten times as long.
         """
-        listing = self._nft.listed("list ruleset ip", with_elements=False)
-        return table_chains(listing, f"ip {TABLE}")
+        listing = self._nft.run_list_command("list ruleset ip", with_elements=False)
+        return parse_nft_chains(listing, f"ip {NFT_TABLE_NAME}")
 
 
 def _read_conntrack_timeouts_s() -> dict[str, int]:

@@ -10,38 +10,38 @@ from __future__ import annotations
 
 import shutil
 
-from dray.machine.tools import TOOL_PATH, CommandFailed, run_tool
-from dray.node.network.core.table.ruleset import TUNNEL
+from dray.machine.tools import TOOL_SEARCH_PATH, CommandFailed, run_tool
+from dray.node.network.core.table.ruleset import TUNNEL_NAME
 
-__all__ = ["forget_tunnel", "trust_tunnel"]
+__all__ = ["add_tunnel_to_trusted_zone", "remove_tunnel_from_trusted_zone"]
 
 
-def trust_tunnel() -> None:
+def add_tunnel_to_trusted_zone() -> None:
     """Add the tunnel to the zone, unless it has a zone or firewalld is not running; blocks.
 
     Raises:
         DrayError: firewalld refuses, or does not answer.
     """
     if _is_tunnel_in_zone() is False:
-        run_tool("firewall-cmd", "--zone=trusted", f"--change-interface={TUNNEL}")
+        run_tool("firewall-cmd", "--zone=trusted", f"--change-interface={TUNNEL_NAME}")
 
 
-def forget_tunnel() -> None:
+def remove_tunnel_from_trusted_zone() -> None:
     """Take the tunnel out of the zone, where firewalld runs; blocks.
 
     Raises:
         DrayError: firewalld refuses, or does not answer.
     """
     if _is_tunnel_in_zone():
-        run_tool("firewall-cmd", "--zone=trusted", f"--remove-interface={TUNNEL}")
+        run_tool("firewall-cmd", "--zone=trusted", f"--remove-interface={TUNNEL_NAME}")
 
 
 def _is_tunnel_in_zone() -> bool | None:
     """Return whether the tunnel is in a zone; None: firewalld does not run."""
-    if shutil.which("firewall-cmd", path=TOOL_PATH) is None:
+    if shutil.which("firewall-cmd", path=TOOL_SEARCH_PATH) is None:
         return None
     try:  # this takes a tenth of the time of a question to firewalld
         rules = run_tool("nft", "-s", "-t", "list", "table", "inet", "firewalld")
     except CommandFailed:  # it does not run
         return None
-    return f'"{TUNNEL}"' in rules
+    return f'"{TUNNEL_NAME}"' in rules

@@ -14,13 +14,13 @@ from typing import Final
 
 from dray.node.network.linux.rtnetlink import (
     INTERFACE_GONE_ERRNOS,
-    bridge_ports,
-    change,
     interface_index,
-    rtnetlink_socket,
+    list_bridge_ports,
+    open_rtnetlink_socket,
+    send_change_request,
 )
 
-__all__ = ["Hairpins"]
+__all__ = ["HairpinModeTracker"]
 
 # linux/rtnetlink.h, if_link.h
 _RTM_SETLINK: Final = 19
@@ -31,19 +31,19 @@ _IFINFOMSG: Final = struct.Struct("=BxHiII")  # family, type, index, flags, chan
 _ATTRIBUTE_HEADER: Final = struct.Struct("=HH")  # length, type
 
 
-class Hairpins:
+class HairpinModeTracker:
     """Remembers which ports of dray's bridge are in hairpin mode."""
 
     def __init__(self) -> None:
         """Know of no port."""
         self._configured_ports: frozenset[str] = frozenset()
 
-    def allow(self) -> None:
+    def enable_on_new_ports(self) -> None:
         """Set hairpin mode on every port that has joined the bridge since the last call.
 
         What fails is tried again with the next call; the check of the host reports it.
         """
-        ports = bridge_ports()
+        ports = list_bridge_ports()
         new = ports - self._configured_ports
         self._configured_ports = (
             (ports & self._configured_ports) | _enable_hairpin_mode(new) if new else ports
@@ -53,12 +53,14 @@ class Hairpins:
 def _enable_hairpin_mode(ports: frozenset[str]) -> frozenset[str]:
     """Return the ports that are in hairpin mode now, or have gone."""
     done = set()
-    with rtnetlink_socket() as netlink_socket:
+    with open_rtnetlink_socket() as netlink_socket:
         for port in ports:
             index = interface_index(port)
             try:
                 error = (
-                    change(netlink_socket, _RTM_SETLINK, _encode_hairpin_request(index))
+                    send_change_request(
+                        netlink_socket, _RTM_SETLINK, _encode_hairpin_request(index)
+                    )
                     if index
                     else 0
                 )

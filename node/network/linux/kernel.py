@@ -12,59 +12,66 @@ from typing import Final
 
 from dray.errors import DrayError
 from dray.machine.tools import CommandFailed, run_tool
-from dray.node.network.core.accept_rules import DOCKER_TABLE
+from dray.node.network.core.accept_rules import DOCKER_NFT_TABLE
 from dray.node.network.core.observed import (
     Link,
     ObservedNetwork,
     Route,
     parse_fdb,
+    parse_iptables_rules,
     parse_links,
     parse_neighbours,
+    parse_nft_chains,
     parse_routes,
-    parse_rules,
-    table_chains,
 )
-from dray.node.network.core.plan import SYSCTLS, Step, StepKind
-from dray.node.network.core.table.ruleset import TUNNEL
+from dray.node.network.core.plan import REQUIRED_SYSCTLS, RepairStep, RepairStepKind
+from dray.node.network.core.table.ruleset import TUNNEL_NAME
 
-__all__ = ["IPTABLES", "apply_steps", "are_still_unbridged", "docker_chains", "observe", "routes"]
+__all__ = [
+    "IPTABLES_COMMAND",
+    "apply_steps",
+    "is_any_still_unbridged",
+    "read_docker_nft_chains",
+    "read_network_state",
+    "read_routes",
+]
 
 _SYSCTL_DIRECTORY: Final = Path("/proc/sys")
 _BRIDGE_NETFILTER_SYSCTL: Final = "net.bridge.bridge-nf-call-iptables"
 _DOCKER_USER_CHAIN: Final = "DOCKER-USER"
 _STEP_ORDER: Final = (
-    StepKind.MODULE, StepKind.IP, StepKind.BRIDGE, StepKind.SYSCTL,
-    StepKind.FORWARD_RULE, StepKind.ACCEPT_RULE, StepKind.DOCKER_RULE,
+    RepairStepKind.LOAD_KERNEL_MODULE, RepairStepKind.IP_COMMAND, RepairStepKind.BRIDGE_COMMAND, RepairStepKind.SYSCTL,
+    RepairStepKind.FORWARD_RULE, RepairStepKind.ACCEPT_RULE, RepairStepKind.DOCKER_NFT_RULE,
 )  # fmt: skip
-IPTABLES: Final = ("iptables", "-w", "5")  # waits that long for its lock, seconds
+IPTABLES_COMMAND: Final = ("iptables", "-w", "5")  # waits that long for its lock, seconds
 
 
-def observe() -> ObservedNetwork:
+def read_network_state() -> ObservedNetwork:
     """Read the kernel's part of the state; the engine's, and that of dray's table, are left out.
 
     Raises:
         DrayError: A tool is missing or failed.
     """
-    rules = parse_rules(run_tool(*IPTABLES, "-S"))
+    rules = parse_iptables_rules(run_tool(*IPTABLES_COMMAND, "-S"))
     # Docker leaves the chain behind when it changes to nftables, and then packets do not pass it.
     uses_docker_user_chain = f"-A FORWARD -j {_DOCKER_USER_CHAIN}" in rules.get("FORWARD", ())
     chain = _DOCKER_USER_CHAIN if uses_docker_user_chain else "FORWARD"
     links = parse_links(run_tool("ip", "-j", "-d", "address", "show"))
-    neighbours, ends = _read_tunnel_entries() if TUNNEL in links else ({}, {})
+    neighbours, ends = _read_tunnel_entries() if TUNNEL_NAME in links else ({}, {})
     return ObservedNetwork(
         links=links,
-        routes=routes(),
-        sysctls=dict(_read_sysctls((*SYSCTLS, _BRIDGE_NETFILTER_SYSCTL))),
+        routes=read_routes(),
+        sysctls=dict(_read_sysctls((*REQUIRED_SYSCTLS, _BRIDGE_NETFILTER_SYSCTL))),
         forward_chain=chain,
         forward_rules=rules.get(chain, ()),
         input_rules=rules.get("INPUT", ()),
-        raw_rules=_read_raw_prerouting_rules(),
-        neighbours=neighbours,
-        ends=ends,
+        raw_prerouting_rules=_read_raw_prerouting_rules(),
+        tunnel_neighbours=neighbours,
+        tunnel_fdb=ends,
     )
 
 
-def routes() -> tuple[Route, ...]:
+def read_routes() -> tuple[Route, ...]:
     """Return the IPv4 routes of the main table.
 
     Raises:
@@ -73,7 +80,7 @@ def routes() -> tuple[Route, ...]:
     return parse_routes(run_tool("ip", "-j", "-4", "route", "show", "table", "main"))
 
 
-def apply_steps(steps: Sequence[Step], forward_chain: str) -> None:
+def apply_steps(steps: Sequence[RepairStep], forward_chain: str) -> None:
     """Apply the kernel steps of a plan, in the order of `_STEP_ORDER`.
 
     Args:
@@ -95,7 +102,7 @@ def apply_steps(steps: Sequence[Step], forward_chain: str) -> None:
         raise errors[0]
 
 
-def are_still_unbridged(links: Iterable[Link]) -> bool:
+def is_any_still_unbridged(links: Iterable[Link]) -> bool:
     """Return whether any of these interfaces still exists and is in no bridge."""
     return any(
         _read_int(directory / "ifindex") == link.index and not (directory / "master").exists()
@@ -111,25 +118,25 @@ def _read_int(file: Path) -> int:
         return 0
 
 
-def _apply_commands(kind: StepKind, commands: list[str], chain: str) -> None:
-    if kind is StepKind.MODULE:
+def _apply_commands(kind: RepairStepKind, commands: list[str], chain: str) -> None:
+    if kind is RepairStepKind.LOAD_KERNEL_MODULE:
         for module in commands:
             run_tool("modprobe", module)
-    elif kind is StepKind.IP:
+    elif kind is RepairStepKind.IP_COMMAND:
         # With -force, a line that fails (its interface has gone) does not stop the others.
         run_tool("ip", "-force", "-batch", "-", text="\n".join(commands) + "\n")
-    elif kind is StepKind.BRIDGE:
+    elif kind is RepairStepKind.BRIDGE_COMMAND:
         run_tool("bridge", "-force", "-batch", "-", text="\n".join(commands) + "\n")
-    elif kind is StepKind.SYSCTL:
+    elif kind is RepairStepKind.SYSCTL:
         for command in commands:
             _set_sysctl(*command.split("=", 1))
-    elif kind is StepKind.FORWARD_RULE:
+    elif kind is RepairStepKind.FORWARD_RULE:
         for rule in commands:
-            run_tool(*IPTABLES, "-I", chain, *rule.split())
-    elif kind is StepKind.ACCEPT_RULE:
+            run_tool(*IPTABLES_COMMAND, "-I", chain, *rule.split())
+    elif kind is RepairStepKind.ACCEPT_RULE:
         for rule in commands:
-            run_tool(*IPTABLES, *rule.split())
-    elif kind is StepKind.DOCKER_RULE:
+            run_tool(*IPTABLES_COMMAND, *rule.split())
+    elif kind is RepairStepKind.DOCKER_NFT_RULE:
         for command in commands:
             run_tool("nft", command)
 
@@ -137,9 +144,11 @@ def _apply_commands(kind: StepKind, commands: list[str], chain: str) -> None:
 def _read_tunnel_entries() -> tuple[dict[str, str], dict[str, str]]:
     """Return the tunnel's neighbours and its forwarding table; none if it is removed meanwhile."""
     with contextlib.suppress(CommandFailed):
-        output = run_tool("ip", "-j", "-4", "neighbour", "show", "nud", "permanent", "dev", TUNNEL)
+        output = run_tool(
+            "ip", "-j", "-4", "neighbour", "show", "nud", "permanent", "dev", TUNNEL_NAME
+        )
         return parse_neighbours(output), parse_fdb(
-            run_tool("bridge", "-j", "fdb", "show", "dev", TUNNEL)
+            run_tool("bridge", "-j", "fdb", "show", "dev", TUNNEL_NAME)
         )
     return {}, {}
 
@@ -164,20 +173,20 @@ def _set_sysctl(name: str, value: str) -> None:
 def _read_raw_prerouting_rules() -> tuple[str, ...] | None:
     """Return iptables' rules for arriving packets; None: the kernel has no table `raw`."""
     try:
-        output = run_tool(*IPTABLES, "-t", "raw", "-S", "PREROUTING")
+        output = run_tool(*IPTABLES_COMMAND, "-t", "raw", "-S", "PREROUTING")
     except CommandFailed:
         return None
-    return parse_rules(output).get("PREROUTING", ())
+    return parse_iptables_rules(output).get("PREROUTING", ())
 
 
-def docker_chains() -> dict[str, str]:
+def read_docker_nft_chains() -> dict[str, str]:
     """Return the chains of Docker's nftables backend; none if it uses iptables.
 
     Raises:
         DrayError: The tool is missing or timed out.
     """
     try:
-        output = run_tool("nft", "-s", "-t", "list", "table", "ip", DOCKER_TABLE)
+        output = run_tool("nft", "-s", "-t", "list", "table", "ip", DOCKER_NFT_TABLE)
     except CommandFailed:
         return {}
-    return table_chains(output, f"ip {DOCKER_TABLE}")
+    return parse_nft_chains(output, f"ip {DOCKER_NFT_TABLE}")

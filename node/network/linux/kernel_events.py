@@ -14,8 +14,8 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Final, Self
 
-from dray.node.network.core.netlink import HEADER
-from dray.node.network.core.unbridged_links import UnbridgedLinks
+from dray.node.network.core.netlink import MESSAGE_HEADER
+from dray.node.network.core.unbridged_links import UnbridgedVethTracker
 from dray.node.network.linux.nft import NETLINK_NETFILTER
 
 __all__ = ["NetworkWatcher"]
@@ -48,7 +48,7 @@ class NetworkWatcher:
         self._is_own_netlink_port = is_own
         self._sockets: list[socket.socket] = []
         self._change_event = asyncio.Event()
-        self._veth_tracker = UnbridgedLinks()
+        self._veth_tracker = UnbridgedVethTracker()
         self._bridge_join_timer: asyncio.TimerHandle | None = None
 
     def __enter__(self) -> Self:
@@ -59,7 +59,7 @@ class NetworkWatcher:
             netlink_socket.setblocking(False)
             netlink_socket.bind((0, 0))
             netlink_socket.setsockopt(_SOL_NETLINK, _ADD_MEMBERSHIP, group)
-            loop.add_reader(netlink_socket, self._drain, netlink_socket)
+            loop.add_reader(netlink_socket, self._read_events, netlink_socket)
             self._sockets.append(netlink_socket)
         return self
 
@@ -81,17 +81,17 @@ class NetworkWatcher:
 
     @property
     def has_changes(self) -> bool:
-        """Whether something has changed since the last `wait`."""
+        """Whether something has changed since the last `wait_for_change`."""
         return self._change_event.is_set()
 
-    async def wait(self, at_most_s: float) -> None:
+    async def wait_for_change(self, at_most_s: float) -> None:
         """Return once something has changed since the last call, or after so many seconds."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(at_most_s):
                 await self._change_event.wait()
         self._change_event.clear()
 
-    def _drain(self, netlink_socket: socket.socket) -> None:
+    def _read_events(self, netlink_socket: socket.socket) -> None:
         try:
             for _ in range(_MESSAGES_PER_READ_MAX):
                 if not self._is_routine_event(
@@ -107,7 +107,7 @@ class NetworkWatcher:
     def _arm_bridge_join_timer(self) -> None:
         if (
             self._bridge_join_timer is None
-            and (due_at_s := self._veth_tracker.due_at_s) is not None
+            and (due_at_s := self._veth_tracker.next_join_deadline_s) is not None
         ):
             self._bridge_join_timer = asyncio.get_running_loop().call_at(
                 due_at_s, self._check_unbridged
@@ -115,15 +115,17 @@ class NetworkWatcher:
 
     def _check_unbridged(self) -> None:
         self._bridge_join_timer = None
-        if self._veth_tracker.take_overdue(asyncio.get_running_loop().time()):
+        if self._veth_tracker.drop_overdue_links(asyncio.get_running_loop().time()):
             self._change_event.set()
         self._arm_bridge_join_timer()
 
     def _is_routine_event(self, netlink_socket: socket.socket, message: bytes) -> bool:
         """Return whether the changes of a message need no check."""
         if netlink_socket.proto != NETLINK_NETFILTER:
-            return self._veth_tracker.note(message, asyncio.get_running_loop().time())
-        if len(message) < HEADER.size:
+            return self._veth_tracker.absorb_routine_event(
+                message, asyncio.get_running_loop().time()
+            )
+        if len(message) < MESSAGE_HEADER.size:
             return False
-        *_, port = HEADER.unpack_from(message)
+        *_, port = MESSAGE_HEADER.unpack_from(message)
         return self._is_own_netlink_port(port)

@@ -12,15 +12,15 @@ import contextlib
 import struct
 from typing import Final
 
-from dray.node.network.core.table.ruleset import TUNNEL
+from dray.node.network.core.table.ruleset import TUNNEL_NAME
 from dray.node.network.linux.rtnetlink import (
-    bridge_ports,
-    change,
     interface_index,
-    rtnetlink_socket,
+    list_bridge_ports,
+    open_rtnetlink_socket,
+    send_change_request,
 )
 
-__all__ = ["detach_former_bpf"]
+__all__ = ["detach_legacy_bpf"]
 
 _RTM_DELTFILTER: Final = 45
 _TCMSG: Final = struct.Struct("=BxxxiIII")  # family, interface, handle, parent, priority
@@ -28,13 +28,13 @@ _TC_INGRESS_PARENT: Final = 0xFFFF_FFF2  # the qdisc `clsact`, on the way in
 _LEGACY_FILTER_PRIORITY: Final = 0xD7A9 << 16  # only dray's filter has it; those of others stay
 
 
-def detach_former_bpf() -> None:
+def detach_legacy_bpf() -> None:
     """Detach them from the tunnel and the containers' interfaces; most hosts have none."""
-    with contextlib.suppress(OSError), rtnetlink_socket() as netlink_socket:
-        for name in (TUNNEL, *bridge_ports()):
+    with contextlib.suppress(OSError), open_rtnetlink_socket() as netlink_socket:
+        for name in (TUNNEL_NAME, *list_bridge_ports()):
             if index := interface_index(name):
                 # An interface without one answers with an error, which does not matter.
-                change(
+                send_change_request(
                     netlink_socket,
                     _RTM_DELTFILTER,
                     _TCMSG.pack(0, index, 0, _TC_INGRESS_PARENT, _LEGACY_FILTER_PRIORITY),

@@ -20,15 +20,15 @@ import weakref
 from typing import Final
 
 from dray.errors import DeadlineExceeded, FailedPrecondition
-from dray.machine.core.packages import PACKAGES
+from dray.machine.core.packages import DEBIAN_PACKAGES_BY_PROGRAM
 from dray.machine.tools import (
-    OUTPUT_CHARACTERS_MAX,
+    ERROR_OUTPUT_CHARS_MAX,
     TOOL_TIMEOUT_S,
     CommandFailed,
 )
 from dray.node.network.linux import nft_child
 
-__all__ = ["NETLINK_NETFILTER", "Nft"]
+__all__ = ["NETLINK_NETFILTER", "NftClient"]
 
 NETLINK_NETFILTER: Final = nft_child.NETLINK_NETFILTER
 _LIBRARY: Final = "libnftables.so.1"
@@ -37,7 +37,7 @@ _OUTPUT_TERSE_FLAG: Final = 1 << 11  # no elements
 _EXIT_TIMEOUT_S: Final = 1.0  # for the process to end when its socket is closed, unless it is busy
 
 
-class Nft:
+class NftClient:
     """A client of the helper process, which is started on demand and restarted if it exits.
 
     Calls block and are serialised. They act in the network namespace of the first one.
@@ -46,24 +46,24 @@ class Nft:
     def __init__(self) -> None:
         """Start nothing yet."""
         self._child: _HelperProcess | None = None
-        self._finalizer: weakref.finalize[[], Nft] | None = None
-        self._ports: frozenset[int] = frozenset()
+        self._finalizer: weakref.finalize[[], NftClient] | None = None
+        self._netlink_ports: frozenset[int] = frozenset()
         self._lock = threading.Lock()
 
     @property
-    def process_id(self) -> int | None:
+    def helper_pid(self) -> int | None:
         """The process with the library; None: it was not started yet, or has ended."""
         return self._child.process.pid if self._child is not None else None
 
-    def is_own(self, port: int) -> bool:
+    def is_own_netlink_port(self, port: int) -> bool:
         """Return whether a change of nftables was made by this process.
 
         Args:
             port: The netlink port of the change's author.
         """
-        return port in self._ports
+        return port in self._netlink_ports
 
-    def carry_out(self, text: str) -> None:
+    def run_transaction(self, text: str) -> None:
         """Run commands in one transaction.
 
         Raises:
@@ -74,7 +74,7 @@ class Nft:
         """
         self._run_in_helper(text, 0)
 
-    def listed(self, command: str, *, with_elements: bool = True) -> str:
+    def run_list_command(self, command: str, *, with_elements: bool = True) -> str:
         """Return the output of a `list` command.
 
         Raises:
@@ -95,7 +95,7 @@ class Nft:
             if self._child is not None and self._child.process.poll() is not None:
                 self._stop_helper()  # it ended between two calls
             try:
-                failed, output, errors = self._ensure_started().ask(text.encode(), flags)
+                failed, output, errors = self._ensure_started().execute(text.encode(), flags)
             except TimeoutError as error:
                 self._stop_helper()
                 raise DeadlineExceeded(f"nft timed out after {TOOL_TIMEOUT_S:g} s") from error
@@ -105,14 +105,14 @@ class Nft:
                 ) from error
         if failed:
             error_text = " ".join(errors.decode(errors="replace").split())
-            raise CommandFailed(f"nft: {error_text[:OUTPUT_CHARACTERS_MAX] or 'failed'}")
+            raise CommandFailed(f"nft: {error_text[:ERROR_OUTPUT_CHARS_MAX] or 'failed'}")
         return output.decode(errors="replace")
 
     def _ensure_started(self) -> _HelperProcess:
         if self._child is None:
             self._child = _HelperProcess()
-            self._finalizer = weakref.finalize(self, self._child.end)
-            self._ports = frozenset(self._child.hello())
+            self._finalizer = weakref.finalize(self, self._child.terminate)
+            self._netlink_ports = frozenset(self._child.read_handshake())
         return self._child
 
     def _stop_helper(self) -> str:
@@ -122,7 +122,7 @@ class Nft:
             return ""
         if self._finalizer is not None:
             self._finalizer.detach()
-        return child.end()
+        return child.terminate()
 
 
 class _HelperProcess:
@@ -138,21 +138,23 @@ class _HelperProcess:
                 env={"LC_ALL": "C"},
             )
 
-    def hello(self) -> list[int]:
+    def read_handshake(self) -> list[int]:
         """Wait until it is ready; return its netlink ports."""
         deadline_s = time.monotonic() + TOOL_TIMEOUT_S
         try:
-            (count,) = self._read_struct(nft_child.HELLO, deadline_s)
+            (count,) = self._read_struct(nft_child.HANDSHAKE_HEADER, deadline_s)
         except EOFError:
-            if self.process.wait() != nft_child.NO_LIBRARY:
+            if self.process.wait() != nft_child.EXIT_LIBRARY_MISSING:
                 raise
             raise FailedPrecondition(
                 f"the library {_LIBRARY} is not installed",
-                hint=f"install the package {PACKAGES['nft']}",
+                hint=f"install the package {DEBIAN_PACKAGES_BY_PROGRAM['nft']}",
             ) from None
-        return [self._read_struct(nft_child.PORT, deadline_s)[0] for _ in range(count)]
+        return [
+            self._read_struct(nft_child.NETLINK_PORT_FIELD, deadline_s)[0] for _ in range(count)
+        ]
 
-    def ask(self, text: bytes, flags: int) -> tuple[bool, bytes, bytes]:
+    def execute(self, text: bytes, flags: int) -> tuple[bool, bytes, bytes]:
         """Return whether the command failed, its output, and its error messages.
 
         Raises:
@@ -162,15 +164,15 @@ class _HelperProcess:
         """
         deadline_s = time.monotonic() + TOOL_TIMEOUT_S
         self._socket.settimeout(TOOL_TIMEOUT_S)
-        self._socket.sendall(nft_child.REQUEST.pack(flags, len(text)) + text)
-        failed, output_bytes, errors_bytes = self._read_struct(nft_child.REPLY, deadline_s)
+        self._socket.sendall(nft_child.REQUEST_HEADER.pack(flags, len(text)) + text)
+        failed, output_bytes, errors_bytes = self._read_struct(nft_child.REPLY_HEADER, deadline_s)
         return (
             bool(failed),
-            self._bytes(output_bytes, deadline_s),
-            self._bytes(errors_bytes, deadline_s),
+            self._read_exactly(output_bytes, deadline_s),
+            self._read_exactly(errors_bytes, deadline_s),
         )
 
-    def end(self) -> str:
+    def terminate(self) -> str:
         """End the process, if it runs; return how it ended, for an error message."""
         with contextlib.suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)  # wakes a thread that waits for an answer
@@ -182,9 +184,9 @@ class _HelperProcess:
         return f" by {signal.Signals(-status).name}" if status < 0 else f" with status {status}"
 
     def _read_struct(self, layout: struct.Struct, deadline_s: float) -> tuple[int, ...]:
-        return layout.unpack(self._bytes(layout.size, deadline_s))
+        return layout.unpack(self._read_exactly(layout.size, deadline_s))
 
-    def _bytes(self, size_bytes: int, deadline_s: float) -> bytes:
+    def _read_exactly(self, size_bytes: int, deadline_s: float) -> bytes:
         data = bytearray(size_bytes)
         view, received = memoryview(data), 0
         while received < size_bytes:

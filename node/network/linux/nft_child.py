@@ -4,8 +4,9 @@
 is closed. It ignores the signals that end a daemon, which needs it to withdraw its tasks. To be
 small and quick to start it imports little, and nothing of dray's.
 
-Protocol, in native byte order: first `HELLO` and that many netlink ports; then for each request
-`REQUEST` and the text, answered by `REPLY`, the output and the error messages.
+Protocol, in native byte order: first `HANDSHAKE_HEADER` and that many netlink ports; then for each
+request `REQUEST_HEADER` and the text, answered by `REPLY_HEADER`, the output and the error
+messages.
 """
 
 import ctypes
@@ -16,16 +17,16 @@ import struct
 import sys
 from io import BufferedReader, BufferedWriter
 
-HELLO = struct.Struct("=I")  # count of the netlink ports that follow
-PORT = struct.Struct("=I")
-REQUEST = struct.Struct("=II")  # output flags, length of the text in bytes
-REPLY = struct.Struct("=III")  # 1 after a failure, lengths of output and messages in bytes
-NO_LIBRARY = 3  # exit status without the library
+HANDSHAKE_HEADER = struct.Struct("=I")  # count of the netlink ports that follow
+NETLINK_PORT_FIELD = struct.Struct("=I")
+REQUEST_HEADER = struct.Struct("=II")  # output flags, length of the text in bytes
+REPLY_HEADER = struct.Struct("=III")  # 1 after a failure, lengths of output and messages in bytes
+EXIT_LIBRARY_MISSING = 3  # exit status without the library
 NETLINK_NETFILTER = 12
-TRIM_AFTER_IDLE_S = 1.0  # after so long without a request memory is given back
+MALLOC_TRIM_AFTER_IDLE_S = 1.0  # after so long without a request memory is given back
 
 
-def netlink_ports() -> list[int]:
+def list_own_netlink_ports() -> list[int]:
     """Return the ports of this process's netlink sockets to netfilter."""
     inodes = set()
     for name in os.listdir("/proc/self/fd"):
@@ -47,7 +48,7 @@ def load_library(name: str) -> ctypes.CDLL:
     try:
         library = ctypes.CDLL(name)
     except OSError:
-        sys.exit(NO_LIBRARY)
+        sys.exit(EXIT_LIBRARY_MISSING)
     context, text = ctypes.c_void_p, ctypes.c_char_p
     for function, result, arguments in (
         ("nft_ctx_new", context, [ctypes.c_uint32]),
@@ -77,20 +78,20 @@ def serve(requests: BufferedReader, answers: BufferedWriter, library: ctypes.CDL
     library.nft_ctx_buffer_output(context)
     library.nft_ctx_buffer_error(context)
     library.nft_run_cmd_from_buffer(context, b"list tables")  # opens the socket to the kernel
-    ports = netlink_ports()
-    answers.write(HELLO.pack(len(ports)) + b"".join(map(PORT.pack, ports)))
+    ports = list_own_netlink_ports()
+    answers.write(HANDSHAKE_HEADER.pack(len(ports)) + b"".join(map(NETLINK_PORT_FIELD.pack, ports)))
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)  # glibc's
     while True:
         answers.flush()
-        if trim is not None and not select.select([requests], [], [], TRIM_AFTER_IDLE_S)[0]:
+        if trim is not None and not select.select([requests], [], [], MALLOC_TRIM_AFTER_IDLE_S)[0]:
             trim(0)
-        flags, size_bytes = REQUEST.unpack(read_exactly(requests, REQUEST.size))
+        flags, size_bytes = REQUEST_HEADER.unpack(read_exactly(requests, REQUEST_HEADER.size))
         text = read_exactly(requests, size_bytes)
         library.nft_ctx_output_set_flags(context, flags)
         failed = library.nft_run_cmd_from_buffer(context, text)
         output = library.nft_ctx_get_output_buffer(context)
         errors = library.nft_ctx_get_error_buffer(context)
-        answers.write(REPLY.pack(bool(failed), len(output), len(errors)) + output + errors)
+        answers.write(REPLY_HEADER.pack(bool(failed), len(output), len(errors)) + output + errors)
 
 
 def main() -> None:

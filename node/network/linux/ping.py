@@ -11,25 +11,25 @@ from types import TracebackType
 from typing import Final, Self
 
 from dray.errors import FailedPrecondition
-from dray.node.core.icmp import PACKET_BYTES_MIN, echo_request, parse_echo_reply
+from dray.node.core.icmp import PACKET_BYTES_MIN, build_echo_request, parse_echo_reply
 
-__all__ = ["SIZE_MIN", "icmp_socket", "packet_sizes", "probe_path_mtus"]
+__all__ = ["PROBE_BYTES_MIN", "mtu_probe_sizes", "open_icmp_socket", "probe_path_mtus"]
 
-ECHO_TRIES: Final = 3
-ECHO_WAIT_S: Final = 0.7  # after each try; a round trip around the world takes half of it
+PING_ATTEMPTS: Final = 3
+PING_TIMEOUT_S: Final = 0.7  # after each try; a round trip around the world takes half of it
 _REPLIES_PER_READ_MAX: Final = 256  # read in one turn of the event loop
-SIZE_MIN: Final = 500  # bytes, of those that are tried; all IPv4 networks pass 576
+PROBE_BYTES_MIN: Final = 500  # bytes, of those that are tried; all IPv4 networks pass 576
 _COARSE_STEPS_ABOVE_BYTES: Final = 1_500  # bytes; below, usual packet sizes lie close to each other
 # linux/in.h: do not fragment, and ignore the path MTU that the kernel knows.
 _IP_MTU_DISCOVER: Final = 10
 _IP_PMTUDISC_PROBE: Final = 3
 
 
-def packet_sizes(largest: int) -> tuple[int, ...]:
+def mtu_probe_sizes(largest: int) -> tuple[int, ...]:
     """Return the sizes that are tried to find the largest that passes, in falling order."""
     sizes = []
     size = largest
-    while size >= SIZE_MIN:
+    while size >= PROBE_BYTES_MIN:
         sizes.append(size)
         size -= 250 if size > _COARSE_STEPS_ABOVE_BYTES else 10
     return tuple(sizes)
@@ -40,8 +40,8 @@ async def probe_path_mtus(
 ) -> dict[str, int]:
     """Return the path MTU to each address, in bytes; 0 if it does not respond.
 
-    One below `SIZE_MIN` tells only that the address answers: firewalls may limit the rate of pings.
-    Takes one round trip where the largest passes, at most `(ECHO_TRIES + 2) * ECHO_WAIT_S`.
+    One below `PROBE_BYTES_MIN` tells only that the address answers: firewalls may limit the rate of
+    pings. Takes one round trip where the largest passes, at most `(ECHO_TRIES + 2) * ECHO_WAIT_S`.
 
     Args:
         addresses: Whom to ping.
@@ -51,22 +51,24 @@ async def probe_path_mtus(
     Raises:
         FailedPrecondition: The process may not ping: it is not root.
     """
-    with _Pinger(opened or icmp_socket()) as pinger:
-        for attempt in range(ECHO_TRIES):
-            missing = [address for address in addresses if largest not in pinger.heard(address)]
+    with _Pinger(opened or open_icmp_socket()) as pinger:
+        for attempt in range(PING_ATTEMPTS):
+            missing = [
+                address for address in addresses if largest not in pinger.replied_sizes(address)
+            ]
             if not missing:
                 break
             # From the second turn on a small one too: it tells a low path MTU from no answer.
             sizes = (largest, PACKET_BYTES_MIN) if attempt else (largest,)
-            await pinger.ask(dict.fromkeys(missing, sizes), largest)
-        replied = {address: pinger.heard(address) for address in addresses}
+            await pinger.ping_and_wait(dict.fromkeys(missing, sizes), largest)
+        replied = {address: pinger.replied_sizes(address) for address in addresses}
         limited = [address for address, sizes in replied.items() if sizes and largest not in sizes]
         for _ in range(2 if limited else 0):
-            await pinger.ask(dict.fromkeys(limited, packet_sizes(largest)), largest)
-        return {address: max(pinger.heard(address), default=0) for address in addresses}
+            await pinger.ping_and_wait(dict.fromkeys(limited, mtu_probe_sizes(largest)), largest)
+        return {address: max(pinger.replied_sizes(address), default=0) for address in addresses}
 
 
-def icmp_socket() -> socket.socket:
+def open_icmp_socket() -> socket.socket:
     """Return a raw ICMP socket for `probe_path_mtus`.
 
     Raises:
@@ -104,11 +106,11 @@ class _Pinger:
         asyncio.get_running_loop().remove_reader(self._socket)
         self._socket.close()
 
-    def heard(self, address: str) -> Collection[int]:
+    def replied_sizes(self, address: str) -> Collection[int]:
         """Return the sizes that came back from an address."""
         return self._reply_sizes_by_address.get(address, ())
 
-    async def ask(self, sizes: Mapping[str, Collection[int]], largest: int) -> None:
+    async def ping_and_wait(self, sizes: Mapping[str, Collection[int]], largest: int) -> None:
         """Send a request of each size; return once the largest are back, or after a while."""
         self._awaited_replies = {(address, largest) for address in sizes}
         self._all_replied.clear()
@@ -116,10 +118,10 @@ class _Pinger:
             for size in wanted:
                 # No route, or larger than the interface takes: the same as no answer.
                 with contextlib.suppress(OSError):
-                    request = echo_request(self._identifier, size, size)
+                    request = build_echo_request(self._identifier, size, size)
                     self._socket.sendto(request, (address, 0))
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(ECHO_WAIT_S):
+            async with asyncio.timeout(PING_TIMEOUT_S):
                 await self._all_replied.wait()
         self._read_replies()  # replies that came while this process was not scheduled
 

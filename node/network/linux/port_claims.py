@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["CLAIMS_MAX", "Claim", "Claims"]
+__all__ = ["CLAIMS_MAX", "PortClaim", "PortClaims"]
 
 CLAIMS_MAX: Final = 4_096  # sockets, one a port
 _SOCKET_TYPES: Final = {"tcp": socket.SOCK_STREAM, "udp": socket.SOCK_DGRAM}
@@ -24,29 +24,29 @@ _WILDCARD_ADDRESS: Final = "0.0.0.0"  # noqa: S104 - a published port answers on
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Claim:
+class PortClaim:
     """A port of the node: "tcp" or "udp", an address (empty: all) and the number."""
 
     protocol: str
     host_ip: str
-    number: int
+    port_number: int
 
     def __str__(self) -> str:
         """Return the usual notation."""
-        where = f"{self.host_ip}:{self.number}" if self.host_ip else str(self.number)
+        where = f"{self.host_ip}:{self.port_number}" if self.host_ip else str(self.port_number)
         return f"{where}/{self.protocol}"
 
 
-class Claims:
+class PortClaims:
     """The ports that this node has reserved; thread-safe."""
 
     def __init__(self) -> None:
         """Hold nothing."""
         # Without a socket while another program still has a port that was taken over.
-        self._sockets_and_owners: dict[Claim, tuple[socket.socket | None, str]] = {}
+        self._sockets_and_owners: dict[PortClaim, tuple[socket.socket | None, str]] = {}
         self._lock = threading.RLock()
 
-    def take(self, claim: Claim, owner: str, *, takes_over: bool = False) -> str:
+    def claim_port(self, claim: PortClaim, owner: str, *, takes_over: bool = False) -> str:
         """Claim a port for an owner; return why that failed, or an empty text.
 
         Args:
@@ -60,19 +60,19 @@ class Claims:
                 return "" if other == owner else f"port {claim} is published by {other} already"
             return self._bind_and_record(claim, owner, takes_over=takes_over)
 
-    def bind_freed(self) -> None:
+    def bind_freed_ports(self) -> None:
         """Bind ports that were taken over and that the other program has given up."""
         with self._lock:
             for claim, (bound_socket, owner) in list(self._sockets_and_owners.items()):
                 if bound_socket is None:
                     self._bind_and_record(claim, owner, takes_over=True)
 
-    def holder(self, claim: Claim) -> str:
+    def get_owner(self, claim: PortClaim) -> str:
         """Return the owner of a claimed port; empty: it is not claimed."""
         with self._lock:
             return self._sockets_and_owners[claim][1] if claim in self._sockets_and_owners else ""
 
-    def _bind_and_record(self, claim: Claim, owner: str, *, takes_over: bool) -> str:
+    def _bind_and_record(self, claim: PortClaim, owner: str, *, takes_over: bool) -> str:
         if len(self._sockets_and_owners) >= CLAIMS_MAX:
             return f"this node publishes {CLAIMS_MAX} ports already, which is the limit"
         bound_socket: socket.socket | None = None
@@ -88,17 +88,17 @@ class Claims:
         self._sockets_and_owners[claim] = (bound_socket, owner)
         return ""
 
-    def take_one_of(
+    def claim_first_free_port(
         self, protocol: str, host_ip: str, numbers: Collection[int], owner: str
     ) -> int | None:
         """Claim the first free one of some ports; of all, if none is given. None: all are taken."""
         for number in numbers or _find_free_port(protocol, host_ip):
-            claim = Claim(protocol, host_ip, number)
-            if claim not in self._sockets_and_owners and not self.take(claim, owner):
+            claim = PortClaim(protocol, host_ip, number)
+            if claim not in self._sockets_and_owners and not self.claim_port(claim, owner):
                 return number
         return None
 
-    def keep_only(self, owner: str, claims: Iterable[Claim]) -> None:
+    def release_all_except(self, owner: str, claims: Iterable[PortClaim]) -> None:
         """Release an owner's other claims."""
         kept = set(claims)
         with self._lock:
@@ -117,7 +117,7 @@ class Claims:
             self._sockets_and_owners.clear()
 
 
-def _bind_port(claim: Claim) -> socket.socket:
+def _bind_port(claim: PortClaim) -> socket.socket:
     """Return a socket that holds the port."""
     for reuses_address in (False, True):
         sock = socket.socket(socket.AF_INET, _SOCKET_TYPES[claim.protocol])
@@ -126,7 +126,7 @@ def _bind_port(claim: Claim) -> socket.socket:
                 # Connections in TIME_WAIT keep a port for a minute; a listening socket still makes
                 # the bind fail.
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            sock.bind((claim.host_ip or _WILDCARD_ADDRESS, claim.number))
+            sock.bind((claim.host_ip or _WILDCARD_ADDRESS, claim.port_number))
         except OSError as error:
             sock.close()
             if reuses_address or error.errno != errno.EADDRINUSE or claim.protocol == "udp":

@@ -11,23 +11,23 @@ from typing import Final
 
 from dray.machine.tools import CommandFailed, run_tool
 from dray.node.network.core.accept_rules import (
-    DOCKER_RAW,
-    DOCKER_TABLE,
-    find_dray_handles,
+    DOCKER_NFT_TABLE,
+    DOCKER_RAW_CHAIN,
+    find_dray_rule_handles,
     find_dray_rules,
 )
-from dray.node.network.core.observed import parse_links, parse_rules
-from dray.node.network.core.plan import GUARD_METRIC
-from dray.node.network.core.table.ruleset import BRIDGE, TABLE, TUNNEL
+from dray.node.network.core.observed import parse_iptables_rules, parse_links
+from dray.node.network.core.plan import UNREACHABLE_ROUTE_METRIC
+from dray.node.network.core.table.ruleset import BRIDGE_NAME, NFT_TABLE_NAME, TUNNEL_NAME
 from dray.node.network.linux import kernel
-from dray.node.network.linux.firewalld import forget_tunnel
+from dray.node.network.linux.firewalld import remove_tunnel_from_trusted_zone
 
-__all__ = ["remove_all"]
+__all__ = ["remove_host_network_config"]
 
-_DRAY_LINK_KINDS: Final = {TUNNEL: "vxlan", BRIDGE: "bridge"}
+_DRAY_LINK_KINDS: Final = {TUNNEL_NAME: "vxlan", BRIDGE_NAME: "bridge"}
 
 
-def remove_all() -> None:
+def remove_host_network_config() -> None:
     """Remove interfaces, routes, dray's table, and its rules in other firewalls.
 
     Call it when the engine's network is gone, which would need its bridge.
@@ -39,24 +39,26 @@ def remove_all() -> None:
     for name, kind in _DRAY_LINK_KINDS.items():
         if name in links and links[name].kind == kind:
             run_tool("ip", "link", "delete", name)
-    for route in kernel.routes():
-        if (route.kind, route.metric) == ("unreachable", GUARD_METRIC):
-            words = ("unreachable", route.destination, "metric", str(GUARD_METRIC))
+    for route in kernel.read_routes():
+        if (route.kind, route.metric) == ("unreachable", UNREACHABLE_ROUTE_METRIC):
+            words = ("unreachable", route.destination, "metric", str(UNREACHABLE_ROUTE_METRIC))
             run_tool("ip", "route", "delete", *words)
     for table in ("filter", "raw"):
         _remove_accept_rules(table)
     _remove_docker_accept_rules()
-    run_tool("nft", f"add table ip {TABLE}; delete table ip {TABLE}")  # whether it exists or not
-    forget_tunnel()
+    run_tool(
+        "nft", f"add table ip {NFT_TABLE_NAME}; delete table ip {NFT_TABLE_NAME}"
+    )  # whether it exists or not
+    remove_tunnel_from_trusted_zone()
 
 
 def _remove_accept_rules(table: str) -> None:
-    iptables = (*kernel.IPTABLES, "-t", table)
+    iptables = (*kernel.IPTABLES_COMMAND, "-t", table)
     try:
         output = run_tool(*iptables, "-S")
     except CommandFailed:  # the kernel has no such table
         return
-    for chain, rules in parse_rules(output).items():
+    for chain, rules in parse_iptables_rules(output).items():
         dray_rules = find_dray_rules(rules)
         for rule in dray_rules:
             run_tool(*iptables, "-D", *rule.split()[1:])
@@ -74,7 +76,7 @@ def _remove_empty_chain(table: str, chain: str) -> None:
 
 def _remove_docker_accept_rules() -> None:
     """Remove the accepts in Docker's nftables backend; one of them went with the bridge."""
-    chain = ("ip", DOCKER_TABLE, DOCKER_RAW)
+    chain = ("ip", DOCKER_NFT_TABLE, DOCKER_RAW_CHAIN)
     with contextlib.suppress(CommandFailed):  # Docker uses iptables, or is replacing the chain
-        for handle in find_dray_handles(run_tool("nft", "-a", "list", "chain", *chain)):
+        for handle in find_dray_rule_handles(run_tool("nft", "-a", "list", "chain", *chain)):
             run_tool("nft", "delete", "rule", *chain, "handle", str(handle))

@@ -7,10 +7,16 @@ import os
 import socket
 from typing import Final
 
-from dray.node.network.core.netlink import ACK, HEADER, error_number, request
-from dray.node.network.core.table.ruleset import BRIDGE
+from dray.node.network.core.netlink import MESSAGE_HEADER, NLM_F_ACK, encode_request, parse_errno
+from dray.node.network.core.table.ruleset import BRIDGE_NAME
 
-__all__ = ["INTERFACE_GONE_ERRNOS", "bridge_ports", "change", "interface_index", "rtnetlink_socket"]
+__all__ = [
+    "INTERFACE_GONE_ERRNOS",
+    "interface_index",
+    "list_bridge_ports",
+    "open_rtnetlink_socket",
+    "send_change_request",
+]
 
 NETLINK_TIMEOUT_S: Final = 30.0  # the kernel makes one change of the network after the other
 INTERFACE_GONE_ERRNOS: Final = (errno.ENODEV, errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP)
@@ -19,27 +25,27 @@ INTERFACE_GONE_ERRNOS: Final = (errno.ENODEV, errno.ENOENT, errno.EINVAL, errno.
 _RESPONSE_BYTES_MAX: Final = 4_096
 
 
-def rtnetlink_socket() -> socket.socket:
-    """Return a socket for `change`; the caller closes it."""
+def open_rtnetlink_socket() -> socket.socket:
+    """Return a socket for `send_change_request`; the caller closes it."""
     opened = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
     opened.settimeout(NETLINK_TIMEOUT_S)
     return opened
 
 
-def change(opened: socket.socket, message_type: int, body: bytes) -> int:
+def send_change_request(opened: socket.socket, message_type: int, body: bytes) -> int:
     """Request one change and wait for the answer; return 0, or the kernel's error number.
 
     Raises:
         OSError: The kernel does not answer.
     """
-    opened.send(request(message_type, ACK, 1, body))
-    return error_number(opened.recv(_RESPONSE_BYTES_MAX)[HEADER.size :])
+    opened.send(encode_request(message_type, NLM_F_ACK, 1, body))
+    return parse_errno(opened.recv(_RESPONSE_BYTES_MAX)[MESSAGE_HEADER.size :])
 
 
-def bridge_ports() -> frozenset[str]:
+def list_bridge_ports() -> frozenset[str]:
     """Return the interfaces in the containers' bridge; none without the bridge."""
     try:
-        return frozenset(os.listdir(f"/sys/class/net/{BRIDGE}/brif"))
+        return frozenset(os.listdir(f"/sys/class/net/{BRIDGE_NAME}/brif"))
     except FileNotFoundError:
         return frozenset()
 

@@ -9,24 +9,24 @@ from dray.machine.disk_space import free_bytes_min
 from dray.model import FaultKind, Gpu, NetworkMount, NodeCapacity, NodeUsage
 
 __all__ = [
-    "INODES_FREE_MIN_SHARE",
+    "INODES_FREE_MIN_FRACTION",
     "DiskReading",
     "HostReading",
-    "Reserve",
-    "capacity_of",
-    "disk_faults",
-    "reserve_of",
-    "usage_of",
+    "SystemReserve",
+    "compute_capacity",
+    "compute_node_usage",
+    "compute_system_reserve",
+    "find_disk_faults",
 ]
 
-INODES_FREE_MIN_SHARE: Final = 0.03
+INODES_FREE_MIN_FRACTION: Final = 0.03
 _MIB: Final = 1024**2
 _CPU_ROUNDING_MILLIS: Final = 10
 _ROUNDING_BYTES: Final = _MIB
 
 
 @dataclass(frozen=True, slots=True)
-class Reserve:
+class SystemReserve:
     """CPU and memory that are reserved for the system."""
 
     cpu_millis: int
@@ -79,9 +79,9 @@ class HostReading:
     mounts: tuple[NetworkMount, ...] = ()
 
 
-def reserve_of(
+def compute_system_reserve(
     reading: HostReading, cpu_millis: int | None = None, memory_bytes: int | None = None
-) -> Reserve:
+) -> SystemReserve:
     """Return the system reserve: as configured, or based on the host's size.
 
     The defaults are 2 % of the CPUs, at least 50 millis, and 5 % of memory, at least 256 MiB; never
@@ -92,12 +92,12 @@ def reserve_of(
     if memory_bytes is None:
         total_bytes = reading.memory_total_bytes
         memory_bytes = min(max(256 * _MIB, total_bytes // 20), total_bytes // 4)
-    return Reserve(cpu_millis, memory_bytes)
+    return SystemReserve(cpu_millis, memory_bytes)
 
 
-def capacity_of(
+def compute_capacity(
     reading: HostReading,
-    reserve: Reserve,
+    reserve: SystemReserve,
     tasks_max: int,
     gpus: tuple[Gpu, ...] = (),
 ) -> NodeCapacity:
@@ -113,7 +113,7 @@ def capacity_of(
     )
 
 
-def usage_of(before: HostReading | None, now: HostReading) -> NodeUsage:
+def compute_node_usage(before: HostReading | None, now: HostReading) -> NodeUsage:
     """Return the host's usage, rounded so that noise causes no reports (10 millis, 1 MiB).
 
     Args:
@@ -144,7 +144,7 @@ def _round_to(value: int, step: int) -> int:
     return round(value / step) * step
 
 
-def disk_faults(disks: tuple[DiskReading, ...]) -> dict[FaultKind, str]:
+def find_disk_faults(disks: tuple[DiskReading, ...]) -> dict[FaultKind, str]:
     """Return the faults of disks that are nearly full, with what to do."""
     faults: dict[FaultKind, str] = {}
     for disk in disks:
@@ -154,7 +154,7 @@ def disk_faults(disks: tuple[DiskReading, ...]) -> dict[FaultKind, str]:
                 f"only {disk.free_bytes // _MIB} MiB are free at {disk.path}: remove unused "
                 "images (`docker image prune --all`), or use a larger disk",
             )
-        if disk.inodes_total and disk.inodes_free < disk.inodes_total * INODES_FREE_MIN_SHARE:
+        if disk.inodes_total and disk.inodes_free < disk.inodes_total * INODES_FREE_MIN_FRACTION:
             faults.setdefault(
                 FaultKind.INODES_LOW,
                 f"only {disk.inodes_free} inodes are free at {disk.path}: remove small files "

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from dray.model import NetworkMount
 
-__all__ = ["MOUNTS_MAX", "network_mounts"]
+__all__ = ["MOUNTS_MAX", "parse_network_mounts"]
 
 MOUNTS_MAX: Final = 64
 """Mounts that are reported; a network one that lies beyond counts as local, with all below it."""
@@ -36,16 +36,16 @@ _OCTAL_ESCAPE_PATTERN: Final = re.compile(r"\\([0-7]{3})")
 class _Mount(NamedTuple):
     """A line of /proc/self/mountinfo, whose order of fields it has."""
 
-    number: str
-    parent: str
+    mount_id: str
+    parent_id: str
     root: str
     path: str
-    kind: str
+    fs_type: str
     source: str
 
 
 @functools.lru_cache(maxsize=1)  # read every few seconds, and rarely another one
-def network_mounts(mountinfo: str) -> tuple[NetworkMount, ...]:
+def parse_network_mounts(mountinfo: str) -> tuple[NetworkMount, ...]:
     """Return the network file systems, and what is mounted below them, by path.
 
     Args:
@@ -54,12 +54,12 @@ def network_mounts(mountinfo: str) -> tuple[NetworkMount, ...]:
     if not any(f" - {kind} " in mountinfo for kind in _NETWORK_FS_TYPES):
         return ()
     mounts = {
-        parsed.number: parsed for line in mountinfo.splitlines() if (parsed := _parse_line(line))
+        parsed.mount_id: parsed for line in mountinfo.splitlines() if (parsed := _parse_line(line))
     }
     children: dict[str, list[_Mount]] = {}
     for mount in mounts.values():
-        if mount.parent != mount.number:
-            children.setdefault(mount.parent, []).append(mount)
+        if mount.parent_id != mount.mount_id:
+            children.setdefault(mount.parent_id, []).append(mount)
     visible = [
         candidate
         for candidate in mounts.values()
@@ -108,13 +108,15 @@ def _find_visible_mount(
         (
             mount
             for mount in mounts.values()
-            if mount.parent not in mounts or mount.parent == mount.number
+            if mount.parent_id not in mounts or mount.parent_id == mount.mount_id
         ),
         None,
     )
     while current is not None:
         candidates = [
-            child for child in children.get(current.number, ()) if _is_at_or_below(path, child.path)
+            child
+            for child in children.get(current.mount_id, ())
+            if _is_at_or_below(path, child.path)
         ]
         if not candidates:
             return current
@@ -124,12 +126,12 @@ def _find_visible_mount(
 
 def _format_export_id(mount: _Mount) -> str:
     """Return the identifier of a mount's shared data; empty if it is local."""
-    if mount.kind not in _NETWORK_FS_TYPES:
+    if mount.fs_type not in _NETWORK_FS_TYPES:
         return ""
-    if mount.kind != "fuse.glusterfs" and _LOCAL_SERVER_PATTERN.match(mount.source):
+    if mount.fs_type != "fuse.glusterfs" and _LOCAL_SERVER_PATTERN.match(mount.source):
         return ""
     root = "" if mount.root == "/" else mount.root
-    return f"{mount.kind} {mount.source.rstrip('/')}{root}"
+    return f"{mount.fs_type} {mount.source.rstrip('/')}{root}"
 
 
 def _is_at_or_below(path: str, other: str) -> bool:

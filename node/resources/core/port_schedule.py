@@ -9,24 +9,24 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-__all__ = ["PortSchedule"]
+__all__ = ["PortPollSchedule"]
 
-READS_MAX: Final = 32  # of one measurement; the most overdue containers come first
-YOUNG_AGE_S: Final = (
-    1_800.0  # until this age a container is read at least every `YOUNG_INTERVAL_MAX_S`
+POLLS_PER_ROUND_MAX: Final = 32  # of one measurement; the most overdue containers come first
+NEW_CONTAINER_AGE_S: Final = (
+    1_800.0  # until this age a container is read at least every `NEW_CONTAINER_INTERVAL_MAX_S`
 )
-YOUNG_INTERVAL_MAX_S: Final = 30.0
-OLD_INTERVAL_S: Final = 900.0
+NEW_CONTAINER_INTERVAL_MAX_S: Final = 30.0
+OLD_CONTAINER_INTERVAL_S: Final = 900.0
 
 
-class PortSchedule:
+class PortPollSchedule:
     """When each container is read next."""
 
     def __init__(self) -> None:
         """Know no container yet."""
         self._poll_times_by_container: dict[str, tuple[float, float]] = {}  # first seen, next read
 
-    def take_due(self, container_ids: Collection[str], now_s: float) -> list[str]:
+    def pop_due_containers(self, container_ids: Collection[str], now_s: float) -> list[str]:
         """Return the containers to read now, and forget those that are not named."""
         self._poll_times_by_container = {
             name: self._poll_times_by_container.get(name, (now_s, 0.0)) for name in container_ids
@@ -34,12 +34,16 @@ class PortSchedule:
         due = [
             name for name, (_, next_s) in self._poll_times_by_container.items() if next_s <= now_s
         ]
-        due = sorted(due, key=lambda name: self._poll_times_by_container[name][1])[:READS_MAX]
+        due = sorted(due, key=lambda name: self._poll_times_by_container[name][1])[
+            :POLLS_PER_ROUND_MAX
+        ]
         for name in due:
             seen_s = self._poll_times_by_container[name][0]
             age_s = now_s - seen_s
             interval_s = (
-                min(age_s / 4, YOUNG_INTERVAL_MAX_S) if age_s < YOUNG_AGE_S else OLD_INTERVAL_S
+                min(age_s / 4, NEW_CONTAINER_INTERVAL_MAX_S)
+                if age_s < NEW_CONTAINER_AGE_S
+                else OLD_CONTAINER_INTERVAL_S
             )
             self._poll_times_by_container[name] = (seen_s, now_s + interval_s)
         return due

@@ -12,11 +12,13 @@ from typing import Final, NamedTuple
 from dray.model import SlotKey
 from dray.views import SlotUsage, UsageHistory, UsageQuery, UsageSeries
 
-__all__ = ["SLOTS_MAX", "STEPS_MAX", "STEP_S", "RecentUsage", "UsageSample"]
+__all__ = ["BUCKETS_MAX", "BUCKET_DURATION_S", "TRACKED_SLOTS_MAX", "UsageRecorder", "UsageSample"]
 
-STEP_S: Final = 60.0
-STEPS_MAX: Final = 60
-SLOTS_MAX: Final = 1_016  # twice the tasks of a node: the last of an hour's deployments and jobs
+BUCKET_DURATION_S: Final = 60.0
+BUCKETS_MAX: Final = 60
+TRACKED_SLOTS_MAX: Final = (
+    1_016  # twice the tasks of a node: the last of an hour's deployments and jobs
+)
 _MANTISSA_BITS: Final = 11  # mantissa bits; the rest of the 16 are the exponent
 
 
@@ -29,7 +31,7 @@ class UsageSample(NamedTuple):
     sent_bytes: int = 0
     connections_millis: int = 0
 
-    def with_(self, other: UsageSample) -> UsageSample:
+    def plus(self, other: UsageSample) -> UsageSample:
         """Return the sum of both."""
         return UsageSample(*(left + right for left, right in zip(self, other, strict=True)))
 
@@ -37,19 +39,19 @@ class UsageSample(NamedTuple):
 _FIELD_COUNT: Final = len(UsageSample._fields)
 
 
-class RecentUsage:
+class UsageRecorder:
     """The last hour of usage, in one ring buffer for the host and one for each active slot."""
 
     def __init__(self) -> None:
         """Know nothing yet."""
         self._host_ring = _new_ring()
-        self._slots: dict[SlotKey, array[int]] = {}
-        self._steps = 0  # that have ended
+        self._ring_by_slot: dict[SlotKey, array[int]] = {}
+        self._closed_bucket_count = 0  # that have ended
         self._bucket_started_at_s: float | None = None
         self._bucket_sample_count = 0  # since then
         self._bucket_sums: dict[SlotKey | None, array[int]] = {}
 
-    def note(
+    def record_sample(
         self, now_s: float, host_sample: UsageSample, slots: Mapping[SlotKey, UsageSample]
     ) -> None:
         """Take a sample, several a minute.
@@ -61,9 +63,9 @@ class RecentUsage:
         """
         if self._bucket_started_at_s is None:
             self._bucket_started_at_s = now_s
-        while now_s - self._bucket_started_at_s >= STEP_S:
+        while now_s - self._bucket_started_at_s >= BUCKET_DURATION_S:
             self._close_bucket()
-            self._bucket_started_at_s += STEP_S
+            self._bucket_started_at_s += BUCKET_DURATION_S
         self._bucket_sample_count += 1
         host_sums = self._add_to_bucket(None, host_sample)
         for key, used in slots.items():
@@ -87,23 +89,23 @@ class RecentUsage:
 
     def _close_bucket(self) -> None:
         """Put the averages of the last minute into the rings; forget slots without any."""
-        at = self._steps % STEPS_MAX * _FIELD_COUNT
-        self._steps += 1
+        at = self._closed_bucket_count % BUCKETS_MAX * _FIELD_COUNT
+        self._closed_bucket_count += 1
         averages = self._compute_bucket_averages()
-        for key in averages.keys() - self._slots.keys() - {None}:
+        for key in averages.keys() - self._ring_by_slot.keys() - {None}:
             assert key is not None
-            self._slots[key] = _new_ring()
+            self._ring_by_slot[key] = _new_ring()
         zeros = array("H", bytes(2 * _FIELD_COUNT))
-        for key, ring in ((None, self._host_ring), *self._slots.items()):
+        for key, ring in ((None, self._host_ring), *self._ring_by_slot.items()):
             used = averages.get(key)
             ring[at : at + _FIELD_COUNT] = (
                 zeros if used is None else array("H", map(_encode_float16, used))
             )
-        idle = [key for key, ring in self._slots.items() if key not in averages]
-        excess = len(self._slots) - SLOTS_MAX
+        idle = [key for key, ring in self._ring_by_slot.items() if key not in averages]
+        excess = len(self._ring_by_slot) - TRACKED_SLOTS_MAX
         for number, key in enumerate(idle):
-            if number < excess or not any(self._slots[key]):
-                del self._slots[key]
+            if number < excess or not any(self._ring_by_slot[key]):
+                del self._ring_by_slot[key]
         self._bucket_sample_count, self._bucket_sums = 0, {}
 
     def _compute_bucket_averages(self) -> dict[SlotKey | None, UsageSample]:
@@ -113,38 +115,40 @@ class RecentUsage:
             for key, sums in self._bucket_sums.items()
         }
 
-    def history(self, query: UsageQuery) -> UsageHistory:
+    def query_history(self, query: UsageQuery) -> UsageHistory:
         """Return the last hour of usage of the host and of the requested slots."""
         now = self._compute_bucket_averages()
         requested = {
             key
-            for key in (*self._slots, *now)
+            for key in (*self._ring_by_slot, *now)
             if key is not None
             and key.project == query.project
             and query.service in ("", key.service)
         }
         slots = tuple(
-            SlotUsage(key, self._build_series(self._slots.get(key), now.get(key)))
+            SlotUsage(key, self._build_series(self._ring_by_slot.get(key), now.get(key)))
             for key in sorted(requested)
         )
-        return UsageHistory(STEP_S, self._build_series(self._host_ring, now.get(None)), slots)
+        return UsageHistory(
+            BUCKET_DURATION_S, self._build_series(self._host_ring, now.get(None)), slots
+        )
 
     def _build_series(self, ring: array[int] | None, now: UsageSample | None) -> UsageSeries:
         """Return what a ring has, the oldest first, and the minute that has not ended."""
-        count = min(self._steps, STEPS_MAX - 1)
+        count = min(self._closed_bucket_count, BUCKETS_MAX - 1)
         ring = ring or _new_ring()
         columns = []
         for number in range(_FIELD_COUNT):
-            indexes = range(self._steps - count, self._steps)
+            indexes = range(self._closed_bucket_count - count, self._closed_bucket_count)
             column = [
-                _decode_float16(ring[at % STEPS_MAX * _FIELD_COUNT + number]) for at in indexes
+                _decode_float16(ring[at % BUCKETS_MAX * _FIELD_COUNT + number]) for at in indexes
             ]
             columns.append((*column, now[number] if now else 0))
         return UsageSeries(*columns)
 
 
 def _new_ring() -> array[int]:
-    return array("H", bytes(2 * STEPS_MAX * _FIELD_COUNT))
+    return array("H", bytes(2 * BUCKETS_MAX * _FIELD_COUNT))
 
 
 def _encode_float16(number: int) -> int:

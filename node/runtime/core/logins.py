@@ -6,7 +6,7 @@ import base64
 import binascii
 import json
 
-from dray.node.runtime.interface import Refusal, Refused, RegistryCredentials
+from dray.node.runtime.interface import RefusalKind, Refused, RegistryCredentials
 
 __all__ = ["parse_credentials"]
 
@@ -25,6 +25,6 @@ def parse_credentials(content: bytes, registry: str) -> RegistryCredentials | Re
         return RegistryCredentials(str(entry["username"]), str(entry["password"]))
     except (ValueError, KeyError, AttributeError, binascii.Error):
         return Refused(
-            Refusal.IMAGE_DENIED,
+            RefusalKind.IMAGE_DENIED,
             f"the credentials for {registry} are not a valid entry of Docker's `auths`",
         )

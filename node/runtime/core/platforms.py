@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-__all__ = ["architectures", "is_foreign"]
+__all__ = ["is_foreign_platform", "parse_emulated_architectures"]
 
 _ARCHITECTURE_BY_ELF_MACHINE: Final = {
     3: "386",
@@ -31,7 +31,7 @@ _ELF_MAGIC: Final = b"\x7fELF"
 _ELF_BIG_ENDIAN: Final = 2
 
 
-def is_foreign(image: str, node: str) -> bool:
+def is_foreign_platform(image: str, node: str) -> bool:
     """Return whether a node cannot run images of a platform natively.
 
     Args:
@@ -47,7 +47,7 @@ def is_foreign(image: str, node: str) -> bool:
     )
 
 
-def architectures(handlers: Iterable[str]) -> frozenset[str]:
+def parse_emulated_architectures(handlers: Iterable[str]) -> frozenset[str]:
     """Return the emulated architectures.
 
     Args:

@@ -6,9 +6,9 @@ from typing import Final
 
 from dray.errors import InvalidRequest
 
-__all__ = ["KILLED_EXIT_CODE", "SIGNALLED_EXIT_CODE", "signal_number"]
+__all__ = ["KILLED_EXIT_CODE", "SIGNAL_EXIT_CODE_BASE", "signal_number"]
 
-SIGNALLED_EXIT_CODE: Final = 128  # plus the number of the signal that ended it
+SIGNAL_EXIT_CODE_BASE: Final = 128  # plus the number of the signal that ended it
 
 _SIGNAL_NUMBERS = {
     "HUP": 1, "INT": 2, "QUIT": 3, "ILL": 4, "TRAP": 5, "ABRT": 6, "BUS": 7, "FPE": 8, "KILL": 9,
@@ -17,7 +17,7 @@ _SIGNAL_NUMBERS = {
     "XFSZ": 25, "VTALRM": 26, "PROF": 27, "WINCH": 28, "IO": 29, "PWR": 30, "SYS": 31,
 }  # fmt: skip
 """Linux' numbers on x86-64 and ARM (signal(7))."""
-KILLED_EXIT_CODE: Final = SIGNALLED_EXIT_CODE + _SIGNAL_NUMBERS["KILL"]
+KILLED_EXIT_CODE: Final = SIGNAL_EXIT_CODE_BASE + _SIGNAL_NUMBERS["KILL"]
 
 
 def signal_number(name: str) -> int:

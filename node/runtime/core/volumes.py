@@ -10,32 +10,32 @@ from __future__ import annotations
 from typing import Final
 
 from dray.model import keeps_data
-from dray.node.runtime.interface import Refusal, Refused, Volume, VolumeRequest
+from dray.node.runtime.interface import RefusalKind, Refused, Volume, VolumeRequest
 
-__all__ = ["clash", "is_outdated"]
+__all__ = ["find_volume_conflict", "needs_recreation"]
 
 _LABEL_PREFIX: Final = "dray."  # prefix of the labels that identify a volume's owner
 
 
-def is_outdated(existing: Volume, request: VolumeRequest) -> bool:
+def needs_recreation(existing: Volume, request: VolumeRequest) -> bool:
     """Return whether a volume is to be recreated: its options have changed, and it has no data."""
     return _have_options_changed(existing, request) and not keeps_data(
         existing.driver, existing.options
     )
 
 
-def clash(existing: Volume, request: VolumeRequest) -> Refused | None:
+def find_volume_conflict(existing: Volume, request: VolumeRequest) -> Refused | None:
     """Return why an existing volume cannot satisfy a request, or None if it can."""
     if existing.driver != request.driver:
         text = f"volume {existing.name} exists with driver {existing.driver}, not {request.driver}"
-        return Refused(Refusal.NAME_TAKEN, text)
+        return Refused(RefusalKind.NAME_TAKEN, text)
     if not _have_options_changed(existing, request):
         return None
     text = (
         f"volume {existing.name} exists on this node, with data and other options: name "
         f"another volume with `name:`, or run `docker volume rm {existing.name}`"
     )
-    return Refused(Refusal.NAME_TAKEN, text)
+    return Refused(RefusalKind.NAME_TAKEN, text)
 
 
 def _have_options_changed(existing: Volume, request: VolumeRequest) -> bool:

@@ -34,93 +34,106 @@ from dray.errors import (
 )
 from dray.model import Health, ImageOptions, StringMap
 from dray.names import ClusterId
-from dray.node.runtime.core.volumes import clash, is_outdated
+from dray.node.runtime.core.volumes import find_volume_conflict, needs_recreation
 from dray.node.runtime.docker.client import (
-    CALLS_MAX,
+    CONCURRENT_CALLS_MAX,
+    EngineApiError,
     EngineClient,
-    EngineRefusal,
     quote_path_segment,
 )
 from dray.node.runtime.docker.core.added_labels import (
-    companion_name,
-    labelled_name,
-    with_added_labels,
+    label_volume_name,
+    labelled_volume_name,
+    merge_companion_labels,
 )
 from dray.node.runtime.docker.core.answers import (
     EVENT_ACTIONS,
-    Answer,
+    EngineJson,
     container_from_inspect,
-    dropped_settings,
-    engine_info,
-    health_from_list,
-    unix_ns_from_text,
+    find_dropped_settings,
+    health_from_list_entry,
+    parse_engine_info,
+    parse_rfc3339_ns,
     usage_from_stats,
-    volume_from_list,
+    volume_from_json,
 )
 from dray.node.runtime.docker.core.create_request import (
     LABEL_CLUSTER_ID,
-    Fields,
-    create_body,
+    JsonObject,
+    build_create_body,
+    list_required_volumes,
     needs_image_entrypoint,
-    volumes_needed,
 )
-from dray.node.runtime.docker.core.errors import one_line, refused
+from dray.node.runtime.docker.core.errors import classify_engine_error, to_single_line
 from dray.node.runtime.docker.core.inspect_cache import InspectCache
-from dray.node.runtime.docker.events import EventHub, next_within
+from dray.node.runtime.docker.events import EventHub, wait_for_event
 from dray.node.runtime.docker.http import EngineStream
-from dray.node.runtime.docker.images import import_image, inspect_image, open_image, resolve_image
+from dray.node.runtime.docker.images import (
+    import_image,
+    inspect_image,
+    open_image_archive,
+    resolve_image,
+)
 from dray.node.runtime.docker.load import load_image
-from dray.node.runtime.docker.logins import OwnLogin, with_own_login
-from dray.node.runtime.docker.pull import STALL_TIMEOUT_S, Puller, find_image
-from dray.node.runtime.docker.storage import open_volume, read_storage, volume_directory
+from dray.node.runtime.docker.logins import NodeLoginReader, retry_with_node_login
+from dray.node.runtime.docker.pull import STALL_TIMEOUT_S, ImagePuller, find_image
+from dray.node.runtime.docker.storage import find_volume_directory, open_volume, read_storage
 from dray.node.runtime.docker.streams import open_archive, open_exec, open_logs, send_archive
 from dray.node.runtime.interface import (
     Container,
     ContainerRequest,
     ContainerState,
     ContainerUsage,
-    Created,
+    CreateResult,
     EngineInfo,
     ExecRequest,
     ExecSession,
     LogChunk,
     LogQuery,
-    Pulled,
     PullProgress,
-    Refusal,
+    PullResult,
+    RefusalKind,
     Refused,
     RegistryCredentials,
     RuntimeEvent,
-    Started,
+    StartResult,
     Volume,
     VolumeRequest,
 )
-from dray.node.runtime.listener import Listener
-from dray.node.runtime.process_exit import on_process_exit
+from dray.node.runtime.listener import EventListener
+from dray.node.runtime.process_exit import watch_process_exit
 from dray.views import ImageInfo, ImageLookup, StorageAnswer
 
-__all__ = ["DockerRuntime", "slow_call_limit"]
+__all__ = ["DockerRuntime", "concurrent_start_limit"]
 
-ANSWER_TIMEOUT_S: Final = 60.0  # a start on a busy disk takes seconds, not minutes
-INSPECT_EVERY_S: Final = 300.0  # while waiting for an end without events
-REMOVAL_POLL_S: Final = 0.02
-CACHED_FOR_S: Final = 5.0  # covers the time from a start's inspection to the wait for the end
-UNSTARTED_MAX: Final = 1_024  # containers
-SLOW_CALLS_MAX: Final = 12  # creates and starts at a time; other calls do not wait for them
-SLOW_CALLS_MIN: Final = 3
-SLOW_CALLS_SPARE: Final = 1  # beside one per core, to keep them busy; more only take longer each
-STUCK_SHARE: Final = 1 / 6  # of the response timeout, after which a start counts as stuck
-STUCK_MAX: Final = 3  # stuck starts that may give up their slots
+RESPONSE_TIMEOUT_S: Final = 60.0  # a start on a busy disk takes seconds, not minutes
+INSPECT_INTERVAL_S: Final = 300.0  # while waiting for an end without events
+REMOVAL_POLL_INTERVAL_S: Final = 0.02
+INSPECT_CACHE_MAX_AGE_S: Final = (
+    5.0  # covers the time from a start's inspection to the wait for the end
+)
+UNSTARTED_CONTAINERS_MAX: Final = 1_024  # containers
+CONCURRENT_STARTS_MAX: Final = 12  # creates and starts at a time; other calls do not wait for them
+CONCURRENT_STARTS_MIN: Final = 3
+CONCURRENT_STARTS_BEYOND_CORES: Final = (
+    1  # beside one per core, to keep them busy; more only take longer each
+)
+STUCK_START_TIMEOUT_FRACTION: Final = (
+    1 / 6
+)  # of the response timeout, after which a start counts as stuck
+STUCK_STARTS_MAX: Final = 3  # stuck starts that may give up their slots
 KILL_TIMEOUT_S: Final = 30.0  # a process that outlives SIGKILL for so long is stuck in the kernel
 
-assert SLOW_CALLS_MAX + STUCK_MAX < CALLS_MAX
+assert CONCURRENT_STARTS_MAX + STUCK_STARTS_MAX < CONCURRENT_CALLS_MAX
 
 T = TypeVar("T")
 
 
-def slow_call_limit(cores: int) -> int:
+def concurrent_start_limit(cores: int) -> int:
     """Return the limit of simultaneous creates and starts for a number of cores."""
-    return min(max(cores + SLOW_CALLS_SPARE, SLOW_CALLS_MIN), SLOW_CALLS_MAX)
+    return min(
+        max(cores + CONCURRENT_STARTS_BEYOND_CORES, CONCURRENT_STARTS_MIN), CONCURRENT_STARTS_MAX
+    )
 
 
 class DockerRuntime:
@@ -133,9 +146,9 @@ class DockerRuntime:
         self,
         socket_path: Path,
         *,
-        answer_timeout_s: float = ANSWER_TIMEOUT_S,
+        answer_timeout_s: float = RESPONSE_TIMEOUT_S,
         pull_silence_max_s: float = STALL_TIMEOUT_S,
-        own_login: OwnLogin | None = None,
+        own_login: NodeLoginReader | None = None,
     ) -> None:
         """Set the engine's socket; nothing is sent yet.
 
@@ -146,7 +159,7 @@ class DockerRuntime:
             own_login: Tried when a registry refuses a project's credentials; None: nothing is.
         """
         self._client = EngineClient(socket_path, answer_timeout_s=answer_timeout_s)
-        self._slow = asyncio.Semaphore(slow_call_limit(os.cpu_count() or 1))
+        self._start_semaphore = asyncio.Semaphore(concurrent_start_limit(os.cpu_count() or 1))
         self._stuck_start_count = 0
         self._slot_timeout_s = answer_timeout_s
         self._inspect_cache = InspectCache()
@@ -155,12 +168,14 @@ class DockerRuntime:
         self._volume_recreate_lock = asyncio.Lock()  # a volume
         self._unstarted_container_ids: set[str] = set()  # created here and not started yet
         self._event_hub = EventHub(self._open_events, asyncio.sleep, self._inspect_cache)
-        self._puller = Puller(self._client, silence_max_s=pull_silence_max_s, own_login=own_login)
+        self._puller = ImagePuller(
+            self._client, silence_max_s=pull_silence_max_s, own_login=own_login
+        )
         self._read_node_login = own_login
 
     async def info(self) -> EngineInfo:
         """Return the engine's description of itself."""
-        return engine_info(await self._client.call("GET", "/info"))
+        return parse_engine_info(await self._client.call("GET", "/info"))
 
     async def ping(self) -> None:
         """Return once the engine has responded."""
@@ -172,26 +187,26 @@ class DockerRuntime:
         *,
         credentials: RegistryCredentials | None = None,
         progress: Callable[[PullProgress], None] | None = None,
-    ) -> Pulled | Refused:
+    ) -> PullResult | Refused:
         """Make an image available on the node, according to its pull policy."""
         return await self._puller.pull(image, credentials, progress)
 
     # ---- container lifecycle
 
-    async def create(self, request: ContainerRequest) -> Created | Refused:
+    async def create(self, request: ContainerRequest) -> CreateResult | Refused:
         """Create a container without starting it."""
-        for name in volumes_needed(request.spec):
+        for name in list_required_volumes(request.spec):
             if not await self.volume_exists(name):
-                return Refused(Refusal.VOLUME_MISSING, f"volume {name} is not on this node")
+                return Refused(RefusalKind.VOLUME_MISSING, f"volume {name} is not on this node")
         entrypoint: tuple[str, ...] = ()
         if needs_image_entrypoint(request.spec):
             image_entrypoint = await self._read_image_entrypoint(request.spec.image.reference)
             if isinstance(image_entrypoint, Refused):
                 return image_entrypoint
             entrypoint = image_entrypoint
-        api, limits = await self._client.api(), request.spec.limits
+        api, limits = await self._client.get_api_version(), request.spec.limits
         cpus = await self._get_cpu_count() if limits.cpu_millis is not None else 0
-        prepared = create_body(request, api=api, image_entrypoint=entrypoint, cpus=cpus)
+        prepared = build_create_body(request, api=api, image_entrypoint=entrypoint, cpus=cpus)
         if isinstance(prepared, Refused):
             return prepared
         query = {
@@ -199,7 +214,7 @@ class DockerRuntime:
             **({"platform": prepared.platform} if prepared.platform else {}),
         }
         try:
-            async with self._room():
+            async with self._acquire_start_slot():
                 response = await self._client.call(
                     "POST",
                     "/containers/create",
@@ -207,12 +222,14 @@ class DockerRuntime:
                     body=dict(prepared.body),
                     blames_request=True,
                 )
-        except EngineRefusal as err:
+        except EngineApiError as err:
             return await self._refine_platform_refusal(_to_refused(err), request.spec.image)
         self._unstarted_container_ids.add(response["Id"])
-        if len(self._unstarted_container_ids) > UNSTARTED_MAX:
+        if len(self._unstarted_container_ids) > UNSTARTED_CONTAINERS_MAX:
             self._unstarted_container_ids.pop()
-        return Created(response["Id"], dropped_settings(response.get("Warnings") or (), limits))
+        return CreateResult(
+            response["Id"], find_dropped_settings(response.get("Warnings") or (), limits)
+        )
 
     async def _get_cpu_count(self) -> int:
         """Return the engine's number of CPUs; it is read once for each connection to its events."""
@@ -221,7 +238,7 @@ class DockerRuntime:
         return self._cached_cpu_count
 
     @contextlib.asynccontextmanager
-    async def _room(self) -> AsyncIterator[None]:
+    async def _acquire_start_slot(self) -> AsyncIterator[None]:
         """Hold one of the slots that limit concurrent creates and starts.
 
         A few that take very long, as with a volume whose server is gone, release their slots.
@@ -231,7 +248,7 @@ class DockerRuntime:
         """
         try:
             async with asyncio.timeout(self._slot_timeout_s):
-                await self._slow.acquire()
+                await self._start_semaphore.acquire()
         except TimeoutError as err:
             text = "the Docker Engine is busy starting other containers"
             raise DeadlineExceeded(text) from err
@@ -239,13 +256,13 @@ class DockerRuntime:
 
         def make_room() -> None:
             nonlocal is_stuck
-            if self._stuck_start_count < STUCK_MAX:
+            if self._stuck_start_count < STUCK_STARTS_MAX:
                 is_stuck = True
                 self._stuck_start_count += 1
-                self._slow.release()
+                self._start_semaphore.release()
 
         loop = asyncio.get_running_loop()
-        timer = loop.call_later(self._slot_timeout_s * STUCK_SHARE, make_room)
+        timer = loop.call_later(self._slot_timeout_s * STUCK_START_TIMEOUT_FRACTION, make_room)
         try:
             yield
         finally:
@@ -253,40 +270,40 @@ class DockerRuntime:
             if is_stuck:
                 self._stuck_start_count -= 1
             else:
-                self._slow.release()
+                self._start_semaphore.release()
 
     async def _refine_platform_refusal(self, refused: Refused, image: ImageOptions) -> Refused:
         """Correct the refusal of an image of another platform, which Docker 26 calls missing."""
-        if refused.refusal is not Refusal.IMAGE_NOT_FOUND or not image.platform:
+        if refused.kind is not RefusalKind.IMAGE_NOT_FOUND or not image.platform:
             return refused
         local_image = await find_image(self._client, image.reference)
         if local_image is None:
             return refused
         actual = f"{local_image.get('Os')}/{local_image.get('Architecture')}"
         text = f"image {image.reference} on this node is for {actual}, not for {image.platform}"
-        return Refused(Refusal.WRONG_PLATFORM, text)
+        return Refused(RefusalKind.WRONG_PLATFORM, text)
 
     async def _read_image_entrypoint(self, reference: str) -> tuple[str, ...] | Refused:
         image = await find_image(self._client, reference)
         if image is None:
-            return Refused(Refusal.IMAGE_NOT_FOUND, f"No such image: {reference}")
+            return Refused(RefusalKind.IMAGE_NOT_FOUND, f"No such image: {reference}")
         return tuple((image.get("Config") or {}).get("Entrypoint") or ())
 
-    async def start(self, container_id: str) -> Started | Refused:
+    async def start(self, container_id: str) -> StartResult | Refused:
         """Start a created container; does nothing if it has run."""
         if container_id not in self._unstarted_container_ids:
             container = await self.inspect(container_id)
             if container is not None and container.state is not ContainerState.CREATED:
-                return Started(container_id)
+                return StartResult(container_id)
         try:
-            async with self._room():
+            async with self._acquire_start_slot():
                 self._unstarted_container_ids.discard(container_id)
                 await self._client.call(
                     "POST", f"/containers/{container_id}/start", blames_request=True
                 )
-        except EngineRefusal as err:
+        except EngineApiError as err:
             return _to_refused(err, container_id)
-        return Started(container_id)
+        return StartResult(container_id)
 
     async def stop(self, container_id: str, *, signal: str, grace_s: float) -> None:
         """Send the signal, wait for the grace period, then kill."""
@@ -318,10 +335,10 @@ class DockerRuntime:
         try:
             path = f"/containers/{container_id}/kill"
             await self._client.call("POST", path, query={"signal": signal})
-        except EngineRefusal as err:
+        except EngineApiError as err:
             if err.status in (404, 409):
                 return False
-            raise InvalidRequest(one_line(err.message)) from err
+            raise InvalidRequest(to_single_line(err.message)) from err
         return True
 
     async def remove(self, container_id: str) -> None:
@@ -330,26 +347,26 @@ class DockerRuntime:
         try:
             options = {"v": "0" if is_kept else "1", "force": "1"}
             await self._client.call("DELETE", f"/containers/{container_id}", query=options)
-        except EngineRefusal as err:
+        except EngineApiError as err:
             if err.status == 404:
                 return
             if err.status != 409:
-                raise FailedPrecondition(one_line(err.message)) from err
+                raise FailedPrecondition(to_single_line(err.message)) from err
             await self._wait_for_removal(container_id)
 
     async def _has_retained_volumes(self, container_id: str) -> bool:
         """Return whether an anonymous volume of a container is labelled, or might be."""
         try:
-            container = await self.inspect(container_id, seen_within_s=CACHED_FOR_S)
+            container = await self.inspect(container_id, seen_within_s=INSPECT_CACHE_MAX_AGE_S)
         except PeerMisbehaved:
             return True
         mounts = container.volumes if container is not None else ()
-        names = [companion_name(mount.name) for mount in mounts if mount.is_anonymous]
+        names = [label_volume_name(mount.name) for mount in mounts if mount.is_anonymous]
         return any([await self.volume_exists(name) for name in names])
 
     async def _wait_for_removal(self, container_id: str) -> None:
         """Wait until a container that another client is removing is gone."""
-        delay_s = REMOVAL_POLL_S
+        delay_s = REMOVAL_POLL_INTERVAL_S
         try:
             async with asyncio.timeout(KILL_TIMEOUT_S):
                 while await self._inspect_raw(container_id) is not None:
@@ -369,14 +386,14 @@ class DockerRuntime:
         ):
 
             async def noticing(pid: int) -> None:
-                await held.enter_async_context(on_process_exit(pid, container_id, process_ended))
+                await held.enter_async_context(watch_process_exit(pid, container_id, process_ended))
 
             return await self._wait_for_exit(container_id, listener, noticing)
 
     async def _wait_for_exit(
         self,
         container_id: str,
-        listener: Listener,
+        listener: EventListener,
         on_process: Callable[[int], Awaitable[None]] | None = None,
     ) -> Container | None:
         """Inspect the container now and after every event until it has ended or is gone."""
@@ -384,7 +401,7 @@ class DockerRuntime:
         while True:
             try:
                 container = await self.inspect(
-                    container_id, seen_within_s=0.0 if has_inspected else CACHED_FOR_S
+                    container_id, seen_within_s=0.0 if has_inspected else INSPECT_CACHE_MAX_AGE_S
                 )
                 if container is None:
                     return None
@@ -402,43 +419,43 @@ class DockerRuntime:
             ):
                 await on_process(container.pid)
             has_inspected = True
-            await next_within(listener, INSPECT_EVERY_S)
+            await wait_for_event(listener, INSPECT_INTERVAL_S)
 
-    async def was_oom(self, container_id: str) -> bool:
+    async def was_oom_killed(self, container_id: str) -> bool:
         """Return whether the kernel has killed a process of an ended container for memory."""
-        return await self._event_hub.was_oom(container_id)
+        return await self._event_hub.was_oom_killed(container_id)
 
     # ---- state ---------------------------------------------------------------------------------
 
     async def inspect(self, container_id: str, *, seen_within_s: float = 0.0) -> Container | None:
         """Return the container with this id or name; None: there is none."""
-        at_s, sequence = asyncio.get_running_loop().time(), self._inspect_cache.asked()
+        at_s, sequence = asyncio.get_running_loop().time(), self._inspect_cache.current_sequence()
         if seen_within_s:
-            cached = self._inspect_cache.recent(container_id, at_s - seen_within_s)
+            cached = self._inspect_cache.get_if_fresh(container_id, at_s - seen_within_s)
             if cached is not None:
                 return cached
         details = await self._inspect_raw(container_id)
         if details is None:
             return None
         container = _parse_container(details)
-        if self._event_hub.is_live:
-            self._inspect_cache.answered(sequence, at_s, container)
+        if self._event_hub.is_connected:
+            self._inspect_cache.store(sequence, at_s, container)
         return container
 
-    async def _inspect_raw(self, container_id: str) -> Answer | None:
+    async def _inspect_raw(self, container_id: str) -> EngineJson | None:
         return await self._get_or_none(f"/containers/{quote_path_segment(container_id)}/json")
 
-    async def _get_or_none(self, path: str) -> Answer | None:
+    async def _get_or_none(self, path: str) -> EngineJson | None:
         """Return an object of the engine; None: it does not exist."""
         try:
-            response: Answer = await self._client.call("GET", path)
-        except EngineRefusal as err:
+            response: EngineJson = await self._client.call("GET", path)
+        except EngineApiError as err:
             if err.status != 404:
                 raise
             return None
         return response
 
-    async def containers(
+    async def list_containers(
         self, cluster_id: ClusterId, *, but: Collection[str] = ()
     ) -> tuple[Container, ...]:
         """Return all containers of the cluster but some, sorted by name."""
@@ -458,31 +475,33 @@ class DockerRuntime:
                 container_id, container_id, None, ContainerState.EXITED, parse_error=err.message
             )
 
-    async def running(self, cluster_id: ClusterId) -> Mapping[str, Health]:
+    async def list_running_health(self, cluster_id: ClusterId) -> Mapping[str, Health]:
         """Return the health of the cluster's running containers by id."""
         return {
-            entry["Id"]: health_from_list(entry)
+            entry["Id"]: health_from_list_entry(entry)
             for entry in await self._list_containers(cluster_id)
         }
 
-    async def _list_containers(self, cluster_id: ClusterId, **options: str) -> list[Answer]:
+    async def _list_containers(self, cluster_id: ClusterId, **options: str) -> list[EngineJson]:
         """Return the engine's list of the cluster's containers."""
         filters = {"label": [f"{LABEL_CLUSTER_ID}={cluster_id}"]}
         query = {"filters": json.dumps(filters), **options}
-        entries: list[Answer] = await self._client.call("GET", "/containers/json", query=query)
+        entries: list[EngineJson] = await self._client.call("GET", "/containers/json", query=query)
         return entries
 
-    async def usage(self, container_ids: tuple[str, ...]) -> tuple[ContainerUsage, ...]:
+    async def read_usage(self, container_ids: tuple[str, ...]) -> tuple[ContainerUsage, ...]:
         """Return the resource use of running containers."""
-        usages = await _gather_all([self._usage(container_id) for container_id in container_ids])
+        usages = await _gather_all(
+            [self._read_container_usage(container_id) for container_id in container_ids]
+        )
         return tuple(usage for usage in usages if usage is not None)
 
-    async def _usage(self, container_id: str) -> ContainerUsage | None:
+    async def _read_container_usage(self, container_id: str) -> ContainerUsage | None:
         try:
             path = f"/containers/{container_id}/stats"
             query = {"stream": "0", "one-shot": "1"}
             stats = await self._client.call("GET", path, query=query)
-        except EngineRefusal:
+        except EngineApiError:
             return None
         return usage_from_stats(container_id, stats)
 
@@ -496,12 +515,14 @@ class DockerRuntime:
 
     @contextlib.asynccontextmanager
     async def _open_events(self) -> AsyncIterator[EngineStream]:
-        await self._client.renew()  # the engine may have been replaced by another version
+        await (
+            self._client.negotiate_api_version()
+        )  # the engine may have been replaced by another version
         # The engine responds shortly before it records events from the new stream's start, so those
         # since its own time now are requested.
         info = await self._client.call("GET", "/info")
-        self._cached_cpu_count = engine_info(info).cpus
-        since_ns = unix_ns_from_text(info["SystemTime"]) or 0
+        self._cached_cpu_count = parse_engine_info(info).cpus
+        since_ns = parse_rfc3339_ns(info["SystemTime"]) or 0
         filters = {
             "type": ["container"],
             "label": [LABEL_CLUSTER_ID],
@@ -513,7 +534,9 @@ class DockerRuntime:
         }
         async with self._client.stream("GET", "/events", query=query) as stream:
             if stream.status >= 400:
-                raise Unavailable(f"the Docker Engine failed: {one_line(await stream.refusal())}")
+                raise Unavailable(
+                    f"the Docker Engine failed: {to_single_line(await stream.read_error_message())}"
+                )
             yield stream
 
     def logs(
@@ -544,11 +567,11 @@ class DockerRuntime:
         """Return the id of a local image and its digests in its repository, if it is there."""
         return await inspect_image(self._client, lookup)
 
-    async def image_volumes(self, reference: str) -> tuple[str, ...] | Refused:
+    async def list_image_volumes(self, reference: str) -> tuple[str, ...] | Refused:
         """Return the paths that a local image declares with `VOLUME`."""
         image = await find_image(self._client, reference)
         if image is None:
-            return Refused(Refusal.IMAGE_NOT_FOUND, f"No such image: {reference}")
+            return Refused(RefusalKind.IMAGE_NOT_FOUND, f"No such image: {reference}")
         return tuple((image.get("Config") or {}).get("Volumes") or ())
 
     async def resolve_image(
@@ -556,11 +579,11 @@ class DockerRuntime:
     ) -> str | Refused:
         """Return the digest that a registry has for a reference; of its index, if it has one."""
         request = partial(resolve_image, self._client, reference)
-        return await with_own_login(request, reference, credentials, self._read_node_login)
+        return await retry_with_node_login(request, reference, credentials, self._read_node_login)
 
     def save_image(self, image_id: str) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
         """Read an image as an archive without tags; raises `NotFound` if it is missing."""
-        return open_image(self._client, image_id)
+        return open_image_archive(self._client, image_id)
 
     async def import_image(self, reference: str, chunks: AsyncIterator[bytes]) -> None:
         """Load an archive of `save_image` under a tag; raises `InvalidRequest` if it is none."""
@@ -572,7 +595,7 @@ class DockerRuntime:
 
     # ---- storage ---------------------------------------------------------------------------------
 
-    async def storage(self, *, with_sizes: bool) -> StorageAnswer:
+    async def list_storage(self, *, with_sizes: bool) -> StorageAnswer:
         """Return all images and volumes of the engine."""
         return await read_storage(self._client, with_sizes=with_sizes)
 
@@ -586,7 +609,7 @@ class DockerRuntime:
         return int((response or {}).get("SpaceReclaimed") or 0)
 
     def open_volume(self, name: str) -> AbstractAsyncContextManager[str]:
-        """Give the id of a container that has a volume at `VOLUME_PATH`, for archives."""
+        """Give the id of a container that has a volume at `HELPER_VOLUME_PATH`, for archives."""
         return open_volume(self._client, name)
 
     # ---- volumes ---------------------------------------------------------------------------------
@@ -594,24 +617,24 @@ class DockerRuntime:
     async def ensure_volume(self, request: VolumeRequest) -> Refused | None:
         """Create a volume if it does not exist, or has no data and was made with other options."""
         volume: Volume | Refused | None = await self._find_volume(request.name)
-        if isinstance(volume, Volume) and is_outdated(volume, request):
+        if isinstance(volume, Volume) and needs_recreation(volume, request):
             async with (
                 self._volume_recreate_lock
             ):  # two tasks would remove what the other one has made
                 volume = await self._remove_if_outdated(request)
                 volume = volume or await self._create_volume(request)
         volume = volume or await self._create_volume(request)
-        return volume if isinstance(volume, Refused) else clash(volume, request)
+        return volume if isinstance(volume, Refused) else find_volume_conflict(volume, request)
 
     async def _remove_if_outdated(self, request: VolumeRequest) -> Volume | Refused | None:
         """Return a volume unless it is outdated; then remove it."""
         volume = await self._find_volume(request.name)
-        if volume is not None and is_outdated(volume, request):
+        if volume is not None and needs_recreation(volume, request):
             return await self.remove_volume(request.name)
         return volume
 
     async def _create_volume(self, request: VolumeRequest) -> Volume | Refused:
-        body: Fields = {
+        body: JsonObject = {
             "Name": request.name,
             "Driver": request.driver,
             "DriverOpts": dict(request.driver_opts),
@@ -621,57 +644,61 @@ class DockerRuntime:
             created = await self._client.call(
                 "POST", "/volumes/create", body=body, blames_request=True
             )
-        except EngineRefusal as err:
+        except EngineApiError as err:
             return _to_refused(err)
-        return volume_from_list(created)
+        return volume_from_json(created)
 
     async def label_volume(self, name: str, labels: StringMap) -> None:
         """Add labels to an existing volume, in place of those that were added before."""
-        request = VolumeRequest(companion_name(name), labels=labels)
+        request = VolumeRequest(label_volume_name(name), labels=labels)
         result = await self._delete(f"/volumes/{quote_path_segment(request.name)}")
         if isinstance(created := result or await self._create_volume(request), Refused):
             raise Unavailable(f"cannot label volume {name}: {created.message}")
 
-    async def volume_directory(self, name: str) -> str:
+    async def find_volume_directory(self, name: str) -> str:
         """Return the directory in which the engine stores a volume's files; empty: it has none."""
-        return await volume_directory(self._client, name)
+        return await find_volume_directory(self._client, name)
 
     async def volume_exists(self, name: str) -> bool:
         """Return whether a volume of that name is on this node."""
         return await self._find_volume(name) is not None
 
-    async def volumes(self, label: tuple[str, str]) -> tuple[Volume, ...]:
+    async def list_volumes(self, label: tuple[str, str]) -> tuple[Volume, ...]:
         """Return the volumes with this label and value, sorted by name."""
         filters = json.dumps({"label": [f"{label[0]}={label[1]}"]})
         response = await self._client.call("GET", "/volumes", query={"filters": filters})
         entries = {entry["Name"]: entry for entry in response.get("Volumes") or ()}
-        for name in set(map(labelled_name, entries)) - {"", *entries}:
+        for name in set(map(labelled_volume_name, entries)) - {"", *entries}:
             if (
                 entry := await self._get_or_none(f"/volumes/{quote_path_segment(name)}")
             ) is not None:
                 entries[name] = entry
             else:  # removed with `docker volume rm`
-                await self._delete(f"/volumes/{quote_path_segment(companion_name(name))}")
-        listed = map(volume_from_list, with_added_labels(entries.values()))
+                await self._delete(f"/volumes/{quote_path_segment(label_volume_name(name))}")
+        listed = map(volume_from_json, merge_companion_labels(entries.values()))
         return tuple(sorted(listed, key=lambda volume: volume.name))
 
     async def remove_volume(self, name: str) -> Refused | None:
         """Remove a volume with its data; refused while a container mounts it."""
         refused = await self._delete(f"/volumes/{quote_path_segment(name)}")
-        return refused or await self._delete(f"/volumes/{quote_path_segment(companion_name(name))}")
+        return refused or await self._delete(
+            f"/volumes/{quote_path_segment(label_volume_name(name))}"
+        )
 
     async def _delete(self, path: str) -> Refused | None:
         try:
             await self._client.call("DELETE", path)
-        except EngineRefusal as err:
+        except EngineApiError as err:
             if err.status == 404:
                 return None
-            return Refused(Refusal.OTHER, one_line(err.message), retryable=err.status == 409)
+            return Refused(
+                RefusalKind.OTHER, to_single_line(err.message), retryable=err.status == 409
+            )
         return None
 
     async def _find_volume(self, name: str) -> Volume | None:
         details = await self._get_or_none(f"/volumes/{quote_path_segment(name)}")
-        return None if details is None else volume_from_list(details)
+        return None if details is None else volume_from_json(details)
 
     async def close(self) -> None:
         """End all streams and connections; containers keep running. It may be repeated."""
@@ -680,7 +707,7 @@ class DockerRuntime:
         self._client.close()
 
 
-def _parse_container(details: Answer) -> Container:
+def _parse_container(details: EngineJson) -> Container:
     """Return a container from the engine's description.
 
     Raises:
@@ -694,8 +721,8 @@ def _parse_container(details: Answer) -> Container:
         raise PeerMisbehaved(text, retryable=True) from err  # the container itself may be fine
 
 
-def _to_refused(err: EngineRefusal, container_id: str = "") -> Refused:
-    return refused(err.status, err.message, container_id=container_id)
+def _to_refused(err: EngineApiError, container_id: str = "") -> Refused:
+    return classify_engine_error(err.status, err.message, container_id=container_id)
 
 
 async def _gather_all(calls: Iterable[Coroutine[None, None, T]]) -> list[T]:

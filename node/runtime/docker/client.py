@@ -23,28 +23,33 @@ from dray.errors import (
     PeerMisbehaved,
     Unavailable,
 )
-from dray.node.runtime.docker.core.answers import Answer
-from dray.node.runtime.docker.core.create_request import API_OLDEST, ApiVersion, Fields
-from dray.node.runtime.docker.core.errors import one_line
+from dray.node.runtime.docker.core.answers import EngineJson
+from dray.node.runtime.docker.core.create_request import API_VERSION_MIN, ApiVersion, JsonObject
+from dray.node.runtime.docker.core.errors import to_single_line
 from dray.node.runtime.docker.http import EngineSocket, EngineStream
 
 __all__ = [
-    "API_NEWEST",
-    "CALLS_MAX",
+    "API_VERSION_MAX",
+    "CONCURRENT_CALLS_MAX",
+    "EngineApiError",
     "EngineClient",
-    "EngineRefusal",
     "quote_path_segment",
     "select_api_version",
 ]
 
-CALLS_MAX: Final = 16  # at a time; twice what keeps a small host's engine busy with starts
-API_NEWEST: Final[ApiVersion] = (1, 48)  # the newest one whose responses this code was written for
-ANSWER_BYTES_MAX: Final = 64 * 1024 * 1024  # a list of 500 containers has about 2 MB
+CONCURRENT_CALLS_MAX: Final = (
+    16  # at a time; twice what keeps a small host's engine busy with starts
+)
+API_VERSION_MAX: Final[ApiVersion] = (
+    1,
+    48,
+)  # the newest one whose responses this code was written for
+RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024  # a list of 500 containers has about 2 MB
 
 _VERSION_MISMATCH_PATTERN: Final = re.compile(r"client version \S+ is too (old|new)")
 
 
-class EngineRefusal(DrayError):
+class EngineApiError(DrayError):
     """The engine refused a request.
 
     Attributes:
@@ -71,7 +76,7 @@ class EngineClient:
         """
         self._socket = EngineSocket(path, answer_timeout_s)
         self._response_timeout_s = answer_timeout_s
-        self._room = asyncio.Semaphore(CALLS_MAX)
+        self._call_semaphore = asyncio.Semaphore(CONCURRENT_CALLS_MAX)
         self._api_version: ApiVersion | None = None
         self._is_closed = False
 
@@ -81,7 +86,7 @@ class EngineClient:
         path: str,
         *,
         query: Mapping[str, str] | None = None,
-        body: Fields | None = None,
+        body: JsonObject | None = None,
         blames_request: bool = False,
     ) -> Any:
         """Send a request and return the JSON of its response; None: the response has none.
@@ -95,22 +100,26 @@ class EngineClient:
                 create or start a container, whoever is to blame.
 
         Raises:
-            EngineRefusal: The engine refused.
+            EngineApiError: The engine refused.
             Unavailable: It cannot be reached, failed by itself, or the client was closed.
             DeadlineExceeded: It did not respond in time.
         """
-        api = await self.api()
+        api = await self.get_api_version()
         try:
-            return await self._call(method, _target(api, path, query), body, blames_request)
-        except EngineRefusal as error:
+            return await self._call(
+                method, _build_request_target(api, path, query), body, blames_request
+            )
+        except EngineApiError as error:
             if _VERSION_MISMATCH_PATTERN.search(error.message) is None:
                 raise
         # The engine was replaced by another version, and has not executed the request.
-        api = await self.renew()
-        return await self._call(method, _target(api, path, query), body, blames_request)
+        api = await self.negotiate_api_version()
+        return await self._call(
+            method, _build_request_target(api, path, query), body, blames_request
+        )
 
     async def _call(
-        self, method: str, target: str, body: Fields | None = None, blames_request: bool = False
+        self, method: str, target: str, body: JsonObject | None = None, blames_request: bool = False
     ) -> Any:
         async with self._acquire_call_slot():
             try:
@@ -120,16 +129,16 @@ class EngineClient:
                 ):
                     if response.status >= 400:
                         raise _make_status_error(
-                            response.status, await response.refusal(), blames_request
+                            response.status, await response.read_error_message(), blames_request
                         )
-                    content = await response.read_exactly(ANSWER_BYTES_MAX + 1)
+                    content = await response.read_exactly(RESPONSE_BYTES_MAX + 1)
             except TimeoutError as error:
                 raise DeadlineExceeded("the Docker Engine does not respond") from error
             except Unavailable:
                 self._check_open()
                 raise
-        if len(content) > ANSWER_BYTES_MAX:
-            limit = f"{ANSWER_BYTES_MAX // 2**20} MiB"
+        if len(content) > RESPONSE_BYTES_MAX:
+            limit = f"{RESPONSE_BYTES_MAX // 2**20} MiB"
             raise PeerMisbehaved(f"the Docker Engine's response is larger than {limit}")
         if not content or "json" not in response.headers.get("content-type", ""):
             return None
@@ -144,14 +153,14 @@ class EngineClient:
         self._check_open()
         try:
             async with asyncio.timeout(self._response_timeout_s):
-                await self._room.acquire()
+                await self._call_semaphore.acquire()
         except TimeoutError as error:
             raise DeadlineExceeded("the Docker Engine is busy with other calls") from error
         try:
             self._check_open()
             yield
         finally:
-            self._room.release()
+            self._call_semaphore.release()
 
     def _check_open(self) -> None:
         if self._is_closed:
@@ -164,7 +173,7 @@ class EngineClient:
         path: str,
         *,
         query: Mapping[str, str] | None = None,
-        body: Fields | None = None,
+        body: JsonObject | None = None,
         headers: Mapping[str, str] | None = None,
         upload: AsyncIterator[bytes] | None = None,
         answer_timeout_s: float | None = None,
@@ -176,7 +185,7 @@ class EngineClient:
         self._check_open()
         async with self._socket.stream(
             method,
-            _target(await self.api(), path, query),
+            _build_request_target(await self.get_api_version(), path, query),
             body=body,
             headers=headers,
             upload=upload,
@@ -186,23 +195,23 @@ class EngineClient:
 
     # ---- the API's version -----------------------------------------------------------------------
 
-    async def api(self) -> ApiVersion:
+    async def get_api_version(self) -> ApiVersion:
         """Return the API version that is used."""
-        return self._api_version or await self.renew()
+        return self._api_version or await self.negotiate_api_version()
 
-    async def renew(self) -> ApiVersion:
+    async def negotiate_api_version(self) -> ApiVersion:
         """Negotiate the API version again: the engine may have been replaced by another version.
 
         Raises:
             FailedPrecondition: There is no version that both sides know.
         """
-        version = select_api_version(await self.version())
+        version = select_api_version(await self.fetch_version())
         self._api_version = version
         return version
 
-    async def version(self) -> Answer:
+    async def fetch_version(self) -> EngineJson:
         """Return the engine's versions; this call itself works with every version."""
-        versions: Answer = await self._call("GET", "/version")
+        versions: EngineJson = await self._call("GET", "/version")
         return versions
 
     def close(self) -> None:
@@ -211,7 +220,7 @@ class EngineClient:
         self._socket.abort_all()
 
 
-def select_api_version(versions: Answer) -> ApiVersion:
+def select_api_version(versions: EngineJson) -> ApiVersion:
     """Return the newest API version that both the node and an engine's `/version` support.
 
     Raises:
@@ -221,9 +230,9 @@ def select_api_version(versions: Answer) -> ApiVersion:
         _parse_version(versions["ApiVersion"]),
         _parse_version(versions.get("MinAPIVersion", "1.0")),
     )
-    version = min(newest, API_NEWEST)
-    if version < API_OLDEST or oldest > version:
-        known = f"{_format_version(API_OLDEST)} to {_format_version(API_NEWEST)}"
+    version = min(newest, API_VERSION_MAX)
+    if version < API_VERSION_MIN or oldest > version:
+        known = f"{_format_version(API_VERSION_MIN)} to {_format_version(API_VERSION_MAX)}"
         raise FailedPrecondition(
             f"the Docker Engine supports API {versions['ApiVersion']}, this version of dray "
             f"{known}",
@@ -235,8 +244,8 @@ def select_api_version(versions: Answer) -> ApiVersion:
 def _make_status_error(status: int, message: str, blames_request: bool) -> DrayError:
     """Return the error for a status >= 400; 503 means that the engine is shutting down."""
     if status == 503 or (status >= 500 and not blames_request):
-        return Unavailable(f"the Docker Engine failed: {one_line(message)}")
-    return EngineRefusal(status, message)
+        return Unavailable(f"the Docker Engine failed: {to_single_line(message)}")
+    return EngineApiError(status, message)
 
 
 def quote_path_segment(name: str) -> str:
@@ -244,7 +253,7 @@ def quote_path_segment(name: str) -> str:
     return quote(name, safe="/:")
 
 
-def _target(api: ApiVersion, path: str, query: Mapping[str, str] | None) -> str:
+def _build_request_target(api: ApiVersion, path: str, query: Mapping[str, str] | None) -> str:
     return f"/v{_format_version(api)}{path}{'?' + urlencode(query) if query else ''}"
 
 

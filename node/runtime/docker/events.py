@@ -17,24 +17,27 @@ from dray.node.runtime.docker.core.answers import event_from_json
 from dray.node.runtime.docker.core.inspect_cache import InspectCache
 from dray.node.runtime.docker.http import EngineStream
 from dray.node.runtime.interface import RuntimeEvent, RuntimeEventKind
-from dray.node.runtime.listener import RECONNECTED, Listener
+from dray.node.runtime.listener import RECONNECTED_EVENT, EventListener
 
-__all__ = ["EventHub", "next_within"]
+__all__ = ["EventHub", "wait_for_event"]
 
 BACKOFF_MIN_S: Final = 0.05
 BACKOFF_MAX_S: Final = 2.0
 OOM_EVENT_WAIT_S: Final = 0.3  # the event may come after the container's end
-OOMS_KEPT_MAX: Final = 1_000
-STREAM_LOST: Final = (Unavailable, DeadlineExceeded, PeerMisbehaved)
+OOM_HISTORY_MAX: Final = 1_000
+STREAM_LOST_ERRORS: Final = (Unavailable, DeadlineExceeded, PeerMisbehaved)
 
-Connect = Callable[[], contextlib.AbstractAsyncContextManager[EngineStream]]
+EventStreamOpener = Callable[[], contextlib.AbstractAsyncContextManager[EngineStream]]
 
 
 class EventHub:
     """One event stream, which is open while there are listeners."""
 
     def __init__(
-        self, connect: Connect, sleep: Callable[[float], Awaitable[None]], cache: InspectCache
+        self,
+        connect: EventStreamOpener,
+        sleep: Callable[[float], Awaitable[None]],
+        cache: InspectCache,
     ) -> None:
         """Make a hub without listeners.
 
@@ -46,23 +49,23 @@ class EventHub:
         self._connect = connect
         self._sleep = sleep
         self._cache = cache
-        self.is_live = False
+        self.is_connected = False
         """Whether the stream of events is open."""
-        self._listeners: set[Listener] = set()
+        self._listeners: set[EventListener] = set()
         self._start_lock = asyncio.Lock()
         self._reader_task: asyncio.Task[None] | None = None
         self._first_connection = contextlib.AsyncExitStack()
         self._oom_killed_ids: dict[str, None] = {}  # containers, the latest last
 
     @contextlib.asynccontextmanager
-    async def listen(self, container_id: str = "") -> AsyncIterator[Listener]:
+    async def listen(self, container_id: str = "") -> AsyncIterator[EventListener]:
         """Listen to one container, or to all, from the moment the context is entered.
 
         Raises:
             Unavailable: The engine cannot be reached, and there was no other listener.
             DeadlineExceeded: It does not answer, and there was no other listener.
         """
-        listener = Listener(container_id)
+        listener = EventListener(container_id)
         self._listeners.add(listener)
         try:
             async with self._start_lock:
@@ -74,7 +77,7 @@ class EventHub:
             if not self._listeners:
                 await self._stop()
 
-    async def was_oom(self, container_id: str) -> bool:
+    async def was_oom_killed(self, container_id: str) -> bool:
         """Return whether the kernel has killed a process of an ended container for memory.
 
         The engine learns of the kill and of the exit independently. If the exit comes first, the
@@ -87,13 +90,13 @@ class EventHub:
                 container_id not in self._oom_killed_ids
                 and (remaining_s := deadline_at_s - loop.time()) > 0
             ):
-                await next_within(listener, remaining_s)
+                await wait_for_event(listener, remaining_s)
         return container_id in self._oom_killed_ids
 
     async def close(self) -> None:
         """End every listener and the stream."""
         for listener in self._listeners:
-            listener.end()
+            listener.close()
         await self._stop()
 
     async def _start(self) -> None:
@@ -118,28 +121,28 @@ class EventHub:
         error = None if pump.cancelled() else pump.exception()
         if error is not None:
             for listener in self._listeners:
-                listener.end(error)
+                listener.close(error)
 
     async def _read_with_reconnect(self, stream: EngineStream) -> None:
-        with contextlib.suppress(*STREAM_LOST):
+        with contextlib.suppress(*STREAM_LOST_ERRORS):
             await self._read_events(stream)
         delay_s = BACKOFF_MIN_S
         while True:
             try:
                 async with self._connect() as stream:
                     delay_s = BACKOFF_MIN_S
-                    self._dispatch(RECONNECTED)
+                    self._dispatch(RECONNECTED_EVENT)
                     await self._read_events(stream)
-            except STREAM_LOST:
+            except STREAM_LOST_ERRORS:
                 pass
             await self._sleep(delay_s)
             delay_s = min(2 * delay_s, BACKOFF_MAX_S)
 
     async def _read_events(self, stream: EngineStream) -> None:
-        self._cache.deaf()
-        self.is_live = True
+        self._cache.invalidate_all()
+        self.is_connected = True
         try:
-            while line := await stream.line():
+            while line := await stream.read_line():
                 try:
                     message = json.loads(line)
                 except ValueError as err:
@@ -150,16 +153,16 @@ class EventHub:
                 if event is not None:
                     if event.kind is RuntimeEventKind.OOM:
                         self._record_oom_kill(event.container_id)
-                    self._cache.happened(event)
+                    self._cache.invalidate_for_event(event)
                     self._dispatch(event)
         finally:
-            self.is_live = False
-            self._cache.deaf()
+            self.is_connected = False
+            self._cache.invalidate_all()
 
     def _record_oom_kill(self, container_id: str) -> None:
         self._oom_killed_ids.pop(container_id, None)
         self._oom_killed_ids[container_id] = None
-        if len(self._oom_killed_ids) > OOMS_KEPT_MAX:
+        if len(self._oom_killed_ids) > OOM_HISTORY_MAX:
             del self._oom_killed_ids[next(iter(self._oom_killed_ids))]
 
     def _dispatch(self, event: RuntimeEvent) -> None:
@@ -167,7 +170,7 @@ class EventHub:
             listener.put(event)
 
 
-async def next_within(listener: Listener, timeout_s: float) -> RuntimeEvent | None:
+async def wait_for_event(listener: EventListener, timeout_s: float) -> RuntimeEvent | None:
     """Wait for an event and return it; None after the timeout."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):

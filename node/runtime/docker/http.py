@@ -20,12 +20,12 @@ from pathlib import Path
 from typing import Final
 
 from dray.errors import DeadlineExceeded, PeerMisbehaved, Unavailable
-from dray.node.runtime.docker.core.create_request import Fields
+from dray.node.runtime.docker.core.create_request import JsonObject
 
-__all__ = ["PIECE_BYTES_MAX", "EngineSocket", "EngineStream"]
+__all__ = ["CHUNK_BYTES_MAX", "EngineSocket", "EngineStream"]
 
-PIECE_BYTES_MAX: Final = 64 * 1024
-REFUSAL_BYTES_MAX: Final = 64 * 1024
+CHUNK_BYTES_MAX: Final = 64 * 1024
+ERROR_BODY_BYTES_MAX: Final = 64 * 1024
 LINE_BYTES_MAX: Final = 1024 * 1024  # an event carries all labels of its container
 
 _STATUSES_WITHOUT_BODY: Final = (204, 304)
@@ -59,7 +59,7 @@ class EngineStream:
         )
         self._is_at_end = False
 
-    async def read(self, bytes_max: int = PIECE_BYTES_MAX) -> bytes:
+    async def read(self, bytes_max: int = CHUNK_BYTES_MAX) -> bytes:
         """Return the next bytes, at least one and at most `bytes_max`, or nothing at the end.
 
         Raises:
@@ -96,9 +96,9 @@ class EngineStream:
             self._is_at_end = True
             return b""
         wanted = (
-            PIECE_BYTES_MAX
+            CHUNK_BYTES_MAX
             if self._remaining_bytes is None
-            else min(self._remaining_bytes, PIECE_BYTES_MAX)
+            else min(self._remaining_bytes, CHUNK_BYTES_MAX)
         )
         data = await self._reader.read(wanted)
         if self._remaining_bytes is None:
@@ -117,7 +117,7 @@ class EngineStream:
             self._buffer += piece
         return self._pop_buffered(size)
 
-    async def line(self, bytes_max: int = LINE_BYTES_MAX) -> bytes:
+    async def read_line(self, bytes_max: int = LINE_BYTES_MAX) -> bytes:
         r"""Return the next line with its "\n"; the last one may lack it; nothing at the end.
 
         Raises:
@@ -134,7 +134,7 @@ class EngineStream:
             self._buffer += piece
         return self._pop_buffered(end + 1)
 
-    async def line_upto(self, size: int) -> bytes:
+    async def read_line_up_to(self, size: int) -> bytes:
         r"""Return up to `size` bytes, fewer when they end with "\n" or the stream ends."""
         searched = 0
         while (end := self._buffer.find(b"\n", searched, size)) < 0 and len(self._buffer) < size:
@@ -151,7 +151,7 @@ class EngineStream:
             self._buffer += piece
         return bytes(self._buffer[:size])
 
-    async def frame_head(self) -> tuple[int, int] | None:
+    async def read_frame_header(self) -> tuple[int, int] | None:
         """Return (stream number, length) of the next frame of multiplexed output, None at the end.
 
         Docker's format: one byte of stream number, three unused, four of length, big-endian.
@@ -161,13 +161,13 @@ class EngineStream:
             return None
         return head[0], int.from_bytes(head[4:], "big")
 
-    async def text(self) -> str:
+    async def read_text(self) -> str:
         """Return the rest of a short body, as text; what is beyond 64 KiB is not read."""
-        return (await self.read_exactly(REFUSAL_BYTES_MAX)).decode("utf-8", "replace")
+        return (await self.read_exactly(ERROR_BODY_BYTES_MAX)).decode("utf-8", "replace")
 
-    async def refusal(self) -> str:
+    async def read_error_message(self) -> str:
         """Return the engine's error message from the body of a response with status >= 400."""
-        body = await self.text()
+        body = await self.read_text()
         try:
             parsed = json.loads(body)
         except ValueError:
@@ -182,7 +182,7 @@ class EngineStream:
         except OSError as err:
             raise Unavailable("the connection to the Docker Engine broke") from err
 
-    def write_end(self) -> None:
+    def write_eof(self) -> None:
         """Close the connection's input direction."""
         with contextlib.suppress(OSError):
             if not self._writer.is_closing():
@@ -217,7 +217,7 @@ class EngineSocket:
         method: str,
         target: str,
         *,
-        body: Fields | None = None,
+        body: JsonObject | None = None,
         headers: Mapping[str, str] | None = None,
         upload: AsyncIterator[bytes] | None = None,
         answer_timeout_s: float | None = None,
@@ -271,7 +271,7 @@ class EngineSocket:
                 f"cannot connect to the Docker Engine at {self.path}: {err.strerror}"
             ) from err
         loop = asyncio.get_running_loop()
-        reader = _ResetTolerantReader(limit=PIECE_BYTES_MAX, loop=loop)
+        reader = _ResetTolerantReader(limit=CHUNK_BYTES_MAX, loop=loop)
         protocol = asyncio.StreamReaderProtocol(reader, loop=loop)
         transport, _ = await loop.create_unix_connection(lambda: protocol, sock=connected)
         return reader, asyncio.StreamWriter(transport, protocol, reader, loop)

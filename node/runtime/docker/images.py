@@ -11,17 +11,22 @@ from typing import Final
 from dray.errors import DeadlineExceeded, InvalidRequest, NotFound, PeerMisbehaved, Unavailable
 from dray.images import is_digest, repository_of
 from dray.node.runtime.docker.client import EngineClient, quote_path_segment
-from dray.node.runtime.docker.core.errors import classify_pull_error, one_line
+from dray.node.runtime.docker.core.errors import classify_pull_error, to_single_line
 from dray.node.runtime.docker.http import EngineStream
-from dray.node.runtime.docker.load import UNPACK_TIMEOUT_S, load_outcome
-from dray.node.runtime.docker.pull import auth_header, find_image, matches_platform, name_and_tag
-from dray.node.runtime.interface import Refusal, Refused, RegistryCredentials
+from dray.node.runtime.docker.load import UNPACK_TIMEOUT_S, read_load_result
+from dray.node.runtime.docker.pull import (
+    build_auth_header,
+    find_image,
+    matches_platform,
+    split_name_and_tag,
+)
+from dray.node.runtime.interface import RefusalKind, Refused, RegistryCredentials
 from dray.views import ImageInfo, ImageLookup
 
-__all__ = ["import_image", "inspect_image", "open_image", "resolve_image"]
+__all__ = ["import_image", "inspect_image", "open_image_archive", "resolve_image"]
 
 RESOLVE_TIMEOUT_S: Final = 15.0
-PACK_TIMEOUT_S: Final = 300.0  # the engine packs a whole image before it responds
+IMAGE_EXPORT_TIMEOUT_S: Final = 300.0  # the engine packs a whole image before it responds
 _DESCRIPTOR_BYTES_MAX: Final = 1_048_576
 _LOADED_ID_PREFIX: Final = "Loaded image ID: "
 
@@ -41,37 +46,41 @@ async def resolve_image(
     client: EngineClient, reference: str, credentials: RegistryCredentials | None
 ) -> str | Refused:
     """Return the digest that a registry has for a reference; see `Runtime.resolve_image`."""
-    name, tag = name_and_tag(reference)
+    name, tag = split_name_and_tag(reference)
     target = f"{name}@{tag}" if "@" in reference else f"{name}:{tag}"
     path, headers = (
         f"/distribution/{quote_path_segment(target)}/json",
-        auth_header(credentials, reference),
+        build_auth_header(credentials, reference),
     )
     try:
         async with (
             asyncio.timeout(RESOLVE_TIMEOUT_S),
-            client.stream("GET", path, headers=headers, answer_timeout_s=PACK_TIMEOUT_S) as stream,
+            client.stream(
+                "GET", path, headers=headers, answer_timeout_s=IMAGE_EXPORT_TIMEOUT_S
+            ) as stream,
         ):
             if stream.status >= 400:
-                return classify_pull_error(stream.status, await stream.refusal())
+                return classify_pull_error(stream.status, await stream.read_error_message())
             body = await stream.read_exactly(_DESCRIPTOR_BYTES_MAX)
     except (DeadlineExceeded, TimeoutError):
         text = f"the registry sent nothing for {RESOLVE_TIMEOUT_S:g} s"
-        return Refused(Refusal.REGISTRY_UNREACHABLE, text, retryable=True)
+        return Refused(RefusalKind.REGISTRY_UNREACHABLE, text, retryable=True)
     try:
         digest = str(json.loads(body)["Descriptor"]["digest"])
     except (ValueError, KeyError, TypeError) as error:
         raise PeerMisbehaved("the Docker Engine sent no descriptor of the image") from error
-    return digest if is_digest(digest) else Refused(Refusal.OTHER, "its digest is not sha256")
+    return digest if is_digest(digest) else Refused(RefusalKind.OTHER, "its digest is not sha256")
 
 
 @contextlib.asynccontextmanager
-async def open_image(client: EngineClient, image_id: str) -> AsyncIterator[AsyncIterator[bytes]]:
+async def open_image_archive(
+    client: EngineClient, image_id: str
+) -> AsyncIterator[AsyncIterator[bytes]]:
     """Yield an image as an archive; asked for by its id, it has no tags."""
     path = f"/images/{quote_path_segment(image_id)}/get"
-    async with client.stream("GET", path, answer_timeout_s=PACK_TIMEOUT_S) as stream:
+    async with client.stream("GET", path, answer_timeout_s=IMAGE_EXPORT_TIMEOUT_S) as stream:
         if stream.status >= 400:
-            text = one_line(await stream.refusal())
+            text = to_single_line(await stream.read_error_message())
             raise NotFound(text) if stream.status == 404 else Unavailable(text)
         yield _iter_body(stream)
 
@@ -82,7 +91,7 @@ async def _iter_body(stream: EngineStream) -> AsyncIterator[bytes]:
 
 
 async def import_image(client: EngineClient, reference: str, chunks: AsyncIterator[bytes]) -> None:
-    """Load an archive of `open_image` and tag its image; see `Runtime.import_image`."""
+    """Load an archive of `open_image_archive` and tag its image; see `Runtime.import_image`."""
     async with client.stream(
         "POST",
         "/images/load",
@@ -91,13 +100,13 @@ async def import_image(client: EngineClient, reference: str, chunks: AsyncIterat
         upload=chunks,
         answer_timeout_s=UNPACK_TIMEOUT_S,
     ) as stream:
-        problem, lines = await load_outcome(stream)
+        problem, lines = await read_load_result(stream)
     ids = [
         line.removeprefix(_LOADED_ID_PREFIX) for line in lines if line.startswith(_LOADED_ID_PREFIX)
     ]
     if problem or len(ids) != 1:
         raise InvalidRequest(problem or f"the archive has {len(ids)} images without a tag, not 1")
-    name, tag = name_and_tag(reference)
+    name, tag = split_name_and_tag(reference)
     await client.call(
         "POST", f"/images/{quote_path_segment(ids[0])}/tag", query={"repo": name, "tag": tag}
     )

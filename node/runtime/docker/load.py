@@ -14,14 +14,14 @@ from typing import Final
 from dray.errors import InvalidRequest, NotFound
 from dray.images import is_meant
 from dray.node.runtime.docker.client import EngineClient
-from dray.node.runtime.docker.core.answers import error_in
-from dray.node.runtime.docker.core.errors import one_line
+from dray.node.runtime.docker.core.answers import extract_stream_error
+from dray.node.runtime.docker.core.errors import to_single_line
 from dray.node.runtime.docker.http import EngineStream
 from dray.node.runtime.docker.pull import find_image
 
-__all__ = ["UNPACK_TIMEOUT_S", "load_image", "load_outcome"]
+__all__ = ["UNPACK_TIMEOUT_S", "load_image", "read_load_result"]
 
-LOADED_MAX: Final = 1_000  # images that are remembered
+LOADED_IMAGE_IDS_MAX: Final = 1_000  # images that are remembered
 UNPACK_TIMEOUT_S: Final = 600.0  # limit for unpacking the last layers, once the archive was sent
 
 
@@ -57,13 +57,13 @@ async def load_image(
         upload=_prepend(first, chunks),
         answer_timeout_s=UNPACK_TIMEOUT_S,
     ) as stream:
-        problem, names = await load_outcome(stream)
+        problem, names = await read_load_result(stream)
     loaded_id = await _find_image_id(client, reference)
     if is_meant(reference, image_id, loaded_id):
         return
     if loaded_id and reference in names and await _uses_manifest_ids(client, reference):
         loaded[reference, image_id] = loaded_id
-        if len(loaded) > LOADED_MAX:
+        if len(loaded) > LOADED_IMAGE_IDS_MAX:
             del loaded[next(iter(loaded))]
         return
     cause = problem or f"the archive contains {loaded_id or 'no such image'}, not {image_id}"
@@ -89,20 +89,20 @@ async def _uses_manifest_ids(client: EngineClient, reference: str) -> bool:
     return image.get("Id") in digests
 
 
-async def load_outcome(stream: EngineStream) -> tuple[str, frozenset[str]]:
+async def read_load_result(stream: EngineStream) -> tuple[str, frozenset[str]]:
     """Return the engine's error (empty: none) and the names that it has loaded.
 
     There may be an error after a good status too.
     """
     if stream.status >= 400:
-        return one_line(await stream.refusal()), frozenset()
+        return to_single_line(await stream.read_error_message()), frozenset()
     problem, names = "", set()
-    while line := await stream.line():
+    while line := await stream.read_line():
         try:
             message = json.loads(line)
         except ValueError:
             continue
         if isinstance(message, dict):
-            problem = error_in(message) or problem
+            problem = extract_stream_error(message) or problem
             names.add(str(message.get("stream") or "").strip().removeprefix("Loaded image: "))
-    return one_line(problem), frozenset(names)
+    return to_single_line(problem), frozenset(names)

@@ -12,46 +12,44 @@ from typing import Final, TypeAlias, TypeVar
 from dray.errors import DrayError
 from dray.images import registry_of
 from dray.node.runtime.core.logins import parse_credentials
-from dray.node.runtime.interface import Refusal, Refused, RegistryCredentials
+from dray.node.runtime.interface import RefusalKind, Refused, RegistryCredentials
 
-__all__ = ["OwnLogin", "read_own_login", "with_own_login"]
+__all__ = ["NodeLoginReader", "read_node_login", "retry_with_node_login"]
 
 _T = TypeVar("_T")
 
-OwnLogin: TypeAlias = Callable[[str], bytes]
+NodeLoginReader: TypeAlias = Callable[[str], bytes]
 """Returns the node's entry of Docker's `auths` for a registry, or nothing; blocks."""
 
 # Docker Hub reports a private image as missing, and limits the rate of anonymous pulls.
-_AUTH_RELATED_REFUSALS: Final = (Refusal.IMAGE_DENIED, Refusal.IMAGE_NOT_FOUND)
+_AUTH_RELATED_REFUSALS: Final = (RefusalKind.IMAGE_DENIED, RefusalKind.IMAGE_NOT_FOUND)
 _RATE_LIMIT_PATTERN: Final = re.compile(r"too ?many ?requests|rate limit", re.IGNORECASE)
 
 
-def read_own_login(registry: str) -> bytes:
+def read_node_login(registry: str) -> bytes:
     """Return the login of the daemon's user, from `config.json` or a credential helper; blocks.
 
     Raises:
         FailedPrecondition: The file is malformed, or the helper fails.
     """
-    from dray.access.registry_logins import credentials_of
+    from dray.access.registry_logins import read_registry_credentials
 
     # systemd sets no HOME for a system service.
     environment = {"HOME": os.path.expanduser("~"), **os.environ}  # noqa: TID251 - Docker's
-    return credentials_of((registry,), environment).get(registry, b"")
+    return read_registry_credentials((registry,), environment).get(registry, b"")
 
 
-async def with_own_login(
+async def retry_with_node_login(
     request: Callable[[RegistryCredentials | None], Awaitable[_T | Refused]],
     reference: str,
     credentials: RegistryCredentials | None,
-    own_login: OwnLogin | None,
+    own_login: NodeLoginReader | None,
 ) -> _T | Refused:
     """Make a request with a project's credentials and, if it is refused, with the node's."""
     result = await request(credentials)
     if not isinstance(result, Refused) or own_login is None:
         return result
-    if result.refusal not in _AUTH_RELATED_REFUSALS and not _RATE_LIMIT_PATTERN.search(
-        result.message
-    ):
+    if result.kind not in _AUTH_RELATED_REFUSALS and not _RATE_LIMIT_PATTERN.search(result.message):
         return result
     registry = registry_of(reference)
     try:
@@ -62,5 +60,5 @@ async def with_own_login(
     if not isinstance(node_login, RegistryCredentials) or node_login == credentials:
         return result
     retried = await request(node_login)
-    is_denied = isinstance(retried, Refused) and retried.refusal is Refusal.IMAGE_DENIED
+    is_denied = isinstance(retried, Refused) and retried.kind is RefusalKind.IMAGE_DENIED
     return result if is_denied else retried

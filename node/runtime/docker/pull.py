@@ -16,45 +16,47 @@ from typing import Final, TypeAlias
 from dray.errors import DeadlineExceeded, PeerMisbehaved, Unavailable
 from dray.images import DOCKER_HUB, registry_of
 from dray.model import ImageOptions, PullPolicy
-from dray.node.runtime.docker.client import EngineClient, EngineRefusal, quote_path_segment
-from dray.node.runtime.docker.core.answers import Answer, error_in, unix_ns_from_text
+from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_path_segment
+from dray.node.runtime.docker.core.answers import EngineJson, extract_stream_error, parse_rfc3339_ns
 from dray.node.runtime.docker.core.errors import classify_pull_error
 from dray.node.runtime.docker.http import EngineStream
-from dray.node.runtime.docker.logins import OwnLogin, with_own_login
+from dray.node.runtime.docker.logins import NodeLoginReader, retry_with_node_login
 from dray.node.runtime.interface import (
-    Pulled,
     PullProgress,
-    Refusal,
+    PullResult,
+    RefusalKind,
     Refused,
     RegistryCredentials,
 )
 
 __all__ = [
-    "PULLS_MAX",
+    "CONCURRENT_PULLS_MAX",
     "STALL_TIMEOUT_S",
+    "ImagePuller",
     "LayerProgress",
-    "Puller",
-    "auth_header",
+    "build_auth_header",
     "find_image",
     "matches_platform",
-    "name_and_tag",
+    "split_name_and_tag",
 ]
 
-PULLS_MAX: Final = 4  # at a time; the engine itself fetches three layers at a time
+CONCURRENT_PULLS_MAX: Final = 4  # at a time; the engine itself fetches three layers at a time
 STALL_TIMEOUT_S: Final = 120.0  # after which a registry is considered hanging
 
 _NS_PER_S: Final = 1_000_000_000
 _DOCKER_HUB_ADDRESS: Final = "https://index.docker.io/v1/"  # the engine's name for Docker Hub
 _STATUSES_WITHOUT_SIZE: Final = frozenset({"Pulling fs layer", "Waiting"})  # no size yet
 
-Progress: TypeAlias = Callable[[PullProgress], None]
+ProgressCallback: TypeAlias = Callable[[PullProgress], None]
 
 
-async def find_image(client: EngineClient, reference: str) -> Answer | None:
+async def find_image(client: EngineClient, reference: str) -> EngineJson | None:
     """Return the engine's description of an image; None: it is not on the node."""
     try:
-        image: Answer = await client.call("GET", f"/images/{quote_path_segment(reference)}/json")
-    except EngineRefusal as error:
+        image: EngineJson = await client.call(
+            "GET", f"/images/{quote_path_segment(reference)}/json"
+        )
+    except EngineApiError as error:
         if error.status != 404:
             raise
         return None
@@ -65,16 +67,16 @@ class LayerProgress:
     """Sums the progress of a pull over its layers."""
 
     def __init__(self) -> None:
-        self._bytes: dict[str, tuple[int, int]] = {}
+        self._bytes_by_layer: dict[str, tuple[int, int]] = {}
         self._completed_layers: set[str] = set()
         self._unsized_layers: set[str] = set()
 
-    def take(self, message: Answer) -> PullProgress | None:
+    def update(self, message: EngineJson) -> PullProgress | None:
         """Process one progress message; return the totals if it is about a layer."""
         layer, status = message.get("id", ""), str(message.get("status", ""))
         if not layer or status.startswith("Pulling from"):
             return None
-        done, total = self._bytes.setdefault(layer, (0, 0))
+        done, total = self._bytes_by_layer.setdefault(layer, (0, 0))
         detail = message.get("progressDetail") or {}
         if status == "Downloading":
             done = max(done, int(detail.get("current", 0)))
@@ -87,7 +89,7 @@ class LayerProgress:
             self._unsized_layers.add(layer)
         else:
             self._unsized_layers.discard(layer)
-        self._bytes[layer] = (done, total)
+        self._bytes_by_layer[layer] = (done, total)
         return self._totals()
 
     def finish(self) -> PullProgress | None:
@@ -95,30 +97,32 @@ class LayerProgress:
 
         With the containerd image store, Docker 26 does not report the end of every layer.
         """
-        if self._completed_layers.issuperset(self._bytes):
+        if self._completed_layers.issuperset(self._bytes_by_layer):
             return None
-        self._completed_layers.update(self._bytes)
+        self._completed_layers.update(self._bytes_by_layer)
         self._unsized_layers.clear()
-        self._bytes = {layer: (total, total) for layer, (_, total) in self._bytes.items()}
+        self._bytes_by_layer = {
+            layer: (total, total) for layer, (_, total) in self._bytes_by_layer.items()
+        }
         return self._totals()
 
     def _totals(self) -> PullProgress:
         return PullProgress(
             layers_done=len(self._completed_layers),
-            layers_total=len(self._bytes),
-            bytes_done=sum(done for done, _ in self._bytes.values()),
-            bytes_total=sum(total for _, total in self._bytes.values()),
+            layers_total=len(self._bytes_by_layer),
+            bytes_done=sum(done for done, _ in self._bytes_by_layer.values()),
+            bytes_total=sum(total for _, total in self._bytes_by_layer.values()),
             has_sizes=not self._unsized_layers,
         )
 
 
 @dataclass(slots=True, eq=False)
-class _Flight:
+class _SharedPull:
     """A pull under way, with its callers."""
 
-    task: asyncio.Task[Pulled | Refused] | None = None
-    listeners: list[Progress] = field(default_factory=list)
-    waiting: int = 0
+    task: asyncio.Task[PullResult | Refused] | None = None
+    listeners: list[ProgressCallback] = field(default_factory=list)
+    waiter_count: int = 0
 
     def report(self, progress: PullProgress) -> None:
         for listener in tuple(self.listeners):
@@ -128,34 +132,38 @@ class _Flight:
 _PullKey: TypeAlias = tuple[ImageOptions, RegistryCredentials | None]
 
 
-class Puller:
+class ImagePuller:
     """Pulls images, each once at a time."""
 
     def __init__(
-        self, client: EngineClient, *, silence_max_s: float, own_login: OwnLogin | None = None
+        self,
+        client: EngineClient,
+        *,
+        silence_max_s: float,
+        own_login: NodeLoginReader | None = None,
     ) -> None:
         self._read_node_login = own_login
         self._client = client
         self._stall_timeout_s = silence_max_s
-        self._room = asyncio.Semaphore(PULLS_MAX)
-        self._pulls_in_flight: dict[_PullKey, _Flight] = {}
+        self._pull_semaphore = asyncio.Semaphore(CONCURRENT_PULLS_MAX)
+        self._pulls_in_flight: dict[_PullKey, _SharedPull] = {}
 
     async def pull(
         self,
         image: ImageOptions,
         credentials: RegistryCredentials | None,
-        progress: Progress | None,
-    ) -> Pulled | Refused:
+        progress: ProgressCallback | None,
+    ) -> PullResult | Refused:
         """Bring an image to the node as its policy says; see `Runtime.pull`."""
         key = (image, credentials)
         flight = self._pulls_in_flight.get(key)
         if flight is None:
-            flight = self._pulls_in_flight[key] = _Flight()
+            flight = self._pulls_in_flight[key] = _SharedPull()
             flight.task = asyncio.create_task(
                 self._run_shared_pull(key, flight), name="docker-pull"
             )
         assert flight.task is not None
-        flight.waiting += 1
+        flight.waiter_count += 1
         if progress is not None:
             flight.listeners.append(progress)
         try:
@@ -166,10 +174,10 @@ class Puller:
                 raise  # the caller was cancelled, and not the flight
             raise Unavailable("the runtime was closed", retryable=False) from err
         finally:
-            flight.waiting -= 1
+            flight.waiter_count -= 1
             if progress is not None:
                 flight.listeners.remove(progress)
-            if flight.waiting == 0:
+            if flight.waiter_count == 0:
                 await self._cancel_shared_pull(key, flight)
 
     async def close(self) -> None:
@@ -177,24 +185,26 @@ class Puller:
         for key, flight in tuple(self._pulls_in_flight.items()):
             await self._cancel_shared_pull(key, flight)
 
-    async def _cancel_shared_pull(self, key: _PullKey, flight: _Flight) -> None:
+    async def _cancel_shared_pull(self, key: _PullKey, flight: _SharedPull) -> None:
         if self._pulls_in_flight.get(key) is flight:
             del self._pulls_in_flight[key]
         if flight.task is not None and not flight.task.done():
             flight.task.cancel()
             await asyncio.gather(flight.task, return_exceptions=True)
 
-    async def _run_shared_pull(self, key: _PullKey, flight: _Flight) -> Pulled | Refused:
+    async def _run_shared_pull(self, key: _PullKey, flight: _SharedPull) -> PullResult | Refused:
         image, credentials = key
         local = await find_image(self._client, image.reference)
         is_usable = local is not None and matches_platform(local, image.platform)
         if image.pull_policy is PullPolicy.NEVER and not is_usable:
             return _refuse_missing_image(image, local)
         if local is not None and is_usable and not await self._needs_pull(image, local):
-            return Pulled(local["Id"], fetched=False, platform=_get_image_platform(local))
+            return PullResult(
+                local["Id"], was_downloaded=False, platform=_get_image_platform(local)
+            )
         flight.report(PullProgress(0, 0, 0, 0, has_sizes=False))
-        async with self._room:
-            failure = await with_own_login(
+        async with self._pull_semaphore:
+            failure = await retry_with_node_login(
                 lambda login: self._pull_from_registry(image, login, flight.report),
                 image.reference,
                 credentials,
@@ -205,19 +215,21 @@ class Puller:
         fetched = await find_image(self._client, image.reference)
         if fetched is None:
             text = f"{image.reference} was removed while it was being pulled"
-            return Refused(Refusal.IMAGE_NOT_FOUND, text, retryable=True)
+            return Refused(RefusalKind.IMAGE_NOT_FOUND, text, retryable=True)
         await self._refresh_tag_time(image)
         await self._tag_if_missing(image.reference)
         is_new = local is None or local["Id"] != fetched["Id"]
-        return Pulled(fetched["Id"], fetched=is_new, platform=_get_image_platform(fetched))
+        return PullResult(
+            fetched["Id"], was_downloaded=is_new, platform=_get_image_platform(fetched)
+        )
 
-    async def _needs_pull(self, image: ImageOptions, local: Answer) -> bool:
+    async def _needs_pull(self, image: ImageOptions, local: EngineJson) -> bool:
         """Return whether the policy wants an image pulled that is on the node."""
         if image.pull_policy is not PullPolicy.REFRESH:
             return image.pull_policy is PullPolicy.ALWAYS
-        tagged_ns = unix_ns_from_text((local.get("Metadata") or {}).get("LastTagTime", ""))
+        tagged_ns = parse_rfc3339_ns((local.get("Metadata") or {}).get("LastTagTime", ""))
         info = await self._client.call("GET", "/info")
-        now_ns = unix_ns_from_text(info["SystemTime"])
+        now_ns = parse_rfc3339_ns(info["SystemTime"])
         if tagged_ns is None or now_ns is None:
             return True
         return now_ns - tagged_ns > image.pull_refresh_after_s * _NS_PER_S
@@ -228,7 +240,7 @@ class Puller:
         A tag that exists stays: services without a pin may run it.
         """
         tagged = reference.partition("@")[0]
-        name, tag = name_and_tag(tagged)
+        name, tag = split_name_and_tag(tagged)
         if tagged != reference and await find_image(self._client, f"{name}:{tag}") is None:
             path = f"/images/{quote_path_segment(reference)}/tag"
             await self._client.call("POST", path, query={"repo": name, "tag": tag})
@@ -237,14 +249,14 @@ class Puller:
         """Tag the image again: the engine keeps the time of tags, and none of pulls."""
         if image.pull_policy is not PullPolicy.REFRESH or "@" in image.reference:
             return
-        name, tag = name_and_tag(image.reference)
+        name, tag = split_name_and_tag(image.reference)
         path = f"/images/{quote_path_segment(image.reference)}/tag"
         await self._client.call("POST", path, query={"repo": name, "tag": tag})
 
     async def _pull_from_registry(
-        self, image: ImageOptions, credentials: RegistryCredentials | None, report: Progress
+        self, image: ImageOptions, credentials: RegistryCredentials | None, report: ProgressCallback
     ) -> Refused | None:
-        name, tag = name_and_tag(image.reference)
+        name, tag = split_name_and_tag(image.reference)
         query = {"fromImage": name, "tag": tag}
         if image.platform:
             query["platform"] = image.platform
@@ -253,22 +265,24 @@ class Puller:
                 "POST",
                 "/images/create",
                 query=query,
-                headers=auth_header(credentials, image.reference),
+                headers=build_auth_header(credentials, image.reference),
                 answer_timeout_s=self._stall_timeout_s,
             ) as stream:
                 if stream.status >= 400:
-                    return classify_pull_error(stream.status, await stream.refusal())
+                    return classify_pull_error(stream.status, await stream.read_error_message())
                 return await self._read_pull_progress(stream, report)
         except (DeadlineExceeded, TimeoutError):
-            await self._client.version()  # raises if it is the engine that does not answer
+            await self._client.fetch_version()  # raises if it is the engine that does not answer
             text = f"{image.reference}: the registry sent nothing for {self._stall_timeout_s:g} s"
-            return Refused(Refusal.REGISTRY_UNREACHABLE, text, retryable=True)
+            return Refused(RefusalKind.REGISTRY_UNREACHABLE, text, retryable=True)
 
-    async def _read_pull_progress(self, stream: EngineStream, report: Progress) -> Refused | None:
+    async def _read_pull_progress(
+        self, stream: EngineStream, report: ProgressCallback
+    ) -> Refused | None:
         layers = LayerProgress()
         while True:
             async with asyncio.timeout(self._stall_timeout_s):
-                line = await stream.line()
+                line = await stream.read_line()
             if not line:
                 if (progress := layers.finish()) is not None:
                     report(progress)
@@ -277,13 +291,13 @@ class Puller:
                 message = json.loads(line)
             except ValueError as err:
                 raise PeerMisbehaved("the Docker Engine sent progress that is not JSON") from err
-            if problem := error_in(message):
+            if problem := extract_stream_error(message):
                 return classify_pull_error(0, problem)
-            if (progress := layers.take(message)) is not None:
+            if (progress := layers.update(message)) is not None:
                 report(progress)
 
 
-def name_and_tag(reference: str) -> tuple[str, str]:
+def split_name_and_tag(reference: str) -> tuple[str, str]:
     """Split a reference into the name and its tag or digest; without one the tag is "latest"."""
     name, at, digest = reference.rpartition("@")
     if at:
@@ -292,7 +306,7 @@ def name_and_tag(reference: str) -> tuple[str, str]:
     return (name, tag) if colon and "/" not in tag else (reference, "latest")
 
 
-def matches_platform(local: Answer, platform: str) -> bool:
+def matches_platform(local: EngineJson, platform: str) -> bool:
     """Return whether a local image has the requested platform; empty: any."""
     if not platform:
         return True
@@ -301,24 +315,24 @@ def matches_platform(local: Answer, platform: str) -> bool:
     return all(want == have for want, have in zip(wanted, image_platform, strict=False) if have)
 
 
-def _get_image_platform(local: Answer) -> str:
+def _get_image_platform(local: EngineJson) -> str:
     """Return the platform of an image; empty if it names none."""
     system, architecture = local.get("Os", ""), local.get("Architecture", "")
     return f"{system}/{architecture}" if system and architecture else ""
 
 
-def _refuse_missing_image(image: ImageOptions, local: Answer | None) -> Refused:
+def _refuse_missing_image(image: ImageOptions, local: EngineJson | None) -> Refused:
     if local is None:
         text = f"{image.reference} is not on this node, and its pull policy is never"
-        return Refused(Refusal.IMAGE_NOT_FOUND, text)
+        return Refused(RefusalKind.IMAGE_NOT_FOUND, text)
     have = f"{local.get('Os')}/{local.get('Architecture')}"
     text = (
         f"{image.reference} is here for {have}, not {image.platform}, and its pull policy is never"
     )
-    return Refused(Refusal.WRONG_PLATFORM, text)
+    return Refused(RefusalKind.WRONG_PLATFORM, text)
 
 
-def auth_header(credentials: RegistryCredentials | None, reference: str) -> dict[str, str]:
+def build_auth_header(credentials: RegistryCredentials | None, reference: str) -> dict[str, str]:
     """Return the header with which the engine logs in to the registry of an image."""
     if credentials is None:
         return {}

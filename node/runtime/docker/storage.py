@@ -10,19 +10,22 @@ from typing import Any, Final
 
 from dray.errors import DeadlineExceeded, FailedPrecondition, NotFound, Unavailable
 from dray.model import is_in_engine
-from dray.node.runtime.docker.client import EngineClient, EngineRefusal, quote_path_segment
-from dray.node.runtime.docker.core.answers import Answer, volume_from_list
-from dray.node.runtime.docker.core.create_request import Fields
-from dray.node.runtime.docker.core.errors import one_line
-from dray.node.runtime.docker.core.storage import storage_from
-from dray.node.runtime.interface import VOLUME_PATH
+from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_path_segment
+from dray.node.runtime.docker.core.answers import EngineJson, volume_from_json
+from dray.node.runtime.docker.core.create_request import JsonObject
+from dray.node.runtime.docker.core.errors import to_single_line
+from dray.node.runtime.docker.core.storage import build_storage_report
+from dray.node.runtime.interface import HELPER_VOLUME_PATH
 from dray.views import StorageAnswer
 
-__all__ = ["open_volume", "read_storage", "volume_directory"]
+__all__ = ["find_volume_directory", "open_volume", "read_storage"]
 
-TYPED_DF_API_MIN: Final = (1, 42)  # the version of the API that reads the sizes of volumes alone
-IMAGE: Final = "dray/volume-access"  # an image without files, made where it is missing
-LABEL: Final = "dray.volume-access"
+DISK_USAGE_BY_TYPE_API_MIN: Final = (
+    1,
+    42,
+)  # the version of the API that reads the sizes of volumes alone
+HELPER_IMAGE: Final = "dray/volume-access"  # an image without files, made where it is missing
+HELPER_LABEL: Final = "dray.volume-access"
 _EMPTY_TAR: Final = bytes(1024)
 # Tells this daemon's helper containers from those left by a killed daemon.
 _DAEMON_INSTANCE_ID: Final = secrets.token_hex(8)
@@ -37,14 +40,18 @@ async def read_storage(client: EngineClient, *, with_sizes: bool) -> StorageAnsw
     )
     usage = await _read_disk_usage(client) if with_sizes else {}
     users = await _remove_stale_helpers(client, containers)
-    return storage_from(images, volumes.get("Volumes") or (), users, usage)
+    return build_storage_report(images, volumes.get("Volumes") or (), users, usage)
 
 
-async def _remove_stale_helpers(client: EngineClient, containers: Iterable[Answer]) -> list[Answer]:
+async def _remove_stale_helpers(
+    client: EngineClient, containers: Iterable[EngineJson]
+) -> list[EngineJson]:
     """Remove a killed daemon's helper containers, which pin volumes; return the others."""
     kept = []
     for container in containers:
-        if (container.get("Labels") or {}).get(LABEL, _DAEMON_INSTANCE_ID) == _DAEMON_INSTANCE_ID:
+        if (container.get("Labels") or {}).get(
+            HELPER_LABEL, _DAEMON_INSTANCE_ID
+        ) == _DAEMON_INSTANCE_ID:
             kept.append(container)
         else:
             await _remove_container(client, container["Id"])
@@ -53,7 +60,11 @@ async def _remove_stale_helpers(client: EngineClient, containers: Iterable[Answe
 
 async def _read_disk_usage(client: EngineClient) -> dict[str, Any]:
     """Return the disk usage figures that the engine computes before the timeout."""
-    kinds = ("image", "volume", "build-cache") if await client.api() >= TYPED_DF_API_MIN else ("",)
+    kinds = (
+        ("image", "volume", "build-cache")
+        if await client.get_api_version() >= DISK_USAGE_BY_TYPE_API_MIN
+        else ("",)
+    )
     sizes: dict[str, Any] = {}
     for kind in kinds:
         with contextlib.suppress(DeadlineExceeded):
@@ -64,17 +75,17 @@ async def _read_disk_usage(client: EngineClient) -> dict[str, Any]:
     return sizes
 
 
-async def volume_directory(client: EngineClient, name: str) -> str:
-    """Return the directory of a volume's files; see `Runtime.volume_directory`."""
+async def find_volume_directory(client: EngineClient, name: str) -> str:
+    """Return the directory of a volume's files; see `Runtime.find_volume_directory`."""
     details = await _inspect_volume(client, name)
-    volume = volume_from_list(details)
+    volume = volume_from_json(details)
     return str(details["Mountpoint"]) if is_in_engine(volume.driver, volume.options) else ""
 
 
-async def _inspect_volume(client: EngineClient, name: str) -> Answer:
+async def _inspect_volume(client: EngineClient, name: str) -> EngineJson:
     try:
-        details: Answer = await client.call("GET", f"/volumes/{quote_path_segment(name)}")
-    except EngineRefusal as error:
+        details: EngineJson = await client.call("GET", f"/volumes/{quote_path_segment(name)}")
+    except EngineApiError as error:
         raise NotFound(f"there is no volume {name} on this node") from error
     return details
 
@@ -84,11 +95,11 @@ async def open_volume(client: EngineClient, name: str) -> AsyncIterator[str]:
     """Give a container that mounts a volume and never runs; see `Runtime.open_volume`."""
     await _inspect_volume(client, name)
     await _ensure_helper_image(client)
-    mount = {"Type": "volume", "Source": name, "Target": VOLUME_PATH}
-    body: Fields = {
-        "Image": IMAGE,
+    mount = {"Type": "volume", "Source": name, "Target": HELPER_VOLUME_PATH}
+    body: JsonObject = {
+        "Image": HELPER_IMAGE,
         "Cmd": ["never-runs"],
-        "Labels": {LABEL: _DAEMON_INSTANCE_ID},
+        "Labels": {HELPER_LABEL: _DAEMON_INSTANCE_ID},
         "HostConfig": {
             "Mounts": [{**mount, "VolumeOptions": {"NoCopy": True}}],
             "NetworkMode": "none",
@@ -98,8 +109,10 @@ async def open_volume(client: EngineClient, name: str) -> AsyncIterator[str]:
     }
     try:
         created = await client.call("POST", "/containers/create", body=body, blames_request=True)
-    except EngineRefusal as error:
-        raise FailedPrecondition(f"cannot open volume {name}: {one_line(error.message)}") from error
+    except EngineApiError as error:
+        raise FailedPrecondition(
+            f"cannot open volume {name}: {to_single_line(error.message)}"
+        ) from error
     try:
         yield str(created["Id"])
     finally:
@@ -108,8 +121,8 @@ async def open_volume(client: EngineClient, name: str) -> AsyncIterator[str]:
 
 async def _ensure_helper_image(client: EngineClient) -> None:
     """Create the empty helper image if it is missing."""
-    with contextlib.suppress(EngineRefusal):
-        await client.call("GET", f"/images/{IMAGE}/json")
+    with contextlib.suppress(EngineApiError):
+        await client.call("GET", f"/images/{HELPER_IMAGE}/json")
         return
 
     async def archive() -> AsyncIterator[bytes]:
@@ -118,16 +131,18 @@ async def _ensure_helper_image(client: EngineClient) -> None:
     async with client.stream(
         "POST",
         "/images/create",
-        query={"fromSrc": "-", "repo": IMAGE},
+        query={"fromSrc": "-", "repo": HELPER_IMAGE},
         headers={"Content-Type": "application/x-tar"},
         upload=archive(),
     ) as stream:
         if stream.status >= 400:
-            raise Unavailable(f"cannot create {IMAGE}: {one_line(await stream.refusal())}")
-        while await stream.line():
+            raise Unavailable(
+                f"cannot create {HELPER_IMAGE}: {to_single_line(await stream.read_error_message())}"
+            )
+        while await stream.read_line():
             continue
 
 
 async def _remove_container(client: EngineClient, container_id: str) -> None:
-    with contextlib.suppress(EngineRefusal):
+    with contextlib.suppress(EngineApiError):
         await client.call("DELETE", f"/containers/{container_id}")

@@ -21,22 +21,22 @@ from dray.errors import (
     Unavailable,
 )
 from dray.node.runtime.core.signals import signal_number
-from dray.node.runtime.docker.client import EngineClient, EngineRefusal
-from dray.node.runtime.docker.core.answers import unix_ns_from_text
-from dray.node.runtime.docker.core.create_request import Fields
-from dray.node.runtime.docker.core.errors import one_line
-from dray.node.runtime.docker.http import PIECE_BYTES_MAX, EngineStream
+from dray.node.runtime.docker.client import EngineApiError, EngineClient
+from dray.node.runtime.docker.core.answers import parse_rfc3339_ns
+from dray.node.runtime.docker.core.create_request import JsonObject
+from dray.node.runtime.docker.core.errors import to_single_line
+from dray.node.runtime.docker.http import CHUNK_BYTES_MAX, EngineStream
 from dray.node.runtime.interface import ExecRequest, LogChunk, LogQuery, LogStream
 
 __all__ = [
     "DockerExec",
     "filter_by_time",
-    "framed_lines",
     "open_archive",
     "open_exec",
     "open_logs",
+    "read_multiplexed_log",
+    "read_tty_log",
     "send_archive",
-    "terminal_lines",
 ]
 
 _LOG_STREAM_BY_NUMBER: Final = {1: LogStream.STDOUT, 2: LogStream.STDERR}
@@ -60,7 +60,7 @@ async def open_logs(
     """Yield the lines of a container's output; see `Runtime.logs`."""
     try:
         inspected = await client.call("GET", f"/containers/{container_id}/json")
-    except EngineRefusal as error:
+    except EngineApiError as error:
         if error.status != 404:
             raise
         yield _empty_log()
@@ -72,9 +72,9 @@ async def open_logs(
         elif stream.status >= 400:
             raise await _read_log_error(stream)
         elif inspected["Config"]["Tty"]:
-            yield filter_by_time(terminal_lines(stream), query)
+            yield filter_by_time(read_tty_log(stream), query)
         else:
-            yield filter_by_time(framed_lines(stream), query)
+            yield filter_by_time(read_multiplexed_log(stream), query)
 
 
 async def _empty_log() -> AsyncIterator[LogChunk]:
@@ -85,7 +85,7 @@ async def _empty_log() -> AsyncIterator[LogChunk]:
 
 
 async def _read_log_error(stream: EngineStream) -> DrayError:
-    text = one_line(await stream.refusal())
+    text = to_single_line(await stream.read_error_message())
     if "does not support reading" in text or "logging driver" in text:
         return FailedPrecondition(text, hint="read the output where the logging driver sends it")
     return Unavailable(text)
@@ -118,9 +118,9 @@ async def filter_by_time(
             yield line
 
 
-async def framed_lines(stream: EngineStream) -> AsyncIterator[LogChunk]:
+async def read_multiplexed_log(stream: EngineStream) -> AsyncIterator[LogChunk]:
     """Yield the output of a container without a terminal: a frame has a line, or a part of one."""
-    while (head := await stream.frame_head()) is not None:
+    while (head := await stream.read_frame_header()) is not None:
         number, length = head
         if length > _LOG_FRAME_BYTES_MAX or number not in _LOG_STREAM_BY_NUMBER:
             raise PeerMisbehaved(f"the Docker Engine sent a log frame ({number}, {length} bytes)")
@@ -129,17 +129,17 @@ async def framed_lines(stream: EngineStream) -> AsyncIterator[LogChunk]:
             yield chunk
 
 
-async def terminal_lines(stream: EngineStream) -> AsyncIterator[LogChunk]:
+async def read_tty_log(stream: EngineStream) -> AsyncIterator[LogChunk]:
     """Yield the output of a container with a terminal: plain text without frames.
 
     A line ends with a newline, or is cut by Docker after 16 KiB; then the next part's time follows.
     """
     while stamp := await stream.read_exactly(_TIMESTAMP_LENGTH):
-        data = await stream.line_upto(_LOG_PART_BYTES)
+        data = await stream.read_line_up_to(_LOG_PART_BYTES)
         if not data.endswith(b"\n"):
             following = await stream.peek(_TIMESTAMP_LENGTH)
             if following and not _TIMESTAMP_PATTERN.match(following):
-                data += await stream.line()
+                data += await stream.read_line()
         is_whole = data.endswith(b"\n")
         # A terminal ends its lines with "\r\n".
         data = data.removesuffix(b"\n").removesuffix(b"\r") + (b"\n" if is_whole else b"")
@@ -150,12 +150,12 @@ async def terminal_lines(stream: EngineStream) -> AsyncIterator[LogChunk]:
 def _split_log_message(origin: LogStream, message: bytes) -> list[LogChunk]:
     """Return a message of the log in chunks of at most 64 KiB."""
     stamp, _, data = message.partition(b" ")
-    unix_ns = unix_ns_from_text(stamp.decode("ascii", "replace"))
+    unix_ns = parse_rfc3339_ns(stamp.decode("ascii", "replace"))
     if unix_ns is None:
         raise PeerMisbehaved("the Docker Engine sent a log line without its time")
     is_whole = data.endswith(b"\n")
     data = data.removesuffix(b"\n")
-    parts = [data[i : i + PIECE_BYTES_MAX] for i in range(0, len(data), PIECE_BYTES_MAX)] or [b""]
+    parts = [data[i : i + CHUNK_BYTES_MAX] for i in range(0, len(data), CHUNK_BYTES_MAX)] or [b""]
     chunks = [LogChunk(origin, unix_ns, part, partial=True) for part in parts[:-1]]
     return [*chunks, LogChunk(origin, unix_ns, parts[-1], partial=not is_whole)]
 
@@ -181,10 +181,10 @@ class DockerExec:
             while piece := await self._stream.read():
                 yield LogStream.STDOUT, piece
         else:
-            while (head := await self._stream.frame_head()) is not None:
+            while (head := await self._stream.read_frame_header()) is not None:
                 number, remaining = head
                 while remaining > 0 and (
-                    piece := await self._stream.read(min(remaining, PIECE_BYTES_MAX))
+                    piece := await self._stream.read(min(remaining, CHUNK_BYTES_MAX))
                 ):
                     remaining -= len(piece)
                     yield _LOG_STREAM_BY_NUMBER.get(number, LogStream.STDERR), piece
@@ -192,12 +192,12 @@ class DockerExec:
 
     async def write(self, data: bytes) -> None:
         """Send input; waits while the command does not read."""
-        assert len(data) <= PIECE_BYTES_MAX, "at most 64 KiB a call"
+        assert len(data) <= CHUNK_BYTES_MAX, "at most 64 KiB a call"
         await self._stream.write(data)
 
     async def close_input(self) -> None:
         """Tell the command that there is no more input."""
-        self._stream.write_end()
+        self._stream.write_eof()
 
     async def resize(self, columns: int, rows: int) -> None:
         """Set the size of the terminal; no error if the command has ended."""
@@ -205,7 +205,7 @@ class DockerExec:
         for delay_s in _RESIZE_RETRY_DELAYS_S:
             try:
                 await self._client.call("POST", f"/exec/{self._exec_id}/resize", query=size)
-            except (EngineRefusal, Unavailable):
+            except (EngineApiError, Unavailable):
                 # The engine refuses until the command runs, shortly after the start's response.
                 if await self._poll_exit_code() is not None:
                     return
@@ -241,7 +241,7 @@ class DockerExec:
     async def _poll_exit_code(self) -> int | None:
         try:
             details = await self._client.call("GET", f"/exec/{self._exec_id}/json")
-        except EngineRefusal as err:
+        except EngineApiError as err:
             if err.status != 404:
                 raise
             raise NotFound("the container of this command is gone") from err
@@ -279,7 +279,7 @@ async def open_exec(
         headers={"Connection": "Upgrade", "Upgrade": "tcp"},
     ) as stream:
         if stream.status >= 400:
-            text = one_line(await stream.refusal())
+            text = to_single_line(await stream.read_error_message())
             raise NotFound(text) if stream.status in (404, 409) else Unavailable(text)
         session = DockerExec(client, stream, exec_id, tty=request.tty)
         if request.tty and request.terminal_size is not None:
@@ -288,7 +288,7 @@ async def open_exec(
 
 
 async def _create_exec(client: EngineClient, container_id: str, request: ExecRequest) -> str:
-    body: Fields = {
+    body: JsonObject = {
         "Cmd": request.command,
         "Env": [f"{name}={value}" for name, value in request.environment],
         "User": request.user,
@@ -301,8 +301,8 @@ async def _create_exec(client: EngineClient, container_id: str, request: ExecReq
     }
     try:
         created = await client.call("POST", f"/containers/{container_id}/exec", body=body)
-    except EngineRefusal as err:
-        text = one_line(err.message)
+    except EngineApiError as err:
+        text = to_single_line(err.message)
         raise (NotFound if err.status in (404, 409) else InvalidRequest)(text) from err
     return str(created["Id"])
 
@@ -321,7 +321,7 @@ async def open_archive(
             path = _parse_link_target(stream.headers.get(_PATH_STAT_HEADER, "")) or path
     async with client.stream("GET", target, query={"path": path}) as stream:
         if stream.status >= 400:
-            text = one_line(await stream.refusal())
+            text = to_single_line(await stream.read_error_message())
             raise _make_not_found(path, text) if stream.status == 404 else Unavailable(text)
         yield _iter_body(stream)
 
@@ -360,7 +360,7 @@ async def send_archive(
     ) as stream:
         if stream.status < 400:
             return
-        text = one_line(await stream.refusal())
+        text = to_single_line(await stream.read_error_message())
         if stream.status == 404:
             raise _make_not_found(path, text)
         if "cannot overwrite" in text:

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from dray.access.authority import authority_ids
+from dray.access.authority import read_ca_ids
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile import NodeObservation
 from dray.scheduler.store.core.records import AuthorityRecord, SigningKey
@@ -17,7 +17,7 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ClusterAuthority
 
 __all__ = [
-    "SIGNS_AFTER_S",
+    "CA_ACTIVATION_DELAY_S",
     "OldCaDependents",
     "active_cas",
     "ca_id_of",
@@ -25,20 +25,20 @@ __all__ = [
     "find_old_ca_dependents",
 ]
 
-SIGNS_AFTER_S: Final = 10.0
+CA_ACTIVATION_DELAY_S: Final = 10.0
 
 
 def active_cas(record: AuthorityRecord, now_unix_s: float) -> tuple[SigningKey, ...]:
     """Return the CAs past their activation delay, the signing one first."""
     for position, key in enumerate(record.cluster):
-        if key.created_unix_s + SIGNS_AFTER_S <= now_unix_s:
+        if key.created_unix_s + CA_ACTIVATION_DELAY_S <= now_unix_s:
             return record.cluster[position:]
     return record.cluster[-1:]
 
 
 def ca_id_of(key: SigningKey) -> str:
     """Return the id of a CA."""
-    return authority_ids(key.certificate)[0]
+    return read_ca_ids(key.certificate)[0]
 
 
 def describe_cas(record: AuthorityRecord, now_unix_s: float) -> tuple[ClusterAuthority, ...]:
@@ -72,7 +72,7 @@ def find_old_ca_dependents(
     record = snapshot.authority
     if record is None or len(active := active_cas(record, now_unix_s)) == 1:
         return OldCaDependents()
-    signing, since_unix_s = ca_id_of(active[0]), active[0].created_unix_s + SIGNS_AFTER_S
+    signing, since_unix_s = ca_id_of(active[0]), active[0].created_unix_s + CA_ACTIVATION_DELAY_S
     infos = {node_id: observation.info for node_id, observation in observed.items()}
     return OldCaDependents(
         tuple(

@@ -11,7 +11,7 @@ import dataclasses
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from dray.access.authority import authority_ids
+from dray.access.authority import read_ca_ids
 from dray.names import SchedulerId
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -30,21 +30,23 @@ class EtcdTlsState:
     """The TLS state of one manager's etcd server.
 
     Attributes:
-        signer: Id of the CA that signed its certificate.
-        trusted: Ids of the CAs that it trusts until it restarts.
+        signer_ca_id: Id of the CA that signed its certificate.
+        trusted_ca_ids: Ids of the CAs that it trusts until it restarts.
     """
 
-    signer: str
-    trusted: tuple[str, ...]
+    signer_ca_id: str
+    trusted_ca_ids: tuple[str, ...]
 
-    def told(self, record: SchedulerRecord) -> SchedulerRecord:
+    def apply_to_record(self, record: SchedulerRecord) -> SchedulerRecord:
         """Return a scheduler's record updated with this state."""
-        return dataclasses.replace(record, store_signer=self.signer, store_trusted=self.trusted)
+        return dataclasses.replace(
+            record, store_signer=self.signer_ca_id, store_trusted=self.trusted_ca_ids
+        )
 
 
 def etcd_ca_ids(record: AuthorityRecord) -> tuple[str, ...]:
     """Return the ids of etcd's CAs, the signing one first."""
-    return tuple(authority_ids(ca.certificate)[0] for ca in record.store)
+    return tuple(read_ca_ids(ca.certificate)[0] for ca in record.store)
 
 
 def managers_not_ready_for_rotation(snapshot: Snapshot) -> tuple[str, ...]:

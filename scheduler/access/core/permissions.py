@@ -23,7 +23,7 @@ __all__ = ["RIGHTS_BY_ROLE", "RIGHT_BY_RPC", "Caller", "Right", "authorize"]
 class Right(enum.Enum):
     """The permission that an RPC requires."""
 
-    LOOK = "look"
+    READ = "look"
     """Read the cluster and its projects, but neither secrets nor the inside of containers."""
     DEPLOY = "deploy"
     """Change a project, or access its containers."""
@@ -31,7 +31,7 @@ class Right(enum.Enum):
     """Change or add nodes."""
     ADMINISTER = "administer"
     """Manage users, CAs and encryption keys."""
-    OWN = "own"
+    MEMBER = "own"
     """Granted to every member of the cluster, including nodes."""
     JOIN = "join"
     """Granted to holders of a join token."""
@@ -65,7 +65,7 @@ RIGHT_BY_RPC: Final[Mapping[str, Right]] = {
             "GetIngress",
             "StreamLogs",
         ),
-        Right.LOOK,
+        Right.READ,
     ),
     **dict.fromkeys(
         (
@@ -120,18 +120,18 @@ RIGHT_BY_RPC: Final[Mapping[str, Right]] = {
         ),
         Right.ADMINISTER,
     ),
-    "ListUsers": Right.OWN,  # only an admin sees other users
-    "GetClusterInfo": Right.OWN,
-    "RenewCertificate": Right.OWN,
+    "ListUsers": Right.MEMBER,  # only an admin sees other users
+    "GetClusterInfo": Right.MEMBER,
+    "RenewCertificate": Right.MEMBER,
     "Join": Right.JOIN,
 }
 """The right that each `ClusterService` RPC requires."""
 
 RIGHTS_BY_ROLE: Final[Mapping[Role, frozenset[Right]]] = {
     Role.ADMIN: frozenset(Right) - {Right.JOIN},
-    Role.OPERATOR: frozenset({Right.LOOK, Right.OPERATE, Right.OWN}),
-    Role.DEPLOYER: frozenset({Right.LOOK, Right.DEPLOY, Right.OWN}),
-    Role.VIEWER: frozenset({Right.LOOK, Right.OWN}),
+    Role.OPERATOR: frozenset({Right.READ, Right.OPERATE, Right.MEMBER}),
+    Role.DEPLOYER: frozenset({Right.READ, Right.DEPLOY, Right.MEMBER}),
+    Role.VIEWER: frozenset({Right.READ, Right.MEMBER}),
 }
 """The rights of each role. A deployer may change only the projects assigned to them."""
 
@@ -163,13 +163,13 @@ class Caller:
     Attributes:
         identity: From the certificate; None: the cluster has no CA, and access is unrestricted.
         user: The user's record, if the caller is a user.
-        task: Set if a task calls on behalf of the user who deployed it: the access that its Compose
-            file grants.
+        task_access: Set if a task calls on behalf of the user who deployed it: the access that its
+            Compose file grants.
     """
 
     identity: Identity | None = None
     user: User | None = None
-    task: Access | None = None
+    task_access: Access | None = None
 
 
 def authorize(caller: Caller, method: str, project: str, node: str = "") -> None:
@@ -194,7 +194,7 @@ def authorize(caller: Caller, method: str, project: str, node: str = "") -> None
         text = "a token can only be used to join" if is_token else "you have already joined"
         raise PermissionDenied(text)
     if identity.kind is IdentityKind.NODE:
-        if needed is Right.OWN or (method in _OWN_NODE_RPCS and node == identity.name):
+        if needed is Right.MEMBER or (method in _OWN_NODE_RPCS and node == identity.name):
             return
         raise PermissionDenied(
             "a node's certificate does not give access to the API",
@@ -203,7 +203,7 @@ def authorize(caller: Caller, method: str, project: str, node: str = "") -> None
     user = caller.user
     if user is None:
         raise PermissionDenied(f"the user {identity.name} was removed from the cluster")
-    if caller.task is not None and needed is not Right.LOOK and method != "GetClusterInfo":
+    if caller.task_access is not None and needed is not Right.READ and method != "GetClusterInfo":
         if method not in _RPCS_ALLOWED_TO_TASKS:
             raise PermissionDenied("a task may not do this")
         if not user.name:
@@ -211,7 +211,7 @@ def authorize(caller: Caller, method: str, project: str, node: str = "") -> None
                 "the user who deployed this task's service is unknown, so it has read-only access",
                 hint="`dray restart SERVICE` makes you its owner",
             )
-        if caller.task.is_read_only:
+        if caller.task_access.is_read_only:
             raise PermissionDenied("the task has mounted Docker's socket with `:ro`")
     if needed not in RIGHTS_BY_ROLE[user.role]:
         allowed_roles = ", ".join(
@@ -225,14 +225,14 @@ def authorize(caller: Caller, method: str, project: str, node: str = "") -> None
         return
     if method in _PROJECTLESS_RPCS and not project:
         return
-    if not project or not matches(project, user.projects):
+    if not project or not matches_project_patterns(project, user.projects):
         raise PermissionDenied(
             f"{user.name} may not change the project {project or 'of this task'}",
             hint=f"only these: {', '.join(user.projects) or 'none'}",
         )
 
 
-def matches(project: str, patterns: Sequence[str]) -> bool:
+def matches_project_patterns(project: str, patterns: Sequence[str]) -> bool:
     """Return whether a project is one of those that a deployer may change."""
     return any(fnmatch.fnmatchcase(project, pattern) for pattern in patterns)
 

@@ -12,16 +12,16 @@ import dataclasses
 
 from dray.errors import FailedPrecondition
 from dray.scheduler.api.core.sealing import Sealer, key_number, split_keys
-from dray.scheduler.store.core.keys import AUTHORITY
+from dray.scheduler.store.core.keys import CA_KEY
 from dray.scheduler.store.core.records import SealedKey, SealingRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import SecretsKey
 
 __all__ = [
     "activate_newest_key",
+    "add_key_to_record",
     "describe_secrets_keys",
-    "first_record",
-    "next_record",
+    "initial_sealing_record",
     "resolve_keys",
     "schedulers_missing_key",
     "values_with_old_key",
@@ -30,13 +30,13 @@ __all__ = [
 _KEY_DESCRIPTION = "the new secrets key"
 
 
-def first_record(sealer: Sealer) -> SealingRecord:
+def initial_sealing_record(sealer: Sealer) -> SealingRecord:
     """Return the record of a cluster whose key was never rotated."""
     numbers = [key_number(key) for key in split_keys(sealer.keys)]
-    return SealingRecord(tuple(map(SealedKey, numbers)), sealer.number)
+    return SealingRecord(tuple(map(SealedKey, numbers)), sealer.active_key_number)
 
 
-def next_record(
+def add_key_to_record(
     record: SealingRecord, sealer: Sealer, key: bytes, now_unix_s: float
 ) -> SealingRecord:
     """Return the record with a new key added, not yet active."""
@@ -60,7 +60,7 @@ def resolve_keys(record: SealingRecord, keys: bytes) -> bytes:
     for stored in reversed(record.keys):  # each key is encrypted with an older one
         if stored.number not in known and stored.content and stored.sealed_by in known:
             opener = Sealer(known[stored.sealed_by])
-            known[stored.number] = opener.open_bytes(
+            known[stored.number] = opener.unseal_bytes(
                 stored.content, _associated_data(stored.number), stored.sealed_by, _KEY_DESCRIPTION
             )
     if record.sealing not in known:
@@ -102,7 +102,7 @@ def values_with_old_key(snapshot: Snapshot, record: SealingRecord) -> tuple[str,
     authority = snapshot.authority
     signing = (*authority.cluster, *authority.store) if authority else ()
     if any(ca.sealed_by in older for ca in signing):
-        names.append(AUTHORITY)
+        names.append(CA_KEY)
     return tuple(sorted(names))
 
 

@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 from dray.model import RequestCounts, ServiceKey, ServiceRevision
-from dray.scheduler.planning.reconcile import Observed
-from dray.scheduler.planning.rollout.canary import requests_since, split_request_counts, stages
+from dray.scheduler.planning.reconcile import ObservedState
+from dray.scheduler.planning.rollout.canary import (
+    canary_stages,
+    requests_since,
+    split_request_counts,
+)
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import CanaryStatus, RolloutState
@@ -13,7 +17,7 @@ __all__ = ["canary_message", "canary_status", "traffic_percent"]
 
 
 def canary_status(
-    snapshot: Snapshot, rollout: RolloutVerdict, observed: Observed | None
+    snapshot: Snapshot, rollout: RolloutVerdict, observed: ObservedState | None
 ) -> CanaryStatus | None:
     """Return a canary update's progress; None if it is not one, or its steps are over.
 
@@ -26,16 +30,16 @@ def canary_status(
     canary = record.spec.dray.canary if record is not None else None
     if rollout.state is not RolloutState.RUNNING or verdict is None or canary is None:
         return None
-    steps = stages(canary)
+    steps = canary_stages(canary)
     if not 0 < verdict.step <= len(steps):
         return None
     pause_s = steps[verdict.step - 1].pause_s
     old, new = split_request_counts(
-        observed.requests.get(rollout.service, {}) if observed else {},
+        observed.request_counts.get(rollout.service, {}) if observed else {},
         lambda revision: _is_target_revision(snapshot, rollout, revision),
     )
-    old = requests_since(verdict.old_base, old) or RequestCounts()
-    new = requests_since(verdict.new_base, new) or RequestCounts()
+    old = requests_since(verdict.old_baseline_counts, old) or RequestCounts()
+    new = requests_since(verdict.new_baseline_counts, new) or RequestCounts()
     return CanaryStatus(
         verdict.step,
         len(steps),
@@ -70,7 +74,7 @@ def traffic_percent(
     rollout = snapshot.rollouts.get(service)
     if rollout is None or rollout.state is not RolloutState.RUNNING:
         return None
-    share = rollout.canary.share if rollout.canary is not None else None
+    share = rollout.canary.traffic_percent if rollout.canary is not None else None
     if share is None:
         return None
     return share if _is_target_revision(snapshot, rollout, revision) else 100 - share

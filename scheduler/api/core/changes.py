@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
-from dray.compose.changes.diff import Change, Effect, diff_projects
+from dray.compose.changes.diff import Change, ServiceEffect, diff_projects
 from dray.model import ProjectSpec
 from dray.views import ChangeKind, SpecChange
 
@@ -14,9 +14,9 @@ __all__ = ["service_changes"]
 
 _CHANGES_PER_SERVICE_MAX: Final = 100  # differences reported per service
 _CHANGE_KIND_BY_EFFECT: Final = {
-    Effect.CREATED: ChangeKind.CREATED,
-    Effect.REPLACED: ChangeKind.REPLACED,
-    Effect.UPDATED: ChangeKind.UPDATED,
+    ServiceEffect.CREATED: ChangeKind.CREATED,
+    ServiceEffect.REPLACED: ChangeKind.REPLACED,
+    ServiceEffect.UPDATED: ChangeKind.UPDATED,
 }
 
 
@@ -34,8 +34,8 @@ def service_changes(
     }
 
 
-def _spec_changes(changes: Iterable[Change], effect: Effect) -> tuple[SpecChange, ...]:
-    is_replaced = effect is Effect.REPLACED
+def _spec_changes(changes: Iterable[Change], effect: ServiceEffect) -> tuple[SpecChange, ...]:
+    is_replaced = effect is ServiceEffect.REPLACED
     return tuple(
         SpecChange(_path_within_service(change.path), change.before, change.after, is_replaced)
         for change in islice(changes, _CHANGES_PER_SERVICE_MAX)

@@ -42,7 +42,7 @@ def drain_blockers(
         if reason := memory.pending_reasons.get(task.slot):
             reason = "there is no other node" if len(snapshot.nodes) == 1 else reason
             cause.setdefault(task.node_id, f", until another node can take them: {reason}")
-        elif note := memory.notes.get(service):
+        elif note := memory.planning_notes.get(service):
             cause.setdefault(task.node_id, f": {note}")
         else:
             continue

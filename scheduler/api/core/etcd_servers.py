@@ -11,12 +11,12 @@ from typing import Final
 from dray.addresses import is_ip, is_loopback
 from dray.cluster.etcd_directories import ETCD_FOLDER, OWN_FOLDER
 from dray.model import FaultKind, NodeCondition
-from dray.scheduler.api.core.state import State
+from dray.scheduler.api.core.state import ClusterState
 from dray.scheduler.planning.reconcile import NodeObservation
 from dray.scheduler.store.interface import StoreMember, StoreStatus
 from dray.views import EtcdStatus
 
-__all__ = ["etcd_disk_text", "etcd_statuses"]
+__all__ = ["etcd_disk_full_message", "etcd_statuses"]
 
 _DISK_FULL_FAULT: Final = FaultKind.DISK_FULL
 _NO_LEADER_MESSAGE: Final = (
@@ -24,7 +24,7 @@ _NO_LEADER_MESSAGE: Final = (
 )
 
 
-def etcd_disk_text(where: str, *, is_own: bool) -> str:
+def etcd_disk_full_message(where: str, *, is_own: bool) -> str:
     """Return the message about a full disk under an etcd server.
 
     Args:
@@ -36,7 +36,7 @@ def etcd_disk_text(where: str, *, is_own: bool) -> str:
 
 
 def etcd_statuses(
-    store: StoreStatus, state: State, here: str, full_here: str, *, is_own: bool = False
+    store: StoreStatus, state: ClusterState, here: str, full_here: str, *, is_own: bool = False
 ) -> tuple[EtcdStatus, ...]:
     """Return one status per etcd server.
 
@@ -103,7 +103,7 @@ def _describe_alarm(alarm: str, revision: int) -> str:
 
 
 def _disk_problem(
-    member: StoreMember, state: State, own_host: str, full_disk_host: str, *, is_own: bool
+    member: StoreMember, state: ClusterState, own_host: str, full_disk_host: str, *, is_own: bool
 ) -> str:
     """Return a message if a server's disk is full, as its host reports; else ""."""
     host = _host_of(member.address)
@@ -114,14 +114,14 @@ def _disk_problem(
     usage = node.usage if node else None
     if (is_here and full_disk_host) or (usage is not None and usage.etcd_disk_full):
         where = name or (full_disk_host if is_here else "") or host
-        return etcd_disk_text(where, is_own=is_own)
+        return etcd_disk_full_message(where, is_own=is_own)
     faults = (
         [fault.message for fault in node.faults if fault.kind is _DISK_FULL_FAULT] if node else []
     )
     return f"disk full on {name}: {faults[0]}" if faults and not member.healthy else ""
 
 
-def _backup_problem(member: StoreMember, state: State, own_host: str) -> str:
+def _backup_problem(member: StoreMember, state: ClusterState, own_host: str) -> str:
     """Return the last backup error of the scheduler on a server's host; empty: none."""
     host = _host_of(member.address)
     host = own_host if is_loopback(host) else host
@@ -137,13 +137,13 @@ def _host_of(address: str) -> str:
     return address.rpartition(":")[0].strip("[]")
 
 
-def _find_node_by_host(host: str, state: State) -> tuple[str, NodeObservation | None]:
+def _find_node_by_host(host: str, state: ClusterState) -> tuple[str, NodeObservation | None]:
     """Return the name and report of the node at an address or host name.
 
     Nodes that are not ready are skipped, because their reports are stale.
     """
     label = "" if is_ip(host) else host.partition(".")[0]
-    for node_id, node in state.memory.observed.nodes.items() if state.memory else ():
+    for node_id, node in state.leader_state.observed.nodes.items() if state.leader_state else ():
         record = state.snapshot.nodes.get(node_id)
         if record is None or node.info is None or node.condition is not NodeCondition.READY:
             continue

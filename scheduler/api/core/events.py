@@ -26,7 +26,7 @@ __all__ = [
     "EventDraft",
     "desired_state_events",
     "event_puts",
-    "newest_first",
+    "events_newest_first",
 ]
 
 EVENTS_PER_SLOT: Final = 20  # adding an event rewrites its slot, about 5 kB
@@ -78,7 +78,7 @@ def event_puts(
     return tuple(puts)
 
 
-def newest_first(events: Mapping[int, tuple[Event, ...]]) -> list[Event]:
+def events_newest_first(events: Mapping[int, tuple[Event, ...]]) -> list[Event]:
     """Return all events of the ring."""
     all_events = [event for batch in events.values() for event in batch]
     return sorted(all_events, key=lambda event: event.sequence, reverse=True)

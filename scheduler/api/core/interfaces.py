@@ -24,7 +24,7 @@ from dray.model import (
 )
 from dray.names import NodeId, SchedulerId, TaskId
 from dray.scheduler.nodes.core.traffic import TrafficRates
-from dray.scheduler.planning.reconcile import Observed, TaskIndex
+from dray.scheduler.planning.reconcile import ObservedState, TaskIndex
 from dray.views import (
     DnsAnswer,
     ExecInput,
@@ -81,40 +81,40 @@ class LeaderState:
     Attributes:
         observed: Nodes' reports, and their conditions as the leader judges them.
         usage: Resource usage by task; an absent task is unknown.
-        evidence: Results of nodes' probes of one another.
-        unheard: Nodes that do not respond to their peers, but have no verdict yet.
+        probe_evidence: Results of nodes' probes of one another.
+        silent_nodes: Nodes that do not respond to their peers, but have no verdict yet.
         orphans: Containers without an assignment, by node.
-        pulls: Images that are being pulled, by node.
+        image_pulls: Images that are being pulled, by node.
         condition_reasons: One sentence on each node's condition.
         pending_reasons: Why slots have no task: one sentence each, from the last round.
-        notes: Why the last round postponed or skipped something, by subject: "shop/web".
-        earlier: Earlier attempts of tasks, newest first.
+        planning_notes: Why the last round postponed or skipped something, by subject: "shop/web".
+        earlier_attempts: Earlier attempts of tasks, newest first.
         last_round: The last round; None: none yet.
-        planned: The store revision that the last plan was made from; None: none yet.
+        planned_revision: The store revision that the last plan was made from; None: none yet.
         problems: Projects and nodes that are skipped because of errors: one sentence each.
         tasks: The assigned tasks that the last plan was made from; None: none yet. Never updated.
         scaling: The autoscaling state of services.
         traffic: The requests that the ingress proxies served in the last minute.
-        replaced: The tasks most recently replaced in this term, by service, newest first.
+        replaced_tasks: The tasks most recently replaced in this term, by service, newest first.
     """
 
-    observed: Observed
+    observed: ObservedState
     usage: Mapping[TaskId, TaskUsage] = field(default_factory=dict)
-    evidence: tuple[WitnessEvidence, ...] = ()
+    probe_evidence: tuple[WitnessEvidence, ...] = ()
     orphans: Mapping[NodeId, tuple[Orphan, ...]] = field(default_factory=dict)
-    pulls: Mapping[NodeId, tuple[PullProgress, ...]] = field(default_factory=dict)
+    image_pulls: Mapping[NodeId, tuple[PullProgress, ...]] = field(default_factory=dict)
     condition_reasons: Mapping[NodeId, str] = field(default_factory=dict)
     pending_reasons: Mapping[SlotKey, str] = field(default_factory=dict)
-    notes: Mapping[str, str] = field(default_factory=dict)
-    earlier: Mapping[TaskId, tuple[AttemptReport, ...]] = field(default_factory=dict)
+    planning_notes: Mapping[str, str] = field(default_factory=dict)
+    earlier_attempts: Mapping[TaskId, tuple[AttemptReport, ...]] = field(default_factory=dict)
     last_round: RoundStatus | None = None
-    planned: StoreRevision | None = None
+    planned_revision: StoreRevision | None = None
     problems: tuple[str, ...] = ()
     tasks: TaskIndex | None = None
     scaling: Mapping[ServiceKey, ServiceScaling] = field(default_factory=dict)
-    unheard: frozenset[NodeId] = frozenset()
+    silent_nodes: frozenset[NodeId] = frozenset()
     traffic: TrafficRates = field(default_factory=TrafficRates)
-    replaced: Mapping[ServiceKey, tuple[Task, ...]] = field(default_factory=dict)
+    replaced_tasks: Mapping[ServiceKey, tuple[Task, ...]] = field(default_factory=dict)
 
 
 class Leadership(Protocol):
@@ -124,12 +124,12 @@ class Leadership(Protocol):
         """Return the leader; None if there is none, as far as this scheduler knows."""
         ...
 
-    def memory(self) -> LeaderState | None:
+    def leader_state(self) -> LeaderState | None:
         """Return the leader's in-memory state; None if this scheduler does not lead."""
         ...
 
-    async def wait_memory(self, after: LeaderState | None) -> LeaderState | None:
-        """Return `memory()` once it is another object than `after`; None when it leads no more."""
+    async def wait_for_state_change(self, after: LeaderState | None) -> LeaderState | None:
+        """Return `leader_state()` once it is another object than `after`; None when it leads no more."""
         ...
 
     async def remove_orphans(self, node_id: NodeId, task_ids: tuple[TaskId, ...]) -> None:

@@ -11,7 +11,7 @@ from typing import Final
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import NodeRecord, ProjectSpec, ServiceKey, ServiceRecord, ServiceRevision
 from dray.names import NodeId, is_id
-from dray.scheduler.planning.reconcile.damage import damage_of, describe_damage
+from dray.scheduler.planning.reconcile.damage import describe_corrupt_record, find_corrupt_records
 from dray.scheduler.store.core.keys import assignment_key, node_key
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -22,7 +22,7 @@ __all__ = [
     "find_revision",
     "find_service",
     "project_spec",
-    "refuse_damaged",
+    "refuse_if_unreadable",
     "revisions_of",
     "services_of",
 ]
@@ -39,7 +39,7 @@ def find_project(snapshot: Snapshot, name: str) -> ProjectRecord:
     """
     record = snapshot.projects.get(name)
     if record is None:
-        refuse_damaged(snapshot, project=name)
+        refuse_if_unreadable(snapshot, project=name)
         quoted = name[:_QUOTED_NAME_CHARS_MAX]
         raise NotFound(f"there is no project {quoted!r}", hint="see `dray ls`")
     return record
@@ -55,7 +55,7 @@ def find_service(snapshot: Snapshot, project: str, name: str) -> ServiceRecord:
     find_project(snapshot, project)
     record = snapshot.services.get(ServiceKey(project, name))
     if record is None:
-        refuse_damaged(snapshot, project=project)
+        refuse_if_unreadable(snapshot, project=project)
         names = ", ".join(sorted(services_of(snapshot, project))) or "none"
         quoted = name[:_QUOTED_NAME_CHARS_MAX]
         raise NotFound(
@@ -141,7 +141,9 @@ def find_node(snapshot: Snapshot, name: str) -> NodeRecord:
     raise NotFound(f"there is no node {quoted!r}", hint="see `dray node ls`")
 
 
-def refuse_damaged(snapshot: Snapshot, *, project: str = "", node_id: NodeId | None = None) -> None:
+def refuse_if_unreadable(
+    snapshot: Snapshot, *, project: str = "", node_id: NodeId | None = None
+) -> None:
     """Refuse a request about a project or node of which a stored value cannot be read.
 
     Raises:
@@ -153,10 +155,13 @@ def refuse_damaged(snapshot: Snapshot, *, project: str = "", node_id: NodeId | N
         keys = {node_key(node_id), assignment_key(node_id)} & snapshot.damaged.keys()
         key, subject = next(iter(sorted(keys)), ""), "this node"
     else:
-        key, subject = damage_of(snapshot).projects.get(project, ""), f"project {project}"
+        key, subject = (
+            find_corrupt_records(snapshot).corrupt_key_by_project.get(project, ""),
+            f"project {project}",
+        )
     if key:
         raise FailedPrecondition(
-            f"{subject} is left unchanged: {describe_damage(snapshot, key)}",
+            f"{subject} is left unchanged: {describe_corrupt_record(snapshot, key)}",
             hint="upgrade this scheduler if a newer one wrote it; otherwise restore etcd from a "
             f"backup, or delete the value with `etcdctl del {key}`",
         )

@@ -28,9 +28,9 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RolloutState
 
 if TYPE_CHECKING:
-    from dray.scheduler.api.core.state import State
+    from dray.scheduler.api.core.state import ClusterState
 
-__all__ = ["Outcomes", "observed_outcome"]
+__all__ = ["RevisionOutcomes", "observed_outcome"]
 
 # A task that has restarted this often and has not stayed up that long is in a crash loop.
 _CRASH_LOOP_RESTARTS: Final = 3
@@ -40,7 +40,7 @@ _ABANDONED_ROLLOUT_STATES: Final = frozenset(
 )
 
 
-class Outcomes:
+class RevisionOutcomes:
     """The outcomes of the newest revisions in one snapshot."""
 
     def __init__(
@@ -51,7 +51,7 @@ class Outcomes:
         self._outcome_from_tasks = observe
         self._record_cache: dict[ServiceKey, ServiceRecord] = {}
 
-    def judged(self, newest: ServiceRecord) -> ServiceRecord:
+    def with_outcome(self, newest: ServiceRecord) -> ServiceRecord:
         """Return the newest revision of a service with its outcome so far."""
         key = ServiceKey(newest.project, newest.spec.name)
         if key not in self._record_cache:
@@ -61,10 +61,10 @@ class Outcomes:
             self._record_cache[key] = replace(newest, outcome=outcome)
         return self._record_cache[key]
 
-    def history(self, newest: ServiceRecord) -> list[ServiceRecord]:
+    def revision_history(self, newest: ServiceRecord) -> list[ServiceRecord]:
         """Return the kept revisions of a service with their outcomes, newest first."""
         older = revisions_of(self._snapshot, newest)[1:]
-        return [self.judged(newest), *map(self._with_inferred_outcome, older)]
+        return [self.with_outcome(newest), *map(self._with_inferred_outcome, older)]
 
     def _with_inferred_outcome(self, record: ServiceRecord) -> ServiceRecord:
         """Mark a revision without an outcome that the last rollout has passed over."""
@@ -128,24 +128,26 @@ class Outcomes:
         return verdicts
 
 
-def observed_outcome(state: State, record: ServiceRecord) -> RevisionOutcome:
+def observed_outcome(state: ClusterState, record: ServiceRecord) -> RevisionOutcome:
     """Return what the tasks of a service show of its newest revision."""
     if record.spec.mode.is_off:
         return RevisionOutcome.UNKNOWN
     key = ServiceKey(record.project, record.spec.name)
-    tasks = [held.task for held in state.index.of_service(key) if not held.task.stop]
+    tasks = [held.task for held in state.task_index.tasks_of_service(key) if not held.task.stop]
     numbers = {task.service_revision for task in tasks}
     current = {
         number for number in numbers if _is_equivalent_revision(state.snapshot, number, record)
     }
-    if state.memory is None:  # only the leader has reports; assignments show what has not begun
+    if (
+        state.leader_state is None
+    ):  # only the leader has reports; assignments show what has not begun
         rollout = state.snapshot.rollouts.get(key)
         is_replacing = rollout is not None and (
             bool(rollout.failed_slots) or any(not batch.settled_unix_s for batch in rollout.batches)
         )
         is_rolled_out = bool(current) and current == numbers and not is_replacing
         return RevisionOutcome.UNKNOWN if is_rolled_out else RevisionOutcome.NEVER_SERVED
-    attempts = state.memory.observed.attempts
+    attempts = state.leader_state.observed.attempts
     attempts_of_revision = [
         attempts.get(task.task_id) for task in tasks if task.service_revision in current
     ]
@@ -157,7 +159,7 @@ def observed_outcome(state: State, record: ServiceRecord) -> RevisionOutcome:
     )
     if is_up and current == numbers:
         return RevisionOutcome.SERVED
-    is_unplaced = SlotKey(key.project, key.service, 1) in state.memory.pending_reasons
+    is_unplaced = SlotKey(key.project, key.service, 1) in state.leader_state.pending_reasons
     if any(failing) or (not attempts_of_revision and is_unplaced and state.snapshot.nodes):
         return RevisionOutcome.FAILED
     if len(reports) < len(attempts_of_revision) and current == numbers:

@@ -7,17 +7,17 @@ from typing import Final
 from dray.scheduler.planning.placement import ClusterView, RefusalReason, TaskGroup
 from dray.scheduler.planning.placement.columns.request import TaskRequest
 from dray.scheduler.planning.placement.constraints.conditions import (
-    condition_masks,
-    resource_reason,
+    placement_condition_masks,
+    refusal_reason_for_resource,
 )
-from dray.scheduler.planning.placement.node import RESOURCES, TASKS_COLUMN
+from dray.scheduler.planning.placement.node import BUILTIN_RESOURCE_NAMES, TASK_COUNT_COLUMN
 from dray.scheduler.planning.placement.placement_state import PlacementState
 from dray.units import format_bytes, format_cpus
 from dray.views import NodeRefusal
 
-__all__ = ["NODES_MAX", "node_refusals"]
+__all__ = ["LISTED_NODES_MAX", "node_refusals"]
 
-NODES_MAX: Final = 100
+LISTED_NODES_MAX: Final = 100
 MIB: Final = 1024**2
 _REASONS_MEASURED_IN_BYTES: Final = frozenset({RefusalReason.MEMORY, RefusalReason.DISK})
 
@@ -25,8 +25,8 @@ _REASONS_MEASURED_IN_BYTES: Final = frozenset({RefusalReason.MEMORY, RefusalReas
 def node_refusals(view: ClusterView, group: TaskGroup) -> tuple[NodeRefusal, ...]:
     """Return all refusal reasons of each node, the node with the fewest first."""
     placement_state = PlacementState(view, [group])
-    ask = placement_state.ask(group)
-    masks = condition_masks(placement_state, group, ask)
+    ask = placement_state.request_for(group)
+    masks = placement_condition_masks(placement_state, group, ask)
     refusals = []
     for row, node in enumerate(view.nodes):
         reasons = [reason for reason, mask in masks if not mask[row]]
@@ -38,22 +38,22 @@ def node_refusals(view: ClusterView, group: TaskGroup) -> tuple[NodeRefusal, ...
             )
             refusals.append(NodeRefusal(node.name, texts))
     refusals.sort(key=lambda refusal: (len(refusal.reasons), refusal.node))
-    return tuple(refusals[:NODES_MAX])
+    return tuple(refusals[:LISTED_NODES_MAX])
 
 
 def _describe_refusal(
     placement_state: PlacementState, request: TaskRequest, row: int, reason: RefusalReason
 ) -> str:
     """Return why a node was refused: "memory: asks 2GiB, free 1.2GiB of 8GiB"."""
-    for column in request.columns:
+    for column in request.requested_columns:
         if (
-            column == TASKS_COLUMN
-            or column >= len(RESOURCES)
-            or resource_reason(column) is not reason
+            column == TASK_COUNT_COLUMN
+            or column >= len(BUILTIN_RESOURCE_NAMES)
+            or refusal_reason_for_resource(column) is not reason
         ):
             continue
         needed = int(request.amounts[column])
-        free = max(int(placement_state.board.free[row, column]), 0)
+        free = max(int(placement_state.capacity_table.free[row, column]), 0)
         capacity = int(placement_state.view.capacity[row, column])
         amounts = [_format_amount(amount, reason) for amount in (needed, free, capacity)]
         return f"{reason.value}: needs {amounts[0]}, free {amounts[1]} of {amounts[2]}"

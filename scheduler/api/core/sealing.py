@@ -44,7 +44,7 @@ def split_keys(keys: bytes) -> tuple[bytes, ...]:
 
 
 class Sealer:
-    """Encrypts (`seal`) and decrypts (`open`) values; a no-op without a key. Thread-safe."""
+    """Encrypts (`seal`) and decrypts (`unseal`) values; a no-op without a key. Thread-safe."""
 
     def __init__(
         self, keys: bytes | None = None, random_bytes: Callable[[int], bytes] | None = None
@@ -59,9 +59,9 @@ class Sealer:
         self._keys = b""
         self._ciphers: dict[int, AESGCM] = {}  # the first encrypts; replaced, never mutated
         if keys is not None:
-            self.take(keys)
+            self.set_keys(keys)
 
-    def take(self, keys: bytes) -> None:
+    def set_keys(self, keys: bytes) -> None:
         """Replace the keys."""
         assert keys
         self._ciphers = {key_number(key): AESGCM(key) for key in split_keys(keys)}
@@ -73,7 +73,7 @@ class Sealer:
         return self._keys
 
     @property
-    def number(self) -> int:
+    def active_key_number(self) -> int:
         """The number of the active key; 0: there is none."""
         return next(iter(self._ciphers), 0)
 
@@ -90,7 +90,7 @@ class Sealer:
             return nonce + cipher.encrypt(nonce, content, bound_to), number
         return content, 0
 
-    def open_bytes(self, content: bytes, bound_to: bytes, sealed_by: int, name: str) -> bytes:
+    def unseal_bytes(self, content: bytes, bound_to: bytes, sealed_by: int, name: str) -> bytes:
         """Decrypt the result of `seal_bytes`; `name` describes it in error messages.
 
         Raises:
@@ -120,29 +120,29 @@ class Sealer:
         content, number = self.seal_bytes(record.content, _content_associated_data(record))
         return dataclasses.replace(record, content=content, sealed_by=number)
 
-    def open(self, record: ContentRecord) -> ContentRecord:
+    def unseal(self, record: ContentRecord) -> ContentRecord:
         """Decrypt a stored record.
 
         Raises:
             FailedPrecondition: This scheduler lacks its key, or the value was tampered with.
         """
         name, bound_to = f"the content of {record.ref.key}", _content_associated_data(record)
-        content = self.open_bytes(record.content, bound_to, record.sealed_by, name)
+        content = self.unseal_bytes(record.content, bound_to, record.sealed_by, name)
         return dataclasses.replace(record, content=content)
 
-    def seal_key(self, record: IngressKey) -> IngressKey:
+    def seal_ingress_key(self, record: IngressKey) -> IngressKey:
         """Encrypt an ingress private key for storage."""
         private_key, number = self.seal_bytes(record.private_key, _key_associated_data(record))
         return dataclasses.replace(record, private_key=private_key, sealed_by=number)
 
-    def open_key(self, record: IngressKey) -> IngressKey:
+    def unseal_ingress_key(self, record: IngressKey) -> IngressKey:
         """Decrypt a stored ingress private key.
 
         Raises:
             FailedPrecondition: This scheduler lacks its key, or the value was tampered with.
         """
         name, bound_to = f"the key of {record.name}", _key_associated_data(record)
-        private_key = self.open_bytes(record.private_key, bound_to, record.sealed_by, name)
+        private_key = self.unseal_bytes(record.private_key, bound_to, record.sealed_by, name)
         return dataclasses.replace(record, private_key=private_key, sealed_by=0)
 
 

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dray.cluster.crash_loops import is_looping, restart_count, stable_after_s
+from dray.cluster.crash_loops import is_looping, required_stable_uptime_s, restart_count
 from dray.cluster.node_messages import REBOOTED_REASON, PullProgress
 from dray.model import (
     GLOBAL_KINDS,
@@ -43,12 +43,16 @@ from dray.names import NodeId, TaskId
 from dray.scheduler.api.core.canary import canary_message, canary_status, traffic_percent
 from dray.scheduler.api.core.drain_blockers import drain_blockers
 from dray.scheduler.api.core.interfaces import LeaderState
-from dray.scheduler.api.core.stuck_runs import stuck_runs
-from dray.scheduler.api.core.task_warnings import crash_warning, node_warning, why_outdated
+from dray.scheduler.api.core.stuck_runs import describe_stuck_runs
+from dray.scheduler.api.core.task_warnings import (
+    crash_warning,
+    stale_reports_reason,
+    unsuitable_node_warning,
+)
 from dray.scheduler.nodes.core.condition_messages import describe_condition
 from dray.scheduler.planning.reconcile import AssignedTask, NodeObservation, TaskIndex
 from dray.scheduler.planning.reconcile.data.copies import RECOVER_COMMAND
-from dray.scheduler.planning.reconcile.failover import FAILOVER_DELAY
+from dray.scheduler.planning.reconcile.failover import FAILOVER_DELAY_NOTE_SUFFIX
 from dray.scheduler.store.core.keys import node_key, project_key, service_key
 from dray.scheduler.store.core.records import JobVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -64,11 +68,11 @@ from dray.views import (
     Task,
 )
 
-__all__ = ["HEALTH_PENDING_REASON", "State", "ports_bytes"]
+__all__ = ["HEALTH_PENDING_REASON", "ClusterState", "estimate_ports_bytes"]
 
 PROBLEMS_MAX: Final = 10
-PORTS_MAX: Final = 51  # in a project summary: lists show 50, and that there are more
-NEVER: Final = float("inf")
+SUMMARY_PORTS_MAX: Final = 51  # in a project summary: lists show 50, and that there are more
+NEVER_UNIX_S: Final = float("inf")
 _PORT_OVERHEAD_BYTES: Final = 32  # per port in a response, without its strings
 _MB: Final = 1_000_000  # as registries and `docker pull` count
 HEALTH_PENDING_REASON: Final = "its health check has not succeeded yet"
@@ -89,30 +93,31 @@ _SlotSummary = tuple[SlotState, bool, AttemptReport | None]  # with whether it i
 
 
 @dataclass(frozen=True, slots=True)
-class State:
+class ClusterState:
     """The cluster state at one moment, from which API responses are built.
 
     Attributes:
         snapshot: The stored state.
-        index: The assigned tasks of that snapshot.
-        memory: The leader's in-memory state; None: there is no leader, or it does not respond.
+        task_index: The assigned tasks of that snapshot.
+        leader_state: The leader's in-memory state; None: there is no leader, or it does not
+            respond.
         now_unix_s: Wall clock, seconds.
     """
 
     snapshot: Snapshot
-    index: TaskIndex
-    memory: LeaderState | None = None
+    task_index: TaskIndex
+    leader_state: LeaderState | None = None
     now_unix_s: float = 0.0
 
     # --- tasks ---
 
-    def task(self, held: AssignedTask, *, with_usage: bool = False) -> Task:
+    def task_view(self, held: AssignedTask, *, with_usage: bool = False) -> Task:
         """Return the API's view of one task."""
         task = held.task
         node = self.snapshot.nodes.get(held.node_id)
         report = self._attempt_report(held)
         state, reason = self._state_and_reason(held, report)
-        usage = self._usage(task.task_id) if with_usage else None
+        usage = self._task_usage(task.task_id) if with_usage else None
         record = self._service_record_of(task)
         return Task(
             task.slot,
@@ -130,7 +135,8 @@ class State:
             self._newest_equivalent_revision(task),
             record.spec.ports if record else (),
             traffic_percent(self.snapshot, task.slot.service_key, task.service_revision),
-            is_unheard=self.memory is not None and held.node_id in self.memory.unheard,
+            is_unheard=self.leader_state is not None
+            and held.node_id in self.leader_state.silent_nodes,
             is_crash_looping=self._is_crash_looping(held, report, state),
         )
 
@@ -146,14 +152,14 @@ class State:
     ) -> str:
         """Return the reason of a task with its recent crashes, and what is wrong with its node."""
         if (
-            self.memory is None
+            self.leader_state is None
             or report is None
             or assigned.task.stop
             or state is SlotState.UNKNOWN
         ):
             return reason
         if report.short_runs_s and (state is SlotState.RUNNING or not reason):
-            earlier = self.memory.earlier.get(assigned.task.task_id, ())
+            earlier = self.leader_state.earlier_attempts.get(assigned.task.task_id, ())
             reason = crash_warning(report, earlier, self.now_unix_s) or reason
         record = self.snapshot.services.get(assigned.task.slot.service_key)
         node, observation = (
@@ -162,16 +168,16 @@ class State:
         )
         if record is None or node is None or observation is None:
             return reason
-        warning = node_warning(record.spec, node, observation)
+        warning = unsuitable_node_warning(record.spec, node, observation)
         return f"{reason}; {warning}" if reason and warning else reason or warning
 
-    def _usage(self, task_id: TaskId) -> TaskUsage | None:
+    def _task_usage(self, task_id: TaskId) -> TaskUsage | None:
         """Return a task's resource usage, including its ingress request rate."""
-        usage = self.memory.usage.get(task_id) if self.memory else None
-        if usage is None or self.memory is None:
+        usage = self.leader_state.usage.get(task_id) if self.leader_state else None
+        if usage is None or self.leader_state is None:
             return None
-        traffic = self.memory.traffic
-        per_s = traffic.per_s(traffic.tasks.get(task_id, 0))
+        traffic = self.leader_state.traffic
+        per_s = traffic.per_second(traffic.tasks.get(task_id, 0))
         return replace(usage, requests_millis=round(1000 * per_s)) if per_s else usage
 
     def _newest_equivalent_revision(self, task: TaskAssignment) -> int:
@@ -211,13 +217,13 @@ class State:
     ) -> list[Task]:
         """Return the tasks of a service by slot, and slots that have none yet."""
         slots = self.slots_of(key, with_ended=with_ended)
-        return [self.task_of(slot, with_usage=with_usage) for slot in slots]
+        return [self.slot_view(slot, with_usage=with_usage) for slot in slots]
 
     def slots_of(
         self, key: ServiceKey, *, with_ended: bool = False
     ) -> list[AssignedTask | SlotKey]:
         """Return the tasks of a service, and its slots that have none yet, by slot."""
-        assigned_tasks = self.index.of_service(key)
+        assigned_tasks = self.task_index.tasks_of_service(key)
         slots: list[AssignedTask | SlotKey] = [
             assigned
             for assigned in assigned_tasks
@@ -230,10 +236,10 @@ class State:
             slots.sort(key=_slot_number)
         return slots
 
-    def task_of(self, slot: AssignedTask | SlotKey, *, with_usage: bool = False) -> Task:
+    def slot_view(self, slot: AssignedTask | SlotKey, *, with_usage: bool = False) -> Task:
         """Return the API's view of one item of `slots_of`."""
         if isinstance(slot, AssignedTask):
-            return self.task(slot, with_usage=with_usage)
+            return self.task_view(slot, with_usage=with_usage)
         return self._vacant_slot_view(slot)
 
     def ports_of(self, slot: AssignedTask | SlotKey) -> tuple[PublishedPort, ...]:
@@ -249,7 +255,7 @@ class State:
     def _slot_summaries(self, key: ServiceKey) -> Iterator[_SlotSummary]:
         """Yield what `tasks_of` would, without the cost of making its replies."""
         live = set()
-        for assigned in self.index.of_service(key):
+        for assigned in self.task_index.tasks_of_service(key):
             if not assigned.task.stop:
                 live.add(assigned.task.slot.slot)
             if not self._is_excluded_from_service(assigned):
@@ -309,28 +315,33 @@ class State:
         return verdict if self._is_up_to_date(key, verdict.service_revision) else None
 
     def _pending_reason(self, slot: SlotKey) -> str:
-        if self.memory is None:
+        if self.leader_state is None:
             return "there is no leader to place it"
         service = f"{slot.project}/{slot.service}"
         reason = (
-            self.memory.pending_reasons.get(slot)
-            or self.memory.notes.get(f"{service}.{slot.slot}")
-            or self.memory.notes.get(service)
+            self.leader_state.pending_reasons.get(slot)
+            or self.leader_state.planning_notes.get(f"{service}.{slot.slot}")
+            or self.leader_state.planning_notes.get(service)
         )
         if reason:
             return reason
         is_taken = any(
-            assigned.task.slot == slot for assigned in self.index.of_service(slot.service_key)
+            assigned.task.slot == slot
+            for assigned in self.task_index.tasks_of_service(slot.service_key)
         )
         if is_taken:
             return "waits for the previous container to stop"
         return "waits for a node"
 
     def _attempt_report(self, assigned: AssignedTask) -> AttemptReport | None:
-        return self.memory.observed.attempts.get(assigned.task.task_id) if self.memory else None
+        return (
+            self.leader_state.observed.attempts.get(assigned.task.task_id)
+            if self.leader_state
+            else None
+        )
 
     def _node_observation(self, node_id: NodeId) -> NodeObservation | None:
-        return self.memory.observed.nodes.get(node_id) if self.memory else None
+        return self.leader_state.observed.nodes.get(node_id) if self.leader_state else None
 
     def _is_excluded_from_service(self, assigned: AssignedTask) -> bool:
         """Return whether a task is still assigned, but no longer counts for its service.
@@ -349,14 +360,16 @@ class State:
         self, assigned: AssignedTask, report: AttemptReport | None
     ) -> tuple[SlotState, str]:
         """Return the state of a task, and the reason."""
-        if self.memory is None:
+        if self.leader_state is None:
             return SlotState.UNKNOWN, "no leader is connected to the nodes"
         observation = self._node_observation(assigned.node_id)
         if observation is None or observation.condition not in _CONNECTED_CONDITIONS:
             return SlotState.UNKNOWN, self._describe_node_condition(assigned.node_id, observation)
-        if (observation.faults or observation.unread) and not _is_known_down(report):
+        if (observation.faults or observation.unreadable_report_error) and not _is_known_down(
+            report
+        ):
             node = self.snapshot.nodes.get(assigned.node_id)
-            if reason := why_outdated(node.name if node else assigned.node_id, observation):
+            if reason := stale_reports_reason(node.name if node else assigned.node_id, observation):
                 return SlotState.STOPPING if assigned.task.stop else SlotState.UNKNOWN, reason
         if assigned.task.stop:
             return SlotState.STOPPING, report.reason if report else ""
@@ -378,11 +391,11 @@ class State:
 
         If the last pull failed, its reason is shown until the next one has received bytes.
         """
-        if self.memory is None or node_id is None or report is None:
+        if self.leader_state is None or node_id is None or report is None:
             return None
         if report.state is not AttemptState.PULLING:
             return None
-        pulls = self.memory.pulls.get(node_id, ())
+        pulls = self.leader_state.image_pulls.get(node_id, ())
         pull = next(
             (
                 progress
@@ -402,7 +415,7 @@ class State:
 
     # --- services and projects ---
 
-    def service(self, record: ServiceRecord) -> Service:
+    def service_view(self, record: ServiceRecord) -> Service:
         """Return the API's view of one service.
 
         Args:
@@ -414,10 +427,10 @@ class State:
         is_rolling = rollout is not None and rollout.state is RolloutState.RUNNING
         is_rolling &= self._desired_count(key, tasks) > 0  # without a slot it stands still
         converged_unix_s = self._converged_at_unix_s(key, tasks)
-        is_watched = self.now_unix_s < converged_unix_s < NEVER
+        is_watched = self.now_unix_s < converged_unix_s < NEVER_UNIX_S
         unpublished, is_published = self._publish_failures(key)
-        stuck = stuck_runs(self.snapshot, record, self.tasks_of, self.now_unix_s)
-        blockers = drain_blockers(self.snapshot, self.memory, tasks)
+        stuck = describe_stuck_runs(self.snapshot, record, self.tasks_of, self.now_unix_s)
+        blockers = drain_blockers(self.snapshot, self.leader_state, tasks)
         if is_rolling and not blockers:
             blockers = self._blocked_update_reasons(tasks)
         others = (*blockers, *unpublished, *stuck)
@@ -436,14 +449,18 @@ class State:
 
     def _blocked_update_reasons(self, tasks: list[Task]) -> list[str]:
         """Return why running tasks cannot be replaced, once for each reason."""
-        pending = self.memory.pending_reasons if self.memory else {}
+        pending = self.leader_state.pending_reasons if self.leader_state else {}
         reasons = (pending.get(task.slot) for task in tasks if task.state is SlotState.RUNNING)
         return [f"the update waits: {reason}" for reason in dict.fromkeys(reasons) if reason]
 
     def _lost_node_notes(self, key: ServiceKey, tasks: list[Task]) -> tuple[str, ...]:
         """Return the leader's note on tasks that wait for a lost node: its volumes, or a delay."""
-        note = self.memory.notes.get(f"{key.project}/{key.service}", "") if self.memory else ""
-        is_about_node = RECOVER_COMMAND in note or FAILOVER_DELAY in note
+        note = (
+            self.leader_state.planning_notes.get(f"{key.project}/{key.service}", "")
+            if self.leader_state
+            else ""
+        )
+        is_about_node = RECOVER_COMMAND in note or FAILOVER_DELAY_NOTE_SUFFIX in note
         is_waiting = is_about_node and any(task.state is SlotState.UNKNOWN for task in tasks)
         return (note,) if is_waiting else ()
 
@@ -477,11 +494,11 @@ class State:
         verdicts = map(self._job_verdict, slots)
         return sum(verdict is not None and verdict.exit_code != 0 for verdict in verdicts)
 
-    def has_failed(self, key: ServiceKey) -> bool:
+    def has_service_failed(self, key: ServiceKey) -> bool:
         """Return whether all tasks of a service have exited permanently, and one has failed."""
         reports = [
             self._attempt_report(assigned)
-            for assigned in self.index.of_service(key)
+            for assigned in self.task_index.tasks_of_service(key)
             if not assigned.task.stop
         ]
         final_states = [
@@ -497,7 +514,9 @@ class State:
         """Return the nodes that could not publish a service's ports, and whether any node could."""
         marker = f"{key.project}/{key.service}{UNPUBLISHED}"
         failures: list[str] = []
-        for node_id, observation in self.memory.observed.nodes.items() if self.memory else ():
+        for node_id, observation in (
+            self.leader_state.observed.nodes.items() if self.leader_state else ()
+        ):
             for fault in observation.faults:
                 _, mark, after = fault.message.partition(marker)
                 node = self.snapshot.nodes.get(node_id)
@@ -531,7 +550,7 @@ class State:
             for task in tasks
             if task.task_id is not None
         )
-        observed = self.memory.observed if self.memory else None
+        observed = self.leader_state.observed if self.leader_state else None
         canary = canary_status(self.snapshot, verdict, observed)
         return Rollout(
             verdict.state,
@@ -556,47 +575,47 @@ class State:
     def _converged_at_unix_s(self, key: ServiceKey, tasks: list[Task]) -> float:
         """Return since when every slot is in the desired state, with no surplus task left.
 
-        In the future: tasks must only run until then. `NEVER`: more than that is missing.
+        In the future: tasks must only run until then. `NEVER_UNIX_S`: more than that is missing.
         """
         record = self.snapshot.services.get(key)
-        if record is None or self.memory is None:
-            return NEVER
+        if record is None or self.leader_state is None:
+            return NEVER_UNIX_S
         if (
             not tasks
             and record.spec.mode.kind not in _REPLICATED_KINDS
             and self._may_still_get_tasks(key)
         ):
-            return NEVER
+            return NEVER_UNIX_S
         if record.spec.mode.kind in JOB_KINDS:
             is_done = all(
                 task.state is SlotState.COMPLETED
                 and (task.task_id is None or self._is_up_to_date(key, task.service_revision))
                 for task in tasks
             )
-            return 0.0 if is_done else NEVER
+            return 0.0 if is_done else NEVER_UNIX_S
         slots = [task.slot for task in tasks]
         if len(slots) != len(set(slots)) or len(slots) != self._desired_count(key, tasks):
-            return NEVER
+            return NEVER_UNIX_S
         for task in tasks:
             if task.task_id is None or not _is_in_desired_state(task, record):
-                return NEVER
+                return NEVER_UNIX_S
             if not self._is_up_to_date(key, task.service_revision):
-                return NEVER
+                return NEVER_UNIX_S
         monitor_s = record.spec.update.monitor_s
         stable_times = [self._stable_at_unix_s(task, monitor_s) for task in tasks]
         rollout = self.snapshot.rollouts.get(key)
         if rollout is not None and rollout.state is RolloutState.RUNNING and rollout.batches:
             settled = [batch.settled_unix_s for batch in rollout.batches]
-            stable_times.append(max(settled) + monitor_s if all(settled) else NEVER)
+            stable_times.append(max(settled) + monitor_s if all(settled) else NEVER_UNIX_S)
         return max(stable_times, default=0.0)
 
     def _may_still_get_tasks(self, key: ServiceKey) -> bool:
         """Return whether a global service without tasks may get some: it was not planned yet."""
-        assert self.memory is not None
-        planned = self.memory.planned
+        assert self.leader_state is not None
+        planned = self.leader_state.planned_revision
         if planned is None or self.snapshot.mod_revisions[service_key(key)] > planned:
             return True
-        return f"{key.project}/{key.service}" in self.memory.notes
+        return f"{key.project}/{key.service}" in self.leader_state.planning_notes
 
     def _stable_at_unix_s(self, task: Task, monitor_s: float) -> float:
         """Return from when on a task counts as stable.
@@ -609,17 +628,17 @@ class State:
         report = task.observed
         if report is None or task.state is SlotState.COMPLETED:
             return 0.0
-        watch_s = stable_after_s(report.short_runs_s)
+        watch_s = required_stable_uptime_s(report.short_runs_s)
         if report.health is Health.HEALTHY:
             return report.started_unix_s + watch_s if watch_s else 0.0
         if report.started_unix_s > self.now_unix_s + monitor_s:
-            return NEVER if report.restarts else 0.0
+            return NEVER_UNIX_S if report.restarts else 0.0
         return report.started_unix_s + max(monitor_s, watch_s)
 
-    def project(self, name: str) -> Project:
+    def project_view(self, name: str) -> Project:
         """Return the summary of a project; it must exist."""
         record = self.snapshot.projects[name]
-        keys = self.keys_of(name)
+        keys = self.service_keys(name)
         records = [self.snapshot.services[key] for key in keys if key in self.snapshot.services]
         ports = itertools.chain.from_iterable(record.spec.ports for record in records)
         return Project(
@@ -630,34 +649,36 @@ class State:
             len(records),
             self._count_slots(keys),
             record.is_removing,
-            tuple(itertools.islice(ports, PORTS_MAX)),
+            tuple(itertools.islice(ports, SUMMARY_PORTS_MAX)),
         )
 
-    def keys_of(self, project: str = "") -> list[ServiceKey]:
+    def service_keys(self, project: str = "") -> list[ServiceKey]:
         """Return the services that exist or still have tasks, of one project or of all."""
-        keys = [*self.snapshot.services, *self.index]
+        keys = [*self.snapshot.services, *self.task_index]
         return sorted({key for key in keys if not project or key.project == project})
 
     def slot_counts(self) -> tuple[SlotStateCount, ...]:
         """Return the number of slots of the cluster in each state that occurs."""
-        return self._count_slots(self.keys_of())
+        return self._count_slots(self.service_keys())
 
     # --- nodes ---
 
-    def node(self, record: NodeRecord) -> Node:
+    def node_view(self, record: NodeRecord) -> Node:
         """Return the API's view of one node."""
         node_id = record.node_id
         observation = self._node_observation(node_id)
         assignment = self.snapshot.assignments.get(node_id)
-        reasons: Mapping[NodeId, str] = self.memory.condition_reasons if self.memory else {}
+        reasons: Mapping[NodeId, str] = (
+            self.leader_state.condition_reasons if self.leader_state else {}
+        )
         default = _CONDITION_REASONS[
             observation.condition if observation else NodeCondition.UNKNOWN
         ]
-        unknown = default if self.memory else "no leader is connected to it"
+        unknown = default if self.leader_state else "no leader is connected to it"
         return Node(
             record,
             observation.condition if observation else NodeCondition.UNKNOWN,
-            observation.since_unix_s if observation else 0.0,
+            observation.condition_since_unix_s if observation else 0.0,
             reasons.get(node_id, unknown),
             observation.faults if observation else (),
             observation.info if observation else None,
@@ -702,7 +723,7 @@ class State:
                 yield record
 
 
-def ports_bytes(ports: Iterable[PublishedPort]) -> int:
+def estimate_ports_bytes(ports: Iterable[PublishedPort]) -> int:
     """Return about how many bytes ports take in a reply, without encoding them."""
     texts = ((port.host_ip, port.name, port.app_protocol) for port in ports)
     return sum(_PORT_OVERHEAD_BYTES + sum(map(len, fields)) for fields in texts)

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from dray.model import ONLY_BY_HAND, ServiceKey, ServiceRecord
-from dray.scheduler.planning.reconcile.run_progress import START_GRACE_S, is_outdated
+from dray.scheduler.planning.reconcile.run_progress import START_GRACE_S, is_run_outdated
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import SlotState, Task
 
-__all__ = ["stuck_runs"]
+__all__ = ["describe_stuck_runs"]
 
 
-def stuck_runs(
+def describe_stuck_runs(
     snapshot: Snapshot,
     job: ServiceRecord,
     tasks_of: Callable[[ServiceKey], list[Task]],
@@ -32,7 +32,7 @@ def stuck_runs(
         reason = next((task.reason for task in tasks if _is_stuck(task, is_late=is_late)), "")
         if reason:
             remedy = f"`dray stop {key.project}/{key.service}` stops it"
-            if is_outdated(record, job):
+            if is_run_outdated(record, job):
                 remedy = "the next scheduled run replaces it"
             yield f"run {run.number} is stuck: {reason}; {remedy}"
 

@@ -6,12 +6,12 @@ from dataclasses import replace
 from typing import Final
 
 from dray.model import AttemptReport, AttemptState, ServiceKey
-from dray.scheduler.api.core.state import State
+from dray.scheduler.api.core.state import ClusterState
 from dray.views import SlotState, Task
 
 __all__ = ["task_history"]
 
-ATTEMPTS_MAX: Final = 4  # earlier containers of one task
+EARLIER_ATTEMPTS_MAX: Final = 4  # earlier containers of one task
 _SLOT_STATE_BY_ATTEMPT_STATE: Final = {
     AttemptState.COMPLETED: SlotState.COMPLETED,
     AttemptState.FAILED: SlotState.FAILED,
@@ -19,18 +19,20 @@ _SLOT_STATE_BY_ATTEMPT_STATE: Final = {
 }
 
 
-def task_history(state: State, key: ServiceKey) -> list[Task]:
+def task_history(state: ClusterState, key: ServiceKey) -> list[Task]:
     """Return earlier containers of current tasks, then replaced tasks; each newest first."""
-    if state.memory is None:
+    if state.leader_state is None:
         return []
-    assigned = state.index.of_service(key)
+    assigned = state.task_index.tasks_of_service(key)
     attempts = [
-        _earlier_container(state.task(held), report)
+        _earlier_container(state.task_view(held), report)
         for held in assigned
-        for report in state.memory.earlier.get(held.task.task_id, ())[:ATTEMPTS_MAX]
+        for report in state.leader_state.earlier_attempts.get(held.task.task_id, ())[
+            :EARLIER_ATTEMPTS_MAX
+        ]
     ]
     current = {held.task.task_id for held in assigned}  # the snapshot may lag behind the leader
-    replaced = state.memory.replaced.get(key, ())
+    replaced = state.leader_state.replaced_tasks.get(key, ())
     return attempts + [task for task in replaced if task.task_id not in current]
 
 

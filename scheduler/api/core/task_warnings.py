@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from dray.cluster.crash_loops import is_looping, stable_after_s
+from dray.cluster.crash_loops import is_looping, required_stable_uptime_s
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -16,21 +16,23 @@ from dray.model import (
 from dray.scheduler.planning.placement.constraints.eligibility import ineligibility_reason
 from dray.scheduler.planning.reconcile import NodeObservation
 
-__all__ = ["crash_warning", "node_warning", "why_outdated"]
+__all__ = ["crash_warning", "stale_reports_reason", "unsuitable_node_warning"]
 
 _CLEAN_EXIT_LOOP_WARNING = (
     'it exits with code 0 and is restarted; if it should run once, write restart: "no"'
 )
 
 
-def why_outdated(name: str, observation: NodeObservation) -> str:
+def stale_reports_reason(name: str, observation: NodeObservation) -> str:
     """Return why the reports of a connected node cannot be trusted; empty: they can."""
     if any(fault.kind is FaultKind.DOCKER_AWAY for fault in observation.faults):
         return f"Docker on node {name} does not respond"
-    return f"a report of node {name} cannot be read" if observation.unread else ""
+    return f"a report of node {name} cannot be read" if observation.unreadable_report_error else ""
 
 
-def node_warning(spec: ServiceSpec, node: NodeRecord, observation: NodeObservation) -> str:
+def unsuitable_node_warning(
+    spec: ServiceSpec, node: NodeRecord, observation: NodeObservation
+) -> str:
     """Return why a task should not stay on its node; empty: it may."""
     if observation.condition is NodeCondition.ISOLATED:
         return f"node {node.name} is isolated: no other node reaches it"
@@ -48,7 +50,7 @@ def crash_warning(
         earlier: Those before, newest first, as far as this leader has seen them.
         now_unix_s: The leader's wall clock.
     """
-    watch_s = stable_after_s(report.short_runs_s)
+    watch_s = required_stable_uptime_s(report.short_runs_s)
     is_loop = is_looping(report, now_unix_s)
     is_watched = report.state is AttemptState.RUNNING and watch_s > 0
     if not (is_loop or (is_watched and now_unix_s < report.started_unix_s + watch_s)):

@@ -11,9 +11,9 @@ from dray.errors import DrayError, InvalidRequest
 from dray.model import ServiceKey
 from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.api.core.lookup import find_service
-from dray.scheduler.api.core.state import State
-from dray.scheduler.api.reads.jobs import job_of
-from dray.scheduler.api.reads.preview import Previews, truncate_slots
+from dray.scheduler.api.core.state import ClusterState
+from dray.scheduler.api.reads.jobs import job_view
+from dray.scheduler.api.reads.preview import DryRunPlanner, truncate_slots
 from dray.views import (
     ExplainServiceResponse,
     LogLine,
@@ -25,21 +25,21 @@ from dray.views import (
     Task,
 )
 
-__all__ = ["Explanations"]
+__all__ = ["ExplainHandler"]
 
 LOG_LINES_DEFAULT: Final = 10
 LOG_LINES_MAX: Final = 100
 LOG_TIMEOUT_S: Final = 1.5  # for the log tails; the rest is reported without them
-ATTEMPTS_MAX: Final = 10
-RESTARTING_MAX: Final = 10  # tasks whose logs are read
+LISTED_ATTEMPTS_MAX: Final = 10
+RESTARTING_TASKS_MAX: Final = 10  # tasks whose logs are read
 _FAILING_STATES: Final = frozenset({SlotState.FAILED, SlotState.UNHEALTHY})
 
 
-class Explanations:
+class ExplainHandler:
     """One scheduler's handler of `ExplainService`."""
 
     def __init__(
-        self, environment: ApiEnvironment, states: StateProvider, previews: Previews
+        self, environment: ApiEnvironment, states: StateProvider, previews: DryRunPlanner
     ) -> None:
         """Store the dependencies; `previews` computes the plans."""
         self._previews = previews
@@ -57,12 +57,12 @@ class Explanations:
         state = self._states.current()
         record = find_service(state.snapshot, request.project, request.service)
         key = ServiceKey(request.project, request.service)
-        service, tasks = await self._states.beside(
-            state, lambda state: (state.service(record), state.tasks_of(key))
+        service, tasks = await self._states.run_in_thread_if_large(
+            state, lambda state: (state.service_view(record), state.tasks_of(key))
         )
-        planned = await self._previews.of(state.memory, state.snapshot, key)
+        planned = await self._previews.preview_plan(state.leader_state, state.snapshot, key)
         pending = planned.unplaced or _pending_explanations(tasks)
-        troubled = [task for task in tasks if _is_failing(task)][:RESTARTING_MAX]
+        troubled = [task for task in tasks if _is_failing(task)][:RESTARTING_TASKS_MAX]
         restarting = await asyncio.gather(
             *(self._explain_restart(state, task, wanted) for task in troubled)
         )
@@ -70,8 +70,8 @@ class Explanations:
             service=service,
             pending=pending,
             restarting=tuple(restarting),
-            scaling=state.memory.scaling.get(key) if state.memory else None,
-            job=await asyncio.to_thread(job_of, state, key),
+            scaling=state.leader_state.scaling.get(key) if state.leader_state else None,
+            job=await asyncio.to_thread(job_view, state, key),
         )
         problems = "\n".join(service.problems)
         warnings = (
@@ -80,13 +80,15 @@ class Explanations:
         return HandlerResult(reply, state, tuple(warnings))
 
     async def _explain_restart(
-        self, state: State, task: Task, lines_max: int
+        self, state: ClusterState, task: Task, lines_max: int
     ) -> RestartExplanation:
         """Return the attempts and log tail of a task that keeps restarting."""
         assert task.task_id is not None
         lines = await self._read_log_tail(task, lines_max) if lines_max else ()
-        earlier = state.memory.earlier.get(task.task_id, ()) if state.memory else ()
-        attempts = (*((task.observed,) if task.observed else ()), *earlier)[:ATTEMPTS_MAX]
+        earlier = (
+            state.leader_state.earlier_attempts.get(task.task_id, ()) if state.leader_state else ()
+        )
+        attempts = (*((task.observed,) if task.observed else ()), *earlier)[:LISTED_ATTEMPTS_MAX]
         return RestartExplanation(task.slot, task.task_id, task.node_name, attempts, lines)
 
     async def _read_log_tail(self, task: Task, lines_max: int) -> tuple[LogLine, ...]:

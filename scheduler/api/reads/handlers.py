@@ -24,11 +24,11 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import ID_BYTES, NodeId, TaskId, id_text
-from dray.scheduler.api.contents import Contents
+from dray.scheduler.api.contents import ProjectContentStore
 from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.api.core.changes import service_changes
 from dray.scheduler.api.core.etcd_servers import etcd_statuses
-from dray.scheduler.api.core.events import newest_first
+from dray.scheduler.api.core.events import events_newest_first
 from dray.scheduler.api.core.interfaces import LeaderInfo
 from dray.scheduler.api.core.lookup import (
     find_node,
@@ -38,12 +38,12 @@ from dray.scheduler.api.core.lookup import (
     project_spec,
     revisions_of,
 )
-from dray.scheduler.api.core.outcomes import Outcomes, observed_outcome
-from dray.scheduler.api.core.state import State, ports_bytes
+from dray.scheduler.api.core.outcomes import RevisionOutcomes, observed_outcome
+from dray.scheduler.api.core.state import ClusterState, estimate_ports_bytes
 from dray.scheduler.api.core.task_history import task_history
 from dray.scheduler.api.reads.paging import Page, Paginator
 from dray.scheduler.planning.reconcile import AssignedTask
-from dray.scheduler.planning.reconcile.damage import describe_damage
+from dray.scheduler.planning.reconcile.damage import describe_corrupt_record
 from dray.views import (
     DiffRevisionsResponse,
     GetClusterInfoResponse,
@@ -70,7 +70,7 @@ __all__ = ["ReadHandlers"]
 UNCACHED_COUNT_TASKS_MAX: Final = 10_000  # tasks that are counted again for every status: 50 ms
 COUNT_CACHE_TTL_S: Final = 5.0  # how old the counts of more tasks may be: 2,000,000 take seconds
 PROBLEMS_MAX: Final = 100  # in a status
-STATUS_LISTED_MAX: Final = 16  # schedulers, and servers of etcd, in a status
+STATUS_SERVERS_MAX: Final = 16  # schedulers, and servers of etcd, in a status
 
 
 class ReadHandlers:
@@ -100,7 +100,7 @@ class ReadHandlers:
     async def get_status(self, request: cluster_pb2.GetStatusRequest) -> HandlerResult:
         """Return the health of the cluster."""
         store = await self._environment.store_status()
-        full_here = await asyncio.to_thread(self._environment.full_etcd_disk)
+        full_here = await asyncio.to_thread(self._environment.host_if_etcd_disk_full)
         state = self._states.current()
         servers = etcd_statuses(
             store,
@@ -110,11 +110,11 @@ class ReadHandlers:
             is_own=self._environment.has_managed_etcd,
         )
         leader = self._environment.leadership.leader()
-        memory = state.memory
+        memory = state.leader_state
         reply = GetStatusResponse(
             leader=_leader_status(leader),
             schedulers=_scheduler_statuses(state, leader),
-            etcd=servers[:STATUS_LISTED_MAX],
+            etcd=servers[:STATUS_SERVERS_MAX],
             nodes=state.condition_counts(),
             slots=await self._slot_counts(state),
             last_round=memory.last_round if memory else None,
@@ -123,23 +123,23 @@ class ReadHandlers:
         )
         return HandlerResult(reply, state)
 
-    def _own_host(self, state: State) -> str:
+    def _own_host(self, state: ClusterState) -> str:
         """Return the host that this scheduler is reached at; empty: it is not in the store."""
         record = state.snapshot.schedulers.get(self._environment.scheduler_id)
         address = _parse_optional_address(record.address) if record else None
         return address.host if address else ""
 
-    async def _slot_counts(self, state: State) -> tuple[SlotStateCount, ...]:
+    async def _slot_counts(self, state: ClusterState) -> tuple[SlotStateCount, ...]:
         """Return the number of slots in each state; of a large cluster, from a few seconds ago."""
-        if state.index.task_count <= UNCACHED_COUNT_TASKS_MAX:
+        if state.task_index.task_count <= UNCACHED_COUNT_TASKS_MAX:
             return state.slot_counts()
         async with self._slot_count_lock:
             clock, cached = self._environment.clock, self._cached_slot_counts
-            is_observed = state.memory is not None
+            is_observed = state.leader_state is not None
             is_new = cached is not None and clock.monotonic_s() - cached[0] <= COUNT_CACHE_TTL_S
             if cached is not None and is_new and cached[1] is is_observed:
                 return cached[2]
-            counts = await self._states.beside(state, State.slot_counts)
+            counts = await self._states.run_in_thread_if_large(state, ClusterState.slot_counts)
             self._cached_slot_counts = (clock.monotonic_s(), is_observed, counts)
             return counts
 
@@ -150,10 +150,10 @@ class ReadHandlers:
         state = self._states.current()
         find_project(state.snapshot, request.project)
         spec = project_spec(state.snapshot, request.project)
-        reply = GetProjectResponse(project=state.project(request.project), spec=spec)
+        reply = GetProjectResponse(project=state.project_view(request.project), spec=spec)
         if request.with_secret_times:
             record = state.snapshot.projects[request.project]
-            times = await Contents(self._environment).secret_times(record)
+            times = await ProjectContentStore(self._environment).read_secret_times(record)
             reply = replace(reply, secret_times=times)
         return HandlerResult(reply, state)
 
@@ -161,17 +161,17 @@ class ReadHandlers:
         """Return the content of a config."""
         state = self._states.current()
         find_project(state.snapshot, request.project)
-        contents = Contents(self._environment)
-        content = await contents.content(request.project, ContentKind.CONFIG, request.config)
+        contents = ProjectContentStore(self._environment)
+        content = await contents.read_content(request.project, ContentKind.CONFIG, request.config)
         if content is None:
             raise NotFound(f"project {request.project} has no config {request.config[:100]!r}")
         return HandlerResult(GetConfigResponse(content=content), state)
 
     async def list_projects(self, request: cluster_pb2.ListProjectsRequest) -> HandlerResult:
         """Return projects by name."""
-        page = self.page(request, lambda state: sorted(state.snapshot.projects))
-        projects = await self._states.beside(
-            page.state, lambda state: tuple(map(state.project, page.items))
+        page = self.paginate(request, lambda state: sorted(state.snapshot.projects))
+        projects = await self._states.run_in_thread_if_large(
+            page.state, lambda state: tuple(map(state.project_view, page.items))
         )
         return HandlerResult(
             ListProjectsResponse(projects=projects, next_page_token=page.next_token), page.state
@@ -183,22 +183,22 @@ class ReadHandlers:
         record = find_service(state.snapshot, request.project, request.service)
         if request.HasField("revision"):
             record = find_revision(state.snapshot, record, request.revision)
-        return HandlerResult(GetServiceResponse(service=state.service(record)), state)
+        return HandlerResult(GetServiceResponse(service=state.service_view(record)), state)
 
     async def list_services(self, request: cluster_pb2.ListServicesRequest) -> HandlerResult:
         """Return services by project and name."""
         project = request.project
 
-        def keys(state: State) -> list[ServiceKey]:
+        def keys(state: ClusterState) -> list[ServiceKey]:
             services = state.snapshot.services
             return sorted(key for key in services if not project or key.project == project)
 
-        def size(state: State, key: ServiceKey) -> int:
+        def size(state: ClusterState, key: ServiceKey) -> int:
             return len(to_bytes(state.snapshot.services[key]))
 
-        page = self.page(request, keys, size)
+        page = self.paginate(request, keys, size)
         services = page.state.snapshot.services
-        views = tuple(page.state.service(services[key]) for key in page.items)
+        views = tuple(page.state.service_view(services[key]) for key in page.items)
         return HandlerResult(
             ListServicesResponse(services=views, next_page_token=page.next_token), page.state
         )
@@ -206,11 +206,13 @@ class ReadHandlers:
     async def list_revisions(self, request: cluster_pb2.ListRevisionsRequest) -> HandlerResult:
         """Return a service's kept revisions, newest first."""
 
-        def kept(state: State) -> list[ServiceRecord]:
+        def kept(state: ClusterState) -> list[ServiceRecord]:
             newest = find_service(state.snapshot, request.project, request.service)
-            return Outcomes(state.snapshot, partial(observed_outcome, state)).history(newest)
+            return RevisionOutcomes(
+                state.snapshot, partial(observed_outcome, state)
+            ).revision_history(newest)
 
-        page = self.page(request, kept, lambda _, record: len(to_bytes(record)))
+        page = self.paginate(request, kept, lambda _, record: len(to_bytes(record)))
         return HandlerResult(
             ListRevisionsResponse(revisions=page.items, next_page_token=page.next_token),
             page.state,
@@ -256,21 +258,25 @@ class ReadHandlers:
             raise InvalidRequest("task_id must have 16 bytes", context={"field": "task_id"})
         state = self._states.current()
         task_id = TaskId(id_text(request.task_id))
-        assigned = state.index.task(task_id)
+        assigned = state.task_index.find_task(task_id)
         if assigned is None:
             raise NotFound(f"there is no task {task_id}", hint="see `dray ps`")
-        return HandlerResult(GetTaskResponse(task=state.task(assigned, with_usage=True)), state)
+        return HandlerResult(
+            GetTaskResponse(task=state.task_view(assigned, with_usage=True)), state
+        )
 
     async def list_tasks(self, request: cluster_pb2.ListTasksRequest) -> HandlerResult:
         """Return tasks by slot."""
-        page = self.page(
+        page = self.paginate(
             request,
             lambda state: _matching_tasks(state, request),
-            lambda state, item: 0 if isinstance(item, Task) else ports_bytes(state.ports_of(item)),
+            lambda state, item: (
+                0 if isinstance(item, Task) else estimate_ports_bytes(state.ports_of(item))
+            ),
         )
         usage = request.with_usage
         tasks = tuple(
-            item if isinstance(item, Task) else page.state.task_of(item, with_usage=usage)
+            item if isinstance(item, Task) else page.state.slot_view(item, with_usage=usage)
             for item in page.items
         )
         return HandlerResult(
@@ -283,10 +289,10 @@ class ReadHandlers:
         """Return one node."""
         state = self._states.current()
         record = find_node(state.snapshot, request.node)
-        memory = state.memory
-        evidence = memory.evidence if memory else ()
+        memory = state.leader_state
+        evidence = memory.probe_evidence if memory else ()
         reply = GetNodeResponse(
-            node=state.node(record),
+            node=state.node_view(record),
             orphans=memory.orphans.get(record.node_id, ()) if memory else (),
             evidence=tuple(finding for finding in evidence if finding.target == record.node_id),
         )
@@ -295,13 +301,13 @@ class ReadHandlers:
     async def list_nodes(self, request: cluster_pb2.ListNodesRequest) -> HandlerResult:
         """Return nodes by name."""
 
-        def ids(state: State) -> list[NodeId]:
+        def ids(state: ClusterState) -> list[NodeId]:
             nodes = state.snapshot.nodes
             return sorted(nodes, key=lambda node_id: (nodes[node_id].name, node_id))
 
-        page = self.page(request, ids)
+        page = self.paginate(request, ids)
         nodes = page.state.snapshot.nodes
-        views = tuple(page.state.node(nodes[node_id]) for node_id in page.items)
+        views = tuple(page.state.node_view(nodes[node_id]) for node_id in page.items)
         return HandlerResult(
             ListNodesResponse(nodes=views, next_page_token=page.next_token), page.state
         )
@@ -310,27 +316,29 @@ class ReadHandlers:
 
     async def list_events(self, request: cluster_pb2.ListEventsRequest) -> HandlerResult:
         """Return events, newest first."""
-        page = self.page(request, lambda state: list(_matching_events(state, request)))
+        page = self.paginate(request, lambda state: list(_matching_events(state, request)))
         return HandlerResult(
             ListEventsResponse(events=page.items, next_page_token=page.next_token), page.state
         )
 
-    def page(
+    def paginate(
         self,
         request: Any,
-        items_of: Callable[[State], Iterable[Any]],
-        size_of: Callable[[State, Any], int] | None = None,
+        items_of: Callable[[ClusterState], Iterable[Any]],
+        size_of: Callable[[ClusterState, Any], int] | None = None,
     ) -> Page[Any]:
         """Return the page of a list that a request asks for."""
-        return self._paginator.page(
+        return self._paginator.get_page(
             request.page.items_max, request.page.page_token, items_of, size_of
         )
 
 
-def _cluster_problems(state: State) -> tuple[str, ...]:
+def _cluster_problems(state: ClusterState) -> tuple[str, ...]:
     """Return the records, projects and nodes that are skipped because of errors."""
-    damaged = (describe_damage(state.snapshot, key) for key in sorted(state.snapshot.damaged))
-    others = state.memory.problems if state.memory else ()
+    damaged = (
+        describe_corrupt_record(state.snapshot, key) for key in sorted(state.snapshot.damaged)
+    )
+    others = state.leader_state.problems if state.leader_state else ()
     return tuple(islice(chain(damaged, others), PROBLEMS_MAX))
 
 
@@ -342,7 +350,9 @@ def _leader_status(leader: LeaderInfo | None) -> LeaderStatus | None:
     )
 
 
-def _scheduler_statuses(state: State, leader: LeaderInfo | None) -> tuple[SchedulerStatus, ...]:
+def _scheduler_statuses(
+    state: ClusterState, leader: LeaderInfo | None
+) -> tuple[SchedulerStatus, ...]:
     statuses = [
         SchedulerStatus(
             record.scheduler_id,
@@ -357,7 +367,7 @@ def _scheduler_statuses(state: State, leader: LeaderInfo | None) -> tuple[Schedu
     ):
         statuses.append(SchedulerStatus(leader.scheduler_id, leader.address, leader.version, True))
     statuses.sort(key=lambda status: str(status.address))
-    return tuple(statuses[:STATUS_LISTED_MAX])
+    return tuple(statuses[:STATUS_SERVERS_MAX])
 
 
 def _parse_optional_address(text: str) -> HostPort | None:
@@ -365,12 +375,12 @@ def _parse_optional_address(text: str) -> HostPort | None:
 
 
 def _matching_tasks(
-    state: State, request: cluster_pb2.ListTasksRequest
+    state: ClusterState, request: cluster_pb2.ListTasksRequest
 ) -> Iterator[AssignedTask | SlotKey | Task]:
     """Yield tasks, slots without one and history, one by one: a page takes as many as it needs."""
     if request.project:
         find_project(state.snapshot, request.project)
-    keys, wanted = state.keys_of(request.project), frozenset(request.services)
+    keys, wanted = state.service_keys(request.project), frozenset(request.services)
     if request.project:
         for name in sorted(wanted - {key.service for key in keys}):
             find_service(state.snapshot, request.project, name)
@@ -394,14 +404,16 @@ def _slot_of(item: AssignedTask | SlotKey | Task) -> SlotKey:
     return item.slot if isinstance(item, Task) else item.task.slot
 
 
-def _matching_events(state: State, request: cluster_pb2.ListEventsRequest) -> Iterator[Event]:
+def _matching_events(
+    state: ClusterState, request: cluster_pb2.ListEventsRequest
+) -> Iterator[Event]:
     try:
         kinds = {EventKind(number) for number in request.kinds if number}
         level_min = EventLevel(request.level_min or EventLevel.INFO.value)
     except ValueError as error:
         raise InvalidRequest(f"{error}: not known to this version of dray") from error
     subjects = _subject_filter(state, request)
-    for event in newest_first(state.snapshot.events):
+    for event in events_newest_first(state.snapshot.events):
         is_wanted = (
             (not kinds or event.kind in kinds)
             and event.level.value >= level_min.value
@@ -413,7 +425,7 @@ def _matching_events(state: State, request: cluster_pb2.ListEventsRequest) -> It
 
 
 def _subject_filter(
-    state: State, request: cluster_pb2.ListEventsRequest
+    state: ClusterState, request: cluster_pb2.ListEventsRequest
 ) -> Callable[[str], bool] | None:
     """Return a predicate for the requested event subjects; None: all."""
     if request.node:

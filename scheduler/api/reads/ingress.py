@@ -6,22 +6,22 @@ from dataclasses import replace
 
 from dray.api.v1 import cluster_pb2
 from dray.scheduler.api.context import HandlerResult, StateProvider
-from dray.scheduler.api.core.state import State
+from dray.scheduler.api.core.state import ClusterState
 from dray.scheduler.ingress.core.routes import acme_settings, route_statuses
 from dray.scheduler.store.core.records import IngressKey
 from dray.views import GetIngressResponse, RouteStatus, RouteTraffic
 
-__all__ = ["IngressCalls"]
+__all__ = ["IngressHandler"]
 
 
-class IngressCalls:
+class IngressHandler:
     """One scheduler's handler of `GetIngress`."""
 
     def __init__(self, states: StateProvider) -> None:
         """Store the dependencies."""
         self._states = states
 
-    async def get(self, _: cluster_pb2.GetIngressRequest) -> HandlerResult:
+    async def get_ingress(self, _: cluster_pb2.GetIngressRequest) -> HandlerResult:
         """Return the routes, and the status of their certificates."""
         state = self._states.current()
         snapshot = state.snapshot
@@ -33,16 +33,16 @@ class IngressCalls:
         )
         return HandlerResult(reply, state)
 
-    def _with_traffic(self, status: RouteStatus, state: State) -> RouteStatus:
+    def _with_traffic(self, status: RouteStatus, state: ClusterState) -> RouteStatus:
         """Return a route's status with its traffic, if this is the leader.
 
         Caddy 2.6 does not say which route a request with a password took.
         """
-        if state.memory is None or status.route.users:
+        if state.leader_state is None or status.route.users:
             return status
-        rates = state.memory.traffic
+        rates = state.leader_state.traffic
         tally = rates.routes.get((status.service, status.route.url))
         if tally is None:
             return replace(status, traffic=RouteTraffic())
-        per_s = (rates.per_s(tally.requests), rates.per_s(tally.errors))
+        per_s = (rates.per_second(tally.requests), rates.per_second(tally.errors))
         return replace(status, traffic=RouteTraffic(*per_s, tally.percentile_s(95)))

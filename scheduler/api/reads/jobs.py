@@ -13,15 +13,15 @@ from dray.model import GLOBAL_KINDS, JOB_KINDS, ONLY_BY_HAND, ServiceKey, Servic
 from dray.names import NodeId
 from dray.scheduler.api.context import HandlerResult
 from dray.scheduler.api.core.lookup import find_project, find_service
-from dray.scheduler.api.core.state import State
+from dray.scheduler.api.core.state import ClusterState
 from dray.scheduler.api.reads.handlers import ReadHandlers
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.store.core.records import JobVerdict, RunVerdict
 from dray.views import Job, ListJobsResponse, Run, SlotState, Task
 
-__all__ = ["job_of", "list_jobs"]
+__all__ = ["job_view", "list_jobs"]
 
-NODES_MAX: Final = 100
+NODES_PER_RUN_MAX: Final = 100
 _RUN_OVERHEAD_BYTES: Final = 200  # of a run in a reply, without its reason and its nodes; about
 _NODE_NAME_BYTES_MAX: Final = 65  # of a node, at most
 _FINISHED_STATES: Final = frozenset({SlotState.COMPLETED, SlotState.FAILED})
@@ -31,32 +31,34 @@ async def list_jobs(reads: ReadHandlers, request: cluster_pb2.ListJobsRequest) -
     """Return jobs by project and name."""
     sizes: Counter[ServiceKey] = Counter()
 
-    def keys(state: State) -> list[ServiceKey]:
+    def keys(state: ClusterState) -> list[ServiceKey]:
         for (key, _), verdict in state.snapshot.run_verdicts.items():
-            names = min(len(verdict.node_ids), NODES_MAX)
+            names = min(len(verdict.node_ids), NODES_PER_RUN_MAX)
             sizes[key] += (
                 _RUN_OVERHEAD_BYTES + len(verdict.reason.encode()) + names * _NODE_NAME_BYTES_MAX
             )
         return _requested_job_keys(state, request)
 
-    page = reads.page(request, keys, lambda _, key: _RUN_OVERHEAD_BYTES + sizes[key])
+    page = reads.paginate(request, keys, lambda _, key: _RUN_OVERHEAD_BYTES + sizes[key])
 
-    def jobs_of(state: State) -> tuple[Job, ...]:
+    def jobs_of(state: ClusterState) -> tuple[Job, ...]:
         runs = _JobRunIndex(state)
-        return tuple(runs.job(key) for key in page.items)
+        return tuple(runs.job_view(key) for key in page.items)
 
     jobs = await asyncio.to_thread(jobs_of, page.state)  # time zones are read from files
     return HandlerResult(ListJobsResponse(jobs=jobs, next_page_token=page.next_token), page.state)
 
 
-def job_of(state: State, key: ServiceKey) -> Job | None:
+def job_view(state: ClusterState, key: ServiceKey) -> Job | None:
     """Return a job with its runs; None for a service that is no job and has none. Reads files."""
-    job = _JobRunIndex(state).job(key)
+    job = _JobRunIndex(state).job_view(key)
     is_job = state.snapshot.services[key].spec.mode.kind in JOB_KINDS
     return job if is_job or job.runs else None
 
 
-def _requested_job_keys(state: State, request: cluster_pb2.ListJobsRequest) -> list[ServiceKey]:
+def _requested_job_keys(
+    state: ClusterState, request: cluster_pb2.ListJobsRequest
+) -> list[ServiceKey]:
     """Return the requested jobs, and services that have had a one-off run."""
     if request.project:
         find_project(state.snapshot, request.project)
@@ -81,7 +83,7 @@ def _requested_job_keys(state: State, request: cluster_pb2.ListJobsRequest) -> l
 class _JobRunIndex:
     """The runs of all jobs of one state."""
 
-    def __init__(self, state: State) -> None:
+    def __init__(self, state: ClusterState) -> None:
         self._state = state
         snapshot = state.snapshot
         self._finished_runs: dict[ServiceKey, list[RunVerdict]] = {}
@@ -96,7 +98,7 @@ class _JobRunIndex:
         for slot, end in snapshot.job_verdicts.items():
             self._slot_results.setdefault(slot.service_key, []).append(end)
 
-    def job(self, key: ServiceKey) -> Job:
+    def job_view(self, key: ServiceKey) -> Job:
         """Return the API's view of a job."""
         record = self._state.snapshot.services[key]
         dray, cron = record.spec.dray, self._state.snapshot.cron_verdicts.get(key)
@@ -127,10 +129,10 @@ class _JobRunIndex:
         if dray.schedule in ("", ONLY_BY_HAND) or _has_zero_replicas(record):
             return 0.0
         try:
-            schedule = Schedule.of(dray.schedule, dray.schedule_timezone)
+            schedule = Schedule.parse(dray.schedule, dray.schedule_timezone)
         except InvalidRequest:  # the leader's note tells what is wrong
             return 0.0
-        return schedule.after(self._state.now_unix_s) or 0.0
+        return schedule.next_time_after(self._state.now_unix_s) or 0.0
 
     def _run_from_verdict(self, verdict: RunVerdict) -> Run:
         return Run(
@@ -178,7 +180,7 @@ class _JobRunIndex:
             for node_id in node_ids
             if node_id
         }
-        return tuple(sorted(names)[:NODES_MAX])
+        return tuple(sorted(names)[:NODES_PER_RUN_MAX])
 
 
 def _has_zero_replicas(record: ServiceRecord) -> bool:

@@ -12,7 +12,7 @@ from dray.errors import DeadlineExceeded, InvalidRequest, PeerMisbehaved, Unavai
 from dray.model import NodeRecord
 from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.api.core.lookup import find_node
-from dray.scheduler.api.core.state import State
+from dray.scheduler.api.core.state import ClusterState
 from dray.views import (
     DnsAnswer,
     DnsQuery,
@@ -25,7 +25,7 @@ from dray.views import (
     UsageQuery,
 )
 
-__all__ = ["FORWARDED_QUERY_TIMEOUT_S", "NodeQueries"]
+__all__ = ["FORWARDED_QUERY_TIMEOUT_S", "NodeQueryHandlers"]
 
 RESPONSE_TIMEOUT_S: Final = 8.0  # 5 s to open the relay, plus time to read the response
 FORWARDED_QUERY_TIMEOUT_S: Final = (
@@ -36,7 +36,7 @@ MEMBERS_MAX: Final = 10_000
 T = TypeVar("T")
 
 
-class NodeQueries:
+class NodeQueryHandlers:
     """One scheduler's handlers of the RPCs that query a node."""
 
     def __init__(self, environment: ApiEnvironment, states: StateProvider) -> None:
@@ -99,7 +99,7 @@ class NodeQueries:
         return responses
 
 
-def _any_ready_node(state: State) -> NodeRecord:
+def _any_ready_node(state: ClusterState) -> NodeRecord:
     record = next(state.ready_nodes(), None)
     if record is None:
         raise Unavailable("no node is ready", hint="see `dray node ls`")

@@ -18,12 +18,12 @@ from dray.convert.wire import PAGE_ITEMS_MAX
 from dray.errors import DrayError, ErrorCode, InvalidRequest
 from dray.names import SchedulerId
 from dray.scheduler.api.context import StateProvider
-from dray.scheduler.api.core.state import State
+from dray.scheduler.api.core.state import ClusterState
 
-__all__ = ["LIST_TTL_S", "OPEN_LISTS_MAX", "Page", "Paginator"]
+__all__ = ["CACHED_LISTS_MAX", "LIST_TTL_S", "Page", "Paginator"]
 
 PAGE_BYTES_MAX: Final = 3_145_728  # of large items; a message has 4 MiB
-OPEN_LISTS_MAX: Final = 64  # the oldest is evicted
+CACHED_LISTS_MAX: Final = 64  # the oldest is evicted
 LIST_TTL_S: Final = 60.0
 _TOKEN_PATTERN: Final = re.compile(r"([a-z2-7]{26})\.([0-9]{1,18})\.([0-9]{1,18})")
 
@@ -36,7 +36,7 @@ class Page(Generic[T]):
 
     items: tuple[T, ...]
     next_token: str
-    state: State
+    state: ClusterState
 
 
 class Paginator:
@@ -47,17 +47,17 @@ class Paginator:
         self._scheduler_id = scheduler_id
         self._states = states
         self._clock = clock
-        self._cached_lists: dict[int, tuple[float, State]] = {}
+        self._cached_lists: dict[int, tuple[float, ClusterState]] = {}
         self._last_list_number = int(
             clock.unix_s() * 1000
         )  # never repeats a number of an earlier process
 
-    def page(
+    def get_page(
         self,
         items_max: int,
         token: str,
-        items_of: Callable[[State], Iterable[T]],
-        size_of: Callable[[State, T], int] | None = None,
+        items_of: Callable[[ClusterState], Iterable[T]],
+        size_of: Callable[[ClusterState, T], int] | None = None,
     ) -> Page[T]:
         """Return a page of a list.
 
@@ -113,14 +113,14 @@ class Paginator:
             )
         return number, int(match[3])
 
-    def _cache_list(self, state: State, number: int) -> int:
+    def _cache_list(self, state: ClusterState, number: int) -> int:
         """Cache a list's state for another TTL, and return its number; pass 0 for a new list."""
         self._evict_expired_lists()
         expires_s = self._clock.monotonic_s() + LIST_TTL_S
         if number:
             self._cached_lists[number] = (expires_s, state)
             return number
-        while len(self._cached_lists) >= OPEN_LISTS_MAX:
+        while len(self._cached_lists) >= CACHED_LISTS_MAX:
             del self._cached_lists[min(self._cached_lists)]
         self._last_list_number += 1
         self._cached_lists[self._last_list_number] = (expires_s, state)
@@ -133,7 +133,7 @@ class Paginator:
 
 
 def _count_that_fit(
-    state: State, items: tuple[T, ...], size_of: Callable[[State, T], int] | None
+    state: ClusterState, items: tuple[T, ...], size_of: Callable[[ClusterState, T], int] | None
 ) -> int:
     """Return how many of the items fit into one message."""
     remaining_bytes = PAGE_BYTES_MAX

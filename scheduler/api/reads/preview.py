@@ -17,21 +17,25 @@ from dray.names import NodeId
 from dray.scheduler.api.context import ApiEnvironment
 from dray.scheduler.api.core.interfaces import LeaderState
 from dray.scheduler.api.core.refusals import node_refusals
-from dray.scheduler.planning.placement import PlacementResult, Unplaced, plan_moves
-from dray.scheduler.planning.rebalance import MOVE_GOALS, snapshot_after_moves, unmovable_services
+from dray.scheduler.planning.placement import PlacementResult, UnplacedSlots, plan_moves
+from dray.scheduler.planning.rebalance import (
+    MOVE_GOAL_BY_REBALANCE_GOAL,
+    snapshot_after_moves,
+    unmovable_services,
+)
 from dray.scheduler.planning.reconcile import (
     Action,
     CreateTask,
     MoveTask,
     Plan,
-    Scope,
+    PlanScope,
     StopTask,
     TaskIndex,
 )
 from dray.scheduler.planning.round.fault_isolation import plan_with_fault_isolation
-from dray.scheduler.planning.round.node_columns import NodeColumns, build_task_groups
+from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build_task_groups
 from dray.scheduler.planning.round.plan import RoundPlan, plan_round, with_leaving_tasks
-from dray.scheduler.planning.round.transactions import Batch, step_batches
+from dray.scheduler.planning.round.transactions import WriteBatch, step_batches
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import (
     NodeRefusal,
@@ -43,7 +47,7 @@ from dray.views import (
     RefusalCount,
 )
 
-__all__ = ["PlanPreview", "Previews", "truncate_slots"]
+__all__ = ["DryRunPlanner", "PlanPreview", "truncate_slots"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,16 +64,16 @@ _NO_LEADER_PREVIEW = PlanPreview(
 )
 
 
-class Previews:
+class DryRunPlanner:
     """Computes plans that are not committed."""
 
     def __init__(self, environment: ApiEnvironment) -> None:
         """Take time and ids from the environment."""
         self._environment = environment
-        self._node_columns = NodeColumns(environment.rules)
+        self._node_columns = ClusterViewBuilder(environment.placement_rules)
         self._lock = asyncio.Lock()
 
-    async def of(
+    async def preview_plan(
         self, memory: LeaderState | None, after: Snapshot, only: ServiceKey | None = None
     ) -> PlanPreview:
         """Return the leader's next plan if the store were as `after`.
@@ -84,7 +88,7 @@ class Previews:
         async with self._lock:
             return await asyncio.to_thread(self._compute_plan, memory, after, only)
 
-    async def moves(
+    async def preview_rebalance(
         self, memory: LeaderState, snapshot: Snapshot, goal: RebalanceGoal, moves_max: int
     ) -> PlanRebalanceResponse:
         """Return the few moves that would do most for a goal; nothing is changed."""
@@ -95,11 +99,11 @@ class Previews:
         self, memory: LeaderState, snapshot: Snapshot, goal: RebalanceGoal, moves_max: int
     ) -> PlanRebalanceResponse:
         snapshot = snapshot_after_moves(snapshot)
-        view = self._node_columns.view(snapshot, memory.observed)
+        view = self._node_columns.current_view(snapshot, memory.observed)
         unmovable = unmovable_services(
             snapshot, memory.observed, lambda mode: mode is not RebalanceMode.OFF
         )
-        plan = plan_moves(view, moves_max, MOVE_GOALS[goal], unmovable)
+        plan = plan_moves(view, moves_max, MOVE_GOAL_BY_REBALANCE_GOAL[goal], unmovable)
         names = {node_id: record.name for node_id, record in snapshot.nodes.items()}
         slots_by_node = _slots_by_node(snapshot)
         reason = "empties a node" if goal is RebalanceGoal.COMPACT else "balances the nodes"
@@ -113,7 +117,7 @@ class Previews:
             )
             for move in plan.moves
         )
-        freed = sorted(names.get(node_id, "") for node_id in plan.emptied)
+        freed = sorted(names.get(node_id, "") for node_id in plan.emptied_nodes)
         return PlanRebalanceResponse(moves=actions, freed_nodes=tuple(freed))
 
     def _compute_plan(
@@ -125,7 +129,7 @@ class Previews:
             services = {key for key in services if key.project == only.project}
         now_unix_s = self._environment.clock.unix_s()
 
-        def part(stored: Snapshot, scope: Scope) -> tuple[RoundPlan, list[Batch]]:
+        def part(stored: Snapshot, scope: PlanScope) -> tuple[RoundPlan, list[WriteBatch]]:
             planned = plan_round(
                 stored,
                 observed,
@@ -138,7 +142,9 @@ class Previews:
             is_whole = scope.services == frozenset(services)
             return planned, [] if is_whole else list(step_batches(stored, planned.steps, NO_EPOCH))
 
-        planned, _ = plan_with_fault_isolation(part, after, Scope(task_index, frozenset(services)))
+        planned, _ = plan_with_fault_isolation(
+            part, after, PlanScope(task_index, frozenset(services))
+        )
         unplaced = planned.placement.unplaced
         nodes: dict[SlotKey, tuple[NodeRefusal, ...]] = {}
         if only is not None and any(
@@ -149,7 +155,7 @@ class Previews:
                 for action in planned.plan.actions
                 if isinstance(action, CreateTask | MoveTask) and action.slot.service_key == only
             ]
-            view = self._node_columns.view(after, observed)
+            view = self._node_columns.current_view(after, observed)
             groups = with_leaving_tasks(build_task_groups(after, wanted), planned.plan, task_index)
             for group in groups:
                 nodes |= dict.fromkeys(group.slots, node_refusals(view, group))
@@ -218,8 +224,10 @@ def _planned_action(
             return None
 
 
-def _explain_unplaced(unplaced: Unplaced, nodes: tuple[NodeRefusal, ...]) -> PendingExplanation:
-    summary, _, change = unplaced.advice.partition(". ")
+def _explain_unplaced(
+    unplaced: UnplacedSlots, nodes: tuple[NodeRefusal, ...]
+) -> PendingExplanation:
+    summary, _, change = unplaced.explanation.partition(". ")
     refusals = tuple(
         RefusalCount(
             count.reason.value,

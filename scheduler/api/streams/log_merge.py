@@ -20,7 +20,7 @@ from dray.errors import DrayError, InvalidRequest, NotLeader
 from dray.names import NodeId, is_run_of, run_name
 from dray.scheduler.api.context import ApiEnvironment, StateProvider
 from dray.scheduler.api.core.lookup import find_project, find_service
-from dray.scheduler.api.core.state import State
+from dray.scheduler.api.core.state import ClusterState
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.views import (
     LogLine,
@@ -32,11 +32,11 @@ from dray.views import (
     StreamLogsResponse,
 )
 
-__all__ = ["NODES_MAX", "POSITIONS_MAX", "TAIL_MAX", "LogStreams"]
+__all__ = ["NODES_PER_QUERY_MAX", "RESUME_POSITIONS_MAX", "TAIL_LINES_MAX", "LogMerger"]
 
-TAIL_MAX: Final = 100_000
-NODES_MAX: Final = 500  # nodes of one query
-POSITIONS_MAX: Final = 65_536  # resume positions in one query, one per attempt
+TAIL_LINES_MAX: Final = 100_000
+NODES_PER_QUERY_MAX: Final = 500  # nodes of one query
+RESUME_POSITIONS_MAX: Final = 65_536  # resume positions in one query, one per attempt
 _RETRY_INITIAL_S: Final = 0.25  # before a failed node is retried; doubles
 _RETRY_MAX_S: Final = 2.0
 _READ_AHEAD_MESSAGES: Final = 4  # of one node, 64 KiB each: read ahead of the merge
@@ -52,7 +52,7 @@ class _NodeLogSource:
         self.queue: asyncio.Queue[LogLines | LogNotice | None] = asyncio.Queue(_READ_AHEAD_MESSAGES)
 
 
-class LogStreams:
+class LogMerger:
     """The log queries of one scheduler."""
 
     def __init__(self, environment: ApiEnvironment, states: StateProvider) -> None:
@@ -60,7 +60,7 @@ class LogStreams:
         self._environment = environment
         self._states = states
 
-    async def replies(
+    async def stream_responses(
         self, request: Any, header: ResponseHeader
     ) -> AsyncGenerator[StreamLogsResponse, None]:
         """Yield the replies to a query; the first one has the header.
@@ -209,14 +209,14 @@ class LogStreams:
         await source.queue.put(_END_OF_STREAM)
 
     def _missing_lines_notice(self, node_id: NodeId, error: DrayError) -> LogNotice:
-        text = f"lines from node {self._name(node_id)} are missing: {error.message}"
+        text = f"lines from node {self._node_name(node_id)} are missing: {error.message}"
         return LogNotice(None, node_id, text)
 
     def _delayed_lines_notice(self, node_id: NodeId, error: DrayError) -> LogNotice:
-        text = f"lines from node {self._name(node_id)} will follow when it is back: {error.message}"
+        text = f"lines from node {self._node_name(node_id)} will follow when it is back: {error.message}"
         return LogNotice(None, node_id, text)
 
-    def _name(self, node_id: NodeId) -> str:
+    def _node_name(self, node_id: NodeId) -> str:
         record = self._environment.mirror.snapshot.nodes.get(node_id)
         return record.name if record else node_id
 
@@ -255,16 +255,16 @@ async def _cancel_all(tasks: Sequence[asyncio.Task[Any]]) -> None:
         await asyncio.wait(tasks)
 
 
-def _validate_query(state: State, query: LogQuery) -> ProjectRecord:
+def _validate_query(state: ClusterState, query: LogQuery) -> ProjectRecord:
     """Validate a log query, and return its project."""
-    if query.tail is not None and not 0 <= query.tail <= TAIL_MAX:
+    if query.tail is not None and not 0 <= query.tail <= TAIL_LINES_MAX:
         raise InvalidRequest(
-            f"tail is {query.tail}; it must be from 0 to {TAIL_MAX}",
+            f"tail is {query.tail}; it must be from 0 to {TAIL_LINES_MAX}",
             context={"field": "query.tail"},
         )
-    if len(query.read_to) > POSITIONS_MAX:
+    if len(query.read_to) > RESUME_POSITIONS_MAX:
         raise InvalidRequest(
-            f"a query may resume at most {POSITIONS_MAX} attempts",
+            f"a query may resume at most {RESUME_POSITIONS_MAX} attempts",
             context={"field": "query.read_to"},
         )
     if query.slots and len(query.services) != 1:
@@ -292,7 +292,7 @@ def _no_tasks_message(query: LogQuery) -> str:
     )
 
 
-def _nodes_for_query(state: State, query: LogQuery) -> list[NodeId]:
+def _nodes_for_query(state: ClusterState, query: LogQuery) -> list[NodeId]:
     """Return the nodes that have tasks of the query, or outputs of jobs that it names."""
 
     def is_named(name: str) -> bool:
@@ -301,9 +301,9 @@ def _nodes_for_query(state: State, query: LogQuery) -> list[NodeId]:
 
     node_ids = {
         held.node_id
-        for key in state.keys_of(query.project)
+        for key in state.service_keys(query.project)
         if not query.services or is_named(key.service)
-        for held in state.index.of_service(key)
+        for held in state.task_index.tasks_of_service(key)
         if not query.slots or held.task.slot.slot in query.slots
     }
     for slot, end in state.snapshot.job_verdicts.items():
@@ -312,4 +312,4 @@ def _nodes_for_query(state: State, query: LogQuery) -> list[NodeId]:
     for (key, number), run in state.snapshot.run_verdicts.items():
         if key.project == query.project and is_named(run_name(key.service, number)):
             node_ids.update(run.node_ids)
-    return sorted(node_ids & state.snapshot.nodes.keys())[:NODES_MAX]
+    return sorted(node_ids & state.snapshot.nodes.keys())[:NODES_PER_QUERY_MAX]

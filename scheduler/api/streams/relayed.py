@@ -27,18 +27,21 @@ from dray.errors import (
     PeerMisbehaved,
     Unavailable,
 )
-from dray.images import LOOKUPS_MAX, is_reference, registry_of
+from dray.images import IMAGES_PER_QUERY_MAX, is_reference, registry_of
 from dray.names import NodeId
-from dray.scheduler.api.calls import RpcMiddleware, abort, forward, leader_error
-from dray.scheduler.api.contents import Contents
+from dray.scheduler.api.calls import RpcMiddleware, abort_call, error_from_leader, forward_requests
+from dray.scheduler.api.contents import ProjectContentStore
 from dray.scheduler.api.context import ApiEnvironment, StateProvider, response_header
 from dray.scheduler.api.core.interfaces import LeaderInfo, Relay
 from dray.scheduler.api.core.lookup import find_node, find_service
-from dray.scheduler.api.core.state import State
-from dray.scheduler.api.streams.log_merge import LogStreams
+from dray.scheduler.api.core.state import ClusterState
+from dray.scheduler.api.streams.log_merge import LogMerger
 from dray.scheduler.api.writes.core.volume_moves import services_using_volume, volume_in_use_error
 from dray.scheduler.planning.reconcile import AssignedTask
-from dray.scheduler.planning.reconcile.data.copies import with_generation, without_copy
+from dray.scheduler.planning.reconcile.data.copies import (
+    pin_after_copy_removed,
+    with_copy_generation,
+)
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
@@ -88,8 +91,8 @@ class StreamHandlers:
         self._environment = environment
         self._states = states
         self._middleware = calls
-        self._log_merger = LogStreams(environment, states)
-        self._contents = Contents(environment)
+        self._log_merger = LogMerger(environment, states)
+        self._contents = ProjectContentStore(environment)
 
     # --- one request ---
 
@@ -144,21 +147,21 @@ class StreamHandlers:
     ) -> AsyncIterator[Any]:
         """Yield the replies of a call, from here or from the leader."""
         try:
-            with self._middleware.line(method, request, context):
+            with self._middleware.authorize_and_log(method, request, context):
                 leader = self._forwarding_target(request)
-                await self._states.prepare()
+                await self._states.update_index()
                 if leader is None:
                     async for reply in serve(request):
                         yield reply
                 else:
-                    async for reply in self._middleware.stream_of_leader(method, request, leader):
+                    async for reply in self._middleware.stream_from_leader(method, request, leader):
                         yield reply
         except DrayError as error:
-            await abort(context, error)
+            await abort_call(context, error)
 
     async def _log_replies(self, request: Any) -> AsyncIterator[Any]:
         header = self._response_header()
-        async for reply in self._log_merger.replies(request, header):
+        async for reply in self._log_merger.stream_responses(request, header):
             yield to_proto(reply, cluster_pb2.StreamLogsResponse)
 
     async def _copy_from_task_replies(self, request: Any) -> AsyncIterator[Any]:
@@ -177,7 +180,9 @@ class StreamHandlers:
             raise InvalidRequest("the image needs a reference", context={"field": "image"})
         node_id = find_node(self._states.current().snapshot, request.node).node_id
         if not image.auth:
-            auth = await self._contents.credentials(request.project, registry_of(image.reference))
+            auth = await self._contents.read_credentials(
+                request.project, registry_of(image.reference)
+            )
             image = dataclasses.replace(image, auth=auth)
         header: ResponseHeader | None = self._response_header()
         async with self._environment.relays.open(node_id, OpenRelay(fetch_image=image)) as relay:
@@ -191,14 +196,14 @@ class StreamHandlers:
     async def _inspect_images_replies(self, request: Any) -> AsyncIterator[Any]:
         query = from_proto(request.query, ImageQuery, name="query")
         references = [image.reference for image in query.images]
-        if len(references) > LOOKUPS_MAX or not all(map(is_reference, references)):
+        if len(references) > IMAGES_PER_QUERY_MAX or not all(map(is_reference, references)):
             raise InvalidRequest(
-                f"a query has at most {LOOKUPS_MAX} images, each with a valid reference",
+                f"a query has at most {IMAGES_PER_QUERY_MAX} images, each with a valid reference",
                 context={"field": "query.images"},
             )
         if query.in_registry:
             logins = {
-                registry: await self._contents.credentials(request.project, registry)
+                registry: await self._contents.read_credentials(request.project, registry)
                 for registry in set(map(registry_of, references))
             }
             images = tuple(
@@ -216,7 +221,7 @@ class StreamHandlers:
             snapshot = self._states.current().snapshot
             node_id = find_node(snapshot, request.node).node_id
             volumes = tuple(
-                with_generation(snapshot, node_id, volume) for volume in listing.volumes
+                with_copy_generation(snapshot, node_id, volume) for volume in listing.volumes
             )
             storage = dataclasses.replace(listing, volumes=volumes)
             yield to_proto(ListStorageResponse(header, storage), cluster_pb2.ListStorageResponse)
@@ -239,7 +244,10 @@ class StreamHandlers:
         and an empty one would replace it.
         """
         state, store = self._states.current(), self._environment.store
-        snapshot, nodes = state.snapshot, state.memory.observed.nodes if state.memory else {}
+        snapshot, nodes = (
+            state.snapshot,
+            state.leader_state.observed.nodes if state.leader_state else {},
+        )
         node_id = find_node(snapshot, node).node_id
         for key in [candidate for candidate in snapshot.volume_pins if candidate.volume == name]:
             stored = volume_key(key.project, key.volume)
@@ -249,13 +257,13 @@ class StreamHandlers:
             pin = decode_as(item, VolumePin)
             after: VolumePin | None = pin
             if is_gone:
-                after = without_copy(snapshot, nodes, pin, node_id)
+                after = pin_after_copy_removed(snapshot, nodes, pin, node_id)
             elif pin.node_id == node_id:
                 after = dataclasses.replace(pin, is_made=False)
             if after != pin:
                 unchanged = Compare(stored, CompareField.MOD_REVISION, item.mod_revision)
                 change = Delete(stored) if after is None else Put(stored, encode(after))
-                await store.commit(Txn((unchanged,), (change,), applies_once=True))
+                await store.commit(Txn((unchanged,), (change,), is_safe_to_retry=True))
 
     async def _query_node(
         self, node: str, relay_request: OpenRelay, kind: type[_V]
@@ -296,18 +304,20 @@ class StreamHandlers:
         """Yield the responses of a bidirectional streaming call, from here or from the leader."""
         try:
             first = await read_opening_message(requests, "open")
-            with self._middleware.line(method, first.open, context):
+            with self._middleware.authorize_and_log(method, first.open, context):
                 leader = self._forwarding_target(first.open)
-                await self._states.prepare()
+                await self._states.update_index()
                 if leader is None:
                     replies = serve(first.open, requests)
                 else:
-                    first.open.CopyFrom(self._middleware.forwarded(first.open))
-                    replies = self._middleware.exchange(method, first, requests, leader)
+                    first.open.CopyFrom(self._middleware.mark_forwarded(first.open))
+                    replies = self._middleware.forward_bidirectional(
+                        method, first, requests, leader
+                    )
                 async for reply in replies:
                     yield reply
         except DrayError as error:
-            await abort(context, error)
+            await abort_call(context, error)
 
     async def _exec_via_relay(
         self, opened: Any, requests: AsyncIterator[Any]
@@ -319,7 +329,7 @@ class StreamHandlers:
                 f"the command has {size_bytes} bytes; it must have 1 to {_COMMAND_BYTES_MAX}",
                 context={"field": "start.command"},
             )
-        assigned = self._target(start.target)
+        assigned = self._resolve_running_task(start.target)
         relay_request = OpenRelay(exec=_pin_exec_to_task(start, assigned))
         async with self._environment.relays.open(assigned.node_id, relay_request) as relay:
             yield cluster_pb2.ExecResponse(
@@ -344,7 +354,7 @@ class StreamHandlers:
                 f"a port is a number from 1 to {PORT_MAX}, not {wanted.port}",
                 context={"field": "target.port"},
             )
-        assigned = self._target(wanted.target)
+        assigned = self._resolve_running_task(wanted.target)
         relay_request = OpenRelay(
             connect=PortTarget(TaskTarget(assigned.task.task_id), wanted.port)
         )
@@ -389,7 +399,7 @@ class StreamHandlers:
             snapshot = state.snapshot
             if volume.is_emptied:
                 for key in services_using_volume(snapshot, volume.project, volume.name):
-                    if state.index.of_service(key):
+                    if state.task_index.tasks_of_service(key):
                         raise volume_in_use_error(key)
             project = snapshot.projects.get(volume.project)
             known = project.spec.volumes if project and volume.is_emptied else ()
@@ -397,7 +407,7 @@ class StreamHandlers:
             resolved = dataclasses.replace(volume, made=made)
             node_id = find_node(snapshot, volume.node).node_id
             return node_id, dataclasses.replace(options, volume=resolved)
-        assigned = self._target(options.target)
+        assigned = self._resolve_running_task(options.target)
         return assigned.node_id, dataclasses.replace(
             options, target=TaskTarget(assigned.task.task_id)
         )
@@ -422,9 +432,9 @@ class StreamHandlers:
         """Receive an archive, here or at the leader, and return the reply."""
         try:
             first = await read_opening_message(requests, "open")
-            with self._middleware.line(method, first.open, context):
+            with self._middleware.authorize_and_log(method, first.open, context):
                 leader = self._forwarding_target(first.open)
-                await self._states.prepare()
+                await self._states.update_index()
                 if leader is not None:
                     return await self._forward_archive(method, first, requests, leader, context)
                 copied_bytes = await self._relay_archive(requests, *resolve_destination(first.open))
@@ -435,7 +445,7 @@ class StreamHandlers:
             )
         except DrayError as error:
             await drain_requests(requests, context)
-            await abort(context, error)
+            await abort_call(context, error)
 
     async def _relay_archive(
         self, requests: AsyncIterator[Any], node_id: NodeId, relay_request: OpenRelay
@@ -459,16 +469,16 @@ class StreamHandlers:
         leader: LeaderInfo,
         context: Any,
     ) -> Any:
-        first.open.CopyFrom(self._middleware.forwarded(first.open))
+        first.open.CopyFrom(self._middleware.mark_forwarded(first.open))
         call = self._middleware.open(leader.address, method, is_reply_stream=False)
-        pump = asyncio.create_task(forward(first, requests, call), name="copy")
+        pump = asyncio.create_task(forward_requests(first, requests, call), name="copy")
         try:
             await call.initial_metadata()
             await _signal_stop_sending(context)
             await pump
             return await call
         except grpc.aio.AioRpcError as failure:
-            raise leader_error(failure) from failure
+            raise error_from_leader(failure) from failure
         finally:
             call.cancel()
             await _cancel_and_wait(pump)
@@ -481,7 +491,7 @@ class StreamHandlers:
         Raises:
             NotLeader: There is no leader, or the call was forwarded already.
         """
-        if self._environment.leads:
+        if self._environment.is_leader:
             return None
         leader = self._environment.remote_leader()
         if leader is None or request.header.forwarded_by:
@@ -494,7 +504,7 @@ class StreamHandlers:
         snapshot = self._environment.mirror.snapshot
         return response_header(self._environment, snapshot, is_observed=True)
 
-    def _target(self, target: TaskTarget) -> AssignedTask:
+    def _resolve_running_task(self, target: TaskTarget) -> AssignedTask:
         """Return the running task that a target names.
 
         Raises:
@@ -503,7 +513,7 @@ class StreamHandlers:
         """
         state = self._states.current()
         if target.task_id is not None:
-            assigned = state.index.task(target.task_id)
+            assigned = state.task_index.find_task(target.task_id)
             if assigned is None or target.project not in ("", assigned.task.slot.project):
                 raise NotFound(f"there is no task {target.task_id}", hint="see `dray ps`")
             _check_running(state, assigned, f"task {target.task_id}")
@@ -512,27 +522,27 @@ class StreamHandlers:
         return _running_task_of_slot(state, target)
 
 
-def _running_task_of_slot(state: State, target: TaskTarget) -> AssignedTask:
+def _running_task_of_slot(state: ClusterState, target: TaskTarget) -> AssignedTask:
     """Return the running task of a slot, or of the lowest one that has one."""
     name = f"{target.project}/{target.service}"
     wanted = f"{name}.{target.slot}" if target.slot else name
     tasks = [
         held
-        for key in state.keys_of(target.project)
+        for key in state.service_keys(target.project)
         if key.service == target.service
-        for held in state.index.of_service(key)
+        for held in state.task_index.tasks_of_service(key)
         if not target.slot or held.task.slot.slot == target.slot
     ]
     for held in tasks:
-        if state.task(held).state in _STATES_WITH_CONTAINER:
+        if state.task_view(held).state in _STATES_WITH_CONTAINER:
             return held
     if tasks:
         _check_running(state, tasks[0], wanted)
     raise NotFound(f"{wanted} has no task", hint="see `dray ps`")
 
 
-def _check_running(state: State, assigned: AssignedTask, name: str) -> None:
-    task = state.task(assigned)
+def _check_running(state: ClusterState, assigned: AssignedTask, name: str) -> None:
+    task = state.task_view(assigned)
     if task.state not in _STATES_WITH_CONTAINER:
         reason = f": {task.reason}" if task.reason else ""
         raise FailedPrecondition(

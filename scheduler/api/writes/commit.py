@@ -44,15 +44,15 @@ from dray.model import StoreRevision
 from dray.names import IdFactory, RequestId
 from dray.scheduler.api.writes.core.draft import Draft
 from dray.scheduler.store.core.codec import READ_FORMAT_VERSION, decode_as, encode
-from dray.scheduler.store.core.keys import pending_key, request_key
+from dray.scheduler.store.core.keys import pending_change_key, request_key
 from dray.scheduler.store.core.records import RequestRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.staging import (
-    claim,
     finish_staged_change,
-    size_of,
-    stage,
-    store_ahead,
+    operation_size_bytes,
+    reserve_keys,
+    stage_change,
+    store_prerequisite_values,
 )
 from dray.scheduler.store.interface import (
     Committed,
@@ -66,9 +66,9 @@ from dray.scheduler.store.interface import (
     Store,
     Txn,
 )
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 
-__all__ = ["RESPONSE_TTL_S", "CommitLimits", "Committer", "Outcome", "WriteIntent"]
+__all__ = ["RESPONSE_TTL_S", "CommitLimits", "Committer", "WriteIntent", "WriteOutcome"]
 
 RESPONSE_TTL_S: Final = 3_600  # a response can be found by its request id for at least this long
 _LEASE_REUSE_PERIOD_S: Final = 600.0  # new responses share one lease for this long, to save grants
@@ -89,17 +89,18 @@ class CommitLimits:
 
     Attributes:
         attempts_max: Drafts that may conflict with other writes before the call is refused.
-        catch_up_s: How long to wait for the mirror to show a conflicting write.
-        refusal_s: How long to wait for the mirror before refusing a call. Short, because in a
-            shared etcd the newest revision may belong to other keys, which the mirror never sees.
-        ahead_s: How long staging may take; older staged parts may have been garbage-collected, and
-            are stored again.
+        catch_up_timeout_s: How long to wait for the mirror to show a conflicting write.
+        catch_up_before_refusal_s: How long to wait for the mirror before refusing a call. Short,
+            because in a shared etcd the newest revision may belong to other keys, which the mirror
+            never sees.
+        staging_timeout_s: How long staging may take; older staged parts may have been
+            garbage-collected, and are stored again.
     """
 
     attempts_max: int = 10
-    catch_up_s: float = 3.0
-    refusal_s: float = 1.0
-    ahead_s: float = 300.0
+    catch_up_timeout_s: float = 3.0
+    catch_up_before_refusal_s: float = 1.0
+    staging_timeout_s: float = 300.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +118,7 @@ class WriteIntent:
     request_sha256: bytes
 
     @classmethod
-    def of(cls, request_id: RequestId, request: Message) -> WriteIntent:
+    def from_request(cls, request_id: RequestId, request: Message) -> WriteIntent:
         """Return the intent of a request; it ignores the header, which forwarding changes."""
         bare = type(request)()
         bare.CopyFrom(request)
@@ -133,18 +134,18 @@ class WriteIntent:
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class WriteOutcome:
     """The result of a write.
 
     Attributes:
         reply: The draft's reply, or that of an earlier call.
         revision: Store revision of the write.
-        is_repeated: Whether an earlier call had carried it out.
+        is_replayed: Whether an earlier call had carried it out.
     """
 
     reply: Any
     revision: StoreRevision
-    is_repeated: bool = False
+    is_replayed: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,7 +161,7 @@ class Committer:
     def __init__(
         self,
         store: Store,
-        mirror: Mirror,
+        mirror: StoreCache,
         *,
         clock: Clock,
         ids: IdFactory,
@@ -178,7 +179,7 @@ class Committer:
 
     async def write(
         self, intent: WriteIntent, draft_of: Callable[[Snapshot], Draft], *, is_large: bool = False
-    ) -> Outcome:
+    ) -> WriteOutcome:
         """Commit a write exactly once.
 
         Args:
@@ -229,10 +230,10 @@ class Committer:
             await self._wait_for_mirror(revision)
         elif self._mirror.snapshot.revision == snapshot.revision:  # that writer was faster
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(self._limits.refusal_s):
+                async with asyncio.timeout(self._limits.catch_up_before_refusal_s):
                     await self._mirror.wait_changed(snapshot.revision)
 
-    async def _commit(self, intent: WriteIntent, draft: Draft) -> Outcome | _StaleSnapshot:
+    async def _commit(self, intent: WriteIntent, draft: Draft) -> WriteOutcome | _StaleSnapshot:
         """Store a draft and its response in one transaction."""
         record = RequestRecord(
             intent.request_id,
@@ -245,28 +246,30 @@ class Committer:
         put = Put(key, encode(record), await self._response_lease())
         is_new = Compare(key, CompareField.MOD_REVISION, StoreRevision(0))
         operations = (put, *draft.operations)
-        if draft.ahead or draft.claims or draft.staged:
+        if draft.prerequisite_puts or draft.address_claims or draft.staged_operations:
             if (earlier := await self._find_earlier_outcome(intent)) is not None:
                 return earlier
             pending = await self._store_prerequisites(draft)
             if isinstance(pending, _StaleSnapshot):
                 return pending
             operations += (pending,) if pending else ()
-        txn = Txn((is_new, *draft.compares), operations, applies_once=True)
+        txn = Txn((is_new, *draft.compares), operations, is_safe_to_retry=True)
         try:
             outcome = await self._store.commit(txn)
         except LeaseLost:
             self._lease_reuse_until_s = 0.0
-            return _StaleSnapshot(draft.after.revision)
+            return _StaleSnapshot(draft.snapshot_after.revision)
         except AmbiguousWrite as error:
             return await self._resolve_ambiguous_write(intent, error)
         if isinstance(outcome, Committed):
-            if draft.staged:  # already committed: if applying fails, the next writer finishes it
+            if (
+                draft.staged_operations
+            ):  # already committed: if applying fails, the next writer finishes it
                 with contextlib.suppress(DrayError):
                     if (done := await finish_staged_change(self._store, draft.project)) is not None:
                         await self._try_wait_for_mirror(done)
-            return Outcome(draft.reply, outcome.revision)
-        for item in outcome.current:
+            return WriteOutcome(draft.reply, outcome.revision)
+        for item in outcome.current_items:
             if item.key == key:
                 return _outcome_from_stored_response(intent, item)
         return _stale_snapshot_from_conflict(draft, outcome)
@@ -283,21 +286,23 @@ class Committer:
         await self._check_etcd_quota(draft)
         pending = None
         try:
-            await store_ahead(self._store, draft.ahead)
-            conflict = await claim(self._store, draft.claims)
+            await store_prerequisite_values(self._store, draft.prerequisite_puts)
+            conflict = await reserve_keys(self._store, draft.address_claims)
             if conflict is not None:
                 return _stale_snapshot_from_conflict(draft, conflict)
-            if draft.staged:
-                change = await stage(self._store, RequestId(self._ids.new()), draft.staged)
-                pending = Put(pending_key(draft.project), encode(change))
+            if draft.staged_operations:
+                change = await stage_change(
+                    self._store, RequestId(self._ids.new()), draft.staged_operations
+                )
+                pending = Put(pending_change_key(draft.project), encode(change))
         except AmbiguousWrite as error:
             raise Unavailable(
                 f"etcd does not respond; nothing of project {draft.project} was changed: "
                 f"{error.message}"
             ) from error
-        if self._clock.monotonic_s() - started_s > self._limits.ahead_s:
+        if self._clock.monotonic_s() - started_s > self._limits.staging_timeout_s:
             raise Unavailable(
-                f"storing project {draft.project} took more than {self._limits.ahead_s:g} s; "
+                f"storing project {draft.project} took more than {self._limits.staging_timeout_s:g} s; "
                 "nothing was changed",
                 hint="see `dray status`; etcd needs a faster disk",
             )
@@ -309,7 +314,12 @@ class Committer:
         Raises:
             ResourceExhausted: It would.
         """
-        size_bytes = sum(map(size_of, (*draft.ahead, *draft.staged, *draft.staged)))
+        size_bytes = sum(
+            map(
+                operation_size_bytes,
+                (*draft.prerequisite_puts, *draft.staged_operations, *draft.staged_operations),
+            )
+        )
         if size_bytes < _QUOTA_CHECK_BYTES_MIN:
             return
         for member in (await self._store.status()).members:
@@ -323,7 +333,9 @@ class Committer:
                     "raise etcd's --quota-backend-bytes",
                 )
 
-    async def _resolve_ambiguous_write(self, intent: WriteIntent, error: AmbiguousWrite) -> Outcome:
+    async def _resolve_ambiguous_write(
+        self, intent: WriteIntent, error: AmbiguousWrite
+    ) -> WriteOutcome:
         """Look up the stored response once; without it the write may still be applied."""
         try:
             earlier = await self._find_earlier_outcome(intent)
@@ -337,7 +349,7 @@ class Committer:
             context={"request_id": intent.request_id},
         ) from error
 
-    async def _find_earlier_outcome(self, intent: WriteIntent) -> Outcome | None:
+    async def _find_earlier_outcome(self, intent: WriteIntent) -> WriteOutcome | None:
         """Return the outcome of the same call, if it was carried out before."""
         reading = await self._store.get(request_key(intent.request_id))
         return None if reading.item is None else _outcome_from_stored_response(intent, reading.item)
@@ -356,7 +368,7 @@ class Committer:
     async def _try_wait_for_mirror(self, revision: StoreRevision) -> bool:
         """Wait briefly for the mirror to reach a revision; return whether it has."""
         try:
-            async with asyncio.timeout(self._limits.refusal_s):
+            async with asyncio.timeout(self._limits.catch_up_before_refusal_s):
                 await self._mirror.wait_revision(revision)
         except TimeoutError:
             return False
@@ -365,7 +377,7 @@ class Committer:
     async def _wait_for_mirror(self, revision: StoreRevision) -> None:
         """Wait for the mirror to reach a revision."""
         try:
-            async with asyncio.timeout(self._limits.catch_up_s):
+            async with asyncio.timeout(self._limits.catch_up_timeout_s):
                 await self._mirror.wait_revision(revision)
         except TimeoutError as error:
             raise Unavailable(
@@ -380,7 +392,7 @@ def _check_scheduler_versions(draft: Draft) -> None:
     Raises:
         FailedPrecondition: There is an older one.
     """
-    for peer in draft.after.schedulers.values():
+    for peer in draft.snapshot_after.schedulers.values():
         if peer.reads < READ_FORMAT_VERSION:
             raise FailedPrecondition(
                 f"the scheduler at {peer.address} runs dray {peer.version}, which does not "
@@ -391,12 +403,12 @@ def _check_scheduler_versions(draft: Draft) -> None:
 
 
 def _stale_snapshot_from_conflict(draft: Draft, conflict: Conflict) -> _StaleSnapshot:
-    newest = max((item.mod_revision for item in conflict.current), default=StoreRevision(0))
-    is_seen = newest <= draft.after.revision  # then a key that it compared is gone
+    newest = max((item.mod_revision for item in conflict.current_items), default=StoreRevision(0))
+    is_seen = newest <= draft.snapshot_after.revision  # then a key that it compared is gone
     return _StaleSnapshot(conflict.revision if is_seen else newest)
 
 
-def _outcome_from_stored_response(intent: WriteIntent, item: Item) -> Outcome:
+def _outcome_from_stored_response(intent: WriteIntent, item: Item) -> WriteOutcome:
     record = decode_as(item, RequestRecord)
     if record.method != intent.method:
         raise AlreadyExists(
@@ -410,7 +422,7 @@ def _outcome_from_stored_response(intent: WriteIntent, item: Item) -> Outcome:
         )
     reply_class: type[Any] = getattr(views, intent.reply_type.__name__)
     reply = from_proto(parse(record.reply, intent.reply_type), reply_class)
-    return Outcome(reply, item.mod_revision, is_repeated=True)
+    return WriteOutcome(reply, item.mod_revision, is_replayed=True)
 
 
 def _serialize_bounded(response: Message) -> bytes:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, TypeAlias
 
-from dray.access.identity import user_of
+from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2, types_pb2
 from dray.convert import from_proto, refuse_unknown_fields
 from dray.errors import InvalidRequest, NotFound, NotLeader, RevisionConflict
@@ -30,24 +30,24 @@ from dray.model import (
 )
 from dray.names import ID_BYTES, RequestId, TaskId, id_text
 from dray.scheduler.api.calls import RpcMiddleware
-from dray.scheduler.api.contents import Contents
+from dray.scheduler.api.contents import ProjectContentStore
 from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.api.core.lookup import find_node, services_of
 from dray.scheduler.api.core.outcomes import observed_outcome
-from dray.scheduler.api.core.state import State
-from dray.scheduler.api.reads.preview import Previews
-from dray.scheduler.api.writes.commit import Committer, Outcome, WriteIntent
+from dray.scheduler.api.core.state import ClusterState
+from dray.scheduler.api.reads.preview import DryRunPlanner
+from dray.scheduler.api.writes.commit import Committer, WriteIntent, WriteOutcome
 from dray.scheduler.api.writes.core import projects, runs
 from dray.scheduler.api.writes.core.cluster import nodes
 from dray.scheduler.api.writes.core.cluster.cluster_settings import update_cluster
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.api.writes.core.project_revert import revert_project
 from dray.scheduler.api.writes.core.promotion import promote_service
-from dray.scheduler.api.writes.core.rules.autoscaled_replicas import scale_notes
+from dray.scheduler.api.writes.core.rules.autoscaled_replicas import manual_scale_warnings
 from dray.scheduler.api.writes.core.rules.checks import check_project
 from dray.scheduler.api.writes.core.rules.contents import plan_contents
 from dray.scheduler.api.writes.core.volume_moves import move_volume
-from dray.scheduler.api.writes.core.volume_recovery import recover_volume, recovery_notes
+from dray.scheduler.api.writes.core.volume_recovery import lost_volume_warnings, recover_volume
 from dray.scheduler.api.writes.leader_reports import with_leader_reports
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Orphan, RemoveOrphansResponse, RunOptions
@@ -74,7 +74,7 @@ class WriteHandlers:
         environment: ApiEnvironment,
         states: StateProvider,
         commits: Committer,
-        previews: Previews,
+        previews: DryRunPlanner,
         calls: RpcMiddleware,
     ) -> None:
         """Store the dependencies; `commits` writes, and `previews` plans dry runs."""
@@ -83,7 +83,7 @@ class WriteHandlers:
         self._environment = environment
         self._states = states
         self._committer = commits
-        self._contents = Contents(environment)
+        self._contents = ProjectContentStore(environment)
 
     # --- projects ---
 
@@ -93,11 +93,11 @@ class WriteHandlers:
             raise InvalidRequest("project is missing", context={"field": "project"})
         refuse_unknown_fields(request.project, name="project")
         spec = from_proto(request.project, ProjectSpec, name="project")
-        return await self.apply(
-            request, spec, WriteIntent.of(request_id_of(request.write), request)
+        return await self.apply_spec(
+            request, spec, WriteIntent.from_request(request_id_of(request.write), request)
         )
 
-    async def apply(
+    async def apply_spec(
         self, request: cluster_pb2.ApplyProjectRequest, spec: ProjectSpec, intent: WriteIntent
     ) -> HandlerResult:
         """Apply the project `spec`, or preview the result.
@@ -116,7 +116,9 @@ class WriteHandlers:
             check_project(spec)
         for _ in range(_CONTENT_CONFLICT_ATTEMPTS_MAX):
             try:
-                return await self._apply(request, spec, intent, is_large=is_large)
+                return await self._store_contents_and_apply(
+                    request, spec, intent, is_large=is_large
+                )
             except _ContentsChangedError:
                 continue  # compare with what is there now
         raise RevisionConflict(
@@ -124,7 +126,7 @@ class WriteHandlers:
             hint="try again",
         )
 
-    async def _apply(
+    async def _store_contents_and_apply(
         self,
         request: cluster_pb2.ApplyProjectRequest,
         spec: ProjectSpec,
@@ -137,7 +139,7 @@ class WriteHandlers:
         contents = plan_contents(
             spec,
             {login.registry: login.auth for login in request.registry_credentials},
-            await self._contents.known(spec),
+            await self._contents.read_stored(spec),
             now_unix_s=self._environment.clock.unix_s(),
             random_bytes=self._environment.random_bytes,
             seal=self._environment.sealer.seal,
@@ -150,7 +152,7 @@ class WriteHandlers:
             request.is_partial,
             frozenset(request.removed),
         )
-        stored = {} if request.write.dry_run else await self._contents.store(contents.puts)
+        stored = {} if request.write.dry_run else await self._contents.write_all(contents.puts)
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             is_kept = all(
@@ -161,14 +163,16 @@ class WriteHandlers:
                 raise _ContentsChangedError("the project's contents have changed")
             return projects.apply_project(snapshot, wanted, call)
 
-        return await self.carry_out(request, draft, intent=intent, is_large=is_large)
+        return await self.commit_or_dry_run(request, draft, intent=intent, is_large=is_large)
 
     async def remove_project(self, request: cluster_pb2.RemoveProjectRequest) -> HandlerResult:
         """Stop and remove all of a project."""
         state = self._states.current()
-        keys = state.keys_of(request.project) if request.project else []
+        keys = state.service_keys(request.project) if request.project else []
         tasks = sum(
-            not assigned.task.stop for key in keys for assigned in state.index.of_service(key)
+            not assigned.task.stop
+            for key in keys
+            for assigned in state.task_index.tasks_of_service(key)
         )
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
@@ -176,7 +180,9 @@ class WriteHandlers:
                 snapshot, request.project, call, remove_volumes=request.remove_volumes, tasks=tasks
             )
 
-        return await self.carry_out(request, draft, is_large=self._needs_thread(request.project))
+        return await self.commit_or_dry_run(
+            request, draft, is_large=self._needs_thread(request.project)
+        )
 
     async def scale_services(self, request: cluster_pb2.ScaleServicesRequest) -> HandlerResult:
         """Change the number of replicas of services."""
@@ -189,8 +195,10 @@ class WriteHandlers:
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return projects.scale_services(snapshot, request.project, replicas, call)
 
-        result = await self.carry_out(request, draft, is_large=len(replicas) > _INLINE_SERVICES_MAX)
-        notes = scale_notes(result.state.snapshot, request.project, replicas)
+        result = await self.commit_or_dry_run(
+            request, draft, is_large=len(replicas) > _INLINE_SERVICES_MAX
+        )
+        notes = manual_scale_warnings(result.state.snapshot, request.project, replicas)
         return dataclasses.replace(result, warnings=(*result.warnings, *notes))
 
     async def restart_services(self, request: cluster_pb2.RestartServicesRequest) -> HandlerResult:
@@ -200,7 +208,9 @@ class WriteHandlers:
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return projects.restart_services(snapshot, request.project, services, call)
 
-        return await self.carry_out(request, draft, is_large=self._needs_thread(request.project))
+        return await self.commit_or_dry_run(
+            request, draft, is_large=self._needs_thread(request.project)
+        )
 
     async def run_service(self, request: cluster_pb2.RunServiceRequest) -> HandlerResult:
         """Start a run of a job, or a one-off run of a service."""
@@ -209,7 +219,7 @@ class WriteHandlers:
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return runs.run_service(snapshot, request.project, request.service, options, call)
 
-        return await self.carry_out(request, draft)
+        return await self.commit_or_dry_run(request, draft)
 
     async def stop_run(self, request: cluster_pb2.StopRunRequest) -> HandlerResult:
         """End a run early."""
@@ -217,7 +227,7 @@ class WriteHandlers:
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return runs.stop_run(snapshot, request.project, request.run, call)
 
-        return await self.carry_out(request, draft)
+        return await self.commit_or_dry_run(request, draft)
 
     async def revert_service(self, request: cluster_pb2.RevertServiceRequest) -> HandlerResult:
         """Make a new revision of a service with the content of an older one."""
@@ -226,7 +236,7 @@ class WriteHandlers:
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return projects.revert_service(snapshot, request.project, request.service, number, call)
 
-        return await self.carry_out(request, draft)
+        return await self.commit_or_dry_run(request, draft)
 
     async def revert_project(self, request: cluster_pb2.RevertProjectRequest) -> HandlerResult:
         """Undo the last apply of a project."""
@@ -234,7 +244,9 @@ class WriteHandlers:
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return revert_project(snapshot, request.project, call)
 
-        return await self.carry_out(request, draft, is_large=True)  # it may restore any service
+        return await self.commit_or_dry_run(
+            request, draft, is_large=True
+        )  # it may restore any service
 
     async def promote_service(self, request: cluster_pb2.PromoteServiceRequest) -> HandlerResult:
         """Promote a canary or blue-green update."""
@@ -242,7 +254,7 @@ class WriteHandlers:
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return promote_service(snapshot, request.project, request.service, call)
 
-        return await self.carry_out(request, draft)
+        return await self.commit_or_dry_run(request, draft)
 
     # --- nodes and the cluster ---
 
@@ -253,14 +265,14 @@ class WriteHandlers:
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return nodes.update_node(snapshot, request.node, change, call)
 
-        result = await self.carry_out(request, draft)
+        result = await self.commit_or_dry_run(request, draft)
         state = result.state
-        node = state.node(find_node(state.snapshot, request.node))
+        node = state.node_view(find_node(state.snapshot, request.node))
         return dataclasses.replace(result, reply=dataclasses.replace(result.reply, node=node))
 
     async def move_volume(self, request: cluster_pb2.MoveVolumeRequest) -> HandlerResult:
         """Record that a volume's data is now on another node."""
-        leader_state = self._states.current().memory  # a dry run is forwarded to the leader
+        leader_state = self._states.current().leader_state  # a dry run is forwarded to the leader
         observed = leader_state.observed.nodes if leader_state else None
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
@@ -268,11 +280,11 @@ class WriteHandlers:
                 snapshot, request.project, request.volume, request.node, call, observed
             )
 
-        return await self.carry_out(request, draft, is_large=True)  # it looks at all tasks
+        return await self.commit_or_dry_run(request, draft, is_large=True)  # it looks at all tasks
 
     async def recover_volume(self, request: cluster_pb2.RecoverVolumeRequest) -> HandlerResult:
         """Give up the lost copy of a volume, or choose the current one."""
-        memory = self._states.current().memory
+        memory = self._states.current().leader_state
         if memory is None:
             raise NotLeader(
                 "only the leader knows which nodes are down, and there is none",
@@ -284,13 +296,15 @@ class WriteHandlers:
             nodes = memory.observed.nodes
             return recover_volume(snapshot, nodes, project, request.volume, request.node, call)
 
-        result = await self.carry_out(request, draft, is_large=True)  # it looks at all tasks
-        notes = recovery_notes(result.state.snapshot, memory.observed.nodes, project)
+        result = await self.commit_or_dry_run(
+            request, draft, is_large=True
+        )  # it looks at all tasks
+        notes = lost_volume_warnings(result.state.snapshot, memory.observed.nodes, project)
         return dataclasses.replace(result, warnings=(*result.warnings, *notes))
 
     async def remove_node(self, request: cluster_pb2.RemoveNodeRequest) -> HandlerResult:
         """Remove a node permanently."""
-        memory = self._states.current().memory
+        memory = self._states.current().leader_state
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             node_id = find_node(snapshot, request.node).node_id
@@ -306,20 +320,20 @@ class WriteHandlers:
             )
 
         await self._remove_etcd_member(request, draft)
-        return await self.carry_out(request, draft)
+        return await self.commit_or_dry_run(request, draft)
 
     async def _remove_etcd_member(
         self, request: cluster_pb2.RemoveNodeRequest, draft_of: _DraftMaker
     ) -> None:
         """Remove a manager's etcd member before its node, since etcd may refuse that."""
-        remove = self._environment.remove_member
+        remove = self._environment.remove_etcd_member
         if remove is None or request.write.dry_run:
             return
         snapshot = self._environment.mirror.snapshot
         with contextlib.suppress(NotFound):  # a retry: the node is already gone
             name = find_node(snapshot, request.node).name
             draft_of(
-                snapshot, self._call(request, self._states.current())
+                snapshot, self._write_context(request, self._states.current())
             )  # raises if the removal is refused for another reason
             await remove(name)
 
@@ -327,14 +341,14 @@ class WriteHandlers:
         """Remove containers that have no assignment. Only the leader can."""
         request_id_of(request.write)
         state = self._states.current()
-        if state.memory is None:
+        if state.leader_state is None:
             raise NotLeader(
                 "only the leader knows orphans, and there is none", hint="try again in a moment"
             )
         only = find_node(state.snapshot, request.node).node_id if request.node else None
         wanted = {_parse_task_id(raw) for raw in request.task_ids}
         removed: list[Orphan] = []
-        for node_id, orphans in sorted(state.memory.orphans.items()):
+        for node_id, orphans in sorted(state.leader_state.orphans.items()):
             chosen = [orphan for orphan in orphans if not wanted or orphan.task_id in wanted]
             if not chosen or (only is not None and node_id != only):
                 continue
@@ -350,7 +364,7 @@ class WriteHandlers:
         def draft(snapshot: Snapshot, _: WriteContext) -> Draft:
             return nodes.rotate_gossip_key(snapshot, self._environment.random_bytes)
 
-        return await self.carry_out(request, draft)
+        return await self.commit_or_dry_run(request, draft)
 
     async def update_cluster(self, request: cluster_pb2.UpdateClusterRequest) -> HandlerResult:
         """Change settings of the whole cluster."""
@@ -359,11 +373,11 @@ class WriteHandlers:
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return update_cluster(snapshot, call, failover_delay_s=delay_s)
 
-        return await self.carry_out(request, draft)
+        return await self.commit_or_dry_run(request, draft)
 
     # --- from draft to response ---
 
-    async def carry_out(
+    async def commit_or_dry_run(
         self,
         request: Any,
         draft_of: _DraftMaker,
@@ -380,36 +394,39 @@ class WriteHandlers:
             is_large: Draft in a thread: the event loop also answers nodes' pings.
         """
         state = await with_leader_reports(self._middleware, self._states.current(), request)
-        call = self._call(request, state)
+        call = self._write_context(request, state)
 
         def draft(snapshot: Snapshot) -> Draft:
             return draft_of(snapshot, call)
 
-        is_large = is_large or self._is_quota_check_slow(call.by)
+        is_large = is_large or self._is_quota_check_slow(call.user)
         if request.write.dry_run:
             return await self._dry_run(draft, is_large=is_large)
-        intent = intent or WriteIntent.of(call.request_id, request)
+        intent = intent or WriteIntent.from_request(call.request_id, request)
         return await self._build_result(
             await self._committer.write(intent, draft, is_large=is_large)
         )
 
-    def _call(self, request: Any, state: State) -> WriteContext:
+    def _write_context(self, request: Any, state: ClusterState) -> WriteContext:
         """Return the context that a write is drafted with."""
         options = request.write
         if_revision = options.if_revision if options.HasField("if_revision") else None
 
         def in_use(key: ServiceKey) -> set[int]:
-            return {assigned.task.service_revision for assigned in state.index.of_service(key)}
+            return {
+                assigned.task.service_revision
+                for assigned in state.task_index.tasks_of_service(key)
+            }
 
         now_unix_s = self._environment.clock.unix_s()
-        by = user_of(request.header.caller)
+        by = parse_user_name(request.header.caller)
         return WriteContext(
             request_id_of(options),
             now_unix_s,
             if_revision,
             in_use,
             by,
-            state.has_failed,
+            state.has_service_failed,
             partial(observed_outcome, state),
         )
 
@@ -423,11 +440,11 @@ class WriteHandlers:
             if is_large
             else draft_of(state.snapshot)
         )
-        after = dataclasses.replace(state, snapshot=draft.after)
+        after = dataclasses.replace(state, snapshot=draft.snapshot_after)
         fields = {field.name for field in dataclasses.fields(draft.reply)}
         if "actions" not in fields:
             return HandlerResult(draft.reply, after)
-        planned = await self._previews.of(state.memory, draft.after)
+        planned = await self._previews.preview_plan(state.leader_state, draft.snapshot_after)
         updates: dict[str, Any] = {"actions": planned.actions[:_DRY_RUN_ACTIONS_MAX]}
         if "unplaced" in fields:
             updates["unplaced"] = planned.unplaced[:_DRY_RUN_ACTIONS_MAX]
@@ -436,18 +453,18 @@ class WriteHandlers:
             warnings = (f"{more} further tasks would change, which are not listed", *warnings)
         return HandlerResult(dataclasses.replace(draft.reply, **updates), after, warnings)
 
-    async def _build_result(self, outcome: Outcome) -> HandlerResult:
+    async def _build_result(self, outcome: WriteOutcome) -> HandlerResult:
         """Return the reply of a write that was made now or, with `is_repeated`, before."""
-        await self._seen(outcome.revision)
+        await self._wait_for_mirror(outcome.revision)
         fields = {field.name for field in dataclasses.fields(outcome.reply)}
         updates: dict[str, Any] = {}
         if "revision" in fields and not outcome.reply.revision:
             updates["revision"] = outcome.revision
         if "is_repeated" in fields:
-            updates["is_repeated"] = outcome.is_repeated
+            updates["is_repeated"] = outcome.is_replayed
         return HandlerResult(dataclasses.replace(outcome.reply, **updates), self._states.current())
 
-    async def _seen(self, revision: StoreRevision) -> None:
+    async def _wait_for_mirror(self, revision: StoreRevision) -> None:
         """Wait a moment until this scheduler's mirror shows a write, so that reads after it do."""
         try:
             async with asyncio.timeout(_READ_YOUR_WRITE_TIMEOUT_S):

@@ -14,16 +14,16 @@ from typing import Any, Final
 from dray.api.v1 import cluster_pb2
 from dray.convert import from_proto
 from dray.errors import DrayError
-from dray.scheduler.api.calls import RpcMiddleware, project_of
+from dray.scheduler.api.calls import RpcMiddleware, project_of_request
 from dray.scheduler.api.core.interfaces import LeaderState
-from dray.scheduler.api.core.state import State
-from dray.scheduler.planning.reconcile import Observed
+from dray.scheduler.api.core.state import ClusterState
+from dray.scheduler.planning.reconcile import ObservedState
 from dray.views import ListTasksResponse
 
 __all__ = ["with_leader_reports"]
 
-TIMEOUT_S: Final = 1.0  # added to a write while the leader hangs
-TASKS_MAX: Final = 500  # of a project: one page, decoded on the event loop
+LEADER_QUERY_TIMEOUT_S: Final = 1.0  # added to a write while the leader hangs
+PROJECT_TASKS_MAX: Final = 500  # of a project: one page, decoded on the event loop
 _REVISION_CREATING_REQUESTS: Final = (
     cluster_pb2.ApplyProjectRequest,
     cluster_pb2.RestartServicesRequest,
@@ -33,20 +33,26 @@ _REVISION_CREATING_REQUESTS: Final = (
 )
 
 
-async def with_leader_reports(calls: RpcMiddleware, state: State, request: Any) -> State:
+async def with_leader_reports(
+    calls: RpcMiddleware, state: ClusterState, request: Any
+) -> ClusterState:
     """Return `state` with the reports of the request's project, if the write needs them."""
-    if state.memory is not None or not isinstance(request, _REVISION_CREATING_REQUESTS):
+    if state.leader_state is not None or not isinstance(request, _REVISION_CREATING_REQUESTS):
         return state
-    project = project_of(request)
-    keys = state.keys_of(project) if project else ()
-    if not 0 < sum(len(state.index.of_service(key)) for key in keys) <= TASKS_MAX:
+    project = project_of_request(request)
+    keys = state.service_keys(project) if project else ()
+    if (
+        not 0
+        < sum(len(state.task_index.tasks_of_service(key)) for key in keys)
+        <= PROJECT_TASKS_MAX
+    ):
         return state
     query = cluster_pb2.ListTasksRequest(header=request.header, project=project)
     with contextlib.suppress(DrayError):
-        message = await calls.ask_leader("ListTasks", query, TIMEOUT_S)
+        message = await calls.call_leader("ListTasks", query, LEADER_QUERY_TIMEOUT_S)
         response = from_proto(message, ListTasksResponse)
         if response.header.is_observed and not response.next_page_token:
             reports = (task.observed for task in response.tasks if task.observed is not None)
             attempts = {report.task_id: report for report in reports}
-            return replace(state, memory=LeaderState(Observed(attempts=attempts)))
+            return replace(state, leader_state=LeaderState(ObservedState(attempts=attempts)))
     return state

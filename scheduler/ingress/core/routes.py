@@ -21,12 +21,12 @@ from dray.views import RouteStatus
 __all__ = [
     "CERTIFICATES_BYTES_MAX",
     "LOCAL_ISSUER",
-    "TARGETS_BYTES_MAX",
-    "TARGETS_MAX",
+    "ROUTES_BYTES_MAX",
+    "ROUTES_PER_MESSAGE_MAX",
     "RequiredCertificate",
     "acme_issuer",
     "acme_settings",
-    "certificates_that_fit",
+    "certificates_within_size_limit",
     "ingress_targets",
     "required_certificates",
     "route_statuses",
@@ -38,8 +38,8 @@ _T = TypeVar("_T")
 LOCAL_ISSUER: Final = "local"
 """The issuer for non-public names: the cluster's local CA."""
 CERTIFICATES_BYTES_MAX: Final = 2_700_000  # of one message, whose limit is 4 MiB: about 1,000
-TARGETS_BYTES_MAX: Final = 1_400_000  # of the same message: 10,000 usual routes
-TARGETS_MAX: Final = 10_000  # items of one list on the wire
+ROUTES_BYTES_MAX: Final = 1_400_000  # of the same message: 10,000 usual routes
+ROUTES_PER_MESSAGE_MAX: Final = 10_000  # items of one list on the wire
 _DIGEST_PREFIX_CHARS: Final = 12
 
 
@@ -83,8 +83,8 @@ def ingress_targets(snapshot: Snapshot) -> tuple[IngressTarget, ...]:
         IngressTarget(key, snapshot.services[key].vip, route)
         for key, route in _iter_service_routes(snapshot)
     ]
-    return _take_smallest_within_bytes(all_targets, target_size_bytes, TARGETS_BYTES_MAX)[
-        :TARGETS_MAX
+    return _take_smallest_within_bytes(all_targets, target_size_bytes, ROUTES_BYTES_MAX)[
+        :ROUTES_PER_MESSAGE_MAX
     ]
 
 
@@ -129,7 +129,7 @@ def route_statuses(snapshot: Snapshot) -> tuple[RouteStatus, ...]:
             statuses.append(RouteStatus(service, route, needed.issuer if needed else ""))
         else:
             statuses.append(RouteStatus(service, route, key.issuer, key.ends_unix_s, key.problem))
-    return tuple(statuses[:TARGETS_MAX])
+    return tuple(statuses[:ROUTES_PER_MESSAGE_MAX])
 
 
 def _required_certificate_from_secret(
@@ -149,7 +149,7 @@ def _required_certificate_from_secret(
     return RequiredCertificate(host, issuer, project, secret)
 
 
-def certificates_that_fit(keys: Iterable[IngressKey]) -> tuple[IngressCertificate, ...]:
+def certificates_within_size_limit(keys: Iterable[IngressKey]) -> tuple[IngressCertificate, ...]:
     """Return as many certificates as fit in one message, with their decrypted keys."""
     certificates = [IngressCertificate(key.public, key.private_key) for key in keys]
     return _take_smallest_within_bytes(

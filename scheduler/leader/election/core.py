@@ -19,8 +19,8 @@ so is the leader key while it leads. The rules:
    has seen the revision go back refuses to lead even after it grows past the old one, because the
    changes planned in between are still missing.
 
-`handle(event, now_s)` returns effects; `wake_at_s` is the time of the next call if no event comes.
-At most one store operation of each kind is in flight, and its outcome arrives as an event.
+`handle(event, now_s)` returns effects; `next_tick_at_s` is the time of the next call if no event
+comes. At most one store operation of each kind is in flight, and its outcome arrives as an event.
 Decisions depend on the last reported state, not on message order: any event may be repeated or
 late.
 """
@@ -40,27 +40,27 @@ __all__ = [
     "Campaign",
     "CampaignFailed",
     "CampaignWon",
-    "DeathProved",
     "Effect",
-    "ElectionMachine",
+    "ElectionConfig",
+    "ElectionStateMachine",
     "EndTerm",
     "EpochSeen",
     "Event",
-    "Grant",
+    "GrantLease",
+    "LeaderProvedDead",
     "LeaseEnded",
+    "LeaseGrantFailed",
     "LeaseGranted",
+    "LeaseRenewalFailed",
     "LeaseRenewed",
-    "NotGranted",
-    "NotRenewed",
-    "Parameters",
     "PersistEpoch",
-    "Renew",
+    "RenewLease",
     "ReportIneligible",
-    "Revoke",
-    "Revoked",
+    "RevokeAttempted",
+    "RevokeLease",
     "Role",
+    "SchedulerStopping",
     "StartTerm",
-    "Stopping",
     "StoreObserved",
     "TermEnded",
     "Tick",
@@ -70,7 +70,7 @@ RETRY_INTERVAL_S: Final = (
     0.5  # after a failed operation on the store, whose client has retries of its own
 )
 RENEWALS_PER_TTL: Final = 3  # two may fail before the lease is in danger
-RESTORED_REVISION: Final = StoreRevision(2**63 - 1)
+RESTORED_STORE_MARKER: Final = StoreRevision(2**63 - 1)
 """Marks a position whose store generation went back in time; above every real etcd revision."""
 STEP_DOWN_MARGIN_S: Final = (
     0.2  # a leader steps down this long before its lease may expire, for writes in flight
@@ -87,7 +87,7 @@ class Role(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Parameters:
+class ElectionConfig:
     """The candidate's id, and its lease TTL in seconds."""
 
     scheduler_id: SchedulerId
@@ -121,7 +121,7 @@ class LeaseGranted:
 
 
 @dataclass(frozen=True, slots=True)
-class NotGranted:
+class LeaseGrantFailed:
     """No lease was granted."""
 
 
@@ -135,7 +135,7 @@ class LeaseRenewed:
 
 
 @dataclass(frozen=True, slots=True)
-class NotRenewed:
+class LeaseRenewalFailed:
     """A renewal failed; it may have been carried out."""
 
 
@@ -167,7 +167,7 @@ class CampaignFailed:
 
 
 @dataclass(frozen=True, slots=True)
-class DeathProved:
+class LeaderProvedDead:
     """The leader whose key has this create revision is dead; `reason` names the proof."""
 
     create_revision: StoreRevision
@@ -175,7 +175,7 @@ class DeathProved:
 
 
 @dataclass(frozen=True, slots=True)
-class Revoked:
+class RevokeAttempted:
     """A revocation was tried; the mirror will show whether the key is gone."""
 
 
@@ -192,7 +192,7 @@ class TermEnded:
 
 
 @dataclass(frozen=True, slots=True)
-class Stopping:
+class SchedulerStopping:
     """The scheduler is stopping."""
 
 
@@ -200,17 +200,17 @@ Event: TypeAlias = (
     Tick
     | StoreObserved
     | LeaseGranted
-    | NotGranted
+    | LeaseGrantFailed
     | LeaseRenewed
-    | NotRenewed
+    | LeaseRenewalFailed
     | LeaseEnded
     | CampaignWon
     | CampaignFailed
-    | DeathProved
-    | Revoked
+    | LeaderProvedDead
+    | RevokeAttempted
     | EpochSeen
     | TermEnded
-    | Stopping
+    | SchedulerStopping
 )
 
 
@@ -218,15 +218,15 @@ Event: TypeAlias = (
 
 
 @dataclass(frozen=True, slots=True)
-class Grant:
-    """Request a lease; report `LeaseGranted` or `NotGranted`."""
+class GrantLease:
+    """Request a lease; report `LeaseGranted` or `LeaseGrantFailed`."""
 
     ttl_s: int
 
 
 @dataclass(frozen=True, slots=True)
-class Renew:
-    """Renew the lease; report `LeaseRenewed`, `NotRenewed` or `LeaseEnded`."""
+class RenewLease:
+    """Renew the lease; report `LeaseRenewed`, `LeaseRenewalFailed` or `LeaseEnded`."""
 
     lease: LeaseId
 
@@ -240,8 +240,8 @@ class Campaign:
 
 
 @dataclass(frozen=True, slots=True)
-class Revoke:
-    """Revoke a lease, which deletes its keys; report `Revoked`."""
+class RevokeLease:
+    """Revoke a lease, which deletes its keys; report `RevokeAttempted`."""
 
     lease: LeaseId
     reason: str
@@ -249,7 +249,7 @@ class Revoke:
 
 @dataclass(frozen=True, slots=True)
 class StartTerm:
-    """Lead. The lease is valid until `ElectionMachine.valid_until_s`."""
+    """Lead. The lease is valid until `ElectionStateMachine.lease_valid_until_s`."""
 
     epoch: Epoch
 
@@ -276,7 +276,14 @@ class ReportIneligible:
 
 
 Effect: TypeAlias = (
-    Grant | Renew | Campaign | Revoke | StartTerm | EndTerm | PersistEpoch | ReportIneligible
+    GrantLease
+    | RenewLease
+    | Campaign
+    | RevokeLease
+    | StartTerm
+    | EndTerm
+    | PersistEpoch
+    | ReportIneligible
 )
 
 
@@ -289,11 +296,11 @@ class _Lease:
     renew_at_s: float
 
 
-class ElectionMachine:
+class ElectionStateMachine:
     """One scheduler's election state machine; the module docstring has the rules."""
 
     def __init__(
-        self, parameters: Parameters, *, highest: Epoch = NO_EPOCH, position: Epoch = NO_EPOCH
+        self, parameters: ElectionConfig, *, highest: Epoch = NO_EPOCH, position: Epoch = NO_EPOCH
     ) -> None:
         """Start as a follower without a lease.
 
@@ -328,33 +335,33 @@ class ElectionMachine:
         return self._epoch
 
     @property
-    def position(self) -> Epoch:
+    def highest_store_position(self) -> Epoch:
         """The highest generation and revision of the store that were seen."""
         return self._highest_store_position
 
     @property
-    def valid_until_s(self) -> float:
+    def lease_valid_until_s(self) -> float:
         """Until when, at least, the store keeps this scheduler's lease; 0: it holds none."""
         return 0.0 if self._lease is None else self._lease.valid_until_s
 
     @property
-    def wake_at_s(self) -> float | None:
+    def next_tick_at_s(self) -> float | None:
         """When a `Tick` is due if no other event comes; None: not at all."""
         times: list[float] = []
         if self._is_stopping:  # no more operations; the end of the term is an event
             return None if self._lease is None else self._lease.valid_until_s
         if self._lease is None:
-            if Grant not in self._operations_in_flight:
+            if GrantLease not in self._operations_in_flight:
                 times.append(self._retry_at_s)
         else:
             is_leading = self._role is Role.LEADING
             times.append(self._lease.valid_until_s - (STEP_DOWN_MARGIN_S if is_leading else 0.0))
-            if Renew not in self._operations_in_flight:
+            if RenewLease not in self._operations_in_flight:
                 times.append(self._lease.renew_at_s)
             if self._may_campaign() and Campaign not in self._operations_in_flight:
                 times.append(self._retry_at_s)
         if (
-            Revoke not in self._operations_in_flight
+            RevokeLease not in self._operations_in_flight
             and self._revocation_of_dead_leader() is not None
         ):
             times.append(self._revoke_at_s)
@@ -385,16 +392,16 @@ class ElectionMachine:
                     self._record_highest_epoch(_epoch_of(event.leader), effects)
             case LeaseGranted() | LeaseRenewed():
                 self._extend_lease(event)
-            case NotGranted():
-                self._operations_in_flight.discard(Grant)
+            case LeaseGrantFailed():
+                self._operations_in_flight.discard(GrantLease)
                 self._retry_at_s = now_s + RETRY_INTERVAL_S
-            case NotRenewed():
-                self._operations_in_flight.discard(Renew)
+            case LeaseRenewalFailed():
+                self._operations_in_flight.discard(RenewLease)
                 if self._lease is not None:
                     lease = self._lease
                     self._lease = _Lease(lease.lease, lease.valid_until_s, now_s + RETRY_INTERVAL_S)
             case LeaseEnded():
-                self._operations_in_flight.discard(Renew)
+                self._operations_in_flight.discard(RenewLease)
                 if self._lease is not None and self._lease.lease == event.lease:
                     self._lease = None
             case CampaignWon():
@@ -406,17 +413,17 @@ class ElectionMachine:
                 self._operations_in_flight.discard(Campaign)
                 self._campaign_after_revision = max(self._campaign_after_revision, event.revision)
                 self._retry_at_s = now_s + RETRY_INTERVAL_S
-            case DeathProved():
+            case LeaderProvedDead():
                 self._death_proof_by_revision = {event.create_revision: event.reason}
-            case Revoked():
-                self._operations_in_flight.discard(Revoke)
+            case RevokeAttempted():
+                self._operations_in_flight.discard(RevokeLease)
                 self._revoke_at_s = now_s + RETRY_INTERVAL_S
             case EpochSeen():
                 self._record_highest_epoch(event.epoch, effects)
             case TermEnded():
                 if self._role is Role.ENDING:
                     self._role = Role.FOLLOWING
-            case Stopping():
+            case SchedulerStopping():
                 self._is_stopping = True
             case _:
                 assert_never(event)
@@ -425,10 +432,10 @@ class ElectionMachine:
         """Record the store's position, and mark it permanently if it went back."""
         if (
             position < self._highest_store_position
-            and self._highest_store_position.create_revision != RESTORED_REVISION
+            and self._highest_store_position.create_revision != RESTORED_STORE_MARKER
         ):
             self._highest_store_position = Epoch(
-                self._highest_store_position.generation, RESTORED_REVISION
+                self._highest_store_position.generation, RESTORED_STORE_MARKER
             )
             effects.append(PersistEpoch(self._highest_epoch))
         self._highest_store_position = max(self._highest_store_position, position)
@@ -440,7 +447,9 @@ class ElectionMachine:
 
     def _extend_lease(self, event: LeaseGranted | LeaseRenewed) -> None:
         """Record until when the lease is certainly valid. A late response never shortens that."""
-        self._operations_in_flight.discard(Grant if isinstance(event, LeaseGranted) else Renew)
+        self._operations_in_flight.discard(
+            GrantLease if isinstance(event, LeaseGranted) else RenewLease
+        )
         until_s = event.sent_at_s + event.ttl_s
         held = self._lease
         if isinstance(event, LeaseRenewed):
@@ -502,14 +511,14 @@ class ElectionMachine:
         if self._is_stopping:
             if self._role is Role.FOLLOWING and self._lease is not None:
                 self._request_operation(
-                    Revoke(self._lease.lease, "the scheduler is stopping"), effects
+                    RevokeLease(self._lease.lease, "the scheduler is stopping"), effects
                 )
                 self._lease = None
         elif self._lease is None:
             if now_s >= self._retry_at_s:
-                self._request_operation(Grant(self._config.ttl_s), effects)
+                self._request_operation(GrantLease(self._config.ttl_s), effects)
         elif now_s >= self._lease.renew_at_s:
-            self._request_operation(Renew(self._lease.lease), effects)
+            self._request_operation(RenewLease(self._lease.lease), effects)
 
     def _campaign_or_revoke_dead_leader(self, now_s: float, effects: list[Effect]) -> None:
         """Campaign for the leader key, or revoke it if its holder is dead."""
@@ -544,7 +553,7 @@ class ElectionMachine:
         epoch = _epoch_of(leader)
         return is_ours and epoch > self._epoch and epoch >= self._highest_epoch
 
-    def _revocation_of_dead_leader(self) -> Revoke | None:
+    def _revocation_of_dead_leader(self) -> RevokeLease | None:
         """Return the revocation of the leader's lease if the leader is proved dead, or None."""
         leader = None if self._last_observed_store is None else self._last_observed_store.leader
         if leader is None or self._role is not Role.FOLLOWING or self._is_stopping:
@@ -554,7 +563,7 @@ class ElectionMachine:
             if Campaign in self._operations_in_flight or self._has_won_without_response(leader):
                 return None
             reason = "it is an earlier term or process of this scheduler"
-        return Revoke(LeaseId(leader.record.lease), reason) if reason else None
+        return RevokeLease(LeaseId(leader.record.lease), reason) if reason else None
 
     def _may_campaign(self) -> bool:
         observed = self._last_observed_store
@@ -575,7 +584,7 @@ class ElectionMachine:
         peak = max(self._highest_epoch, self._highest_store_position)
         if peak <= Epoch(observed.generation, observed.revision):
             return ""
-        if peak.create_revision == RESTORED_REVISION:
+        if peak.create_revision == RESTORED_STORE_MARKER:
             return (
                 f"the store of generation {peak.generation} went back to an earlier revision: it "
                 "was restored from a backup, or is a different store"

@@ -22,27 +22,27 @@ from dray.scheduler.leader.election.core import (
     Campaign,
     CampaignFailed,
     CampaignWon,
-    DeathProved,
     Effect,
-    ElectionMachine,
+    ElectionConfig,
+    ElectionStateMachine,
     EndTerm,
     EpochSeen,
     Event,
-    Grant,
+    GrantLease,
+    LeaderProvedDead,
     LeaseEnded,
     LeaseGranted,
+    LeaseGrantFailed,
+    LeaseRenewalFailed,
     LeaseRenewed,
-    NotGranted,
-    NotRenewed,
-    Parameters,
     PersistEpoch,
-    Renew,
+    RenewLease,
     ReportIneligible,
-    Revoke,
-    Revoked,
+    RevokeAttempted,
+    RevokeLease,
     Role,
+    SchedulerStopping,
     StartTerm,
-    Stopping,
     StoreObserved,
     TermEnded,
     Tick,
@@ -50,7 +50,7 @@ from dray.scheduler.leader.election.core import (
 from dray.scheduler.leader.election.lease_keeper import LeaseKeeper
 from dray.scheduler.leader.election.state_file import StateFile
 from dray.scheduler.store.core.codec import READ_FORMAT_VERSION, encode
-from dray.scheduler.store.core.keys import CLUSTER, LEADER, scheduler_key
+from dray.scheduler.store.core.keys import CLUSTER_KEY, LEADER_KEY, scheduler_key
 from dray.scheduler.store.core.records import LeaderRecord, SchedulerRecord
 from dray.scheduler.store.interface import (
     Committed,
@@ -63,14 +63,16 @@ from dray.scheduler.store.interface import (
     Store,
     Txn,
 )
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 
-__all__ = ["Candidate", "Election", "LeaderTerm", "LeaderWork"]
+__all__ = ["Candidate", "Election", "LeaderTerm", "LeaderTermCallback"]
 
-EVENTS_MAX: Final = (
+QUEUED_EVENTS_MAX: Final = (
     1_000  # unhandled events; further external reports are dropped, and repeated later
 )
-POSITION_SAVE_INTERVAL_S: Final = 30.0  # how often the last seen revision of the store is saved
+STORE_POSITION_SAVE_INTERVAL_S: Final = (
+    30.0  # how often the last seen revision of the store is saved
+)
 REVOKE_TIMEOUT_S: Final = 1.5  # for revoking the lease at shutdown; it expires otherwise
 RESTORE_HINT: Final = (
     "if etcd was restored from a backup, run `dray init --restored --etcd URL` once; otherwise "
@@ -112,7 +114,7 @@ class LeaderTerm:
     valid_until_s: Callable[[], float]
 
 
-LeaderWork: TypeAlias = Callable[[LeaderTerm], Awaitable[None]]
+LeaderTermCallback: TypeAlias = Callable[[LeaderTerm], Awaitable[None]]
 
 
 class Election:
@@ -123,7 +125,7 @@ class Election:
         candidate: Candidate,
         *,
         store: Store,
-        mirror: Mirror,
+        mirror: StoreCache,
         memory: StateFile,
         ttl_s: int,
         clock: Clock,
@@ -149,7 +151,7 @@ class Election:
         self._state_file = memory
         self._clock = clock
         self._log = log
-        self._config = Parameters(candidate.scheduler_id, ttl_s)
+        self._config = ElectionConfig(candidate.scheduler_id, ttl_s)
         self._state_machine = self._new_state_machine()
         self._events: asyncio.Queue[Event] = asyncio.Queue()
         self._leader_task: asyncio.Task[None] | None = None
@@ -165,19 +167,19 @@ class Election:
         """The reason why this scheduler may not lead, for the operator; empty: it may."""
         return self._ineligible_reason
 
-    def prove_death(self, create_revision: StoreRevision, reason: str) -> None:
+    def report_leader_dead(self, create_revision: StoreRevision, reason: str) -> None:
         """Report that the leader whose key has this create revision is dead, with the proof."""
-        self._enqueue_event(DeathProved(create_revision, reason))
+        self._enqueue_event(LeaderProvedDead(create_revision, reason))
 
-    def note_epoch(self, epoch: Epoch) -> None:
+    def report_seen_epoch(self, epoch: Epoch) -> None:
         """Report that a node has seen a leader of this epoch."""
         self._enqueue_event(EpochSeen(epoch))
 
     def _enqueue_event(self, event: Event) -> None:
-        if self._events.qsize() < EVENTS_MAX:
+        if self._events.qsize() < QUEUED_EVENTS_MAX:
             self._events.put_nowait(event)
 
-    async def run(self, lead: LeaderWork) -> None:
+    async def run(self, lead: LeaderTermCallback) -> None:
         """Campaign, and lead when elected, until cancelled.
 
         Args:
@@ -198,11 +200,13 @@ class Election:
         finally:
             await self._resign()
 
-    def _new_state_machine(self) -> ElectionMachine:
+    def _new_state_machine(self) -> ElectionStateMachine:
         memory = self._state_file
-        return ElectionMachine(self._config, highest=memory.highest, position=memory.position)
+        return ElectionStateMachine(
+            self._config, highest=memory.highest_epoch, position=memory.highest_store_position
+        )
 
-    async def _process_events(self, group: asyncio.TaskGroup, lead: LeaderWork) -> None:
+    async def _process_events(self, group: asyncio.TaskGroup, lead: LeaderTermCallback) -> None:
         event: Event = Tick()
         while True:
             # After the loop was blocked, the machine must know of the keeper's renewals first.
@@ -217,11 +221,11 @@ class Election:
         if self._lease_keeper is None:
             return None
         self._lease_keeper.heartbeat()
-        return self._lease_keeper.take()
+        return self._lease_keeper.pop_last_renewal()
 
     async def _next_event(self) -> Event:
         """Wait for an event, or until the state machine's `wake_at_s`."""
-        wake_at_s = self._state_machine.wake_at_s
+        wake_at_s = self._state_machine.next_tick_at_s
         timeout_s = None if wake_at_s is None else max(0.0, wake_at_s - self._clock.monotonic_s())
         try:
             async with asyncio.timeout(timeout_s):
@@ -230,16 +234,16 @@ class Election:
             return Tick()
 
     async def _perform_effect(
-        self, effect: Effect, group: asyncio.TaskGroup, lead: LeaderWork
+        self, effect: Effect, group: asyncio.TaskGroup, lead: LeaderTermCallback
     ) -> None:
         match effect:
-            case Grant(ttl_s):
+            case GrantLease(ttl_s):
                 group.create_task(self._acquire_lease(ttl_s), name="grant lease")
-            case Renew(lease):
+            case RenewLease(lease):
                 group.create_task(self._renew_lease(lease), name="renew lease")
             case Campaign(lease, generation):
                 group.create_task(self._campaign(lease, generation), name="campaign")
-            case Revoke(lease, reason):
+            case RevokeLease(lease, reason):
                 group.create_task(self._revoke_lease(lease, reason), name="revoke lease")
             case StartTerm(epoch):
                 self._log.info("leading", epoch=_format_epoch(epoch))
@@ -259,14 +263,14 @@ class Election:
             case _:
                 assert_never(effect)
 
-    async def _run_leader_term(self, lead: LeaderWork, epoch: Epoch) -> None:
+    async def _run_leader_term(self, lead: LeaderTermCallback, epoch: Epoch) -> None:
         """Run the work of a leader for one term."""
         machine = self._state_machine
         term = LeaderTerm(
             epoch,
-            Compare(LEADER, CompareField.CREATE_REVISION, StoreRevision(epoch.create_revision)),
+            Compare(LEADER_KEY, CompareField.CREATE_REVISION, StoreRevision(epoch.create_revision)),
             self._clock.unix_s(),
-            lambda: machine.valid_until_s,
+            lambda: machine.lease_valid_until_s,
         )
         await lead(term)
         assert machine.role is Role.ENDING, "the work of a leader ended before its term"
@@ -295,13 +299,13 @@ class Election:
     async def _save_position_periodically(self) -> None:
         """Save the last seen revision of the store regularly."""
         while True:
-            await self._clock.sleep(POSITION_SAVE_INTERVAL_S)
+            await self._clock.sleep(STORE_POSITION_SAVE_INTERVAL_S)
             await self._persist_state()
 
     async def _persist_state(self, epoch: Epoch = NO_EPOCH) -> None:
         """Save the highest epoch and revision; a disk error is no reason to stop leading."""
         try:
-            await self._state_file.remember(epoch, self._state_machine.position)
+            await self._state_file.remember(epoch, self._state_machine.highest_store_position)
         except DrayError as error:
             self._log.error(
                 "election state not saved", error=str(error), error_code=error.code.name
@@ -317,14 +321,14 @@ class Election:
             await self._register_scheduler(lease)
         except DrayError as error:
             self._log.warning("no lease granted", error=str(error), error_code=error.code.name)
-            self._events.put_nowait(NotGranted())
+            self._events.put_nowait(LeaseGrantFailed())
         else:
             self._hand_lease_to_keeper(lease, sent_at_s)
             self._events.put_nowait(LeaseGranted(lease, float(ttl_s), sent_at_s))
 
     def _hand_lease_to_keeper(self, lease: LeaseId, sent_at_s: float) -> None:
         if self._lease_keeper is not None:
-            self._lease_keeper.hold(lease, sent_at_s)
+            self._lease_keeper.track_lease(lease, sent_at_s)
 
     async def _register_scheduler(self, lease: LeaseId) -> None:
         candidate = self._candidate
@@ -347,7 +351,7 @@ class Election:
             self._events.put_nowait(LeaseEnded(lease))
         except DrayError as error:
             self._log.warning("lease not renewed", error=str(error), error_code=error.code.name)
-            self._events.put_nowait(NotRenewed())
+            self._events.put_nowait(LeaseRenewalFailed())
         else:
             self._hand_lease_to_keeper(lease, sent_at_s)
             self._events.put_nowait(LeaseRenewed(lease, ttl_s, sent_at_s))
@@ -368,7 +372,7 @@ class Election:
                     event = CampaignWon(lease, generation, revision)
                 case Conflict(revision):
                     event = CampaignFailed(revision)
-            self._mirror.check_revision(outcome.revision, before)
+            self._mirror.check_for_restore(outcome.revision, before)
         self._events.put_nowait(event)
 
     def _campaign_txn(self, lease: LeaseId, generation: int) -> Txn:
@@ -386,10 +390,10 @@ class Election:
             lease,
         )
         compares = (
-            Compare(LEADER, CompareField.CREATE_REVISION, StoreRevision(0)),
-            Compare(CLUSTER, CompareField.MOD_REVISION, snapshot.mod_revisions[CLUSTER]),
+            Compare(LEADER_KEY, CompareField.CREATE_REVISION, StoreRevision(0)),
+            Compare(CLUSTER_KEY, CompareField.MOD_REVISION, snapshot.mod_revisions[CLUSTER_KEY]),
         )
-        return Txn(compares, (Put(LEADER, encode(record), lease),))
+        return Txn(compares, (Put(LEADER_KEY, encode(record), lease),))
 
     async def _revoke_lease(self, lease: LeaseId, reason: str) -> None:
         self._log.warning("leader's lease is revoked", reason=reason)
@@ -397,17 +401,17 @@ class Election:
             await self._store.revoke_lease(lease)
         except DrayError as error:
             self._log.warning("lease not revoked", error=str(error), error_code=error.code.name)
-        self._events.put_nowait(Revoked())
+        self._events.put_nowait(RevokeAttempted())
 
     async def _resign(self) -> None:
         """Revoke the lease, which deletes the leader key and this scheduler's record."""
         if self._lease_keeper is not None:
-            self._lease_keeper.drop()
+            self._lease_keeper.forget_lease()
         now_s = self._clock.monotonic_s()
-        effects = self._state_machine.handle(Stopping(), now_s)
+        effects = self._state_machine.handle(SchedulerStopping(), now_s)
         effects += self._state_machine.handle(TermEnded(), now_s)
         for effect in effects:
-            if isinstance(effect, Revoke):
+            if isinstance(effect, RevokeLease):
                 try:
                     async with asyncio.timeout(REVOKE_TIMEOUT_S):
                         await self._store.revoke_lease(effect.lease)

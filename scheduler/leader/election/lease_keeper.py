@@ -25,16 +25,16 @@ from dray.errors import DrayError
 from dray.scheduler.leader.election.core import LeaseRenewed
 from dray.scheduler.store.interface import LeaseId, LeaseLost
 
-__all__ = ["HEARTBEAT_TIMEOUT_S", "LeaseKeeper", "Renewer"]
+__all__ = ["HEARTBEAT_TIMEOUT_S", "LeaseKeeper", "LeaseRenewalClient"]
 
 HEARTBEAT_TIMEOUT_S: Final = (
     20.0  # without a heartbeat; far longer than the event loop is ever blocked
 )
-LATE_TTL_FRACTION: Final = 0.4  # a healthy election has renewed the lease by then
+RENEWAL_LATE_AFTER_TTL_FRACTION: Final = 0.4  # a healthy election has renewed the lease by then
 POLLS_PER_TTL: Final = 20  # while the lease may be late, or there is none
 
 
-class Renewer(Protocol):
+class LeaseRenewalClient(Protocol):
     """The part of a store that is needed here."""
 
     async def renew_lease(self, lease: LeaseId) -> float:
@@ -55,13 +55,13 @@ class _HeldLease:
 
 
 class LeaseKeeper:
-    """Renews one lease when the election is late. `running` owns the thread.
+    """Renews one lease when the election is late. `run_in_thread` owns the thread.
 
     Its attributes are immutable values that are replaced, so that both threads may read them.
     """
 
     def __init__(
-        self, renewer: Callable[[], Renewer], *, ttl_s: float, clock: Clock, log: Logger
+        self, renewer: Callable[[], LeaseRenewalClient], *, ttl_s: float, clock: Clock, log: Logger
     ) -> None:
         """Prepare a keeper.
 
@@ -81,7 +81,7 @@ class LeaseKeeper:
         self._stop_requested: Future[None] = Future()
 
     @contextlib.asynccontextmanager
-    async def running(self) -> AsyncIterator[LeaseKeeper]:
+    async def run_in_thread(self) -> AsyncIterator[LeaseKeeper]:
         """Keep the lease until the block ends."""
         thread = threading.Thread(
             target=lambda: asyncio.run(self._run_loop()), name="lease", daemon=True
@@ -99,15 +99,15 @@ class LeaseKeeper:
         """Note that the election is running."""
         self._heartbeat_at_s = self._clock.monotonic_s()
 
-    def hold(self, lease: LeaseId, sent_at_s: float) -> None:
+    def track_lease(self, lease: LeaseId, sent_at_s: float) -> None:
         """Note that a lease was granted or renewed, by a request sent at that time."""
         self._held_lease = _HeldLease(lease, sent_at_s)
 
-    def drop(self) -> None:
+    def forget_lease(self) -> None:
         """Forget the lease: it has ended."""
         self._held_lease = None
 
-    def take(self) -> LeaseRenewed | None:
+    def pop_last_renewal(self) -> LeaseRenewed | None:
         """Return the last renewal of this thread that was not returned yet, or None."""
         renewed, self._last_renewal = self._last_renewal, None
         return renewed
@@ -116,7 +116,9 @@ class LeaseKeeper:
 
     async def _run_loop(self) -> None:
         ending = asyncio.wrap_future(self._stop_requested)
-        renewer: Renewer | None = None  # until it is needed: gRPC wakes every loop that has one
+        renewer: LeaseRenewalClient | None = (
+            None  # until it is needed: gRPC wakes every loop that has one
+        )
         try:
             while not ending.done():
                 pausing = asyncio.ensure_future(self._clock.sleep(self._next_poll_delay_s()))
@@ -124,7 +126,8 @@ class LeaseKeeper:
                 pausing.cancel()
                 held, now_s = self._held_lease, self._clock.monotonic_s()
                 is_late = (
-                    held is not None and now_s - held.sent_at_s > self._ttl_s * LATE_TTL_FRACTION
+                    held is not None
+                    and now_s - held.sent_at_s > self._ttl_s * RENEWAL_LATE_AFTER_TTL_FRACTION
                 )
                 if (
                     held is not None
@@ -142,10 +145,10 @@ class LeaseKeeper:
         interval_s, held = self._ttl_s / POLLS_PER_TTL, self._held_lease
         if held is None:
             return interval_s
-        late_at_s = held.sent_at_s + self._ttl_s * LATE_TTL_FRACTION
+        late_at_s = held.sent_at_s + self._ttl_s * RENEWAL_LATE_AFTER_TTL_FRACTION
         return interval_s + max(0.0, late_at_s - self._clock.monotonic_s())
 
-    async def _renew(self, renewer: Renewer, held: _HeldLease, now_s: float) -> None:
+    async def _renew(self, renewer: LeaseRenewalClient, held: _HeldLease, now_s: float) -> None:
         try:
             ttl_s = await renewer.renew_lease(held.lease)
         except LeaseLost:

@@ -18,20 +18,20 @@ from dray.errors import InvalidRequest
 from dray.model import StoreRevision
 from dray.names import SchedulerId
 from dray.scheduler.store.core.snapshot import Leader, Snapshot
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 
-__all__ = ["REFUSED_REASON", "watch_leader"]
+__all__ = ["CONNECTION_REFUSED_REASON", "watch_leader"]
 
-REFUSED_REASON: Final = "its address refuses connections"
+CONNECTION_REFUSED_REASON: Final = "its address refuses connections"
 CONNECT_TIMEOUT_S: Final = 2.0
-REFUSALS_MIN: Final = 2  # in a row
+REFUSED_CONNECTIONS_MIN: Final = 2  # in a row
 RECONNECT_DELAY_S: Final = 0.1  # between connections
-INCONCLUSIVE_DELAY_S: Final = 1.0  # after an attempt that proved nothing
+INCONCLUSIVE_PROBE_DELAY_S: Final = 1.0  # after an attempt that proved nothing
 _READ_CHUNK_BYTES: Final = 4_096
 
 
 async def watch_leader(
-    mirror: Mirror,
+    mirror: StoreCache,
     scheduler_id: SchedulerId,
     prove_death: Callable[[StoreRevision, str], None],
     clock: Clock,
@@ -61,7 +61,7 @@ async def watch_leader(
 
 
 async def _wait_for_leader_change(
-    mirror: Mirror, leader: Leader, revision: StoreRevision
+    mirror: StoreCache, leader: Leader, revision: StoreRevision
 ) -> Snapshot:
     """Wait until the mirror names another leader, or none."""
     while True:
@@ -77,8 +77,8 @@ async def _probe_leader_forever(
     """Probe a leader, and report its death each time that it is found dead."""
     while True:
         if await _is_refusing_connections(leader.record.address, clock):
-            prove_death(leader.create_revision, REFUSED_REASON)
-            await clock.sleep(INCONCLUSIVE_DELAY_S)
+            prove_death(leader.create_revision, CONNECTION_REFUSED_REASON)
+            await clock.sleep(INCONCLUSIVE_PROBE_DELAY_S)
 
 
 async def _is_refusing_connections(address: str, clock: Clock) -> bool:
@@ -86,16 +86,16 @@ async def _is_refusing_connections(address: str, clock: Clock) -> bool:
     try:
         endpoint = parse_host_port(address)
     except InvalidRequest:
-        await clock.sleep(INCONCLUSIVE_DELAY_S)
+        await clock.sleep(INCONCLUSIVE_PROBE_DELAY_S)
         return False
     refusals = 0
-    while refusals < REFUSALS_MIN:
+    while refusals < REFUSED_CONNECTIONS_MIN:
         try:
             await _connect_until_closed(endpoint)
         except ConnectionRefusedError:
             refusals += 1
         except (OSError, TimeoutError):
-            await clock.sleep(INCONCLUSIVE_DELAY_S)
+            await clock.sleep(INCONCLUSIVE_PROBE_DELAY_S)
             return False
         else:
             refusals = 0

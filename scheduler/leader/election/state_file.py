@@ -82,12 +82,12 @@ class StateFile:
             return state_file
 
     @property
-    def highest(self) -> Epoch:
+    def highest_epoch(self) -> Epoch:
         """The highest epoch that was seen; `NO_EPOCH`: none yet."""
         return self._highest_epoch
 
     @property
-    def position(self) -> Epoch:
+    def highest_store_position(self) -> Epoch:
         """The highest generation and revision of the store; `NO_EPOCH`: none yet."""
         return self._highest_store_position
 

@@ -2,7 +2,7 @@
 
 A node's Hello carries the result of its probes of the last leader's host. A refused connection
 proves only that the node daemon there is gone. If as many nodes as a down verdict needs
-(`SILENT_WITNESSES_NEEDED`) get no response at about the same time, the host is down, and its
+(`WITNESSES_NEEDED_FOR_SILENCE`) get no response at about the same time, the host is down, and its
 scheduler with it. A wrong conclusion costs an election.
 """
 
@@ -14,19 +14,19 @@ from dray.clock import Clock
 from dray.model import NO_EPOCH, Epoch, ReachKind, StoreRevision, WitnessEvidence
 from dray.names import NodeId
 from dray.scheduler.leader.election.driver import Election
-from dray.scheduler.nodes.core.conditions import SILENT_WITNESSES_NEEDED
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.nodes.core.conditions import WITNESSES_NEEDED_FOR_SILENCE
+from dray.scheduler.store.mirror import StoreCache
 
-__all__ = ["WITNESSES_MIN", "LeaderWitnesses"]
+__all__ = ["REPORTING_NODES_MIN", "LeaderHostFailureDetector"]
 
-WITNESSES_MIN: Final = 2  # a single one may be cut off itself
+REPORTING_NODES_MIN: Final = 2  # a single one may be cut off itself
 REPORT_WINDOW_S: Final = 10.0  # reports in this window count together; nodes repeat theirs sooner
 
 
-class LeaderWitnesses:
+class LeaderHostFailureDetector:
     """Collects nodes' probe results for the leader's host, and informs the election."""
 
-    def __init__(self, election: Election, mirror: Mirror, clock: Clock) -> None:
+    def __init__(self, election: Election, mirror: StoreCache, clock: Clock) -> None:
         """Start without a witness.
 
         Args:
@@ -40,9 +40,9 @@ class LeaderWitnesses:
         self._epoch = NO_EPOCH
         self._no_response_at_s_by_node: dict[NodeId, float] = {}  # time of each node's report
 
-    def note(self, evidence: WitnessEvidence, epoch: Epoch) -> None:
+    def record_probe_result(self, evidence: WitnessEvidence, epoch: Epoch) -> None:
         """Record a node's probe result for the host of the leader of an epoch."""
-        self._election.note_epoch(epoch)
+        self._election.report_seen_epoch(epoch)
         leader = self._mirror.snapshot.leader if self._mirror.revision else None
         if leader is None or self._election.is_leading:
             return
@@ -60,11 +60,11 @@ class LeaderWitnesses:
         )
         if count >= self._reporting_nodes_needed():
             reason = f"{count} nodes get no response from its host"
-            self._election.prove_death(StoreRevision(epoch.create_revision), reason)
+            self._election.report_leader_dead(StoreRevision(epoch.create_revision), reason)
 
     def _reporting_nodes_needed(self) -> int:
         """Return how many nodes have to agree: fewer where there are not so many others."""
         snapshot = self._mirror.snapshot
         down = sum(verdict.down_since_unix_s > 0 for verdict in snapshot.node_verdicts.values())
         others = len(snapshot.nodes) - down - 1  # without the leader's host
-        return max(WITNESSES_MIN, min(SILENT_WITNESSES_NEEDED, others))
+        return max(REPORTING_NODES_MIN, min(WITNESSES_NEEDED_FOR_SILENCE, others))

@@ -56,12 +56,13 @@ class Registration:
     Attributes:
         record: The entry.
         txn: Writes it; None: it is stored already.
-        subnet: The position of the subnet that a new entry takes; None: the entry is not new.
+        subnet_number: The position of the subnet that a new entry takes; None: the entry is not
+            new.
     """
 
     record: NodeRecord
     txn: Txn | None = None
-    subnet: int | None = None
+    subnet_number: int | None = None
 
 
 def check_cluster_id(hello: Hello, cluster_id: str, cluster: ClusterRecord) -> Refused | None:

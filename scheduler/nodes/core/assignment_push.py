@@ -27,7 +27,7 @@ from dray.model import (
     keeps_data,
 )
 from dray.names import NodeId
-from dray.scheduler.planning.reconcile.data.volumes import is_local, volume_name_for_slot
+from dray.scheduler.planning.reconcile.data.volumes import is_local_volume, volume_name_for_slot
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import ValueScope, has_placeholders, value_scope
@@ -99,7 +99,7 @@ def _project_parts(
             continue
         if (
             volume.key in global_sources
-            or not is_local(volume)
+            or not is_local_volume(volume)
             or value_scope(volume.name) is ValueScope.TASK
         ):
             creatable.add(volume.name)
@@ -124,12 +124,12 @@ def _project_parts(
 def _canary_share(snapshot: Snapshot, record: ServiceRecord) -> int | None:
     """Return the share of the traffic of the new revision of a canary update; None: it has none."""
     rollout = snapshot.rollouts.get(ServiceKey(record.project, record.spec.name))
-    if rollout is None or rollout.canary is None or rollout.canary.share is None:
+    if rollout is None or rollout.canary is None or rollout.canary.traffic_percent is None:
         return None
     target = snapshot.service_revision(rollout.service, rollout.to_revision)
     if target is None or not target.spec.keeps_tasks_of(record.spec):
         return None
-    return rollout.canary.share
+    return rollout.canary.traffic_percent
 
 
 def _volume_sources(records: Iterable[ServiceRecord]) -> set[str]:

@@ -30,21 +30,21 @@ from dray.model import NodeCondition, ReachKind, WitnessEvidence
 from dray.names import NodeId
 
 __all__ = [
-    "ABSENT_AFTER_S",
     "AGENT_DOWN_TIMEOUT_S",
-    "FEW_REPORTERS_HOLD_S",
+    "FEW_REPORTERS_VERDICT_DELAY_S",
     "ISOLATED_AFTER_S",
-    "LOSSY_HOLD_S",
-    "MASS_LOSS_HOLD_S",
+    "LOSSY_NETWORK_VERDICT_DELAY_S",
+    "MASS_FAILURE_VERDICT_DELAY_S",
+    "NEVER_SEEN_TIMEOUT_S",
     "REBOOT_TIMEOUT_S",
-    "SILENT_WITNESSES_NEEDED",
     "STALLED_TIMEOUT_S",
     "WITNESSES_NEEDED",
-    "Evidence",
+    "WITNESSES_NEEDED_FOR_SILENCE",
+    "PeerEvidence",
     "ProbeFinding",
-    "Stream",
     "StreamKind",
-    "find_mass_loss",
+    "StreamStatus",
+    "find_mass_failure",
     "node_condition",
 ]
 
@@ -52,17 +52,21 @@ WITNESSES_NEEDED: Final = 2  # or all reporters, if there are fewer
 # Witnesses needed for a node that does not respond at all. All witnesses of a dead node notice at
 # about the same time. With 25% packet loss in a five-node cluster, a live node looks silent to two
 # witnesses 34 times an hour, and never to three.
-SILENT_WITNESSES_NEEDED: Final = 3
+WITNESSES_NEEDED_FOR_SILENCE: Final = 3
 # After a false alarm, the verdict waits this long for each witness that a small cluster lacks.
-LOSSY_HOLD_S: Final = 3.0
+LOSSY_NETWORK_VERDICT_DELAY_S: Final = 3.0
 ISOLATED_AFTER_S: Final = 10.0
 STALLED_TIMEOUT_S: Final = 20.0  # then it is down
 AGENT_DOWN_TIMEOUT_S: Final = 30.0  # then it is down; an upgrade of the daemon takes less
-FEW_REPORTERS_HOLD_S: Final = 15.0  # with few reporters: it may be the leader that is cut off
-MASS_LOSS_HOLD_S: Final = 30.0  # delay of the verdict on nodes that fell silent together
-MASS_LOSS_WINDOW_S: Final = 10.0  # nodes that fall silent in this window count together
-MASS_LOSS_NODES: Final = 10  # or a third of the cluster if that is fewer, but at least two
-ABSENT_AFTER_S: Final = 60.0
+FEW_REPORTERS_VERDICT_DELAY_S: Final = (
+    15.0  # with few reporters: it may be the leader that is cut off
+)
+MASS_FAILURE_VERDICT_DELAY_S: Final = (
+    30.0  # delay of the verdict on nodes that fell silent together
+)
+MASS_FAILURE_WINDOW_S: Final = 10.0  # nodes that fall silent in this window count together
+MASS_FAILURE_NODES_MIN: Final = 10  # or a third of the cluster if that is fewer, but at least two
+NEVER_SEEN_TIMEOUT_S: Final = 60.0
 REBOOT_TIMEOUT_S: Final = 120.0  # for a node that announced a reboot; then its tasks are replaced
 
 
@@ -81,7 +85,7 @@ class StreamKind(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Stream:
+class StreamStatus:
     """The state of a node's stream, and since when, on the leader's monotonic clock."""
 
     kind: StreamKind
@@ -106,37 +110,38 @@ class ProbeFinding:
         return self.evidence.reach
 
     @property
-    def has_met(self) -> bool:
+    def has_had_contact(self) -> bool:
         """Whether the reporter has heard from the node since the reporter started."""
         return self.evidence.last_contact_s is not None
 
 
 @dataclass(frozen=True, slots=True)
-class Evidence:
+class PeerEvidence:
     """What others know about a node. Times are on the leader's monotonic clock.
 
     Attributes:
-        reporters: Other nodes with a live stream.
+        reporter_count: Other nodes with a live stream.
         findings: At most one of each reporter.
-        may_judge: The leader is past its warm-up, before which it judges no node.
-        few_since_s: Since when reporters have been fewer than half of the recently ready nodes;
+        is_warmup_over: The leader is past its warm-up, before which it judges no node.
+        few_reporters_since_s: Since when reporters have been fewer than half of the recently ready
+            nodes;
             None: they are not.
-        half_since_s: Since when at least half of the registered nodes have been connected; None:
-            they are not.
-        is_lossy: A reporter has lately heard a node again that it had found silent.
-        is_one_of_many: It has recently fallen silent together with many other nodes.
+        half_connected_since_s: Since when at least half of the registered nodes have been
+            connected; None: they are not.
+        is_network_lossy: A reporter has lately heard a node again that it had found silent.
+        is_in_mass_failure: It has recently fallen silent together with many other nodes.
     """
 
-    reporters: int
+    reporter_count: int
     findings: tuple[ProbeFinding, ...] = ()
-    may_judge: bool = True
-    few_since_s: float | None = None
-    half_since_s: float | None = None
-    is_lossy: bool = False
-    is_one_of_many: bool = False
+    is_warmup_over: bool = True
+    few_reporters_since_s: float | None = None
+    half_connected_since_s: float | None = None
+    is_network_lossy: bool = False
+    is_in_mass_failure: bool = False
 
 
-def find_mass_loss(
+def find_mass_failure(
     silent_since_s: Mapping[NodeId, float], registered: int, now_s: float
 ) -> frozenset[NodeId]:
     """Return the nodes that fell silent together with many others, less than a hold ago.
@@ -146,21 +151,21 @@ def find_mass_loss(
         registered: Number of nodes in the cluster.
         now_s: The leader's monotonic clock.
     """
-    threshold = max(2, min(MASS_LOSS_NODES, math.ceil(registered / 3)))
+    threshold = max(2, min(MASS_FAILURE_NODES_MIN, math.ceil(registered / 3)))
     times = sorted(silent_since_s.values())
 
     def count_near(at_s: float) -> int:
-        first = bisect_left(times, at_s - MASS_LOSS_WINDOW_S)
-        return bisect_right(times, at_s + MASS_LOSS_WINDOW_S) - first
+        first = bisect_left(times, at_s - MASS_FAILURE_WINDOW_S)
+        return bisect_right(times, at_s + MASS_FAILURE_WINDOW_S) - first
 
     return frozenset(
         node_id
         for node_id, at_s in silent_since_s.items()
-        if now_s - at_s < MASS_LOSS_HOLD_S and count_near(at_s) >= threshold
+        if now_s - at_s < MASS_FAILURE_VERDICT_DELAY_S and count_near(at_s) >= threshold
     )
 
 
-def node_condition(stream: Stream, evidence: Evidence, now_s: float) -> NodeCondition:
+def node_condition(stream: StreamStatus, evidence: PeerEvidence, now_s: float) -> NodeCondition:
     """Return a node's condition.
 
     Args:
@@ -168,17 +173,21 @@ def node_condition(stream: Stream, evidence: Evidence, now_s: float) -> NodeCond
         evidence: What others know.
         now_s: The leader's monotonic clock.
     """
-    assert len(evidence.findings) <= evidence.reporters, evidence
+    assert len(evidence.findings) <= evidence.reporter_count, evidence
     if stream.kind is StreamKind.UP:
-        is_isolated = evidence.may_judge and _is_isolated(evidence, now_s)
+        is_isolated = evidence.is_warmup_over and _is_isolated(evidence, now_s)
         return NodeCondition.ISOLATED if is_isolated else NodeCondition.READY
     if stream.kind is StreamKind.LEFT:
         return NodeCondition.DOWN
     if stream.kind is StreamKind.REBOOTING:
         if now_s - stream.since_s < REBOOT_TIMEOUT_S:
             return NodeCondition.AGENT_DOWN
-        stream = Stream(StreamKind.LOST, stream.since_s)
-    if not evidence.may_judge or evidence.reporters == 0 or _may_leader_be_cut_off(evidence, now_s):
+        stream = StreamStatus(StreamKind.LOST, stream.since_s)
+    if (
+        not evidence.is_warmup_over
+        or evidence.reporter_count == 0
+        or _may_leader_be_cut_off(evidence, now_s)
+    ):
         return NodeCondition.UNKNOWN
     reaches = {finding.reach for finding in evidence.findings}
     if ReachKind.ANSWERED in reaches:
@@ -189,29 +198,32 @@ def node_condition(stream: Stream, evidence: Evidence, now_s: float) -> NodeCond
     if ReachKind.REFUSED in reaches:
         is_over = _has_timed_out(stream, evidence, ReachKind.REFUSED, AGENT_DOWN_TIMEOUT_S, now_s)
         return NodeCondition.DOWN if is_over else NodeCondition.AGENT_DOWN
-    if evidence.is_one_of_many:
+    if evidence.is_in_mass_failure:
         return NodeCondition.UNKNOWN
     return _condition_of_silent_node(stream, evidence, now_s)
 
 
-def _witnesses_needed(evidence: Evidence) -> int:
-    return min(WITNESSES_NEEDED, evidence.reporters)
+def _witnesses_needed(evidence: PeerEvidence) -> int:
+    return min(WITNESSES_NEEDED, evidence.reporter_count)
 
 
-def _is_isolated(evidence: Evidence, now_s: float) -> bool:
+def _is_isolated(evidence: PeerEvidence, now_s: float) -> bool:
     """Return whether enough peers have not reached a node with a live stream for long enough."""
     reached = sum(finding.reach is ReachKind.ANSWERED for finding in evidence.findings)
     missed = _count_findings_older_than(_failed_probes(evidence.findings), now_s - ISOLATED_AFTER_S)
     return missed >= max(1, _witnesses_needed(evidence)) and missed > reached
 
 
-def _may_leader_be_cut_off(evidence: Evidence, now_s: float) -> bool:
+def _may_leader_be_cut_off(evidence: PeerEvidence, now_s: float) -> bool:
     """Return whether it may be the leader that is cut off."""
-    return evidence.few_since_s is not None and now_s - evidence.few_since_s < FEW_REPORTERS_HOLD_S
+    return (
+        evidence.few_reporters_since_s is not None
+        and now_s - evidence.few_reporters_since_s < FEW_REPORTERS_VERDICT_DELAY_S
+    )
 
 
 def _has_timed_out(
-    stream: Stream, evidence: Evidence, reach: ReachKind, timeout_s: float, now_s: float
+    stream: StreamStatus, evidence: PeerEvidence, reach: ReachKind, timeout_s: float, now_s: float
 ) -> bool:
     """Return whether only the node's kernel has answered for too long, to enough peers.
 
@@ -224,19 +236,22 @@ def _has_timed_out(
     )  # nobody reaches the daemon
 
 
-def _condition_of_silent_node(stream: Stream, evidence: Evidence, now_s: float) -> NodeCondition:
+def _condition_of_silent_node(
+    stream: StreamStatus, evidence: PeerEvidence, now_s: float
+) -> NodeCondition:
     """Judge silence: it takes enough witnesses, and one that has heard from the node before."""
-    has_had_contact = any(finding.has_met for finding in evidence.findings)
-    is_enough = len(evidence.findings) >= min(SILENT_WITNESSES_NEEDED, evidence.reporters)
-    if evidence.is_lossy:
-        is_enough &= now_s - stream.since_s >= LOSSY_HOLD_S * (
-            SILENT_WITNESSES_NEEDED - evidence.reporters
+    has_had_contact = any(finding.has_had_contact for finding in evidence.findings)
+    is_enough = len(evidence.findings) >= min(WITNESSES_NEEDED_FOR_SILENCE, evidence.reporter_count)
+    if evidence.is_network_lossy:
+        is_enough &= now_s - stream.since_s >= LOSSY_NETWORK_VERDICT_DELAY_S * (
+            WITNESSES_NEEDED_FOR_SILENCE - evidence.reporter_count
         )
     if is_enough and (has_had_contact or stream.kind is StreamKind.LOST):
         return NodeCondition.DOWN
     is_unseen = stream.kind is StreamKind.NONE and not has_had_contact
     has_waited = (
-        evidence.half_since_s is not None and now_s - evidence.half_since_s >= ABSENT_AFTER_S
+        evidence.half_connected_since_s is not None
+        and now_s - evidence.half_connected_since_s >= NEVER_SEEN_TIMEOUT_S
     )
     return NodeCondition.DOWN if is_unseen and has_waited else NodeCondition.UNKNOWN
 

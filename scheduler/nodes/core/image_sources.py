@@ -20,8 +20,8 @@ from dray.views import ImageLookup
 
 __all__ = ["image_sources"]
 
-OWN_SOURCES_MAX: Final = 8  # nodes whose tasks have the image
-OTHER_SOURCES_MAX: Final = 64  # nodes that may have it
+KNOWN_SOURCES_MAX: Final = 8  # nodes whose tasks have the image
+POSSIBLE_SOURCES_MAX: Final = 64  # nodes that may have it
 
 
 def image_sources(
@@ -73,12 +73,12 @@ def image_sources(
                     yield peer, ImageLookup(image.reference, report.image_digest, platform)
                     break
 
-    sources = list(islice(holders(), OWN_SOURCES_MAX))
+    sources = list(islice(holders(), KNOWN_SOURCES_MAX))
     if spec.image_pin is not None or _belongs_to_project(
         snapshot, task.slot.project, image.reference
     ):
         by_name = ImageLookup(image.reference, platform=platform)
-        sources += [(peer, by_name) for peer in peers[:OTHER_SOURCES_MAX]]
+        sources += [(peer, by_name) for peer in peers[:POSSIBLE_SOURCES_MAX]]
     return sources
 
 

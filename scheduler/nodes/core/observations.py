@@ -49,25 +49,25 @@ from dray.model import (
 from dray.names import NodeId, TaskId
 from dray.scheduler.nodes.core.attempt_times import shift_time, shift_times, to_leader_clock
 from dray.scheduler.nodes.core.conditions import (
-    SILENT_WITNESSES_NEEDED,
     WITNESSES_NEEDED,
-    Evidence,
+    WITNESSES_NEEDED_FOR_SILENCE,
+    PeerEvidence,
     ProbeFinding,
-    Stream,
     StreamKind,
-    find_mass_loss,
+    StreamStatus,
+    find_mass_failure,
     node_condition,
 )
-from dray.scheduler.nodes.core.traffic import Traffic
-from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation, Observed
-from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_MARGIN_S
+from dray.scheduler.nodes.core.traffic import TrafficAggregator
+from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation, ObservedState
+from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_FAILOVER_WAIT_S
 from dray.utils.sharded_map import ShardedMap
 from dray.views import Orphan
 
 __all__ = [
     "EARLIER_ATTEMPTS_MAX",
-    "LOSSY_PERIOD_S",
-    "RECENTLY_READY_S",
+    "LOSSY_NETWORK_PERIOD_S",
+    "RECENTLY_READY_WINDOW_S",
     "WARMUP_ALL_CONNECTED_S",
     "WARMUP_HALF_CONNECTED_S",
     "WARMUP_MAX_S",
@@ -85,8 +85,10 @@ RECONNECT_GRACE_S: Final = 3.0  # a node whose stream merely broke reconnects by
 CLONE_FAULT_TTL_S: Final = 90.0  # a refused clone reconnects within 30 s
 EARLIER_ATTEMPTS_MAX: Final = 9  # earlier attempts of one task that are kept beside its newest
 SILENT_NODES_MAX: Final = 16  # with more silent nodes than this, none is reported early
-RECENTLY_READY_S: Final = 60.0  # how long a node counts as recently ready
-LOSSY_PERIOD_S: Final = 300.0  # after a false alarm, the network counts as lossy for this long
+RECENTLY_READY_WINDOW_S: Final = 60.0  # how long a node counts as recently ready
+LOSSY_NETWORK_PERIOD_S: Final = (
+    300.0  # after a false alarm, the network counts as lossy for this long
+)
 _LOST_STREAM_KINDS: Final = frozenset({StreamKind.LOST, StreamKind.REBOOTING, StreamKind.NONE})
 _NO_GOODBYE: Final = Goodbye(GoodbyeKind.RESTART)  # the same as no goodbye: only evidence counts
 _STREAM_KIND_AFTER_GOODBYE: Final = {
@@ -109,31 +111,31 @@ class ConditionChange:
 class _NodeState:
     """What is known about one node in this term."""
 
-    stream: Stream
+    stream: StreamStatus
     condition: NodeCondition = NodeCondition.UNKNOWN
     since_unix_s: float = 0.0
-    ready_at_s: float | None = None
-    life: int = 0
+    last_ready_at_s: float | None = None
+    incarnation: int = 0
     info: NodeInfo | None = None
     usage: NodeUsage | None = None
     task_usage: dict[TaskId, TaskUsage] = field(default_factory=dict)
     faults: tuple[Fault, ...] = ()
-    clone: Fault | None = None
+    clone_fault: Fault | None = None
     goodbye: Goodbye | None = None
-    refused: str = ""
+    assignment_refusal: str = ""
     tasks: set[TaskId] = field(default_factory=set)
-    has_all: bool = False
+    has_all_attempts: bool = False
     orphans: tuple[Orphan, ...] = ()
     volumes: dict[str, NodeVolume] = field(default_factory=dict)
     has_all_volumes: bool = False
     pulls: tuple[PullProgress, ...] = ()
-    unread: str = ""
-    granted_at_s: float = 0.0
-    lapses_unix_s: float = 0.0
-    has_lapsed: bool = False
+    decode_error: str = ""
+    lease_granted_at_s: float = 0.0
+    lease_expires_unix_s: float = 0.0
+    has_lease_expired: bool = False
     is_catching_up: bool = False
-    engine_away_since_unix_s: float = 0.0
-    seen: NodeObservation | None = None
+    engine_down_since_unix_s: float = 0.0
+    cached_observation: NodeObservation | None = None
     """The cached result of `observation`; None: something has changed since."""
 
     @property
@@ -143,33 +145,33 @@ class _NodeState:
 
     def observation(self) -> NodeObservation:
         """Return what planning sees of the node."""
-        if self.seen is None:
-            self.seen = NodeObservation(
+        if self.cached_observation is None:
+            self.cached_observation = NodeObservation(
                 self.condition,
                 self.since_unix_s,
                 self.info,
                 self.usage,
-                self.faults if self.clone is None else (*self.faults, self.clone),
+                self.faults if self.clone_fault is None else (*self.faults, self.clone_fault),
                 is_leaving=self.is_leaving,
-                has_all_attempts=self.has_all,
+                has_reported_all_attempts=self.has_all_attempts,
                 volumes=frozenset(self.volumes),
                 volume_keys={
                     name: (volume.project, volume.key) for name, volume in self.volumes.items()
                 },
-                has_all_volumes=self.has_all_volumes,
-                unread=self.unread,
-                refused=self.refused,
-                lapses_unix_s=self.lapses_unix_s,
-                has_lapsed=self.has_lapsed,
+                has_reported_all_volumes=self.has_all_volumes,
+                unreadable_report_error=self.decode_error,
+                assignment_rejection=self.assignment_refusal,
+                singleton_lease_expiry_unix_s=self.lease_expires_unix_s,
+                has_singleton_lease_expired=self.has_lease_expired,
                 is_catching_up=self.is_catching_up,
-                engine_away_since_unix_s=self.engine_away_since_unix_s,
+                engine_unresponsive_since_unix_s=self.engine_down_since_unix_s,
                 anonymous_volumes={
                     SlotKey(volume.project, key.service, key.slot): volume.used_unix_s
                     for volume in sorted(self.volumes.values(), key=lambda v: v.used_unix_s)
                     if (key := parse_anonymous_key(volume.key)) is not None
                 },
             )
-        return self.seen
+        return self.cached_observation
 
 
 class Observations:
@@ -184,16 +186,16 @@ class Observations:
                 connect they count as recently ready, so that a leader that is cut off from most of
                 them holds back.
         """
-        self.traffic = Traffic()
+        self.traffic = TrafficAggregator()
         self._term_started_s = started_s
         self._expected_nodes = frozenset(expected)
         self._nodes: dict[NodeId, _NodeState] = {}
         self._connected_nodes: set[NodeId] = set()
         # Nodes that are ready, connected and reached by all peers: normally all of them. Any event
-        # removes a node from this set, so that `judge` only examines the others.
+        # removes a node from this set, so that `update_conditions` only examines the others.
         self._stable_nodes: set[NodeId] = set()
         self._attempts: ShardedMap[TaskId, AttemptReport] = ShardedMap()
-        self._usage: ShardedMap[TaskId, TaskUsage] = ShardedMap()
+        self._usage_by_task: ShardedMap[TaskId, TaskUsage] = ShardedMap()
         self._earlier_attempts: dict[TaskId, tuple[AttemptReport, ...]] = {}
         self._findings_by_target: dict[NodeId, dict[NodeId, ProbeFinding]] = {}
         self._failed_probers_by_target: dict[
@@ -210,36 +212,36 @@ class Observations:
 
     # ---- streams
 
-    def connected(self, hello: Hello, now_s: float) -> None:
+    def record_connected(self, hello: Hello, now_s: float) -> None:
         """Record a node's new stream; a new incarnation must report everything again."""
         node = self._get_or_add_node(hello.node.node_id)
-        if hello.node.life != node.life:
-            node.clone, node.has_all, node.refused = None, False, ""
+        if hello.node.life != node.incarnation:
+            node.clone_fault, node.has_all_attempts, node.assignment_refusal = None, False, ""
         self._mark_connected(hello.node.node_id, node, now_s)
-        node.life, node.info = hello.node.life, hello.node
-        node.unread = ""
+        node.incarnation, node.info = hello.node.life, hello.node
+        node.decode_error = ""
         node.goodbye = None
         node.is_catching_up = bool(node.tasks)
         self._lease_requested_at_s.pop(hello.node.node_id, None)
         self._forget_reporter(hello.node.node_id)
 
-    def lost(self, node_id: NodeId, now_s: float) -> None:
+    def record_stream_lost(self, node_id: NodeId, now_s: float) -> None:
         """Note that a node's stream ended, as its goodbye said, or does not answer."""
         node = self._get_or_add_node(node_id)
         if node.stream.kind is not StreamKind.UP:
             return
         goodbye = node.goodbye or _NO_GOODBYE
-        node.stream = Stream(_STREAM_KIND_AFTER_GOODBYE[goodbye.kind], now_s)
+        node.stream = StreamStatus(_STREAM_KIND_AFTER_GOODBYE[goodbye.kind], now_s)
         self._connected_nodes.discard(node_id)
         self._mark_unstable(node_id, now_s)
 
-    def answered(self, node_id: NodeId, now_s: float) -> None:
+    def record_stream_activity(self, node_id: NodeId, now_s: float) -> None:
         """Note a message on a stream that was considered lost: it is up again."""
         node = self._get_or_add_node(node_id)
         if node.stream.kind is StreamKind.LOST:
             self._mark_connected(node_id, node, now_s)
 
-    def is_up(self, node_id: NodeId) -> bool:
+    def is_connected(self, node_id: NodeId) -> bool:
         """Return whether a node's stream is up."""
         return node_id in self._connected_nodes
 
@@ -255,7 +257,7 @@ class Observations:
             return None
         return now_s - node.stream.since_s
 
-    def leaving(self) -> list[NodeId]:
+    def leaving_nodes(self) -> list[NodeId]:
         """Return the connected nodes that announced that they leave permanently, sorted by id."""
         return sorted(
             node_id
@@ -263,36 +265,36 @@ class Observations:
             if node.is_leaving and node_id in self._connected_nodes
         )
 
-    def has_all(self, node_id: NodeId) -> bool:
+    def has_all_attempts(self, node_id: NodeId) -> bool:
         """Return whether a node has reported all its attempts in its current incarnation."""
         node = self._nodes.get(node_id)
-        return node is not None and node.has_all
+        return node is not None and node.has_all_attempts
 
-    def life(self, node_id: NodeId) -> int:
+    def incarnation_of(self, node_id: NodeId) -> int:
         """Return the incarnation number from a node's last stream; 0 if it had none."""
         node = self._nodes.get(node_id)
-        return node.life if node else 0
+        return node.incarnation if node else 0
 
-    def info(self, node_id: NodeId) -> NodeInfo | None:
+    def node_info(self, node_id: NodeId) -> NodeInfo | None:
         """Return what a node last reported about itself in this term, or None."""
         node = self._nodes.get(node_id)
         return node.info if node else None
 
-    def note_clone(self, node_id: NodeId, message: str, now_unix_s: float) -> None:
+    def record_clone_fault(self, node_id: NodeId, message: str, now_unix_s: float) -> None:
         """Record a fault for a node whose id another daemon uses, while that keeps connecting."""
         node = self._get_or_add_node(node_id)
         self._clone_seen_unix_s[node_id] = now_unix_s
-        if node.clone is None:
-            node.seen = None
-            node.clone = Fault(FaultKind.CLONE, now_unix_s, message)
+        if node.clone_fault is None:
+            node.cached_observation = None
+            node.clone_fault = Fault(FaultKind.CLONE, now_unix_s, message)
 
-    def forget_clones(self, now_unix_s: float) -> None:
+    def expire_clone_faults(self, now_unix_s: float) -> None:
         """Clear the faults of nodes whose clone has not connected for `CLONE_FAULT_TTL_S`."""
         for node_id, called_unix_s in tuple(self._clone_seen_unix_s.items()):
             if abs(now_unix_s - called_unix_s) >= CLONE_FAULT_TTL_S:
                 del self._clone_seen_unix_s[node_id]
                 if (node := self._nodes.get(node_id)) is not None:
-                    node.clone, node.seen = None, None
+                    node.clone_fault, node.cached_observation = None, None
 
     def shift_clock(self, step_s: float) -> None:
         """Keep all ages as they are: the leader's wall clock was set forward by `step_s`."""
@@ -300,9 +302,9 @@ class Observations:
         self._is_clock_set_back = step_s < 0
         for node in self._nodes.values():
             node.since_unix_s = shift_time(node.since_unix_s, step_s)
-            node.lapses_unix_s = shift_time(node.lapses_unix_s, step_s)
-            node.engine_away_since_unix_s = shift_time(node.engine_away_since_unix_s, step_s)
-            node.seen = None
+            node.lease_expires_unix_s = shift_time(node.lease_expires_unix_s, step_s)
+            node.engine_down_since_unix_s = shift_time(node.engine_down_since_unix_s, step_s)
+            node.cached_observation = None
         for task_id, report in self._attempts.view().items():
             self._attempts.put(task_id, shift_times(report, step_s))
         self._earlier_attempts = {
@@ -310,22 +312,22 @@ class Observations:
             for task_id, reports in self._earlier_attempts.items()
         }
 
-    def note_unreadable_report(self, node_id: NodeId, reason: str) -> bool:
+    def record_unreadable_report(self, node_id: NodeId, reason: str) -> bool:
         """Note that a report of a node cannot be read; return whether it is the first one.
 
         Earlier reports stay as they were. The note is kept until the node's next stream.
         """
         node = self._get_or_add_node(node_id)
-        is_first = not node.unread
+        is_first = not node.decode_error
         if is_first:
-            node.unread, node.seen = reason, None
+            node.decode_error, node.cached_observation = reason, None
         return is_first
 
-    def granted(self, node_id: NodeId, asked_at_s: float) -> None:
+    def record_lease_granted(self, node_id: NodeId, asked_at_s: float) -> None:
         """Record that a node got singleton leases, for a request received at `asked_at_s`."""
-        self._get_or_add_node(node_id).granted_at_s = asked_at_s
+        self._get_or_add_node(node_id).lease_granted_at_s = asked_at_s
 
-    def forget(self, node_id: NodeId) -> None:
+    def forget_node(self, node_id: NodeId) -> None:
         """Forget a node that was removed from the registry."""
         node = self._nodes.pop(node_id, None)
         self._lease_requested_at_s.pop(node_id, None)
@@ -333,14 +335,14 @@ class Observations:
         self._stable_nodes.discard(node_id)
         for task_id in node.tasks if node else ():
             self._drop_attempt(task_id)
-        self.traffic.forget(node_id)
+        self.traffic.forget_node(node_id)
         self._findings_by_target.pop(node_id, None)
         self._failed_probers_by_target.pop(node_id, None)
         self._forget_reporter(node_id)
 
     # ---- reports
 
-    def take(self, node_id: NodeId, message: Up, now_s: float, now_unix_s: float) -> bool:
+    def apply_report(self, node_id: NodeId, message: Up, now_s: float, now_unix_s: float) -> bool:
         """Apply a report from a node whose stream is up.
 
         Args:
@@ -354,21 +356,21 @@ class Observations:
         """
         node = self._get_or_add_node(node_id)
         if not isinstance(message, EvidenceReport | GrantRequest | RequestReport):
-            node.seen = None
+            node.cached_observation = None
         match message:
             case AttemptReports():
                 return self._apply_attempts(node, message, now_unix_s)
             case UsageReport():
                 return self._apply_usage(node, message)
             case RequestReport():
-                self.traffic.take(node_id, message.routes, now_s)
+                self.traffic.add_report(node_id, message.routes, now_s)
                 return False
             case FaultReport():
                 has_changed = node.faults != message.faults
                 node.faults = message.faults
                 is_away = any(fault.kind is FaultKind.DOCKER_AWAY for fault in message.faults)
-                since_unix_s = node.engine_away_since_unix_s or now_unix_s
-                node.engine_away_since_unix_s = since_unix_s if is_away else 0.0
+                since_unix_s = node.engine_down_since_unix_s or now_unix_s
+                node.engine_down_since_unix_s = since_unix_s if is_away else 0.0
                 return has_changed
             case EvidenceReport():
                 self._apply_evidence(node_id, message, now_s)
@@ -391,7 +393,7 @@ class Observations:
             case _:
                 return False
 
-    def suspects(self, now_s: float) -> list[NodeId]:
+    def suspected_nodes(self, now_s: float) -> list[NodeId]:
         """Return the connected nodes that may have failed, sorted by id.
 
         Either a reporter cannot reach them, or they have stopped renewing their singleton leases.
@@ -409,13 +411,13 @@ class Observations:
             for node_id, at_s in self._lease_requested_at_s.items()
             if now_s - at_s > LEASE_REQUEST_TIMEOUT_S
         }
-        return sorted(node_id for node_id in missed | late if self.is_up(node_id))
+        return sorted(node_id for node_id in missed | late if self.is_connected(node_id))
 
-    def is_surely_silent(self, node_id: NodeId) -> bool:
-        """Return whether `SILENT_WITNESSES_NEEDED` witnesses get no response at all from a node."""
-        return self._is_silent(node_id, SILENT_WITNESSES_NEEDED)
+    def is_confirmed_silent(self, node_id: NodeId) -> bool:
+        """Return whether `WITNESSES_NEEDED_FOR_SILENCE` witnesses get no response at all from a node."""
+        return self._is_silent(node_id, WITNESSES_NEEDED_FOR_SILENCE)
 
-    def unheard(self) -> frozenset[NodeId]:
+    def silent_nodes(self) -> frozenset[NodeId]:
         """Return the nodes that currently do not respond to their peers' probes.
 
         This is no verdict; it only says which nodes to try last. If many are silent, none is
@@ -433,19 +435,22 @@ class Observations:
             for node_id in missed
             if self._is_silent(
                 node_id,
-                max(1, min(WITNESSES_NEEDED, len(self._connected_nodes) - self.is_up(node_id))),
+                max(
+                    1,
+                    min(WITNESSES_NEEDED, len(self._connected_nodes) - self.is_connected(node_id)),
+                ),
             )
         )
 
     # ---- conditions
 
-    def judge(
+    def update_conditions(
         self, registered: Collection[NodeId], now_s: float, now_unix_s: float
     ) -> tuple[ConditionChange, ...]:
         """Judge every registered node again; return the changes of condition, by node id."""
         known = frozenset(registered)
         self._update_timers(known, now_s)
-        lost_together = find_mass_loss(self._silent_since(known), len(known), now_s)
+        lost_together = find_mass_failure(self._silent_since(known), len(known), now_s)
         changes = []
         for node_id in sorted(known - self._stable_nodes):
             node = self._get_or_add_node(node_id)
@@ -453,12 +458,12 @@ class Observations:
                 node_id, node, now_s, is_one_of_many=node_id in lost_together
             )
             if after is NodeCondition.READY:
-                node.ready_at_s = now_s
+                node.last_ready_at_s = now_s
                 if node_id not in self._failed_probers_by_target:
                     self._stable_nodes.add(node_id)
             if after is not node.condition:
                 changes.append(ConditionChange(node_id, node.condition, after))
-                node.condition, node.since_unix_s, node.seen = after, now_unix_s, None
+                node.condition, node.since_unix_s, node.cached_observation = after, now_unix_s, None
         return tuple(changes)
 
     def take_expired_leases(
@@ -471,12 +476,17 @@ class Observations:
         expired = []
         for node_id in sorted(frozenset(registered) - self._stable_nodes - self._connected_nodes):
             node = self._get_or_add_node(node_id)
-            expires_at_s = max(node.granted_at_s, self._term_started_s) + SINGLETON_MARGIN_S
+            expires_at_s = (
+                max(node.lease_granted_at_s, self._term_started_s) + SINGLETON_FAILOVER_WAIT_S
+            )
             expires_at_s = max(expires_at_s, node.stream.since_s + RECONNECT_GRACE_S)
-            if not node.lapses_unix_s:
-                node.lapses_unix_s, node.seen = now_unix_s + expires_at_s - now_s, None
-            if now_s >= expires_at_s and not node.has_lapsed:
-                node.has_lapsed, node.seen = True, None
+            if not node.lease_expires_unix_s:
+                node.lease_expires_unix_s, node.cached_observation = (
+                    now_unix_s + expires_at_s - now_s,
+                    None,
+                )
+            if now_s >= expires_at_s and not node.has_lease_expired:
+                node.has_lease_expired, node.cached_observation = True, None
                 expired.append(node_id)
         return expired
 
@@ -488,30 +498,33 @@ class Observations:
             and registered <= self._stable_nodes
         )
 
-    def observed(self) -> Observed:
+    def observed(self) -> ObservedState:
         """Return an immutable view of nodes and attempts for planning."""
-        nodes = {node_id: node.seen or node.observation() for node_id, node in self._nodes.items()}
-        return Observed(
+        nodes = {
+            node_id: node.cached_observation or node.observation()
+            for node_id, node in self._nodes.items()
+        }
+        return ObservedState(
             nodes,
             self._attempts.view(),
-            self.traffic.by_revision(),
+            self.traffic.counts_by_revision(),
             self._clock_step_count,
             self._is_clock_set_back,
-            self.usage(),
+            self.task_usage(),
         )
 
-    def usage(self) -> Mapping[TaskId, TaskUsage]:
+    def task_usage(self) -> Mapping[TaskId, TaskUsage]:
         """Return an immutable view of the tasks' usage; an absent task is unknown."""
-        return self._usage.view()
+        return self._usage_by_task.view()
 
-    def earlier(self) -> dict[TaskId, tuple[AttemptReport, ...]]:
+    def earlier_attempts(self) -> dict[TaskId, tuple[AttemptReport, ...]]:
         """Return the earlier attempts of tasks that restarted in this term, newest first.
 
         At most `EARLIER_ATTEMPTS_MAX` for each task.
         """
         return dict(self._earlier_attempts)
 
-    def evidence(self) -> tuple[WitnessEvidence, ...]:
+    def failed_probe_evidence(self) -> tuple[WitnessEvidence, ...]:
         """Return the findings of reporters that do not reach a node; by target, then reporter."""
         return tuple(
             self._findings_by_target[target][reporter].evidence
@@ -523,7 +536,7 @@ class Observations:
         """Return the containers that no assignment explains, by node."""
         return {node_id: node.orphans for node_id, node in self._nodes.items() if node.orphans}
 
-    def pulls(self) -> dict[NodeId, tuple[PullProgress, ...]]:
+    def image_pulls(self) -> dict[NodeId, tuple[PullProgress, ...]]:
         """Return the images that are being pulled, by node."""
         return {node_id: node.pulls for node_id, node in self._nodes.items() if node.pulls}
 
@@ -532,21 +545,23 @@ class Observations:
     def _get_or_add_node(self, node_id: NodeId) -> _NodeState:
         node = self._nodes.get(node_id)
         if node is None:
-            node = self._nodes[node_id] = _NodeState(Stream(StreamKind.NONE, self._term_started_s))
+            node = self._nodes[node_id] = _NodeState(
+                StreamStatus(StreamKind.NONE, self._term_started_s)
+            )
         return node
 
     def _mark_connected(self, node_id: NodeId, node: _NodeState, now_s: float) -> None:
-        node.stream, node.seen = Stream(StreamKind.UP, now_s), None
-        node.lapses_unix_s, node.has_lapsed = 0.0, False
+        node.stream, node.cached_observation = StreamStatus(StreamKind.UP, now_s), None
+        node.lease_expires_unix_s, node.has_lease_expired = 0.0, False
         self._connected_nodes.add(node_id)
 
     def _apply_attempts(self, node: _NodeState, message: AttemptReports, now_unix_s: float) -> bool:
-        has_changed = message.is_complete and (node.is_catching_up or not node.has_all)
+        has_changed = message.is_complete and (node.is_catching_up or not node.has_all_attempts)
         node.pulls = message.pulls
         listed = {report.task_id for report in message.attempts}
         gone = set(message.forgotten_tasks)
         if message.is_complete:
-            node.has_all, node.is_catching_up = True, False
+            node.has_all_attempts, node.is_catching_up = True, False
             gone |= node.tasks - listed
         for task_id in gone:
             has_changed |= task_id in node.tasks
@@ -573,18 +588,18 @@ class Observations:
     def _drop_attempt(self, task_id: TaskId) -> None:
         self._attempts.drop(task_id)
         self._earlier_attempts.pop(task_id, None)
-        self._usage.drop(task_id)
+        self._usage_by_task.drop(task_id)
 
     def _apply_usage(self, node: _NodeState, message: UsageReport) -> bool:
         node.usage = message.node or node.usage
         if message.is_complete:
             for task_id in set(node.task_usage) - {entry.task_id for entry in message.tasks}:
                 del node.task_usage[task_id]
-                self._usage.drop(task_id)
+                self._usage_by_task.drop(task_id)
         for usage in message.tasks:
             if usage.task_id in node.tasks:
                 node.task_usage[usage.task_id] = usage
-                self._usage.put(usage.task_id, usage)
+                self._usage_by_task.put(usage.task_id, usage)
         if node.info is None or message.capacity in (None, node.info.capacity):
             return False
         assert message.capacity is not None
@@ -618,8 +633,8 @@ class Observations:
 
     def _apply_assignment_result(self, node: _NodeState, message: AssignmentResult) -> bool:
         refused = "" if message.is_accepted else message.reason or "no reason given"
-        has_changed = node.refused != refused
-        node.refused = refused
+        has_changed = node.assignment_refusal != refused
+        node.assignment_refusal = refused
         return has_changed
 
     def _apply_volumes(self, node: _NodeState, message: VolumeReport) -> bool:
@@ -640,10 +655,10 @@ class Observations:
                 del self._findings_by_target[target]
 
     def _mark_unstable(self, node_id: NodeId, now_s: float) -> None:
-        """Make `judge` examine a node again that was ready until now."""
+        """Make `update_conditions` examine a node again that was ready until now."""
         if node_id in self._stable_nodes:
             self._stable_nodes.discard(node_id)
-            self._nodes[node_id].ready_at_s = now_s
+            self._nodes[node_id].last_ready_at_s = now_s
 
     def _is_silent(self, node_id: NodeId, witnesses: int) -> bool:
         """Return whether at least `witnesses` peers get no response from a node, and none gets any.
@@ -672,9 +687,11 @@ class Observations:
         findings = [
             finding
             for reporter, finding in self._findings_by_target.get(target, {}).items()
-            if self.is_up(reporter)
+            if self.is_connected(reporter)
         ]
-        life = max([self.life(target), *(finding.evidence.target_life for finding in findings)])
+        life = max(
+            [self.incarnation_of(target), *(finding.evidence.target_life for finding in findings)]
+        )
         return tuple(finding for finding in findings if finding.evidence.target_life == life)
 
     def _update_timers(self, registered: frozenset[NodeId], now_s: float) -> None:
@@ -705,17 +722,17 @@ class Observations:
         """Return whether every node that was not down has connected, or is surely silent."""
         expected = self._expected_nodes & registered
         return bool(expected) and all(
-            node_id in self._connected_nodes or self.is_surely_silent(node_id)
+            node_id in self._connected_nodes or self.is_confirmed_silent(node_id)
             for node_id in expected
         )
 
     def _count_recently_ready(self, registered: frozenset[NodeId], now_s: float) -> int:
-        is_early = now_s - self._term_started_s <= RECENTLY_READY_S
+        is_early = now_s - self._term_started_s <= RECENTLY_READY_WINDOW_S
         unsettled_count = 0
         for node_id in registered - self._stable_nodes:
             node = self._nodes.get(node_id)
-            ready_at_s = None if node is None else node.ready_at_s
-            is_recent = ready_at_s is not None and now_s - ready_at_s <= RECENTLY_READY_S
+            ready_at_s = None if node is None else node.last_ready_at_s
+            is_recent = ready_at_s is not None and now_s - ready_at_s <= RECENTLY_READY_WINDOW_S
             unsettled_count += is_recent or (is_early and node_id in self._expected_nodes)
         return len(registered & self._stable_nodes) + unsettled_count
 
@@ -728,8 +745,8 @@ class Observations:
             witnesses = WITNESSES_NEEDED if node_id in self._connected_nodes else 1
             if node.goodbye is not None or not self._is_silent(node_id, witnesses):
                 continue
-            if node.ready_at_s is not None:
-                since_s[node_id] = node.ready_at_s
+            if node.last_ready_at_s is not None:
+                since_s[node_id] = node.last_ready_at_s
             elif node_id in self._expected_nodes:
                 since_s[node_id] = self._term_started_s
         return since_s
@@ -740,14 +757,14 @@ class Observations:
         is_up, up = node_id in self._connected_nodes, len(self._connected_nodes)
         if is_up and node_id not in self._failed_probers_by_target:
             return NodeCondition.READY
-        evidence = Evidence(
+        evidence = PeerEvidence(
             up - is_up,
             self._current_findings(node_id),
             self._is_warmup_over,
             self._few_reporters_since_s,
             self._half_connected_since_s,
-            is_lossy=now_s - self._false_alarm_at_s < LOSSY_PERIOD_S,
-            is_one_of_many=is_one_of_many,
+            is_network_lossy=now_s - self._false_alarm_at_s < LOSSY_NETWORK_PERIOD_S,
+            is_in_mass_failure=is_one_of_many,
         )
         after = node_condition(node.stream, evidence, now_s)
         was_down = node.condition is NodeCondition.DOWN and node.stream.kind in _LOST_STREAM_KINDS

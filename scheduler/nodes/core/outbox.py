@@ -66,7 +66,7 @@ class Outbox:
         """Replace the unsent assignment. Its `specs` hold every revision that its tasks run."""
         self._unsent_assignment = push
 
-    def take(self) -> Down | None:
+    def pop_next(self) -> Down | None:
         """Remove and return the next message, which counts as sent; None: there is none."""
         if self._messages:
             return self._messages.popleft()

@@ -42,34 +42,34 @@ from dray.names import NodeId
 from dray.scheduler.nodes.core.observations import ConditionChange, Observations
 
 __all__ = [
-    "LATE_TICK_S",
+    "LATE_TICK_THRESHOLD_S",
     "PING_INTERVAL_S",
     "PONG_TIMEOUT_S",
     "PONG_TIMEOUT_WITH_WITNESSES_S",
     "TICK_INTERVAL_S",
-    "Assigned",
-    "Closed",
+    "AssignmentCommitted",
     "ConditionsChanged",
     "Effect",
     "EndStream",
     "Event",
-    "Opened",
-    "Received",
+    "MessageReceived",
     "RoundNeeded",
     "SendAssignment",
     "SendMessage",
     "Sessions",
-    "Ticked",
+    "StreamClosed",
+    "StreamOpened",
+    "TimerTicked",
 ]
 
 PONG_TIMEOUT_S: Final = 1.0
-# Applies once `SILENT_WITNESSES_NEEDED` witnesses get no response; smaller clusters wait longer.
-# With 25% packet loss, 12% of responses take longer than this, and 3% longer than 1 s.
+# Applies once `WITNESSES_NEEDED_FOR_SILENCE` witnesses get no response; smaller clusters wait
+# longer. With 25% packet loss, 12% of responses take longer than this, and 3% longer than 1 s.
 PONG_TIMEOUT_WITH_WITNESSES_S: Final = 0.5
 PING_INTERVAL_S: Final = 1.0
-TICK_INTERVAL_S: Final = 0.1  # time between two `Ticked`
+TICK_INTERVAL_S: Final = 0.1  # time between two `TimerTicked`
 REGISTRATION_LAG_MAX_S: Final = 2.0  # how far the mirror may lag behind a node that just joined
-LATE_TICK_S: Final = 0.5  # a tick this late means that the leader was stopped, or starved
+LATE_TICK_THRESHOLD_S: Final = 0.5  # a tick this late means that the leader was stopped, or starved
 
 StreamNumber: TypeAlias = int
 
@@ -78,7 +78,7 @@ StreamNumber: TypeAlias = int
 
 
 @dataclass(frozen=True, slots=True)
-class Opened:
+class StreamOpened:
     """A node that may connect has said Hello.
 
     `push` is its assignment in the store; None: it was never assigned anything.
@@ -92,7 +92,7 @@ class Opened:
 
 
 @dataclass(frozen=True, slots=True)
-class Received:
+class MessageReceived:
     """A message was received on a stream."""
 
     stream: StreamNumber
@@ -101,28 +101,28 @@ class Received:
 
 
 @dataclass(frozen=True, slots=True)
-class Closed:
+class StreamClosed:
     """A stream ended, on either side."""
 
     stream: StreamNumber
 
 
 @dataclass(frozen=True, slots=True)
-class Assigned:
+class AssignmentCommitted:
     """An assignment was committed."""
 
     push: AssignmentPush
 
 
 @dataclass(frozen=True, slots=True)
-class Ticked:
+class TimerTicked:
     """`TICK_INTERVAL_S` has passed, or more while all nodes are stable; `registered` is current."""
 
     registered: frozenset[NodeId]
     now_unix_s: float
 
 
-Event: TypeAlias = Opened | Received | Closed | Assigned | Ticked
+Event: TypeAlias = StreamOpened | MessageReceived | StreamClosed | AssignmentCommitted | TimerTicked
 
 
 # ---- effects
@@ -175,8 +175,8 @@ class _PingState:
 
     sequence: int = 0
     sent_at_s: float = -PING_INTERVAL_S
-    is_open: bool = False
-    is_resynced: bool = False
+    is_pending: bool = False
+    has_requested_resync: bool = False
 
 
 class Sessions:
@@ -202,15 +202,15 @@ class Sessions:
             now_s: Monotonic clock; never goes back.
         """
         match event:
-            case Opened():
+            case StreamOpened():
                 return self._handle_opened(event, now_s)
-            case Received():
+            case MessageReceived():
                 return self._handle_message(event, now_s)
-            case Closed():
+            case StreamClosed():
                 return self._handle_closed(event.stream, now_s)
-            case Assigned():
+            case AssignmentCommitted():
                 return self._handle_assignment(event)
-            case Ticked():
+            case TimerTicked():
                 return self._handle_tick(event, now_s)
             case _:
                 assert_never(event)
@@ -218,22 +218,22 @@ class Sessions:
     def stream_of(self, node_id: NodeId) -> StreamNumber | None:
         """Return a node's stream if there is one and it is not lost; else None."""
         stream = self._stream_by_node.get(node_id)
-        return stream if stream is not None and self._observations.is_up(node_id) else None
+        return stream if stream is not None and self._observations.is_connected(node_id) else None
 
     def node_of(self, stream: StreamNumber) -> NodeId | None:
         """Return the node of a stream; None: it was replaced, or has ended."""
         return self._node_of.get(stream)
 
     @property
-    def pushes(self) -> Mapping[NodeId, AssignmentPush]:
+    def latest_assignments(self) -> Mapping[NodeId, AssignmentPush]:
         """The newest assignment of each node, which it was sent or gets when it connects."""
         return self._latest_assignments
 
-    def nodes(self) -> list[NodeId]:
+    def nodes_with_stream(self) -> list[NodeId]:
         """Return the nodes that have a stream, by id."""
         return list(self._sorted_node_ids)
 
-    def after(self, node_id: NodeId) -> Iterator[NodeId]:
+    def nodes_after_in_ring(self, node_id: NodeId) -> Iterator[NodeId]:
         """Yield the other nodes that have a stream: those with higher ids, then from the lowest."""
         start = bisect.bisect_right(self._sorted_node_ids, node_id)
         for other_id in itertools.chain(
@@ -245,10 +245,10 @@ class Sessions:
 
     @property
     def is_stable(self) -> bool:
-        """Whether the next `Ticked` may wait until something is reported or a stream ends."""
+        """Whether the next `TimerTicked` may wait until something is reported or a stream ends."""
         return (
             self._observations.is_stable(self._registered_nodes)
-            and not self._observations.leaving()
+            and not self._observations.leaving_nodes()
         )
 
     def may_leave(self, node_id: NodeId) -> bool:
@@ -258,19 +258,19 @@ class Sessions:
 
     # ---- inside
 
-    def _handle_opened(self, event: Opened, now_s: float) -> list[Effect]:
+    def _handle_opened(self, event: StreamOpened, now_s: float) -> list[Effect]:
         info = event.hello.node
         node_id = info.node_id
         effects: list[Effect] = []
         existing = self._stream_by_node.get(node_id)
         if existing is not None:
-            incarnation = self._observations.life(node_id)
-            if info.life < incarnation and self._observations.is_up(node_id):
+            incarnation = self._observations.incarnation_of(node_id)
+            if info.life < incarnation and self._observations.is_connected(node_id):
                 message = (
                     f"another daemon with the id of {info.name} is connected since a later boot "
                     f"({incarnation} > {info.life}): give one of the two an empty data directory"
                 )
-                self._observations.note_clone(node_id, message, event.now_unix_s)
+                self._observations.record_clone_fault(node_id, message, event.now_unix_s)
                 refused = Refused(RefusedReason.CLONE, message, retry_after_s=30.0)
                 return [EndStream(event.stream, refused)]
             replaced = f"{info.name} has reconnected, with the later boot number {info.life}"
@@ -283,7 +283,7 @@ class Sessions:
         self._pings[event.stream] = _PingState()
         if node_id not in self._registered_nodes:
             self._unregistered_since_s[node_id] = now_s
-        self._observations.connected(event.hello, now_s)
+        self._observations.record_connected(event.hello, now_s)
         if event.push is not None:
             self._remember_assignment(event.push)
         effects.append(SendMessage(event.stream, event.welcome))
@@ -292,18 +292,18 @@ class Sessions:
             effects.append(SendAssignment(event.stream, push))
         return [*effects, RoundNeeded(node_id)]
 
-    def _handle_message(self, event: Received, now_s: float) -> list[Effect]:
+    def _handle_message(self, event: MessageReceived, now_s: float) -> list[Effect]:
         node_id = self._node_of.get(event.stream)
         if node_id is None:
             return []  # of a stream that was replaced
-        self._observations.answered(node_id, now_s)
+        self._observations.record_stream_activity(node_id, now_s)
         match event.message:
             case Hello():
                 refused = Refused(RefusedReason.PROTOCOL, "a second Hello on one stream")
                 return [EndStream(event.stream, refused), *self._handle_closed(event.stream, now_s)]
             case Pong(sequence):
                 pings = self._pings[event.stream]
-                pings.is_open &= sequence != pings.sequence
+                pings.is_pending &= sequence != pings.sequence
                 return []
             case Goodbye(GoodbyeKind.RESTART | GoodbyeKind.REBOOT):
                 self._apply_report(node_id, event, now_s)
@@ -313,16 +313,20 @@ class Sessions:
                 effects: list[Effect] = [RoundNeeded(node_id)] if needs_round else []
                 return [*self._request_resync(event, node_id), *effects]
 
-    def _apply_report(self, node_id: NodeId, event: Received, now_s: float) -> bool:
-        return self._observations.take(node_id, event.message, now_s, event.now_unix_s)
+    def _apply_report(self, node_id: NodeId, event: MessageReceived, now_s: float) -> bool:
+        return self._observations.apply_report(node_id, event.message, now_s, event.now_unix_s)
 
-    def _request_resync(self, event: Received, node_id: NodeId) -> list[Effect]:
+    def _request_resync(self, event: MessageReceived, node_id: NodeId) -> list[Effect]:
         """Ask once for complete reports when a stream starts with only changes."""
         is_partial = isinstance(event.message, AttemptReports) and not event.message.is_complete
         pings = self._pings[event.stream]
-        if not is_partial or pings.is_resynced or self._observations.has_all(node_id):
+        if (
+            not is_partial
+            or pings.has_requested_resync
+            or self._observations.has_all_attempts(node_id)
+        ):
             return []
-        pings.is_resynced = True
+        pings.has_requested_resync = True
         return [SendMessage(event.stream, Resync("a partial report arrived before a complete one"))]
 
     def _handle_closed(self, stream: StreamNumber, now_s: float) -> list[Effect]:
@@ -330,7 +334,7 @@ class Sessions:
         if node_id is None:
             return []
         self._forget_stream(stream)
-        self._observations.lost(node_id, now_s)
+        self._observations.record_stream_lost(node_id, now_s)
         return [RoundNeeded(node_id)]
 
     def _forget_stream(self, stream: StreamNumber) -> None:
@@ -340,7 +344,7 @@ class Sessions:
         del self._pings[stream]
         self._unregistered_since_s.pop(node_id, None)
 
-    def _handle_assignment(self, event: Assigned) -> list[Effect]:
+    def _handle_assignment(self, event: AssignmentCommitted) -> list[Effect]:
         if not self._remember_assignment(event.push):
             return []
         stream = self._stream_by_node.get(event.push.assignment.node_id)
@@ -355,21 +359,21 @@ class Sessions:
         self._latest_assignments[assignment.node_id] = push
         return True
 
-    def _handle_tick(self, event: Ticked, now_s: float) -> list[Effect]:
+    def _handle_tick(self, event: TimerTicked, now_s: float) -> list[Effect]:
         late_s = now_s - self._last_tick_at_s
         self._last_tick_at_s = now_s
-        if late_s > LATE_TICK_S:
+        if late_s > LATE_TICK_THRESHOLD_S:
             for pings in self._pings.values():
-                if pings.is_open:
+                if pings.is_pending:
                     pings.sent_at_s += late_s  # responses may be waiting to be read
         effects: list[Effect] = []
-        for node_id in self._observations.suspects(now_s):
+        for node_id in self._observations.suspected_nodes(now_s):
             effects += self._ping_suspect(node_id, now_s)
         self._expire_pings(now_s)
         for node_id in sorted(self._removed_nodes(event.registered, now_s)):
             effects += self._remove_node(node_id)
         self._registered_nodes = event.registered
-        changes = self._observations.judge(event.registered, now_s, event.now_unix_s)
+        changes = self._observations.update_conditions(event.registered, now_s, event.now_unix_s)
         if changes:
             effects.append(ConditionsChanged(changes))
         expired = self._observations.take_expired_leases(event.registered, now_s, event.now_unix_s)
@@ -393,7 +397,7 @@ class Sessions:
         stream = self._stream_by_node.get(node_id)
         if stream is not None:
             self._forget_stream(stream)
-        self._observations.forget(node_id)
+        self._observations.forget_node(node_id)
         message = "an operator removed this node from the cluster"
         refused = Refused(RefusedReason.REMOVED, message, retry_after_s=30.0)
         ends: list[Effect] = [] if stream is None else [EndStream(stream, refused)]
@@ -402,26 +406,26 @@ class Sessions:
     def _ping_suspect(self, node_id: NodeId, now_s: float) -> list[Effect]:
         stream = self._stream_by_node[node_id]
         pings = self._pings[stream]
-        if pings.is_open or now_s - pings.sent_at_s < PING_INTERVAL_S:
+        if pings.is_pending or now_s - pings.sent_at_s < PING_INTERVAL_S:
             return []
         pings.sequence += 1
-        pings.sent_at_s, pings.is_open = now_s, True
+        pings.sent_at_s, pings.is_pending = now_s, True
         return [SendMessage(stream, Ping(pings.sequence))]
 
     def _expire_pings(self, now_s: float) -> None:
         for stream, pings in self._pings.items():
             silent_s = now_s - pings.sent_at_s
-            if not pings.is_open or silent_s < PONG_TIMEOUT_WITH_WITNESSES_S:
+            if not pings.is_pending or silent_s < PONG_TIMEOUT_WITH_WITNESSES_S:
                 continue
             node_id = self._node_of[stream]
-            if silent_s >= PONG_TIMEOUT_S or self._observations.is_surely_silent(node_id):
-                pings.is_open = False
-                self._observations.lost(node_id, now_s)
+            if silent_s >= PONG_TIMEOUT_S or self._observations.is_confirmed_silent(node_id):
+                pings.is_pending = False
+                self._observations.record_stream_lost(node_id, now_s)
 
     def _close_streams_of_departed_nodes(self) -> list[Effect]:
         """End the streams of nodes that leave permanently and have no tasks left."""
         return [
             EndStream(self._stream_by_node[node_id])
-            for node_id in self._observations.leaving()
+            for node_id in self._observations.leaving_nodes()
             if node_id in self._stream_by_node and self.may_leave(node_id)
         ]

@@ -3,10 +3,10 @@
 The rules within one leader term:
 
 1. A slot has one lease holder. Another task gets the lease when the holder's node reports that the
-   holder has stopped, or when the lease has certainly expired: `SINGLETON_MARGIN_S` after it was
-   requested. Nodes count from when they sent the request, which is earlier.
+   holder has stopped, or when the lease has certainly expired: `SINGLETON_FAILOVER_WAIT_S` after it
+   was requested. Nodes count from when they sent the request, which is earlier.
 2. Leases granted by earlier leaders are unknown. A task that holds one keeps it, since no other
-   task can have one; any other task waits for `SINGLETON_MARGIN_S` after the election.
+   task can have one; any other task waits for `SINGLETON_FAILOVER_WAIT_S` after the election.
 
 The caller must ensure that it responds only while no other leader can exist.
 """
@@ -19,18 +19,18 @@ from dataclasses import dataclass
 from dray.cluster.node_messages import Grant, GrantClaim, GrantReply, GrantRequest
 from dray.model import SlotKey
 from dray.names import NodeId, TaskId
-from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_MARGIN_S
+from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_FAILOVER_WAIT_S
 
 __all__ = ["SingletonLeaseTable"]
 
 
 @dataclass(frozen=True, slots=True)
 class _LeaseHolder:
-    """The task that holds a slot's lease, until `over_at_s` on the leader's monotonic clock."""
+    """The task that holds a slot's lease, until `expires_at_s` on the leader's monotonic clock."""
 
     task_id: TaskId
     node_id: NodeId
-    over_at_s: float
+    expires_at_s: float
 
 
 class SingletonLeaseTable:
@@ -38,11 +38,13 @@ class SingletonLeaseTable:
 
     def __init__(self, started_s: float) -> None:
         """Begin a term, in which nothing has been granted yet."""
-        self._earlier_leases_expire_at_s = started_s + SINGLETON_MARGIN_S
+        self._earlier_leases_expire_at_s = started_s + SINGLETON_FAILOVER_WAIT_S
         self._holders: dict[SlotKey, _LeaseHolder] = {}
-        self._slots: defaultdict[NodeId, set[SlotKey]] = defaultdict(set)
+        self._slots_by_node: defaultdict[NodeId, set[SlotKey]] = defaultdict(set)
 
-    def answer(self, node_id: NodeId, request: GrantRequest, asked_at_s: float) -> GrantReply:
+    def handle_request(
+        self, node_id: NodeId, request: GrantRequest, asked_at_s: float
+    ) -> GrantReply:
         """Return the response to a node's lease request, and record the leases granted.
 
         Args:
@@ -56,7 +58,7 @@ class SingletonLeaseTable:
         for claim in request.claims:
             wait_s = self._available_at_s(claim) - asked_at_s
             if wait_s <= 0.0:
-                self._grant(node_id, claim, asked_at_s + SINGLETON_MARGIN_S)
+                self._grant(node_id, claim, asked_at_s + SINGLETON_FAILOVER_WAIT_S)
             grants.append(Grant(claim.task_id, max(0.0, wait_s)))
         return GrantReply(request.sequence, tuple(grants))
 
@@ -65,23 +67,23 @@ class SingletonLeaseTable:
         holder = self._holders.get(claim.slot)
         if holder is None:
             return 0.0 if claim.is_held else self._earlier_leases_expire_at_s
-        return 0.0 if holder.task_id == claim.task_id else holder.over_at_s
+        return 0.0 if holder.task_id == claim.task_id else holder.expires_at_s
 
     def _grant(self, node_id: NodeId, claim: GrantClaim, expires_at_s: float) -> None:
         before = self._holders.get(claim.slot)
         if before is not None and before.node_id != node_id:
             self._remove_node_slot(before.node_id, claim.slot)
         self._holders[claim.slot] = _LeaseHolder(claim.task_id, node_id, expires_at_s)
-        self._slots[node_id].add(claim.slot)
+        self._slots_by_node[node_id].add(claim.slot)
 
     def _release_unclaimed(self, node_id: NodeId, claimed: set[TaskId]) -> None:
         """Release the leases of a node's tasks that it no longer claims."""
-        for slot in tuple(self._slots.get(node_id, ())):
+        for slot in tuple(self._slots_by_node.get(node_id, ())):
             if self._holders[slot].task_id not in claimed:
                 del self._holders[slot]
                 self._remove_node_slot(node_id, slot)
 
     def _remove_node_slot(self, node_id: NodeId, slot: SlotKey) -> None:
-        self._slots[node_id].discard(slot)
-        if not self._slots[node_id]:
-            del self._slots[node_id]
+        self._slots_by_node[node_id].discard(slot)
+        if not self._slots_by_node[node_id]:
+            del self._slots_by_node[node_id]

@@ -15,31 +15,37 @@ from dray.model import DURATIONS_S, RequestCounts, RouteRequests, ServiceKey, Se
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 
-__all__ = ["ENTRIES_MAX", "RATE_WINDOW_S", "RequestTally", "Traffic", "TrafficRates"]
+__all__ = [
+    "RATE_WINDOW_S",
+    "TRACKED_ENTRIES_MAX",
+    "RequestStats",
+    "TrafficAggregator",
+    "TrafficRates",
+]
 
 RATE_WINDOW_S: Final = 60.0
 RATE_REFRESH_INTERVAL_S: Final = 2.0  # as often as nodes report
-BUCKET_S: Final = 5.0
-ENTRIES_MAX: Final = 20_000  # pairs of route and task of one node; tasks; services
+BUCKET_WIDTH_S: Final = 5.0
+TRACKED_ENTRIES_MAX: Final = 20_000  # pairs of route and task of one node; tasks; services
 REVISIONS_MAX: Final = 16  # per service; older ones no longer matter
 
 RouteKey: TypeAlias = tuple[ServiceKey, str]
 
 
 @dataclass(frozen=True, slots=True)
-class RequestTally:
+class RequestStats:
     """Requests by outcome, as in `RouteRequests`, and by how long they took (`DURATIONS_S`)."""
 
     requests: int = 0
     errors: int = 0
-    durations: tuple[int, ...] = (0,) * len(DURATIONS_S)
+    duration_buckets: tuple[int, ...] = (0,) * len(DURATIONS_S)
     silent_errors: int = 0
     client_errors: int = 0
 
-    def plus(self, other: RequestTally, sign: int = 1) -> RequestTally:
+    def plus(self, other: RequestStats, sign: int = 1) -> RequestStats:
         """Return the sum, or with the sign -1 the difference."""
-        pairs = zip(self.durations, other.durations, strict=False)
-        return RequestTally(
+        pairs = zip(self.duration_buckets, other.duration_buckets, strict=False)
+        return RequestStats(
             self.requests + sign * other.requests,
             self.errors + sign * other.errors,
             tuple(one + sign * two for one, two in pairs),
@@ -50,7 +56,7 @@ class RequestTally:
     def percentile_s(self, percent: float) -> float:
         """Return a percentile of request duration; 0 if there are no requests."""
         remaining, below_s = self.requests * percent / 100, 0.0
-        for bound_s, count in zip(DURATIONS_S, self.durations, strict=False):
+        for bound_s, count in zip(DURATIONS_S, self.duration_buckets, strict=False):
             if remaining <= count and count:
                 # The last bucket has no upper bound, so report its lower bound.
                 is_last = bound_s == DURATIONS_S[-1]
@@ -66,38 +72,38 @@ class TrafficRates:
     Attributes:
         routes: By service and URL.
         tasks: Request counts by the task that served them.
-        passed_s: The length of the window; 0: no data yet.
+        window_s: The length of the window; 0: no data yet.
     """
 
-    routes: Mapping[RouteKey, RequestTally] = field(default_factory=dict)
+    routes: Mapping[RouteKey, RequestStats] = field(default_factory=dict)
     tasks: Mapping[TaskId, int] = field(default_factory=dict)
-    passed_s: float = 0.0
+    window_s: float = 0.0
 
-    def per_s(self, count: int) -> float:
+    def per_second(self, count: int) -> float:
         """Convert a request count to requests per second."""
-        return count / self.passed_s if self.passed_s else 0.0
+        return count / self.window_s if self.window_s else 0.0
 
-    def of_service(self, service: ServiceKey) -> float:
+    def service_request_rate(self, service: ServiceKey) -> float:
         """Return the requests per second over all routes of a service."""
         counts = (tally.requests for (key, _), tally in self.routes.items() if key == service)
-        return self.per_s(sum(counts))
+        return self.per_second(sum(counts))
 
 
 @dataclass(frozen=True, slots=True)
 class _Bucket:
-    """What was reported within `BUCKET_S`."""
+    """What was reported within `BUCKET_WIDTH_S`."""
 
-    began_s: float
-    routes: dict[RouteKey, RequestTally] = field(default_factory=dict)
+    started_s: float
+    routes: dict[RouteKey, RequestStats] = field(default_factory=dict)
     tasks: Counter[TaskId] = field(default_factory=Counter)
 
 
-class Traffic:
+class TrafficAggregator:
     """The ingress request counts of one leader term."""
 
     def __init__(self) -> None:
         """Start with no counts."""
-        self._last_totals_by_node: dict[NodeId, dict[tuple[str, TaskId | None], RequestTally]] = {}
+        self._last_totals_by_node: dict[NodeId, dict[tuple[str, TaskId | None], RequestStats]] = {}
         self._revision_by_task: dict[TaskId, ServiceRevision] = {}
         self._counts_without_revision: dict[TaskId, tuple[ServiceKey, RequestCounts]] = {}
         self._totals_by_service: dict[ServiceKey, dict[ServiceRevision, RequestCounts]] = {}
@@ -109,7 +115,7 @@ class Traffic:
         self._cached_rates = TrafficRates()
         self._rates_computed_at_s = 0.0
 
-    def take(self, node_id: NodeId, routes: Iterable[RouteRequests], now_s: float) -> None:
+    def add_report(self, node_id: NodeId, routes: Iterable[RouteRequests], now_s: float) -> None:
         """Add what a node has counted since its last report."""
         self._first_report_at_s = (
             now_s if self._first_report_at_s is None else self._first_report_at_s
@@ -119,25 +125,25 @@ class Traffic:
         )  # it begins with all that it has counted
         known = self._last_totals_by_node.setdefault(node_id, {})
         for route in routes:
-            total = RequestTally(
+            total = RequestStats(
                 route.requests,
                 route.errors,
                 route.durations,
                 route.silent_errors,
                 route.client_errors,
             )
-            before = known.pop((route.url, route.task_id), RequestTally())
+            before = known.pop((route.url, route.task_id), RequestStats())
             known[route.url, route.task_id] = total
-            _evict_oldest(known, ENTRIES_MAX)
+            _evict_oldest(known, TRACKED_ENTRIES_MAX)
             delta = total.plus(before, -1) if total.requests >= before.requests else total
             if not is_first:
                 self._add_to_bucket(route, delta, now_s)
             if route.task_id is not None:
                 errors = delta.errors + delta.silent_errors
                 counts = RequestCounts(delta.requests, errors, delta.client_errors)
-                self._count(route.service, route.task_id, counts)
+                self._add_to_totals(route.service, route.task_id, counts)
 
-    def learn(self, find: Callable[[TaskId], AssignedTask | None]) -> None:
+    def resolve_revisions(self, find: Callable[[TaskId], AssignedTask | None]) -> None:
         """Find the revisions of tasks that answer requests; `find` returns an assigned task."""
         for task_id, (service, counts) in list(self._counts_without_revision.items()):
             assigned = find(task_id)
@@ -145,11 +151,11 @@ class Traffic:
                 del self._counts_without_revision[task_id]
                 self._revision_by_task[task_id] = assigned.task.service_revision
                 _evict_oldest(
-                    self._revision_by_task, ENTRIES_MAX
+                    self._revision_by_task, TRACKED_ENTRIES_MAX
                 )  # an evicted task is looked up again
-                self._count(service, task_id, counts)
+                self._add_to_totals(service, task_id, counts)
 
-    def by_revision(self) -> Mapping[ServiceKey, Mapping[ServiceRevision, RequestCounts]]:
+    def counts_by_revision(self) -> Mapping[ServiceKey, Mapping[ServiceRevision, RequestCounts]]:
         """Return the sums over all nodes."""
         if self._cached_totals is None:
             self._cached_totals = {
@@ -164,46 +170,46 @@ class Traffic:
             or now_s - self._rates_computed_at_s < RATE_REFRESH_INTERVAL_S
         ):
             return self._cached_rates
-        while self._buckets and now_s - self._buckets[0].began_s > RATE_WINDOW_S:
+        while self._buckets and now_s - self._buckets[0].started_s > RATE_WINDOW_S:
             self._buckets.popleft()
-        routes: dict[RouteKey, RequestTally] = {}
+        routes: dict[RouteKey, RequestStats] = {}
         tasks: Counter[TaskId] = Counter()
         for bucket in self._buckets:
             tasks.update(bucket.tasks)
             for key, tally in bucket.routes.items():
                 routes[key] = routes[key].plus(tally) if key in routes else tally
-        passed_s = min(max(BUCKET_S, now_s - self._first_report_at_s), RATE_WINDOW_S)
+        passed_s = min(max(BUCKET_WIDTH_S, now_s - self._first_report_at_s), RATE_WINDOW_S)
         self._cached_rates, self._rates_computed_at_s = TrafficRates(routes, tasks, passed_s), now_s
         return self._cached_rates
 
-    def forget(self, node_id: NodeId) -> None:
+    def forget_node(self, node_id: NodeId) -> None:
         """Forget a node that was removed; what it has counted stays in the sums."""
         self._last_totals_by_node.pop(node_id, None)
 
-    def _add_to_bucket(self, counted: RouteRequests, new: RequestTally, now_s: float) -> None:
+    def _add_to_bucket(self, counted: RouteRequests, new: RequestStats, now_s: float) -> None:
         """Add new requests to the current time bucket."""
-        if not self._buckets or now_s - self._buckets[-1].began_s >= BUCKET_S:
+        if not self._buckets or now_s - self._buckets[-1].started_s >= BUCKET_WIDTH_S:
             self._buckets.append(_Bucket(now_s))
-            while now_s - self._buckets[0].began_s > RATE_WINDOW_S:
+            while now_s - self._buckets[0].started_s > RATE_WINDOW_S:
                 self._buckets.popleft()
         bucket, key = self._buckets[-1], (counted.service, counted.url)
-        bucket.routes[key] = bucket.routes.get(key, RequestTally()).plus(new)
+        bucket.routes[key] = bucket.routes.get(key, RequestStats()).plus(new)
         if counted.task_id is not None:
             bucket.tasks[counted.task_id] += new.requests
 
-    def _count(self, service: ServiceKey, task_id: TaskId, new: RequestCounts) -> None:
+    def _add_to_totals(self, service: ServiceKey, task_id: TaskId, new: RequestCounts) -> None:
         """Add to the totals, or hold the counts until the task's revision is known."""
         revision = self._revision_by_task.get(task_id)
         if revision is not None:
             sums = self._totals_by_service.setdefault(service, {})
             sums[revision] = sums.pop(revision, RequestCounts()).plus(new)
             _evict_oldest(sums, REVISIONS_MAX)
-            _evict_oldest(self._totals_by_service, ENTRIES_MAX)
+            _evict_oldest(self._totals_by_service, TRACKED_ENTRIES_MAX)
             self._cached_totals = None
             return
         _, before = self._counts_without_revision.pop(task_id, (service, RequestCounts()))
         self._counts_without_revision[task_id] = service, before.plus(new)
-        _evict_oldest(self._counts_without_revision, ENTRIES_MAX)
+        _evict_oldest(self._counts_without_revision, TRACKED_ENTRIES_MAX)
 
 
 def _evict_oldest(entries: dict[Any, Any], count_max: int) -> None:

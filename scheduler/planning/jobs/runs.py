@@ -29,7 +29,7 @@ from dray.views import RunOptions
 
 __all__ = ["apply_run_options", "build_run_service", "next_run_number"]
 
-TICK_ENV_VAR: Final = "DRAY_TICK"  # tells a container the scheduled time that it runs for
+SCHEDULED_TIME_ENV_VAR: Final = "DRAY_TICK"  # tells a container the scheduled time that it runs for
 
 
 def next_run_number(snapshot: Snapshot, job: ServiceKey) -> int:
@@ -97,11 +97,11 @@ def build_run_service(record: ServiceRecord, run: JobRun, now_unix_s: float) -> 
 
 def _with_scheduled_time_env_var(container: ContainerSpec, run: JobRun) -> ContainerSpec:
     """Add `DRAY_TICK` to a container's environment, unless the file or a user has set it."""
-    is_named = any(variable.name == TICK_ENV_VAR for variable in container.environment)
+    is_named = any(variable.name == SCHEDULED_TIME_ENV_VAR for variable in container.environment)
     if is_named or not run.due_unix_s:
         return container
     tick = datetime.fromtimestamp(run.due_unix_s, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-    variables = (*container.environment, EnvVar(TICK_ENV_VAR, tick))
+    variables = (*container.environment, EnvVar(SCHEDULED_TIME_ENV_VAR, tick))
     return replace(
         container, environment=tuple(sorted(variables, key=lambda variable: variable.name))
     )

@@ -35,20 +35,20 @@ class Schedule:
     """The ticks of a job.
 
     Attributes:
-        minutes: Five cron fields; empty: an interval.
-        seconds: Seconds of each such minute, ascending.
-        zone: Where the fields are read.
-        every_s: The interval, whole seconds: ticks are its multiples since 1970.
+        cron_expression: Five cron fields; empty: an interval.
+        seconds_of_minute: Seconds of each such minute, ascending.
+        timezone_info: Where the fields are read.
+        interval_s: The interval, whole seconds: ticks are its multiples since 1970.
     """
 
-    minutes: str
-    seconds: tuple[int, ...] = (0,)
-    zone: tzinfo = UTC
-    every_s: int = 0
+    cron_expression: str
+    seconds_of_minute: tuple[int, ...] = (0,)
+    timezone_info: tzinfo = UTC
+    interval_s: int = 0
 
     @classmethod
     @lru_cache(maxsize=4_096)  # needed each time that a job is planned
-    def of(cls, text: str, timezone: str = "") -> Schedule:
+    def parse(cls, text: str, timezone: str = "") -> Schedule:
         """Parse a schedule from a service's `x-dray` settings.
 
         Args:
@@ -64,7 +64,7 @@ class Schedule:
             if not is_number or not 1 <= int(count) <= _INTERVAL_MAX_S:
                 hint = "write it as @every 90s; a year is the longest"
                 raise InvalidRequest(f"{text[:100]!r} is not an interval", hint=hint)
-            return cls("", every_s=int(count))
+            return cls("", interval_s=int(count))
         try:
             zone = zoneinfo.ZoneInfo(timezone) if timezone else UTC
         except (OSError, ValueError, zoneinfo.ZoneInfoNotFoundError) as error:
@@ -76,27 +76,27 @@ class Schedule:
             seconds = CronSim(f"{fields[0]} * * * * *", _UNIX_EPOCH).seconds if fields[5:] else {0}
             minutes = " ".join(fields[-_CRON_FIELD_COUNT:])
             schedule = cls(minutes, tuple(sorted(seconds)), zone)
-            has_ticks = schedule.after(0.0) is not None
+            has_ticks = schedule.next_time_after(0.0) is not None
         except (CronSimError, IndexError, ValueError) as error:
             raise InvalidRequest(f"{text[:100]!r} is not a valid schedule: {error}") from error
         if not has_ticks:
             raise InvalidRequest(f"{text!r} never occurs")
         return schedule
 
-    def after(self, unix_s: float) -> float | None:
+    def next_time_after(self, unix_s: float) -> float | None:
         """Return the first tick after a time; None: there is none."""
         return next(self._iter_times_after(unix_s), None)
 
-    def newest(self, after_unix_s: float, until_unix_s: float) -> float | None:
+    def last_time_between(self, after_unix_s: float, until_unix_s: float) -> float | None:
         """Return the last tick in (`after_unix_s`, `until_unix_s`], or None.
 
         It costs the same whether there were two ticks or a million.
         """
-        following = self.after(after_unix_s)
+        following = self.next_time_after(after_unix_s)
         if following is None or following > until_unix_s:
             return None
-        if self.every_s:
-            return until_unix_s // self.every_s * self.every_s
+        if self.interval_s:
+            return until_unix_s // self.interval_s * self.interval_s
         for span_s in _LOOKBACK_SPANS_S:
             latest = None
             for tick in self._iter_times_after(max(after_unix_s, until_unix_s - span_s)):
@@ -108,16 +108,18 @@ class Schedule:
         return following  # less than once a year
 
     def _iter_times_after(self, after_unix_s: float) -> Iterator[float]:
-        if self.every_s:
-            tick = after_unix_s // self.every_s * self.every_s
+        if self.interval_s:
+            tick = after_unix_s // self.interval_s * self.interval_s
             while True:
-                tick += self.every_s
+                tick += self.interval_s
                 yield tick
         last = after_unix_s
         # One second before the minute that the time is in, since that may have more ticks.
-        start = datetime.fromtimestamp(after_unix_s // _MINUTE_S * _MINUTE_S - 1, self.zone)
-        for minute in CronSim(self.minutes, start):
-            for second in self.seconds:
+        start = datetime.fromtimestamp(
+            after_unix_s // _MINUTE_S * _MINUTE_S - 1, self.timezone_info
+        )
+        for minute in CronSim(self.cron_expression, start):
+            for second in self.seconds_of_minute:
                 tick = minute.timestamp() + second
                 if tick > last:  # a repeated or skipped hour yields one time twice
                     yield (last := tick)

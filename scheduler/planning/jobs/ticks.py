@@ -18,7 +18,7 @@ __all__ = [
     "SchedulePolicy",
     "TickState",
     "advance_ticks",
-    "is_misdated",
+    "should_reset_after_clock_change",
 ]
 
 MISSED_AFTER_S: Final = 60.0  # leader election takes 15 s at most
@@ -41,23 +41,25 @@ class TickState:
     """The decisions made about a job's ticks.
 
     Attributes:
-        until_unix_s: Every tick up to this time is decided.
-        waits_unix_s: A tick that waits for the previous run to finish; 0: none.
+        decided_until_unix_s: Every tick up to this time is decided.
+        queued_tick_unix_s: A tick that waits for the previous run to finish; 0: none.
         skipped_unix_s: The last skipped tick; 0: none.
         skipped_reason: Why it was skipped.
-        run_unix_s: The tick to start a run for now; 0: none.
-        ends_run: The run in progress must be stopped.
+        tick_to_run_unix_s: The tick to start a run for now; 0: none.
+        should_stop_current_run: The run in progress must be stopped.
     """
 
-    until_unix_s: float
-    waits_unix_s: float = 0.0
+    decided_until_unix_s: float
+    queued_tick_unix_s: float = 0.0
     skipped_unix_s: float = 0.0
     skipped_reason: str = ""
-    run_unix_s: float = 0.0
-    ends_run: bool = False
+    tick_to_run_unix_s: float = 0.0
+    should_stop_current_run: bool = False
 
 
-def is_misdated(schedule: Schedule, until_unix_s: float, now_unix_s: float) -> bool:
+def should_reset_after_clock_change(
+    schedule: Schedule, until_unix_s: float, now_unix_s: float
+) -> bool:
     """Return whether to count ticks from now on, after the leader's clock was set back.
 
     A tick that has just run is not repeated, but a job never loses several ticks.
@@ -67,7 +69,7 @@ def is_misdated(schedule: Schedule, until_unix_s: float, now_unix_s: float) -> b
         until_unix_s: Every tick up to this time was decided before the clock was set.
         now_unix_s: The leader's wall clock.
     """
-    following = schedule.after(now_unix_s + MISSED_AFTER_S)
+    following = schedule.next_time_after(now_unix_s + MISSED_AFTER_S)
     loses_several = following is not None and following < until_unix_s
     return loses_several or until_unix_s > now_unix_s + CLOCK_AHEAD_MAX_S
 
@@ -89,20 +91,20 @@ def advance_ticks(
         is_busy: A run is, or may be, in progress.
         obstacle: Why that run is stuck; empty: it is not, as far as known.
     """
-    ticks = replace(previous, run_unix_s=0.0, ends_run=False)
-    if ticks.until_unix_s > now_unix_s + CLOCK_AHEAD_MAX_S:
-        return replace(ticks, until_unix_s=now_unix_s, waits_unix_s=0.0)
-    due = policy.schedule.newest(ticks.until_unix_s, now_unix_s)
+    ticks = replace(previous, tick_to_run_unix_s=0.0, should_stop_current_run=False)
+    if ticks.decided_until_unix_s > now_unix_s + CLOCK_AHEAD_MAX_S:
+        return replace(ticks, decided_until_unix_s=now_unix_s, queued_tick_unix_s=0.0)
+    due = policy.schedule.last_time_between(ticks.decided_until_unix_s, now_unix_s)
     if due is not None:
-        ticks = replace(ticks, until_unix_s=due)
+        ticks = replace(ticks, decided_until_unix_s=due)
         if policy.missed is MissedTicks.SKIP and now_unix_s - due > MISSED_AFTER_S:
             ticks = replace(ticks, skipped_unix_s=due, skipped_reason=_MISSED_REASON)
         elif is_busy and policy.overlap is Overlap.SKIP:
             ticks = replace(ticks, skipped_unix_s=due, skipped_reason=obstacle or _OVERLAP_REASON)
         else:
-            ticks = replace(ticks, waits_unix_s=due)
-    if not ticks.waits_unix_s:
+            ticks = replace(ticks, queued_tick_unix_s=due)
+    if not ticks.queued_tick_unix_s:
         return ticks
     if is_busy:
-        return replace(ticks, ends_run=policy.overlap is Overlap.REPLACE)
-    return replace(ticks, run_unix_s=ticks.waits_unix_s, waits_unix_s=0.0)
+        return replace(ticks, should_stop_current_run=policy.overlap is Overlap.REPLACE)
+    return replace(ticks, tick_to_run_unix_s=ticks.queued_tick_unix_s, queued_tick_unix_s=0.0)

@@ -1,7 +1,11 @@
 """Placement: assigns tasks to nodes. Pure, vectorised over numpy columns with one row per node."""
 
 from dray.scheduler.planning.placement.advice.rebalance import Move, MoveGoal, MovePlan, plan_moves
-from dray.scheduler.planning.placement.columns.cluster import ClusterView, cluster_view, update_view
+from dray.scheduler.planning.placement.columns.cluster import (
+    ClusterView,
+    build_cluster_view,
+    update_cluster_view,
+)
 from dray.scheduler.planning.placement.columns.request import ColocationGroup, TaskGroup
 from dray.scheduler.planning.placement.node import (
     NodeClass,
@@ -10,41 +14,41 @@ from dray.scheduler.planning.placement.node import (
     RunningTasks,
 )
 from dray.scheduler.planning.placement.result import (
+    ClosestFittingNode,
     Eviction,
-    NearestNode,
-    Placed,
     PlacedGroup,
+    PlacedSlot,
     PlacementResult,
     RefusalCount,
     RefusalReason,
-    Shortage,
-    Unplaced,
+    ResourceShortage,
+    UnplacedSlots,
 )
 from dray.scheduler.planning.placement.solve import Placer, place
 
 __all__ = [
+    "ClosestFittingNode",
     "ClusterView",
     "ColocationGroup",
     "Eviction",
     "Move",
     "MoveGoal",
     "MovePlan",
-    "NearestNode",
     "NodeClass",
-    "Placed",
     "PlacedGroup",
+    "PlacedSlot",
     "PlacementNode",
     "PlacementResult",
     "PlacementRules",
     "Placer",
     "RefusalCount",
     "RefusalReason",
+    "ResourceShortage",
     "RunningTasks",
-    "Shortage",
     "TaskGroup",
-    "Unplaced",
-    "cluster_view",
+    "UnplacedSlots",
+    "build_cluster_view",
     "place",
     "plan_moves",
-    "update_view",
+    "update_cluster_view",
 ]

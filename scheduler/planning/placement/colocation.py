@@ -18,8 +18,8 @@ from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskReq
 from dray.scheduler.planning.placement.constraints.affinity import (
     evaluate_affinities,
     has_anti_affinity_to,
-    port_capacity,
-    ports_fit,
+    host_port_capacity,
+    host_ports_fit_on_one_node,
 )
 from dray.scheduler.planning.placement.fill import place_group
 from dray.scheduler.planning.placement.order import placement_order
@@ -37,12 +37,12 @@ class ColocationTarget:
 
     Attributes:
         node_id: The node that takes its tasks, or as many as fit; None: there is none now.
-        large: Nodes that could take one task of each service if they were empty: bool[n_nodes]. If
-            there are none, each task is placed separately.
+        large_enough_nodes: Nodes that could take one task of each service if they were empty:
+            bool[n_nodes]. If there are none, each task is placed separately.
     """
 
     node_id: NodeId | None
-    large: NDArray[np.bool_]
+    large_enough_nodes: NDArray[np.bool_]
 
 
 def choose_colocation_target(placement_state: PlacementState, group: TaskGroup) -> ColocationTarget:
@@ -52,7 +52,7 @@ def choose_colocation_target(placement_state: PlacementState, group: TaskGroup) 
         placement_state: The cluster at the group's turn; unchanged when this returns.
         group: The first of its task groups to be placed.
     """
-    colocation = group.household
+    colocation = group.colocation_group
     assert colocation is not None
     members = [
         TaskGroup(
@@ -65,18 +65,18 @@ def choose_colocation_target(placement_state: PlacementState, group: TaskGroup) 
         for service, spec, count in colocation.tasks
     ]
     members = [members[index] for index in placement_order(placement_state.view, members)]
-    among = colocation.among
+    among = colocation.allowed_nodes
     possible = (
         np.ones(len(placement_state.view.nodes), np.bool_)
         if among is None
-        else placement_state.rows_of(among)
+        else placement_state.node_mask(among)
     )
     large = _large_enough_nodes(placement_state, members) & possible
-    if colocation.home is not None:
-        row = placement_state.view.rows.get(colocation.home)
+    if colocation.data_node_id is not None:
+        row = placement_state.view.row_by_node_id.get(colocation.data_node_id)
         is_large = row is not None and bool(large[row])
         return (
-            ColocationTarget(colocation.home, large)
+            ColocationTarget(colocation.data_node_id, large)
             if is_large
             else ColocationTarget(None, np.zeros_like(large))
         )
@@ -94,10 +94,10 @@ def best_node_among(
     """Return the node that the first task of a group would get among these, or None."""
     if not allowed.any():
         return None
-    mark = len(placement_state.takes)
-    with placement_state.only(placement_state.ask(group), allowed):
-        rows = place_group(placement_state, replace(group, slots=group.slots[:1])).rows
-    placement_state.take_back(mark)
+    mark = len(placement_state.allocations)
+    with placement_state.restrict_to_nodes(placement_state.request_for(group), allowed):
+        rows = place_group(placement_state, replace(group, slots=group.slots[:1])).node_rows
+    placement_state.undo_allocations_since(mark)
     return placement_state.view.nodes[rows[0]].node_id if rows else None
 
 
@@ -109,9 +109,9 @@ def _large_enough_nodes(
     A node that has not reported its capacity yet counts as large enough.
     """
     view = placement_state.view
-    asks = [placement_state.ask(member) for member in members]
-    uses = [use for request in asks for use in request.ports]
-    if not ports_fit(uses) or any(
+    asks = [placement_state.request_for(member) for member in members]
+    uses = [use for request in asks for use in request.required_host_ports]
+    if not host_ports_fit_on_one_node(uses) or any(
         has_anti_affinity_to(one, other) for one in members for other in members
     ):
         return np.zeros(len(view.nodes), dtype=np.bool_)
@@ -166,16 +166,16 @@ def _node_with_capacity(
         members: The tasks, in the order in which they would be placed.
         among: Nodes to look at, bool[n_nodes].
     """
-    asks = [placement_state.ask(member) for member in members]
+    asks = [placement_state.request_for(member) for member in members]
     suits = _eligible_nodes(placement_state, asks) & placement_state.view.accepts_new & among
     for member, request in zip(members, asks, strict=True):
-        suits &= placement_state.ranks(request) < INFEASIBLE_RANK
+        suits &= placement_state.node_ranks(request) < INFEASIBLE_RANK
         affinity = evaluate_affinities(placement_state, member, request)
         if (
-            affinity is not None and affinity.allowed.any()
+            affinity is not None and affinity.allowed_nodes.any()
         ):  # nowhere: it must be near to another member
-            suits &= affinity.allowed
-    are_sums_enough = not placement_state.repellers and not any(
+            suits &= affinity.allowed_nodes
+    are_sums_enough = not placement_state.anti_affinity_services and not any(
         _needs_trial_placement(request) for request in asks
     )
     most = max(len(member.slots) for member in members)
@@ -186,18 +186,18 @@ def _node_with_capacity(
         ]
         counts = [len(reduced.slots) for reduced in part]
         fits = suits & _nodes_with_enough_resources(
-            placement_state.board.free, _total_demand(asks, counts)
+            placement_state.capacity_table.free, _total_demand(asks, counts)
         )
         for request, count in zip(asks, counts, strict=True):
-            if request.ports:
-                fits &= port_capacity(placement_state, request) >= count
+            if request.required_host_ports:
+                fits &= host_port_capacity(placement_state, request) >= count
         for _ in range(NODES_TRIED_MAX):
             node_id = best_node_among(placement_state, group, fits)
             if node_id is None:
                 break
             if are_sums_enough or _all_fit_on_node(placement_state, part, node_id):
                 return node_id
-            fits[placement_state.view.rows[node_id]] = False
+            fits[placement_state.view.row_by_node_id[node_id]] = False
         most //= 2
     return None
 
@@ -206,19 +206,19 @@ def _all_fit_on_node(
     placement_state: PlacementState, members: Sequence[TaskGroup], node_id: NodeId
 ) -> bool:
     """Return whether all tasks of these groups fit on a node together."""
-    mark = len(placement_state.takes)
+    mark = len(placement_state.allocations)
     fits = all(
-        len(place_group(placement_state, replace(member, pinned_to=node_id)).rows)
+        len(place_group(placement_state, replace(member, pinned_to=node_id)).node_rows)
         == len(member.slots)
         for member in members
     )
-    placement_state.take_back(mark)
+    placement_state.undo_allocations_since(mark)
     return fits
 
 
 def _needs_trial_placement(request: TaskRequest) -> bool:
     """Return whether it takes more than sums to know if several tasks fit."""
-    return bool(request.rules or request.ports) or request.gpu is not None
+    return bool(request.affinities or request.required_host_ports) or request.gpu is not None
 
 
 def _cap_tasks_per_node(member: TaskGroup, most: int) -> int:
@@ -232,7 +232,7 @@ def _eligible_nodes(
     """Return the nodes whose attributes suit all: bool[n_nodes]."""
     eligible = np.ones(len(placement_state.view.nodes), dtype=np.bool_)
     for request in asks:
-        eligible &= placement_state.fixed(request).all
+        eligible &= placement_state.attribute_masks_for(request).eligible_nodes
     return eligible
 
 

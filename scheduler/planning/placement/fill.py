@@ -29,62 +29,63 @@ from dray.scheduler.planning.placement.columns.cluster import UNLIMITED, subtrac
 from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
 from dray.scheduler.planning.placement.constraints.affinity import (
     AffinityEffect,
-    DomainLimit,
+    TopologyDomainLimit,
     evaluate_affinities,
-    port_capacity,
+    host_port_capacity,
 )
-from dray.scheduler.planning.placement.node import TASKS_COLUMN
+from dray.scheduler.planning.placement.node import TASK_COUNT_COLUMN
 from dray.scheduler.planning.placement.placement_state import (
-    COST_MAX,
-    COST_SHIFT,
-    CROWD_MAX,
-    CROWD_SHIFT,
+    EXCESS_REPLICAS_BIT_SHIFT,
+    EXCESS_REPLICAS_MAX,
     INFEASIBLE_RANK,
-    PRICE_SHIFT,
-    CapacityBoard,
+    PREFERENCE_COST_BIT_SHIFT,
+    PREFERENCE_COST_MAX,
+    PRICE_BIT_SHIFT,
+    FreeCapacityTable,
     PlacementState,
 )
-from dray.scheduler.planning.placement.score import scoring_amounts, steps_lost
+from dray.scheduler.planning.placement.score import free_amounts_for_scoring, quantize_value_loss
 
 __all__ = [
     "GroupPlacement",
     "place_group",
     "replicas_per_domain_max",
     "replicas_per_node_target",
-    "spread_branches",
-    "zone_codes",
+    "spread_domains_by_level",
+    "zone_by_node",
 ]
 
-BLOCK_ROWS: Final = 2**14
+SCORING_BATCH_SIZE: Final = 2**14
 """Entries whose steps are computed at once, to limit memory."""
 
-ROWS_MIN: Final = 64
+EXAMINED_ROWS_MIN: Final = 64
 TASKS_PER_EXAMINED_ROW: Final = 8
-"""Rows that are examined first: `ROWS_MIN`, and one for each `TASKS_PER_EXAMINED_ROW` tasks."""
+"""Rows that are examined first: `EXAMINED_ROWS_MIN`, and one for each `TASKS_PER_EXAMINED_ROW` tasks."""
 
-ROWS_GROWTH_FACTOR: Final = 4
+EXAMINED_ROWS_GROWTH_FACTOR: Final = 4
 """Factor by which more rows are examined when those were not enough."""
 
-_SCORE_BITS_MASK: Final = 2**PRICE_SHIFT - 1
+_SCORE_BITS_MASK: Final = 2**PRICE_BIT_SHIFT - 1
 _REPLICAS_PER_NODE_DIVISOR: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
-class _Phase:
+class _ReplicaLimits:
     """What holds while a group is placed; each phase places what the last one has left.
 
     Attributes:
-        node_most: Replicas of the service on one node.
-        zone_most: The same in one zone. Without it the zone with the fewest comes first.
-        is_crowding: Nodes may get more than their share, which counts more than their price.
+        per_node_max: Replicas of the service on one node.
+        per_zone_max: The same in one zone. Without it the zone with the fewest comes first.
+        may_exceed_node_target: Nodes may get more than their share, which counts more than their
+            price.
     """
 
-    node_most: int = UNLIMITED
-    zone_most: int = UNLIMITED
-    is_crowding: bool = False
+    per_node_max: int = UNLIMITED
+    per_zone_max: int = UNLIMITED
+    may_exceed_node_target: bool = False
 
 
-_NO_REPLICA_LIMITS: Final = (_Phase(),)
+_NO_REPLICA_LIMITS: Final = (_ReplicaLimits(),)
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,12 +93,12 @@ class GroupPlacement:
     """The placement of a group's first tasks; the remaining ones do not fit.
 
     Attributes:
-        rows: Row of each task, in the order of the slots.
-        devices: GPU indices of each task; empty without GPUs.
+        node_rows: Row of each task, in the order of the slots.
+        gpu_indices: GPU indices of each task; empty without GPUs.
     """
 
-    rows: list[int]
-    devices: list[list[int]]
+    node_rows: list[int]
+    gpu_indices: list[list[int]]
 
 
 def replicas_per_domain_max(replicas_wanted: int) -> int:
@@ -116,9 +117,9 @@ def replicas_per_node_target(replicas_wanted: int) -> int:
     return max(1, replicas_wanted // _REPLICAS_PER_NODE_DIVISOR)
 
 
-def zone_codes(placement_state: PlacementState) -> NDArray[np.intp] | None:
+def zone_by_node(placement_state: PlacementState) -> NDArray[np.intp] | None:
     """Return the zone of each node, intp[n_nodes]; None when all are in one."""
-    column = placement_state.view.attributes.codes(
+    column = placement_state.view.attributes.encode_attribute(
         NODE_LABELS + placement_state.view.rules.zone_label
     )
     assert column is not None
@@ -126,7 +127,7 @@ def zone_codes(placement_state: PlacementState) -> NDArray[np.intp] | None:
     return codes if len(numbers) > 1 else None
 
 
-def spread_branches(
+def spread_domains_by_level(
     placement_state: PlacementState, spread_over: tuple[str, ...]
 ) -> list[NDArray[np.intp]]:
     """Return, for each attribute to spread over, the branch that each node is in: intp[n_nodes].
@@ -135,30 +136,30 @@ def spread_branches(
     the label share a branch.
     """
     attributes = placement_state.view.attributes
-    cached: list[NDArray[np.intp]] | None = attributes.masks.get(("branches", spread_over))
+    cached: list[NDArray[np.intp]] | None = attributes.cached_values.get(("branches", spread_over))
     if cached is not None:
         return cached
     levels: list[NDArray[np.intp]] = []
     path = np.zeros(len(placement_state.view.nodes), dtype=np.intp)
     for key in spread_over:
-        read = attributes.codes(key)
+        read = attributes.encode_attribute(key)
         if read is not None:  # unknown ones refuse all nodes
             path = np.unique(path * len(read[1]) + read[0], return_inverse=True)[1].astype(np.intp)
             levels.append(path)
-    attributes.keep(("branches", spread_over), levels)
+    attributes.cache_value(("branches", spread_over), levels)
     return levels
 
 
 def place_group(placement_state: PlacementState, group: TaskGroup) -> GroupPlacement:
     """Place as many tasks of a group as fit, and return their nodes."""
-    request = placement_state.ask(group)
+    request = placement_state.request_for(group)
     affinity = evaluate_affinities(placement_state, group, request)
     count = len(group.slots)
     phases = _replica_limit_phases(placement_state, group, request)
     if (
         count == 1
         and affinity is None
-        and not request.ports
+        and not request.required_host_ports
         and not request.spec.placement.spread_over
     ):
         row = _choose_single_row(placement_state, group, request, phases[0])
@@ -168,20 +169,26 @@ def place_group(placement_state: PlacementState, group: TaskGroup) -> GroupPlace
     devices: list[list[int]] = []
     for phase in phases:
         while len(rows) < count:
-            rest = 1 if affinity is not None and affinity.needs_seed else count - len(rows)
-            chosen = _RowChooser(placement_state, group, request, affinity, phase).choose(rest)
+            rest = (
+                1
+                if affinity is not None and affinity.needs_first_task_placed
+                else count - len(rows)
+            )
+            chosen = _NodeChooser(placement_state, group, request, affinity, phase).choose_rows(
+                rest
+            )
             if not len(chosen):
                 break
             done = _reserve_resources(placement_state, group, request, chosen)
-            rows += done.rows
-            devices += done.devices
+            rows += done.node_rows
+            devices += done.gpu_indices
             affinity = evaluate_affinities(placement_state, group, request)
     return GroupPlacement(rows, devices)
 
 
 def _replica_limit_phases(
     placement_state: PlacementState, group: TaskGroup, request: TaskRequest
-) -> tuple[_Phase, ...]:
+) -> tuple[_ReplicaLimits, ...]:
     """Return the placement phases of a group.
 
     The service's own preferences outweigh the per-node share, but not the limit of half the
@@ -193,25 +200,25 @@ def _replica_limit_phases(
     if policy is PackingPolicy.INHERIT:
         policy = group.project_policy
     prefers = bool(request.spec.placement.spread_over) or not all(
-        rule.required for rule in request.rules
+        rule.required for rule in request.affinities
     )
     return _build_replica_limit_phases(
         group.replicas_wanted,
         is_packed=policy is PackingPolicy.BINPACK,
         prefers=prefers,
-        has_zones=zone_codes(placement_state) is not None,
+        has_zones=zone_by_node(placement_state) is not None,
     )
 
 
 @lru_cache(maxsize=4096)
 def _build_replica_limit_phases(
     replicas_wanted: int, *, is_packed: bool, prefers: bool, has_zones: bool
-) -> tuple[_Phase, ...]:
+) -> tuple[_ReplicaLimits, ...]:
     half = replicas_per_domain_max(replicas_wanted)
     most = half if prefers or is_packed else replicas_per_node_target(replicas_wanted)
-    first = _Phase(most, half, prefers and not is_packed)
-    rest = (replace(first, zone_most=UNLIMITED),) if has_zones else ()
-    return (first, *rest, _Phase())
+    first = _ReplicaLimits(most, half, prefers and not is_packed)
+    rest = (replace(first, per_zone_max=UNLIMITED),) if has_zones else ()
+    return (first, *rest, _ReplicaLimits())
 
 
 def _reserve_resources(
@@ -225,13 +232,15 @@ def _reserve_resources(
     if len(rows) == 1:
         return _reserve_for_one_task(placement_state, group, request, rows[0])
     devices = (
-        [placement_state.device_of(request, row) for row in rows] if request.gpu is not None else []
+        [placement_state.allocate_gpus(request, row) for row in rows]
+        if request.gpu is not None
+        else []
     )
     taken = tuple(
         (row, device) for row, indices in zip(rows, devices, strict=False) for device in indices
     )
     unique_rows, counts = np.unique(chosen, return_counts=True)
-    placement_state.take(group, request, unique_rows.tolist(), counts.tolist(), taken)
+    placement_state.allocate(group, request, unique_rows.tolist(), counts.tolist(), taken)
     return GroupPlacement(rows, devices)
 
 
@@ -239,44 +248,44 @@ def _reserve_for_one_task(
     placement_state: PlacementState, group: TaskGroup, request: TaskRequest, row: int
 ) -> GroupPlacement:
     if request.gpu is None:
-        placement_state.take(group, request, [row], [1])
+        placement_state.allocate(group, request, [row], [1])
         return GroupPlacement([row], [])
-    devices = placement_state.device_of(request, row)
-    placement_state.take(group, request, [row], [1], tuple((row, device) for device in devices))
+    devices = placement_state.allocate_gpus(request, row)
+    placement_state.allocate(group, request, [row], [1], tuple((row, device) for device in devices))
     return GroupPlacement([row], [devices])
 
 
 def _choose_single_row(
-    placement_state: PlacementState, group: TaskGroup, request: TaskRequest, phase: _Phase
+    placement_state: PlacementState, group: TaskGroup, request: TaskRequest, phase: _ReplicaLimits
 ) -> int | None:
     """Return the row for a single task; None if none is left within the limits of the phase."""
     if group.pinned_to is not None:
-        row = placement_state.view.rows.get(group.pinned_to)
+        row = placement_state.view.row_by_node_id.get(group.pinned_to)
         if row is None or request.spec.placement.replicas_per_node_max:
             return None
-        return row if placement_state.ranks(request)[row] < INFEASIBLE_RANK else None
-    return placement_state.first(
+        return row if placement_state.node_ranks(request)[row] < INFEASIBLE_RANK else None
+    return placement_state.best_node_row(
         request, _rows_at_replica_limit(placement_state, group, request, phase)
     )
 
 
 def _rows_at_replica_limit(
-    placement_state: PlacementState, group: TaskGroup, request: TaskRequest, phase: _Phase
+    placement_state: PlacementState, group: TaskGroup, request: TaskRequest, phase: _ReplicaLimits
 ) -> NDArray[np.intp] | None:
     """Return the rows that have the most replicas allowed on a node or in a zone; None: none."""
     allowed = request.spec.placement.replicas_per_node_max or UNLIMITED
-    most = min(phase.node_most, allowed)
-    zones = zone_codes(placement_state) if phase.zone_most < UNLIMITED else None
+    most = min(phase.per_node_max, allowed)
+    zones = zone_by_node(placement_state) if phase.per_zone_max < UNLIMITED else None
     if most == UNLIMITED or (
-        zones is None and placement_state.replicas.count_upper_bound(group.service) < most
+        zones is None and placement_state.replica_counts.count_upper_bound(group.service) < most
     ):
         return None
     staying = _staying_replicas(placement_state, group)
-    full = [row for row, count in staying.items() if count >= phase.node_most]
+    full = [row for row, count in staying.items() if count >= phase.per_node_max]
     if allowed < UNLIMITED:  # counts tasks that leave as well
         full += [
             row
-            for row, count in placement_state.replicas[group.service].items()
+            for row, count in placement_state.replica_counts[group.service].items()
             if count >= allowed
         ]
     barred = np.array(full, dtype=np.intp)
@@ -284,26 +293,26 @@ def _rows_at_replica_limit(
         rows = np.fromiter(staying.keys(), dtype=np.intp, count=len(staying))
         counts = np.fromiter(staying.values(), dtype=np.int64, count=len(staying))
         # Two at most: a zone is full with half of the replicas.
-        for zone in np.flatnonzero(np.bincount(zones[rows], counts) >= phase.zone_most):
+        for zone in np.flatnonzero(np.bincount(zones[rows], counts) >= phase.per_zone_max):
             barred = np.append(barred, np.flatnonzero(zones == zone))
     return barred if len(barred) else None
 
 
 def _staying_replicas(placement_state: PlacementState, group: TaskGroup) -> Mapping[int, int]:
     """Return the number of the service's tasks on each row, without those that leave."""
-    replicas = placement_state.replicas[group.service]
-    if not group.leaving:
+    replicas = placement_state.replica_counts[group.service]
+    if not group.leaving_task_nodes:
         return replicas
     staying = Counter(replicas)
     staying.subtract(
-        placement_state.view.rows[node_id]
-        for node_id in group.leaving
-        if node_id in placement_state.view.rows
+        placement_state.view.row_by_node_id[node_id]
+        for node_id in group.leaving_task_nodes
+        if node_id in placement_state.view.row_by_node_id
     )
     return +staying
 
 
-class _RowChooser:
+class _NodeChooser:
     """Chooses rows for tasks of a group in one phase.
 
     Where no limit is left, the node with the fewest replicas comes first.
@@ -318,24 +327,28 @@ class _RowChooser:
         group: TaskGroup,
         request: TaskRequest,
         affinity: AffinityEffect | None,
-        phase: _Phase,
+        phase: _ReplicaLimits,
     ) -> None:
         self._placement_state = placement_state
         self._request = request
         staying = _staying_replicas(placement_state, group)
         self._replica_rows = np.fromiter(staying.keys(), dtype=np.intp, count=len(staying))
         self._replica_counts = np.fromiter(staying.values(), dtype=np.int64, count=len(staying))
-        zones = zone_codes(placement_state) if group.replicas_wanted > 1 else None
-        self._domain_limits = list(affinity.caps) if affinity is not None else []
-        if phase.zone_most < UNLIMITED and zones is not None:
-            self._domain_limits.append(DomainLimit(zones, phase.zone_most))
-        is_last = phase.node_most == UNLIMITED and group.replicas_wanted > 1
+        zones = zone_by_node(placement_state) if group.replicas_wanted > 1 else None
+        self._domain_limits = list(affinity.domain_limits) if affinity is not None else []
+        if phase.per_zone_max < UNLIMITED and zones is not None:
+            self._domain_limits.append(TopologyDomainLimit(zones, phase.per_zone_max))
+        is_last = phase.per_node_max == UNLIMITED and group.replicas_wanted > 1
         self._spread_levels = [np.arange(len(placement_state.view.nodes))] if is_last else []
-        self._spread_levels += [zones] if phase.zone_most == UNLIMITED and zones is not None else []
-        self._spread_levels += affinity.spreads if affinity is not None else ()
-        self._spread_levels += spread_branches(placement_state, request.spec.placement.spread_over)
+        self._spread_levels += (
+            [zones] if phase.per_zone_max == UNLIMITED and zones is not None else []
+        )
+        self._spread_levels += affinity.spread_domains if affinity is not None else ()
+        self._spread_levels += spread_domains_by_level(
+            placement_state, request.spec.placement.spread_over
+        )
         self._must_choose_one_by_one = not all(
-            _is_subdivision_of(level, cap.codes)
+            _is_subdivision_of(level, cap.domain_by_node)
             for cap in self._domain_limits
             for level in self._spread_levels
         )
@@ -354,41 +367,41 @@ class _RowChooser:
             look_at: Number of rows to examine, best ranks first, up to `_examined_rank_max`.
         """
         state, request = self._placement_state, self._request
-        ranks = state.ranks(request)
+        ranks = state.node_ranks(request)
         if group.pinned_to is None:
             rows = np.flatnonzero(ranks < INFEASIBLE_RANK)
         else:
-            row = state.view.rows.get(group.pinned_to)
+            row = state.view.row_by_node_id.get(group.pinned_to)
             is_open = row is not None and ranks[row] < INFEASIBLE_RANK
             rows = np.array([row] if is_open else [], dtype=np.intp)
         if affinity is not None:
-            rows = rows[affinity.allowed[rows]]
+            rows = rows[affinity.allowed_nodes[rows]]
         self._examined_rank_max = INFEASIBLE_RANK
         phase = self._replica_limits
         is_by_rank = affinity is None and not (
-            self._spread_levels or self._domain_limits or phase.is_crowding
+            self._spread_levels or self._domain_limits or phase.may_exceed_node_target
         )
         if is_by_rank and len(rows) > look_at:
             self._examined_rank_max = int(np.partition(ranks[rows], look_at)[look_at])
             rows = rows[ranks[rows] <= self._examined_rank_max]
-        most = _fit_counts(state.board, request, rows)
+        most = _fit_counts(state.capacity_table, request, rows)
         left = None
-        if phase.node_most < UNLIMITED:
+        if phase.per_node_max < UNLIMITED:
             have = np.zeros(len(state.view.nodes), dtype=np.int64)
             have[self._replica_rows] = self._replica_counts
-            most = np.minimum(most, phase.node_most - have[rows])
+            most = np.minimum(most, phase.per_node_max - have[rows])
             left = (
                 replicas_per_node_target(group.replicas_wanted) - have[rows]
-                if phase.is_crowding
+                if phase.may_exceed_node_target
                 else None
             )
         if request.spec.placement.replicas_per_node_max:  # counts tasks that leave as well
             have = np.zeros(len(state.view.nodes), dtype=np.int64)
-            for row, count in state.replicas[group.service].items():
+            for row, count in state.replica_counts[group.service].items():
                 have[row] = count
             most = np.minimum(most, request.spec.placement.replicas_per_node_max - have[rows])
-        if request.ports:
-            most = np.minimum(most, port_capacity(state, request)[rows])
+        if request.required_host_ports:
+            most = np.minimum(most, host_port_capacity(state, request)[rows])
         kept = most > 0
         self._candidate_rows = rows[kept]
         self._fit_counts = most[kept]
@@ -396,15 +409,15 @@ class _RowChooser:
         self._replicas_left_to_target = None if left is None else left[kept]
         if self._replicas_left_to_target is not None:
             self._ranks = self._ranks + (
-                _excess_replicas(self._replicas_left_to_target, 0) << CROWD_SHIFT
+                _excess_replicas(self._replicas_left_to_target, 0) << EXCESS_REPLICAS_BIT_SHIFT
             )
-        if affinity is not None and affinity.cost is not None:
-            cost = np.minimum(affinity.cost[self._candidate_rows], COST_MAX)
-            self._ranks = self._ranks + (cost << COST_SHIFT)
+        if affinity is not None and affinity.preference_cost is not None:
+            cost = np.minimum(affinity.preference_cost[self._candidate_rows], PREFERENCE_COST_MAX)
+            self._ranks = self._ranks + (cost << PREFERENCE_COST_BIT_SHIFT)
 
-    def choose(self, count: int) -> NDArray[np.intp]:
+    def choose_rows(self, count: int) -> NDArray[np.intp]:
         """Return the row of each of the first tasks, at most `count`, in order: intp[n]."""
-        look_at = ROWS_MIN + count // TASKS_PER_EXAMINED_ROW
+        look_at = EXAMINED_ROWS_MIN + count // TASKS_PER_EXAMINED_ROW
         self._find_candidate_rows(self._group, self._affinity, look_at)
         chosen = self._choose_from_candidates(count)
         beyond = len(chosen) < count or self._highest_chosen_rank > self._examined_rank_max
@@ -450,7 +463,7 @@ class _RowChooser:
             )
             if is_certain or is_seen.all():
                 return self._candidate_rows[chosen]
-            need *= ROWS_GROWTH_FACTOR
+            need *= EXAMINED_ROWS_GROWTH_FACTOR
 
     def _innermost_spread_domains(self) -> NDArray[np.intp]:
         """Return a number for the innermost branch that each row is in: intp[n_rows]."""
@@ -478,7 +491,7 @@ class _RowChooser:
             count: Tasks.
         """
         owner, keys = _rank_successive_tasks(
-            self._placement_state.board,
+            self._placement_state.capacity_table,
             self._request,
             self._candidate_rows,
             self._ranks,
@@ -499,7 +512,9 @@ class _RowChooser:
             level = self._earlier_replicas_in_domain(codes, owner[order])
             order = order[np.argsort(level, kind="stable")]
         for cap in self._domain_limits:
-            order = order[self._earlier_replicas_in_domain(cap.codes, owner[order]) < cap.most]
+            order = order[
+                self._earlier_replicas_in_domain(cap.domain_by_node, owner[order]) < cap.tasks_max
+            ]
         chosen = owner[order[:count]]
         self._highest_chosen_rank = int(keys[order[len(chosen) - 1]]) if len(chosen) else 0
         if not is_open.any():
@@ -538,18 +553,18 @@ def _is_subdivision_of(codes: NDArray[np.intp], other: NDArray[np.intp]) -> bool
 
 
 def _fit_counts(
-    board: CapacityBoard, request: TaskRequest, rows: NDArray[np.intp]
+    board: FreeCapacityTable, request: TaskRequest, rows: NDArray[np.intp]
 ) -> NDArray[np.int64]:
     """Return how many tasks fit on each row: int64[n_rows]."""
     free = board.free[rows]
-    most: NDArray[np.int64] = free[:, TASKS_COLUMN].copy()
-    for column in request.columns:
-        if column != TASKS_COLUMN:
+    most: NDArray[np.int64] = free[:, TASK_COUNT_COLUMN].copy()
+    for column in request.requested_columns:
+        if column != TASK_COUNT_COLUMN:
             have = free[:, column]
             fitting = np.where(have == UNLIMITED, UNLIMITED, have // request.amounts[column])
             np.minimum(most, fitting, out=most)
     if request.gpu is not None:
-        devices = np.maximum(board.usable_devices(request, rows), 0)
+        devices = np.maximum(board.usable_gpu_millis(request, rows), 0)
         if request.gpu.millis_per_gpu == GPU_MILLIS_WHOLE:
             shares = (devices == GPU_MILLIS_WHOLE).sum(axis=1) // request.gpu.count
         else:
@@ -559,7 +574,7 @@ def _fit_counts(
 
 
 def _rank_successive_tasks(
-    board: CapacityBoard,
+    board: FreeCapacityTable,
     request: TaskRequest,
     rows: NDArray[np.intp],
     ranks: NDArray[np.int64],
@@ -584,24 +599,24 @@ def _rank_successive_tasks(
     low = np.where(number == 0, first & _SCORE_BITS_MASK, steps << 1)
     high = first & ~_SCORE_BITS_MASK
     if left is None:
-        segment = np.repeat(np.arange(len(seen)), counts) << PRICE_SHIFT
+        segment = np.repeat(np.arange(len(seen)), counts) << PRICE_BIT_SHIFT
     else:  # each further replica beyond the share outweighs whatever came before it
         crowd = _excess_replicas(left[owner], number)
-        high += (crowd - _excess_replicas(left[owner], 0)) << CROWD_SHIFT
+        high += (crowd - _excess_replicas(left[owner], 0)) << EXCESS_REPLICAS_BIT_SHIFT
         is_next = (number == 0) | (crowd > np.roll(crowd, 1))
-        segment = np.cumsum(is_next) << PRICE_SHIFT
+        segment = np.cumsum(is_next) << PRICE_BIT_SHIFT
     highest = np.maximum.accumulate(low + segment) - segment
     return owner, high + highest
 
 
 def _excess_replicas(left: NDArray[np.int64], number: NDArray[np.int64] | int) -> NDArray[np.int64]:
     """Return how far a node is beyond its share with so many tasks of the group, and one more."""
-    crowd: NDArray[np.int64] = np.clip(number + 1 - left, 0, CROWD_MAX)
+    crowd: NDArray[np.int64] = np.clip(number + 1 - left, 0, EXCESS_REPLICAS_MAX)
     return crowd
 
 
 def _score_successive_tasks(
-    board: CapacityBoard,
+    board: FreeCapacityTable,
     request: TaskRequest,
     rows: NDArray[np.intp],
     owner: NDArray[np.intp],
@@ -611,23 +626,26 @@ def _score_successive_tasks(
     """Return the steps of every entry after the first of its row; those of the first are 0."""
     steps = np.zeros(len(owner), dtype=np.int64)
     later = np.flatnonzero(number > 0)
-    scored = request.amounts[board.scored]
-    for start in range(0, len(later), BLOCK_ROWS):
-        block = later[start : start + BLOCK_ROWS]
+    scored = request.amounts[board.scored_columns]
+    for start in range(0, len(later), SCORING_BATCH_SIZE):
+        block = later[start : start + SCORING_BATCH_SIZE]
         at = rows[owner[block]]
         taken = number[block][:, None]
         if request.policy is PackingPolicy.SPREAD:
-            steps[block] = board.spread_loss(request, at, board.free[at] - taken * request.amounts)
+            steps[block] = board.spread_score(request, at, board.free[at] - taken * request.amounts)
             continue
         devices = board.gpu_free[at]
-        free = board.room[at] - taken * scored
-        after = board.worth(at, free - scored, devices)
-        steps[block] = steps_lost(board.worth(at, free, devices), after)
+        free = board.scored_free_amounts[at] - taken * scored
+        after = board.value_of_free_capacity(at, free - scored, devices)
+        steps[block] = quantize_value_loss(board.value_of_free_capacity(at, free, devices), after)
     return steps
 
 
 def _score_successive_gpu_tasks(
-    board: CapacityBoard, request: TaskRequest, rows: NDArray[np.intp], counts: NDArray[np.int64]
+    board: FreeCapacityTable,
+    request: TaskRequest,
+    rows: NDArray[np.intp],
+    counts: NDArray[np.int64],
 ) -> NDArray[np.int64]:
     """Return the steps of every entry of these rows, task after task, as devices fill up."""
     starts = np.cumsum(counts) - counts
@@ -637,13 +655,17 @@ def _score_successive_gpu_tasks(
         alive = np.flatnonzero(counts > number)
         at = rows[alive]
         next_free = subtract_demand(free[alive], request.amounts)
-        next_devices = board.devices_after(request, at, devices[alive])
+        next_devices = board.gpu_free_after_task(request, at, devices[alive])
         if request.policy is PackingPolicy.SPREAD:
-            steps[starts[alive] + number] = board.spread_loss(request, at, free[alive])
+            steps[starts[alive] + number] = board.spread_score(request, at, free[alive])
         else:
-            before = board.worth(at, scoring_amounts(free[alive][:, board.scored]), devices[alive])
-            after = board.worth(at, scoring_amounts(next_free[:, board.scored]), next_devices)
-            steps[starts[alive] + number] = steps_lost(before, after)
+            before = board.value_of_free_capacity(
+                at, free_amounts_for_scoring(free[alive][:, board.scored_columns]), devices[alive]
+            )
+            after = board.value_of_free_capacity(
+                at, free_amounts_for_scoring(next_free[:, board.scored_columns]), next_devices
+            )
+            steps[starts[alive] + number] = quantize_value_loss(before, after)
         free[alive], devices[alive] = next_free, next_devices
     return steps
 

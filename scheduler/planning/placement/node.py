@@ -21,30 +21,30 @@ from dray.model import (
 from dray.names import NodeId
 
 __all__ = [
-    "RESOURCES",
-    "TASKS_COLUMN",
+    "BUILTIN_RESOURCE_NAMES",
+    "TASK_COUNT_COLUMN",
+    "HostPortRange",
     "NodeClass",
     "NodeRows",
     "PlacementNode",
     "PlacementRules",
-    "PortUse",
     "RunningTasks",
     "TaskKind",
     "has_required_anti_affinity",
     "host_ports",
-    "kind_of",
-    "kind_row",
+    "resource_amounts_of_kind",
+    "task_kind_of",
 ]
 
-RESOURCES: Final = ("cpu_millis", "memory_bytes", "disk_bytes", "pids", "tasks")
+BUILTIN_RESOURCE_NAMES: Final = ("cpu_millis", "memory_bytes", "disk_bytes", "pids", "tasks")
 """The first columns of the resource matrices; generic resources follow, sorted by name.
 
 A node that does not report disk or pids (0) is not limited in them.
 """
 
-TASKS_COLUMN: Final = RESOURCES.index("tasks")
+TASK_COUNT_COLUMN: Final = BUILTIN_RESOURCE_NAMES.index("tasks")
 
-BLOCK_NODES: Final = 128
+NODES_PER_BLOCK: Final = 128
 """Nodes in one block of `NodeRows`."""
 
 _PERCENT: Final = 100
@@ -64,8 +64,9 @@ class RunningTasks:
         gpu_ids: The devices of each task that has GPUs, by the driver's ids. Tasks without an entry
             are assumed to share devices as tightly as possible, so the result is only exact if all
             have one.
-        pinned: Their data is on this node: they are never moved.
-        ending: Number of tasks that were told to end. They keep their room until they have ended.
+        is_pinned_by_volume: Their data is on this node: they are never moved.
+        stopping_count: Number of tasks that were told to end. They keep their room until they have
+            ended.
     """
 
     service: ServiceKey
@@ -73,8 +74,8 @@ class RunningTasks:
     reservations: ResourceReservations
     spec: ServiceSpec | None = None
     gpu_ids: tuple[tuple[str, ...], ...] = ()
-    pinned: bool = False
-    ending: int = 0
+    is_pinned_by_volume: bool = False
+    stopping_count: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,16 +86,16 @@ class PlacementNode:
         node_id: Its id.
         name: Its name (`node.hostname`).
         capacity: Its capacity for tasks.
-        accepts_new: It may get new tasks, by its condition, availability and faults.
+        is_schedulable: It may get new tasks, by its condition, availability and faults.
         labels: Its labels.
         taints: Its taints.
         platform: Its platform.
-        running: The tasks assigned to it, running or not, including those that have to end.
+        running_tasks: The tasks assigned to it, running or not, including those that have to end.
         is_manager: Its role is manager.
         address: Its IP address; empty: it is not known.
         engine_labels: Labels of its Docker Engine.
-        knows_placeholders: It fills in placeholders of tasks.
-        guards_singletons: It stops singletons before their lease expires.
+        supports_placeholders: It fills in placeholders of tasks.
+        supports_singletons: It stops singletons before their lease expires.
         availability: Whether an operator has paused or drained it; only for explanations.
         not_ready_reason: What else keeps new tasks away, such as "it is down"; only for
             explanations.
@@ -103,16 +104,16 @@ class PlacementNode:
     node_id: NodeId
     name: str
     capacity: NodeCapacity
-    accepts_new: bool = True
+    is_schedulable: bool = True
     labels: StringMap = ()
     taints: tuple[Taint, ...] = ()
     platform: Platform = Platform()
-    running: tuple[RunningTasks, ...] = ()
+    running_tasks: tuple[RunningTasks, ...] = ()
     is_manager: bool = False
     address: str = ""
     engine_labels: StringMap = ()
-    knows_placeholders: bool = True
-    guards_singletons: bool = True
+    supports_placeholders: bool = True
+    supports_singletons: bool = True
     availability: Availability = Availability.ACTIVE
     not_ready_reason: str = ""
 
@@ -128,14 +129,14 @@ class NodeRows(Sequence[PlacementNode]):
     def __init__(self, nodes: Sequence[PlacementNode]) -> None:
         """Hold these nodes."""
         self._count = len(nodes)
-        starts = range(0, self._count, BLOCK_NODES)
-        self._blocks = [tuple(nodes[start : start + BLOCK_NODES]) for start in starts]
+        starts = range(0, self._count, NODES_PER_BLOCK)
+        self._blocks = [tuple(nodes[start : start + NODES_PER_BLOCK]) for start in starts]
 
-    def replaced(self, nodes: Mapping[int, PlacementNode]) -> NodeRows:
+    def with_replaced_rows(self, nodes: Mapping[int, PlacementNode]) -> NodeRows:
         """Return a copy with other nodes in some rows."""
         changed: dict[int, list[PlacementNode]] = {}
         for row, node in nodes.items():
-            number, index = divmod(row, BLOCK_NODES)
+            number, index = divmod(row, NODES_PER_BLOCK)
             if number not in changed:
                 changed[number] = list(self._blocks[number])
             changed[number][index] = node
@@ -158,7 +159,7 @@ class NodeRows(Sequence[PlacementNode]):
             return tuple(self)[row]
         if not 0 <= row < self._count:
             raise IndexError(row)
-        return self._blocks[row // BLOCK_NODES][row % BLOCK_NODES]
+        return self._blocks[row // NODES_PER_BLOCK][row % NODES_PER_BLOCK]
 
     def __iter__(self) -> Iterator[PlacementNode]:
         for block in self._blocks:
@@ -177,15 +178,16 @@ class NodeClass:
 
     Attributes:
         name: Value of the label; empty: nodes without it.
-        reserve: Kept free for the system, in addition to what the node itself reserves.
-        cpu_percent: The part of the rest that is given out, 100 to 1000; above 100 overcommits.
-        memory_percent: The same of memory.
+        system_reserved: Kept free for the system, in addition to what the node itself reserves.
+        cpu_overcommit_percent: The part of the rest that is given out, 100 to 1000; above 100
+            overcommits.
+        memory_overcommit_percent: The same of memory.
     """
 
     name: str = ""
-    reserve: ResourceReservations = _NO_RESERVE
-    cpu_percent: int = _PERCENT
-    memory_percent: int = _PERCENT
+    system_reserved: ResourceReservations = _NO_RESERVE
+    cpu_overcommit_percent: int = _PERCENT
+    memory_overcommit_percent: int = _PERCENT
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,7 +209,7 @@ class PlacementRules:
     preempts_across_projects: bool = False
 
 
-class PortUse(NamedTuple):
+class HostPortRange(NamedTuple):
     """A port of a node, or a range of which one port is used, on one address (empty: all)."""
 
     protocol: int
@@ -224,7 +226,7 @@ class TaskKind(NamedTuple):
     gpu: GpuRequest | None
 
 
-def kind_of(reservations: ResourceReservations) -> TaskKind:
+def task_kind_of(reservations: ResourceReservations) -> TaskKind:
     """Return the kind of tasks with these reservations."""
     return TaskKind(
         (
@@ -238,10 +240,14 @@ def kind_of(reservations: ResourceReservations) -> TaskKind:
     )
 
 
-def kind_row(kind: TaskKind, resources: tuple[str, ...]) -> list[int]:
+def resource_amounts_of_kind(kind: TaskKind, resources: tuple[str, ...]) -> list[int]:
     """Return the amounts that one task of a kind takes, in the order of the columns."""
     generic = dict(kind.generic)
-    return [*kind.amounts, 1, *(generic.get(name, 0) for name in resources[len(RESOURCES) :])]
+    return [
+        *kind.amounts,
+        1,
+        *(generic.get(name, 0) for name in resources[len(BUILTIN_RESOURCE_NAMES) :]),
+    ]
 
 
 def has_required_anti_affinity(spec: ServiceSpec) -> bool:
@@ -249,13 +255,13 @@ def has_required_anti_affinity(spec: ServiceSpec) -> bool:
     return any(rule.anti and rule.required for rule in spec.dray.affinities)
 
 
-def host_ports(spec: ServiceSpec) -> list[PortUse]:
+def host_ports(spec: ServiceSpec) -> list[HostPortRange]:
     """Return the ports of the node that a task of the service uses.
 
     Ports that the node chooses are left out: they do not conflict.
     """
     return [
-        PortUse(
+        HostPortRange(
             port.protocol.value,
             port.published,
             port.published_end or port.published,

@@ -13,7 +13,7 @@ from dray.scheduler.planning.placement.columns.cluster import (
     reservation_row,
 )
 from dray.scheduler.planning.placement.columns.request import TaskGroup
-from dray.scheduler.planning.placement.node import TASKS_COLUMN
+from dray.scheduler.planning.placement.node import TASK_COUNT_COLUMN
 
 __all__ = ["placement_order"]
 
@@ -45,9 +45,9 @@ def placement_order(view: ClusterView, groups: Sequence[TaskGroup]) -> list[int]
     ]
     positions = list(zip(keys, range(len(groups)), strict=True))
     colocated = _share_position_by_name(
-        positions, ["" if g.household is None else g.household.name for g in groups]
+        positions, ["" if g.colocation_group is None else g.colocation_group.name for g in groups]
     )
-    in_gang = _share_position_by_name(colocated, [group.gang for group in groups])
+    in_gang = _share_position_by_name(colocated, [group.gang_name for group in groups])
     return sorted(
         range(len(groups)), key=lambda index: (in_gang[index], colocated[index], positions[index])
     )
@@ -97,16 +97,16 @@ def _affinity_targets(group: TaskGroup) -> set[ServiceKey]:
 def _average_capacity(view: ClusterView) -> NDArray[np.float64]:
     """Return the capacity of an average node, float64[n_resources]; infinite if not limited."""
     if not len(view.nodes):
-        return np.ones(len(view.resources))
-    cached = view.attributes.masks.get("average")
+        return np.ones(len(view.resource_names))
+    cached = view.attributes.cached_values.get("average")
     if cached is not None and cached[0] is view.capacity:
         known: NDArray[np.float64] = cached[1]
         return known
     limited = np.where(view.capacity == UNLIMITED, np.inf, view.capacity.astype(np.float64))
     average: NDArray[np.float64] = limited.mean(axis=0)
     average[average <= 0] = np.inf
-    average[TASKS_COLUMN] = np.inf
-    view.attributes.keep("average", (view.capacity, average))
+    average[TASK_COUNT_COLUMN] = np.inf
+    view.attributes.cache_value("average", (view.capacity, average))
     return average
 
 
@@ -115,6 +115,6 @@ def _task_size_relative_to_node(
 ) -> float:
     """Return the size of a task: its largest share of an average node, and GPUs above all else."""
     reservations = group.spec.task.reservations
-    share = float((reservation_row(reservations, view.resources) / average).max())
+    share = float((reservation_row(reservations, view.resource_names) / average).max())
     gpu = reservations.gpu
     return share if gpu is None else share + gpu.count * gpu.millis_per_gpu

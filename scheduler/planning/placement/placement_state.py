@@ -21,7 +21,7 @@ from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cluster import (
     UNLIMITED,
     ClusterView,
-    NodeCounts,
+    TaskCountsByNode,
     subtract_demand,
 )
 from dray.scheduler.planning.placement.columns.request import (
@@ -34,33 +34,33 @@ from dray.scheduler.planning.placement.columns.request import (
 from dray.scheduler.planning.placement.columns.view_cache import CachedColumns
 from dray.scheduler.planning.placement.constraints.filters import AttributeMasks, attribute_masks
 from dray.scheduler.planning.placement.node import (
-    TASKS_COLUMN,
-    PortUse,
+    TASK_COUNT_COLUMN,
+    HostPortRange,
     TaskKind,
     has_required_anti_affinity,
-    kind_of,
-    kind_row,
+    resource_amounts_of_kind,
+    task_kind_of,
 )
 from dray.scheduler.planning.placement.score import (
-    Columns,
+    ScoringColumns,
     TaskMix,
+    build_task_mix,
     capacity_value,
-    device_for,
-    devices_after,
-    make_mix,
-    scoring_amounts,
-    steps_lost,
+    choose_gpus,
+    free_amounts_for_scoring,
+    gpu_free_after_placement,
+    quantize_value_loss,
 )
 
 __all__ = [
-    "COST_MAX",
-    "COST_SHIFT",
-    "CROWD_MAX",
-    "CROWD_SHIFT",
+    "EXCESS_REPLICAS_BIT_SHIFT",
+    "EXCESS_REPLICAS_MAX",
     "INFEASIBLE_RANK",
-    "PRICE_SHIFT",
+    "PREFERENCE_COST_BIT_SHIFT",
+    "PREFERENCE_COST_MAX",
+    "PRICE_BIT_SHIFT",
     "Allocation",
-    "CapacityBoard",
+    "FreeCapacityTable",
     "NodeRanking",
     "PlacementState",
 ]
@@ -68,42 +68,42 @@ __all__ = [
 INFEASIBLE_RANK: Final = 2**62
 """Rank of a node on which the task does not fit."""
 
-PRICE_SHIFT: Final = 25
+PRICE_BIT_SHIFT: Final = 25
 """Position of prices in a rank, above the score's 24 bits and one bit for unused nodes."""
 
-PRICES_MAX: Final = 2**14
+DISTINCT_PRICES_MAX: Final = 2**14
 """Distinct prices in a rank; more expensive nodes count as the last of them."""
 
-CROWD_SHIFT: Final = 39
+EXCESS_REPLICAS_BIT_SHIFT: Final = 39
 """Position of the replicas that a node has beyond its share: they outweigh prices."""
 
-CROWD_MAX: Final = 2**9 - 1
+EXCESS_REPLICAS_MAX: Final = 2**9 - 1
 """The largest excess replica count in a rank; more than a node runs tasks."""
 
-COST_SHIFT: Final = 48
+PREFERENCE_COST_BIT_SHIFT: Final = 48
 """Position of preferences in a rank: they outweigh excess replicas."""
 
-COST_MAX: Final = 2**14 - 1
+PREFERENCE_COST_MAX: Final = 2**14 - 1
 """The largest preference cost in a rank: 163 preferences of maximum weight."""
 
-FEW_ROWS: Final = 256
+RANK_UNFILTERED_ROWS_MAX: Final = 256
 """Up to this number all rows are ranked, even where the task does not fit: that is faster."""
 
-STEPS_MAX: Final = 2**24 - 1
-SPREAD_STEPS: Final = 2**20
+SCORE_MAX: Final = 2**24 - 1
+SPREAD_SCORE_RESOLUTION: Final = 2**20
 """Resolution of the free share of CPU and memory for the policy SPREAD."""
 
-NEW_TASKS_DIVISOR: Final = 8
+RUNNING_TO_NEW_TASKS_RATIO_MIN: Final = 8
 """A round with at most 1/N as many new tasks as running ones scores by the running task mix."""
 
 _CAPACITY_CACHE_KEY: Final = "board"  # key of the capacity columns in the view cache
 _Key = TypeVar("_Key", bound=Hashable)
 
 
-class Counts(Generic[_Key]):
+class TaskCountsByRow(Generic[_Key]):
     """Numbers of tasks by a key and row, starting from a view's; copied on first use."""
 
-    def __init__(self, base: Mapping[_Key, NodeCounts], rows: Mapping[NodeId, int]) -> None:
+    def __init__(self, base: Mapping[_Key, TaskCountsByNode], rows: Mapping[NodeId, int]) -> None:
         """Begin with the view's counts."""
         self._initial_counts = base
         self._rows = rows
@@ -127,7 +127,7 @@ class Counts(Generic[_Key]):
         added = sum(max(count, 0) for _, count in self._deferred_additions.get(key, ()))
         return max(self._initial_counts.get(key, {}).values(), default=0) + added
 
-    def known(self) -> Iterable[_Key]:
+    def all_keys(self) -> Iterable[_Key]:
         """Return all keys that have or had a count, in no order."""
         return self._initial_counts.keys() | self._counts.keys() | self._deferred_additions.keys()
 
@@ -148,25 +148,25 @@ class Allocation:
 
     Attributes:
         service: The service.
-        ask: The requests of each.
+        request: The requests of each.
         rows: Each once.
-        counts: Tasks on each.
-        devices: Row and device of every share of a GPU.
+        task_counts: Tasks on each.
+        gpu_allocations: Row and device of every share of a GPU.
     """
 
     service: ServiceKey
-    ask: TaskRequest
+    request: TaskRequest
     rows: list[int]
-    counts: list[int]
-    devices: tuple[tuple[int, int], ...]
+    task_counts: list[int]
+    gpu_allocations: tuple[tuple[int, int], ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Scoring:
+class ScoringInputs:
     """The task mix to score by, and the resource columns (intp[n]) that its kinds use."""
 
     mix: TaskMix
-    columns: NDArray[np.intp]
+    resource_columns: NDArray[np.intp]
 
 
 class NodeRanking:
@@ -216,23 +216,24 @@ class NodeRanking:
         self.ranks[rows] = INFEASIBLE_RANK
 
 
-class CapacityBoard:
+class FreeCapacityTable:
     """The free amounts, and the ranking of nodes by them.
 
     Attributes:
         free: int64[n_nodes, n_resources].
         gpu_free: int64[n_nodes, n_devices].
-        values: float64[n_nodes], the value of the free amounts for the mix; NaN: not computed.
-        scored: intp[n_scored], the resources that the score uses.
-        room: float64[n_nodes, n_scored], their free amounts in the score's form.
-        low: int64[n_nodes], the other parts of a rank: the price, and 1 for unused nodes.
-        has_unknown: Some values are not computed.
+        capacity_values: float64[n_nodes], the value of the free amounts for the mix; NaN: not
+            computed.
+        scored_columns: intp[n_scored], the resources that the score uses.
+        scored_free_amounts: float64[n_nodes, n_scored], their free amounts in the score's form.
+        rank_offsets: int64[n_nodes], the other parts of a rank: the price, and 1 for unused nodes.
+        has_uncomputed_values: Some values are not computed.
     """
 
     def __init__(
         self,
         view: ClusterView,
-        scoring: Scoring,
+        scoring: ScoringInputs,
         kept: tuple[CachedColumns, NDArray[np.intp]] | None,
     ) -> None:
         """Begin with a view.
@@ -242,7 +243,7 @@ class CapacityBoard:
             scoring: The mix to score by.
             kept: Columns of another view's board, and the rows that differ, or None.
         """
-        self.scored = scoring.columns
+        self.scored_columns = scoring.resource_columns
         self._view = view
         self._task_mix = scoring.mix
         self._gpu_model_by_node = (
@@ -251,50 +252,66 @@ class CapacityBoard:
         if kept is None:
             self.free = free = view.free.copy(order="K")
             self.gpu_free = view.gpu_free.copy()
-            self.values = np.full(len(free), np.nan)
-            self.room = scoring_amounts(free[:, scoring.columns])
+            self.capacity_values = np.full(len(free), np.nan)
+            self.scored_free_amounts = free_amounts_for_scoring(free[:, scoring.resource_columns])
             prices = view.attributes.price_ranks(view.rules.price_label)
-            prices = np.minimum(prices, PRICES_MAX - 1) << PRICE_SHIFT
-            self.low = prices | (free[:, TASKS_COLUMN] >= view.capacity[:, TASKS_COLUMN])
+            prices = np.minimum(prices, DISTINCT_PRICES_MAX - 1) << PRICE_BIT_SHIFT
+            self.rank_offsets = prices | (
+                free[:, TASK_COUNT_COLUMN] >= view.capacity[:, TASK_COUNT_COLUMN]
+            )
         else:
-            self.free, self.gpu_free, self.values, self.room, self.low = kept[0].columns
-            self.reset(view, kept[1])
-        self.has_unknown = True
+            (
+                self.free,
+                self.gpu_free,
+                self.capacity_values,
+                self.scored_free_amounts,
+                self.rank_offsets,
+            ) = kept[0].columns
+            self.reset_rows_from_view(view, kept[1])
+        self.has_uncomputed_values = True
 
     @property
-    def columns(self) -> tuple[NDArray[Any], ...]:
+    def cacheable_columns(self) -> tuple[NDArray[Any], ...]:
         """The columns, for the board of a later view."""
-        return self.free, self.gpu_free, self.values, self.room, self.low
+        return (
+            self.free,
+            self.gpu_free,
+            self.capacity_values,
+            self.scored_free_amounts,
+            self.rank_offsets,
+        )
 
-    def reset(self, view: ClusterView, rows: NDArray[np.intp]) -> None:
+    def reset_rows_from_view(self, view: ClusterView, rows: NDArray[np.intp]) -> None:
         """Take the amounts of some rows from a view."""
         self.free[rows] = view.free[rows]
         self.gpu_free[rows] = view.gpu_free[rows]
-        self.amounts(rows)
+        self.refresh_derived_columns(rows)
 
-    def fits(self, request: TaskRequest, rows: NDArray[np.intp]) -> NDArray[np.bool_]:
+    def fits_one_task(self, request: TaskRequest, rows: NDArray[np.intp]) -> NDArray[np.bool_]:
         """Return the rows with room for one more task: bool[n_rows]."""
-        fits: NDArray[np.bool_] = np.logical_and.reduce(self.free[rows] >= request.floor, axis=1)
+        fits: NDArray[np.bool_] = np.logical_and.reduce(
+            self.free[rows] >= request.free_amounts_min, axis=1
+        )
         if request.gpu is not None:
-            devices = self.usable_devices(request, rows)
-            fits &= devices_fit(devices, request.gpu.count, request.gpu.millis_per_gpu)
+            devices = self.usable_gpu_millis(request, rows)
+            fits &= has_enough_gpus(devices, request.gpu.count, request.gpu.millis_per_gpu)
         return fits
 
-    def usable_devices(
+    def usable_gpu_millis(
         self, request: TaskRequest, rows: NDArray[np.intp] | slice
     ) -> NDArray[np.int64]:
         """Return the free part of usable devices, -1 for others: int64[n_rows, n_devices]."""
         devices = self.gpu_free[rows]
-        if request.model_ok is None or not devices.size:
+        if request.allowed_gpu_models is None or not devices.size:
             return devices
-        return np.where(request.model_ok[self._view.gpu_model[rows]], devices, -1)
+        return np.where(request.allowed_gpu_models[self._view.gpu_model[rows]], devices, -1)
 
-    def rank(self, kind: NodeRanking, rows: NDArray[np.intp]) -> None:
+    def update_ranks(self, kind: NodeRanking, rows: NDArray[np.intp]) -> None:
         """Compute the ranks of some rows for a kind of task."""
         kind.is_stale[rows] = False
-        fits = self.fits(kind.request, rows)
+        fits = self.fits_one_task(kind.request, rows)
         fits &= kind.allowed_nodes[rows]
-        if len(rows) <= FEW_ROWS and (
+        if len(rows) <= RANK_UNFILTERED_ROWS_MAX and (
             kind.request.gpu is None or self._gpu_model_by_node is not None
         ):
             kind.ranks[rows] = np.where(fits, self._compute_ranks(kind, rows), INFEASIBLE_RANK)
@@ -307,44 +324,52 @@ class CapacityBoard:
         """Return the rank of each row; it is only valid where the task fits."""
         request = kind.request
         if request.policy is PackingPolicy.SPREAD:
-            return (self.spread_loss(request, rows, self.free[rows]) << 1) | (self.low[rows] & 1)
-        if self.has_unknown:
+            return (self.spread_score(request, rows, self.free[rows]) << 1) | (
+                self.rank_offsets[rows] & 1
+            )
+        if self.has_uncomputed_values:
             self._compute_missing_values()
-        free = self.room[rows]
+        free = self.scored_free_amounts[rows]
         free -= kind.scored_amounts
-        after = self.worth(rows, free, self.devices_after(request, rows, self.gpu_free[rows]))
+        after = self.value_of_free_capacity(
+            rows, free, self.gpu_free_after_task(request, rows, self.gpu_free[rows])
+        )
         kind.value_after_task[rows] = after
-        return (steps_lost(self.values[rows], after) << 1) | self.low[rows]
+        return (quantize_value_loss(self.capacity_values[rows], after) << 1) | self.rank_offsets[
+            rows
+        ]
 
     def _compute_missing_values(self) -> None:
         """Compute the missing values."""
-        rows = np.flatnonzero(np.isnan(self.values))
-        self.values[rows] = self.worth(rows, self.room[rows], self.gpu_free[rows])
-        self.has_unknown = False
+        rows = np.flatnonzero(np.isnan(self.capacity_values))
+        self.capacity_values[rows] = self.value_of_free_capacity(
+            rows, self.scored_free_amounts[rows], self.gpu_free[rows]
+        )
+        self.has_uncomputed_values = False
 
-    def amounts(self, rows: NDArray[np.intp]) -> None:
+    def refresh_derived_columns(self, rows: NDArray[np.intp]) -> None:
         """Update the columns that depend on the free amounts of some rows."""
         if not len(rows):
             return
         free = self.free[rows]
-        self.room[rows] = scoring_amounts(free[:, self.scored])
-        self.values[rows] = np.nan
-        self.has_unknown = True
-        is_unused = free[:, TASKS_COLUMN] >= self._view.capacity[rows, TASKS_COLUMN]
-        self.low[rows] = (self.low[rows] & -2) | is_unused
+        self.scored_free_amounts[rows] = free_amounts_for_scoring(free[:, self.scored_columns])
+        self.capacity_values[rows] = np.nan
+        self.has_uncomputed_values = True
+        is_unused = free[:, TASK_COUNT_COLUMN] >= self._view.capacity[rows, TASK_COUNT_COLUMN]
+        self.rank_offsets[rows] = (self.rank_offsets[rows] & -2) | is_unused
 
-    def spread_loss(
+    def spread_score(
         self, request: TaskRequest, rows: NDArray[np.intp], free: NDArray[np.int64]
     ) -> NDArray[np.int64]:
         """Return the loss for the policy SPREAD: lower the more CPU and memory would be left."""
         left = free[:, :2].astype(np.float64) - request.amounts[:2]
         share = (left / np.maximum(self._view.capacity[rows, :2], 1)).sum(axis=1)
-        steps: NDArray[np.int64] = np.clip((2 - share) * SPREAD_STEPS, 0, STEPS_MAX).astype(
-            np.int64
-        )
+        steps: NDArray[np.int64] = np.clip(
+            (2 - share) * SPREAD_SCORE_RESOLUTION, 0, SCORE_MAX
+        ).astype(np.int64)
         return steps
 
-    def worth(
+    def value_of_free_capacity(
         self, rows: NDArray[np.intp], free: NDArray[np.float64], devices: NDArray[np.int64]
     ) -> NDArray[np.float64]:
         """Return the value of given free amounts on these rows: float64[n_rows].
@@ -359,20 +384,22 @@ class CapacityBoard:
         )  # not used without GPUs
         return capacity_value(free, devices, models, self._task_mix)
 
-    def devices_after(
+    def gpu_free_after_task(
         self, request: TaskRequest, rows: NDArray[np.intp], devices: NDArray[np.int64]
     ) -> NDArray[np.int64]:
         """Return the free parts of the devices after each row has taken a task that fits."""
         if request.gpu is None:
             return devices
         usable = devices
-        if request.model_ok is not None:
-            usable = np.where(request.model_ok[self._view.gpu_model[rows]], devices, -1)
-        after = devices_after(usable, request.gpu.count, request.gpu.millis_per_gpu)
-        return after if request.model_ok is None else np.where(usable >= 0, after, devices)
+        if request.allowed_gpu_models is not None:
+            usable = np.where(request.allowed_gpu_models[self._view.gpu_model[rows]], devices, -1)
+        after = gpu_free_after_placement(usable, request.gpu.count, request.gpu.millis_per_gpu)
+        return (
+            after if request.allowed_gpu_models is None else np.where(usable >= 0, after, devices)
+        )
 
 
-def devices_fit(devices: NDArray[np.int64], count: int, millis: int) -> NDArray[np.bool_]:
+def has_enough_gpus(devices: NDArray[np.int64], count: int, millis: int) -> NDArray[np.bool_]:
     """Return the rows with at least `count` devices that have `millis` left: bool[n_rows]."""
     enough: NDArray[np.bool_] = (devices >= millis).sum(axis=1) >= count
     return enough
@@ -383,13 +410,13 @@ class PlacementState:
 
     Attributes:
         view: The cluster at the start.
-        board: The free amounts.
-        replicas: Numbers of tasks by service and row.
-        ports: Numbers of tasks by port and row.
+        capacity_table: The free amounts.
+        replica_counts: Numbers of tasks by service and row.
+        host_port_counts: Numbers of tasks by port and row.
         services: Specifications of the placed services.
-        repellers: Services with a required anti-affinity, running or placed.
-        takes: The placed tasks, in order, for undoing.
-        evicted: Numbers of tasks that are to end in this round, by row and service.
+        anti_affinity_services: Services with a required anti-affinity, running or placed.
+        allocations: The placed tasks, in order, for undoing.
+        eviction_counts: Numbers of tasks that are to end in this round, by row and service.
     """
 
     def __init__(self, view: ClusterView, groups: Iterable[TaskGroup] = ()) -> None:
@@ -402,45 +429,51 @@ class PlacementState:
         self.view = view
         scoring, self._uses_view_cache = _choose_scoring_inputs(view, groups)
         kept = (
-            view.lineage.take(_CAPACITY_CACHE_KEY, view.position) if self._uses_view_cache else None
+            view.cache.check_out_columns(_CAPACITY_CACHE_KEY, view.cache_position)
+            if self._uses_view_cache
+            else None
         )
-        self.board = CapacityBoard(view, scoring, kept)
-        self.replicas = Counts(view.replicas, view.rows)
-        self.ports = Counts[PortUse](view.ports, view.rows)
+        self.capacity_table = FreeCapacityTable(view, scoring, kept)
+        self.replica_counts = TaskCountsByRow(view.replica_counts, view.row_by_node_id)
+        self.host_port_counts = TaskCountsByRow[HostPortRange](
+            view.host_port_counts, view.row_by_node_id
+        )
         self.services: dict[ServiceKey, ServiceSpec] = {}
-        self.repellers = dict(view.repellers)
-        self.takes: list[Allocation] = []
-        self.evicted: dict[tuple[int, ServiceKey], int] = {}
+        self.anti_affinity_services = dict(view.anti_affinity_services)
+        self.allocations: list[Allocation] = []
+        self.eviction_counts: dict[tuple[int, ServiceKey], int] = {}
         self._changed_rows: list[int] = []
         self._ranking_by_key: dict[Hashable, NodeRanking] = {}
         self._ranking_by_request_id: dict[int, NodeRanking] = {}  # for the requests cached below
         self._request_by_spec: dict[Hashable, TaskRequest] = {}
 
-    def ask(self, group: TaskGroup) -> TaskRequest:
+    def request_for(self, group: TaskGroup) -> TaskRequest:
         """Return the requests of a group's tasks, cached across views."""
         key = (id(group.spec), group.project_policy)
         request = self._request_by_spec.get(key)
         if request is None:  # the request keeps the spec alive, so its id is not reused
-            request = self.view.lineage.asks.get(key)
+            request = self.view.cache.task_requests.get(key)
             if request is None:
                 request = build_request(self.view, group.spec, group.project_policy)
-                self.view.lineage.cache_request(key, request)
+                self.view.cache.cache_request(key, request)
             self._request_by_spec[key] = request
         return request
 
-    def fixed(self, request: TaskRequest) -> AttributeMasks:
+    def attribute_masks_for(self, request: TaskRequest) -> AttributeMasks:
         """Return the conditions on nodes' attributes."""
         return attribute_masks(self.view.attributes, request)
 
-    def ranks(self, request: TaskRequest) -> NDArray[np.int64]:
+    def node_ranks(self, request: TaskRequest) -> NDArray[np.int64]:
         """Return the rank of every node for one more task: int64[n_nodes]. Not to be changed."""
         kind = self._ranking_for(request)
         rows = np.flatnonzero(kind.is_stale)
         if len(rows):
-            self.board.rank(kind, rows)
+            self.capacity_table.update_ranks(kind, rows)
         return kind.ranks
 
-    def first(self, request: TaskRequest, barred: NDArray[np.intp] | None = None) -> int | None:
+    def best_node_row(
+        self, request: TaskRequest, barred: NDArray[np.intp] | None = None
+    ) -> int | None:
         """Return the row with the lowest rank for one more task; None: there is none.
 
         Args:
@@ -456,14 +489,20 @@ class PlacementState:
         kind.ranks[barred], kind.is_stale[barred] = ranks, is_stale
         return row
 
-    def rows_of(self, node_ids: Iterable[NodeId]) -> NDArray[np.bool_]:
+    def node_mask(self, node_ids: Iterable[NodeId]) -> NDArray[np.bool_]:
         """Return a mask of these nodes: bool[n_nodes]."""
         mask = np.zeros(len(self.view.nodes), dtype=np.bool_)
-        mask[[self.view.rows[node_id] for node_id in node_ids if node_id in self.view.rows]] = True
+        mask[
+            [
+                self.view.row_by_node_id[node_id]
+                for node_id in node_ids
+                if node_id in self.view.row_by_node_id
+            ]
+        ] = True
         return mask
 
     @contextmanager
-    def only(self, request: TaskRequest, allowed: NDArray[np.bool_]) -> Iterator[None]:
+    def restrict_to_nodes(self, request: TaskRequest, allowed: NDArray[np.bool_]) -> Iterator[None]:
         """Temporarily restrict a kind of task to the allowed nodes: bool[n_nodes]."""
         kind = self._ranking_for(request)
         barred = np.flatnonzero(~allowed)
@@ -484,9 +523,9 @@ class PlacementState:
         row = int(kind.ranks.argmin())
         rows = kind.is_stale.nonzero()[0]
         if len(rows) and kind.request.policy is not PackingPolicy.SPREAD:
-            rows = rows[self.board.low[rows] + (rows >= row) <= kind.ranks[row]]
+            rows = rows[self.capacity_table.rank_offsets[rows] + (rows >= row) <= kind.ranks[row]]
         if len(rows):
-            self.board.rank(kind, rows)
+            self.capacity_table.update_ranks(kind, rows)
             row = int(kind.ranks.argmin())
         return row if kind.ranks[row] < INFEASIBLE_RANK else None
 
@@ -494,8 +533,12 @@ class PlacementState:
         """Return the ranks of a kind of task, with those of changed rows marked as stale."""
         ranking = self._ranking_by_request_id.get(id(request))
         if ranking is None:
-            ranking = self._ranking_by_key.get(request.key) or self._initial_ranking(request)
-            self._ranking_by_key[request.key] = self._ranking_by_request_id[id(request)] = ranking
+            ranking = self._ranking_by_key.get(request.ranking_key) or self._initial_ranking(
+                request
+            )
+            self._ranking_by_key[request.ranking_key] = self._ranking_by_request_id[id(request)] = (
+                ranking
+            )
         if ranking.applied_change_count < len(self._changed_rows):
             ranking.invalidate(
                 np.array(self._changed_rows[ranking.applied_change_count :], dtype=np.intp)
@@ -505,37 +548,43 @@ class PlacementState:
 
     def _initial_ranking(self, request: TaskRequest) -> NodeRanking:
         """Return the ranks at the start, from the view cache if it has them."""
-        view, board = self.view, self.board
-        allowed = self.fixed(request).all & view.accepts_new
-        taken = view.lineage.take(request.key, view.position) if self._uses_view_cache else None
+        view, board = self.view, self.capacity_table
+        allowed = self.attribute_masks_for(request).eligible_nodes & view.accepts_new
+        taken = (
+            view.cache.check_out_columns(request.ranking_key, view.cache_position)
+            if self._uses_view_cache
+            else None
+        )
         if taken is not None:
             kept, rows = taken
-            ranking = NodeRanking(request, board.scored, allowed, *kept.columns)
+            ranking = NodeRanking(request, board.scored_columns, allowed, *kept.columns)
             ranking.invalidate(rows)
             return ranking
         n_nodes = len(view.nodes)
         ranks = np.full(n_nodes, INFEASIBLE_RANK, dtype=np.int64)
         unknown, stale = np.full(n_nodes, np.nan), np.ones(n_nodes, dtype=np.bool_)
-        return NodeRanking(request, board.scored, allowed, ranks, unknown, stale)
+        return NodeRanking(request, board.scored_columns, allowed, ranks, unknown, stale)
 
-    def keep(self) -> None:
+    def save_to_cache(self) -> None:
         """Cache the computed columns for later placements on this view or one derived from it.
 
         This object must not be used afterwards.
         """
         if not self._uses_view_cache:
             return
-        lineage, position = self.view.lineage, self.view.position
+        lineage, position = self.view.cache, self.view.cache_position
         changed = np.array(sorted(set(self._changed_rows)), dtype=np.intp)
         for key, kind in self._ranking_by_key.items():
             kind.invalidate(changed)  # the view does not contain the placed tasks
-            lineage.keep(
+            lineage.store_columns(
                 key, CachedColumns((kind.ranks, kind.value_after_task, kind.is_stale), position)
             )
-        self.board.reset(self.view, changed)
-        lineage.keep(_CAPACITY_CACHE_KEY, CachedColumns(self.board.columns, position))
+        self.capacity_table.reset_rows_from_view(self.view, changed)
+        lineage.store_columns(
+            _CAPACITY_CACHE_KEY, CachedColumns(self.capacity_table.cacheable_columns, position)
+        )
 
-    def take(
+    def allocate(
         self,
         group: TaskGroup,
         request: TaskRequest,
@@ -553,29 +602,33 @@ class PlacementState:
             devices: Row and device of every share of a GPU; already subtracted.
         """
         allocation = Allocation(group.service, request, rows, counts, devices)
-        self.takes.append(allocation)
+        self.allocations.append(allocation)
         self.services[group.service] = group.spec
-        if request.rules and has_required_anti_affinity(group.spec):
-            self.repellers[group.service] = group.spec
+        if request.affinities and has_required_anti_affinity(group.spec):
+            self.anti_affinity_services[group.service] = group.spec
         if len(rows) == 1 and counts[0] == 1:
             self._apply_single_task_allocation(allocation, rows[0])
         else:
             self._apply_allocation(allocation, 1)
 
-    def take_back(self, mark: int) -> None:
-        """Undo all placements after the first `mark` entries of `takes`."""
-        while len(self.takes) > mark:
-            allocation = self.takes.pop()
-            for row, device in allocation.devices:
-                assert allocation.ask.gpu is not None
-                self.board.gpu_free[row, device] += allocation.ask.gpu.millis_per_gpu
+    def undo_allocations_since(self, mark: int) -> None:
+        """Undo all placements after the first `mark` entries of `allocations`."""
+        while len(self.allocations) > mark:
+            allocation = self.allocations.pop()
+            for row, device in allocation.gpu_allocations:
+                assert allocation.request.gpu is not None
+                self.capacity_table.gpu_free[row, device] += allocation.request.gpu.millis_per_gpu
             self._apply_allocation(allocation, -1)
 
-    def release(self, group: TaskGroup, row: int) -> None:
+    def release_task(self, group: TaskGroup, row: int) -> None:
         """Free the resources of one running task of a group on a node, except its GPUs."""
-        self._apply_allocation(Allocation(group.service, self.ask(group), [row], [1], ()), -1)
+        self._apply_allocation(
+            Allocation(group.service, self.request_for(group), [row], [1], ()), -1
+        )
 
-    def withhold(self, row: int, free: NDArray[np.int64], devices: NDArray[np.int64]) -> None:
+    def limit_free_capacity(
+        self, row: int, free: NDArray[np.int64], devices: NDArray[np.int64]
+    ) -> None:
         """Limit the free amounts of a node to these.
 
         Args:
@@ -583,85 +636,93 @@ class PlacementState:
             free: int64[n_resources].
             devices: int64[n_devices].
         """
-        self.board.gpu_free[row] = devices
-        self.board.free[row] = free
-        self.board.amounts(np.array([row], dtype=np.intp))
+        self.capacity_table.gpu_free[row] = devices
+        self.capacity_table.free[row] = free
+        self.capacity_table.refresh_derived_columns(np.array([row], dtype=np.intp))
         self._changed_rows.append(row)
 
     def _apply_single_task_allocation(self, allocation: Allocation, row: int) -> None:
         """Subtract one task, using the value that its ranking has computed."""
-        board, request = self.board, allocation.ask
+        board, request = self.capacity_table, allocation.request
         free = board.free
-        for column in request.columns:
+        for column in request.requested_columns:
             have = free[row, column]
             if have != UNLIMITED:
                 free[row, column] = have - request.amounts[column]
         kind = self._ranking_by_request_id[id(request)]
-        scored_free = board.room[row]
+        scored_free = board.scored_free_amounts[row]
         scored_free -= kind.scored_amounts
-        board.values[row] = after = kind.value_after_task[row]
-        board.has_unknown |= bool(after != after)
-        board.low[row] &= -2
+        board.capacity_values[row] = after = kind.value_after_task[row]
+        board.has_uncomputed_values |= bool(after != after)
+        board.rank_offsets[row] &= -2
         self._changed_rows.append(row)
-        self.replicas.add(allocation.service, row, 1)
-        for use in request.ports:
-            self.ports.add(use, row, 1)
+        self.replica_counts.add(allocation.service, row, 1)
+        for use in request.required_host_ports:
+            self.host_port_counts.add(use, row, 1)
 
     def _apply_allocation(self, allocation: Allocation, sign: int) -> None:
-        board, request = self.board, allocation.ask
+        board, request = self.capacity_table, allocation.request
         rows = np.array(allocation.rows, dtype=np.intp)
-        taken = np.array(allocation.counts, dtype=np.int64)[:, None] * (request.amounts * sign)
+        taken = np.array(allocation.task_counts, dtype=np.int64)[:, None] * (request.amounts * sign)
         board.free[rows] = subtract_demand(board.free[rows], taken)
-        board.amounts(rows)
+        board.refresh_derived_columns(rows)
         self._changed_rows += allocation.rows
-        for row, count in zip(allocation.rows, allocation.counts, strict=True):
-            self.replicas.add(allocation.service, row, count * sign)
-            for use in request.ports:
-                self.ports.add(use, row, count * sign)
+        for row, count in zip(allocation.rows, allocation.task_counts, strict=True):
+            self.replica_counts.add(allocation.service, row, count * sign)
+            for use in request.required_host_ports:
+                self.host_port_counts.add(use, row, count * sign)
 
-    def device_of(self, request: TaskRequest, row: int) -> list[int]:
+    def allocate_gpus(self, request: TaskRequest, row: int) -> list[int]:
         """Choose the devices of one more task on a node where it fits, and subtract them."""
         if request.gpu is None:
             return []
         rows = np.array([row], dtype=np.intp)
-        chosen = device_for(self.board.usable_devices(request, rows)[0], request.demand).tolist()
-        self.board.gpu_free[row, chosen] -= request.gpu.millis_per_gpu
+        chosen = choose_gpus(
+            self.capacity_table.usable_gpu_millis(request, rows)[0], request.demand
+        ).tolist()
+        self.capacity_table.gpu_free[row, chosen] -= request.gpu.millis_per_gpu
         return list(chosen)
 
 
 # ---- the mix -------------------------------------------------------------------------------------
 
 
-def _choose_scoring_inputs(view: ClusterView, groups: Iterable[TaskGroup]) -> tuple[Scoring, bool]:
+def _choose_scoring_inputs(
+    view: ClusterView, groups: Iterable[TaskGroup]
+) -> tuple[ScoringInputs, bool]:
     """Return the task mix to score by, and whether it is the one in the view cache."""
     arriving: dict[TaskKind, int] = {}
     for group in groups:
-        kind = kind_of(group.spec.task.reservations)
+        kind = task_kind_of(group.spec.task.reservations)
         arriving[kind] = arriving.get(kind, 0) + len(group.slots)
-    if sum(arriving.values()) * NEW_TASKS_DIVISOR <= view.tasks:
-        if view.lineage.scoring is None:
-            view.lineage.scoring = _build_scoring_inputs(view, view.kinds)
-        kept: Scoring = view.lineage.scoring
+    if sum(arriving.values()) * RUNNING_TO_NEW_TASKS_RATIO_MIN <= view.task_count:
+        if view.cache.scoring is None:
+            view.cache.scoring = _build_scoring_inputs(view, view.task_counts_by_kind)
+        kept: ScoringInputs = view.cache.scoring
         return kept, True
-    kinds = dict(view.kinds)
+    kinds = dict(view.task_counts_by_kind)
     for kind, count in arriving.items():
         kinds[kind] = kinds.get(kind, 0) + count
     return _build_scoring_inputs(view, kinds), False
 
 
-def _build_scoring_inputs(view: ClusterView, kinds: Mapping[TaskKind, int]) -> Scoring:
+def _build_scoring_inputs(view: ClusterView, kinds: Mapping[TaskKind, int]) -> ScoringInputs:
     """Return the mix of these kinds; their order does not matter."""
     ordered = sorted(kinds.items(), key=lambda item: (-item[1], repr(item[0])))
-    amounts = np.array([kind_row(kind, view.resources) for kind, _ in ordered], dtype=np.int64)
-    amounts = amounts.reshape(len(ordered), len(view.resources))
+    amounts = np.array(
+        [resource_amounts_of_kind(kind, view.resource_names) for kind, _ in ordered], dtype=np.int64
+    )
+    amounts = amounts.reshape(len(ordered), len(view.resource_names))
     asked: NDArray[np.bool_] = np.asarray(amounts.any(axis=0))
-    asked[TASKS_COLUMN] = False
+    asked[TASK_COUNT_COLUMN] = False
     columns = np.flatnonzero(asked) if asked.any() else np.array([0])
     demands = [
-        gpu_demand(view.models, kind.gpu, amounts[number, columns])
+        gpu_demand(view.gpu_model_names, kind.gpu, amounts[number, columns])
         for number, (kind, _) in enumerate(ordered)
     ]
     has_gpus = view.gpu_model.size > 0
     model = view.gpu_model[:, 0] if has_gpus else np.zeros(len(view.nodes), dtype=np.int64)
-    seen = Columns(view.capacity[:, columns], view.free[:, columns], view.gpu_free, model)
-    return Scoring(make_mix(seen, demands, [float(count) for _, count in ordered]), columns)
+    seen = ScoringColumns(view.capacity[:, columns], view.free[:, columns], view.gpu_free, model)
+    return ScoringInputs(
+        build_task_mix(seen, demands, [float(count) for _, count in ordered]), columns
+    )

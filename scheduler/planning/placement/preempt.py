@@ -19,9 +19,9 @@ from dray.model import ServiceKey, ServiceSpec, SlotKey
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cluster import reservation_row, subtract_demand
 from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
-from dray.scheduler.planning.placement.constraints.conditions import condition_masks
+from dray.scheduler.planning.placement.constraints.conditions import placement_condition_masks
 from dray.scheduler.planning.placement.node import PlacementNode, RunningTasks
-from dray.scheduler.planning.placement.placement_state import PlacementState, devices_fit
+from dray.scheduler.planning.placement.placement_state import PlacementState, has_enough_gpus
 from dray.scheduler.planning.placement.result import Eviction, RefusalReason
 
 __all__ = ["PREEMPTING_SLOTS_MAX", "plan_evictions"]
@@ -29,8 +29,8 @@ __all__ = ["PREEMPTING_SLOTS_MAX", "plan_evictions"]
 PREEMPTING_SLOTS_MAX: Final = 64
 """Slots of one group that may preempt in one round; the others wait for the next round."""
 
-EXACT_KINDS_MAX: Final = 6
-EXACT_VICTIMS_MAX: Final = 3
+EXHAUSTIVE_SEARCH_KINDS_MAX: Final = 6
+EXHAUSTIVE_SEARCH_VICTIMS_MAX: Final = 3
 """Up to these numbers all combinations are tried; above, see `_fewest_victims`."""
 
 _NO_VICTIM_PRIORITY: Final = -(2**31)
@@ -38,40 +38,40 @@ _NO_VICTIM_PRIORITY: Final = -(2**31)
 
 _PREEMPTIBLE_REASONS: Final = frozenset(
     {
-        RefusalReason.TASKS,
+        RefusalReason.NO_FREE_ADDRESS,
         RefusalReason.CPU,
         RefusalReason.MEMORY,
         RefusalReason.DISK,
         RefusalReason.PIDS,
         RefusalReason.GPU,
-        RefusalReason.GENERIC,
+        RefusalReason.GENERIC_RESOURCE,
     }
 )
 
 
-class _Cost(NamedTuple):
+class _PreemptionCost(NamedTuple):
     """The cost of a preemption option; the lowest one wins."""
 
-    highest: int
-    victims: int
-    total: int
-    row: int
+    highest_victim_priority: int
+    victim_count: int
+    priority_sum: int
+    node_row: int
 
 
 @dataclass(frozen=True, slots=True)
 class _Victims:
-    """Evictable tasks of one service revision on a node: `count` units of `tasks` each."""
+    """Evictable tasks of one service revision on a node: `unit_count` units of `tasks_per_unit` each."""
 
     service: ServiceKey
     priority: int
-    count: int
-    tasks: int
-    amounts: NDArray[np.int64]
-    devices: NDArray[np.int64]
+    unit_count: int
+    tasks_per_unit: int
+    resource_amounts: NDArray[np.int64]
+    gpu_millis: NDArray[np.int64]
 
 
 _ChosenVictims: TypeAlias = tuple[tuple[_Victims, int], ...]
-_PreemptionOption: TypeAlias = tuple[_Cost, _ChosenVictims]
+_PreemptionOption: TypeAlias = tuple[_PreemptionCost, _ChosenVictims]
 
 
 def plan_evictions(
@@ -81,9 +81,9 @@ def plan_evictions(
 
     The resources that the slots need are withheld from tasks placed later in the round.
     """
-    request = placement_state.ask(group)
+    request = placement_state.request_for(group)
     open_rows = np.ones(len(placement_state.view.nodes), dtype=np.bool_)
-    for reason, mask in condition_masks(placement_state, group, request):
+    for reason, mask in placement_condition_masks(placement_state, group, request):
         if reason not in _PREEMPTIBLE_REASONS:
             open_rows &= mask
     options = [
@@ -99,14 +99,15 @@ def plan_evictions(
         if not options:
             break
         cost, chosen = heapq.heappop(options)
-        row = cost.row
+        row = cost.node_row
         node_id = placement_state.view.nodes[row].node_id
         planned += [
-            Eviction(slot, node_id, victims.service, n * victims.tasks) for victims, n in chosen
+            Eviction(slot, node_id, victims.service, n * victims.tasks_per_unit)
+            for victims, n in chosen
         ]
         _reserve_for_preemptor(placement_state, request, row, chosen)
         if (
-            not most and not request.rules and not request.ports
+            not most and not request.affinities and not request.required_host_ports
         ):  # otherwise only one per node is safe
             again = _cheapest_preemption(placement_state, group, request, row)
             if again is not None:
@@ -120,7 +121,7 @@ def _rows_with_evictable_tasks(placement_state: PlacementState, group: TaskGroup
     rows: set[int] = set()
     for service, spec in view.services.items():
         if _may_preempt(placement_state, group, spec, service):
-            rows.update(view.rows[node_id] for node_id in view.replicas[service])
+            rows.update(view.row_by_node_id[node_id] for node_id in view.replica_counts[service])
     return rows
 
 
@@ -130,13 +131,13 @@ def _evictable_tasks(
     """Yield the tasks that may be evicted from a node."""
     view = placement_state.view
     node = view.nodes[row]
-    for tasks in node.running:
+    for tasks in node.running_tasks:
         if tasks.spec is None or not _may_preempt(
             placement_state, group, tasks.spec, tasks.service
         ):
             continue
-        ended = tasks.ending + placement_state.evicted.get((row, tasks.service), 0)
-        amounts = reservation_row(tasks.reservations, view.resources)
+        ended = tasks.stopping_count + placement_state.eviction_counts.get((row, tasks.service), 0)
+        amounts = reservation_row(tasks.reservations, view.resource_names)
         priority = tasks.spec.dray.priority
         if tasks.reservations.gpu is None:
             none = np.zeros(view.gpu_free.shape[1], dtype=np.int64)
@@ -173,10 +174,10 @@ def _may_preempt(
 def _resources_of_stopping_tasks(placement_state: PlacementState, row: int) -> NDArray[np.int64]:
     """Return the amounts of tasks that are ending already: int64[n_resources]."""
     view = placement_state.view
-    total = np.zeros(len(view.resources), dtype=np.int64)
-    for tasks in view.nodes[row].running:
-        if tasks.ending:
-            total += reservation_row(tasks.reservations, view.resources) * tasks.ending
+    total = np.zeros(len(view.resource_names), dtype=np.int64)
+    for tasks in view.nodes[row].running_tasks:
+        if tasks.stopping_count:
+            total += reservation_row(tasks.reservations, view.resource_names) * tasks.stopping_count
     return total
 
 
@@ -185,24 +186,25 @@ def _cheapest_preemption(
 ) -> _PreemptionOption | None:
     """Return the cheapest evictions that let one more task fit on a node, or None."""
     free = subtract_demand(
-        placement_state.board.free[row], -_resources_of_stopping_tasks(placement_state, row)
+        placement_state.capacity_table.free[row],
+        -_resources_of_stopping_tasks(placement_state, row),
     )
-    devices = placement_state.board.gpu_free[row]
+    devices = placement_state.capacity_table.gpu_free[row]
     victims = sorted(
         _evictable_tasks(placement_state, group, row), key=lambda victim: victim.priority
     )
     for highest in sorted({victim.priority for victim in victims} | {_NO_VICTIM_PRIORITY}):
         allowed = [victim for victim in victims if victim.priority <= highest]
-        everyone = tuple((victim, victim.count) for victim in allowed)
+        everyone = tuple((victim, victim.unit_count) for victim in allowed)
         if not _fits_after_eviction(placement_state, request, row, free, devices, everyone):
             continue
         chosen = _fewest_victims(
             lambda tried: _fits_after_eviction(placement_state, request, row, free, devices, tried),
             allowed,
         )
-        count = sum(n * victim.tasks for victim, n in chosen)
-        total = sum(n * victim.tasks * victim.priority for victim, n in chosen)
-        return _Cost(highest, count, total, row), chosen
+        count = sum(n * victim.tasks_per_unit for victim, n in chosen)
+        total = sum(n * victim.tasks_per_unit * victim.priority for victim, n in chosen)
+        return _PreemptionCost(highest, count, total, row), chosen
     return None
 
 
@@ -216,14 +218,16 @@ def _fits_after_eviction(
 ) -> bool:
     """Return whether the task fits after these victims have ended."""
     after, idle = _free_after_eviction(free, devices, chosen)
-    if (after[list(request.columns)] < request.amounts[list(request.columns)]).any():
+    if (
+        after[list(request.requested_columns)] < request.amounts[list(request.requested_columns)]
+    ).any():
         return False
     if request.gpu is None:
         return True
     usable = idle
-    if request.model_ok is not None:
-        usable = np.where(request.model_ok[placement_state.view.gpu_model[row]], idle, -1)
-    return bool(devices_fit(usable[None, :], request.gpu.count, request.gpu.millis_per_gpu)[0])
+    if request.allowed_gpu_models is not None:
+        usable = np.where(request.allowed_gpu_models[placement_state.view.gpu_model[row]], idle, -1)
+    return bool(has_enough_gpus(usable[None, :], request.gpu.count, request.gpu.millis_per_gpu)[0])
 
 
 def _free_after_eviction(
@@ -231,8 +235,8 @@ def _free_after_eviction(
 ) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
     """Return the free amounts and devices after these victims have ended."""
     for victims, n in chosen:
-        free = subtract_demand(free, -victims.amounts * n)
-        devices = np.where(devices >= 0, devices + victims.devices * n, devices)
+        free = subtract_demand(free, -victims.resource_amounts * n)
+        devices = np.where(devices >= 0, devices + victims.gpu_millis * n, devices)
     return free, devices
 
 
@@ -246,20 +250,21 @@ def _fewest_victims(
     """
     if suffices(()):
         return ()
-    if len(allowed) <= EXACT_KINDS_MAX:
-        for size in range(1, EXACT_VICTIMS_MAX + 1):
+    if len(allowed) <= EXHAUSTIVE_SEARCH_KINDS_MAX:
+        for size in range(1, EXHAUSTIVE_SEARCH_VICTIMS_MAX + 1):
             best: tuple[int, _ChosenVictims] | None = None
             for combination in combinations_with_replacement(range(len(allowed)), size):
                 tried = tuple((allowed[k], n) for k, n in sorted(Counter(combination).items()))
-                if all(n <= victim.count for victim, n in tried) and suffices(tried):
+                if all(n <= victim.unit_count for victim, n in tried) and suffices(tried):
                     total = sum(n * victim.priority for victim, n in tried)
                     if best is None or total < best[0]:
                         best = (total, tried)
             if best is not None:
                 return best[1]
-    counts = [victim.count for victim in allowed]
+    counts = [victim.unit_count for victim in allowed]
     by_need = sorted(
-        range(len(allowed)), key=lambda k: (-allowed[k].priority, allowed[k].amounts.tolist())
+        range(len(allowed)),
+        key=lambda k: (-allowed[k].priority, allowed[k].resource_amounts.tolist()),
     )
     for k in by_need:
         low, high = 0, counts[k]  # the least number of this kind with all others as they are
@@ -278,18 +283,23 @@ def _reserve_for_preemptor(
     placement_state: PlacementState, request: TaskRequest, row: int, chosen: _ChosenVictims
 ) -> None:
     """Withhold the resources that the task needs from tasks placed later in the round."""
-    free, devices = placement_state.board.free[row], placement_state.board.gpu_free[row]
+    free, devices = (
+        placement_state.capacity_table.free[row],
+        placement_state.capacity_table.gpu_free[row],
+    )
     after, idle = _free_after_eviction(
         subtract_demand(free, -_resources_of_stopping_tasks(placement_state, row)), devices, chosen
     )
     left = np.minimum(free, subtract_demand(after, request.amounts))
     rows = np.array([row], dtype=np.intp)
     kept = (
-        placement_state.board.devices_after(request, rows, idle[None, :])[0]
+        placement_state.capacity_table.gpu_free_after_task(request, rows, idle[None, :])[0]
         if request.gpu is not None
         else idle
     )
-    placement_state.withhold(row, left, np.minimum(devices, kept))
+    placement_state.limit_free_capacity(row, left, np.minimum(devices, kept))
     for victims, n in chosen:
         key = (row, victims.service)
-        placement_state.evicted[key] = placement_state.evicted.get(key, 0) + n * victims.tasks
+        placement_state.eviction_counts[key] = (
+            placement_state.eviction_counts.get(key, 0) + n * victims.tasks_per_unit
+        )

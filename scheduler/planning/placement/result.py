@@ -10,15 +10,15 @@ from dray.model import ServiceKey, SlotKey
 from dray.names import NodeId
 
 __all__ = [
+    "ClosestFittingNode",
     "Eviction",
-    "NearestNode",
-    "Placed",
     "PlacedGroup",
+    "PlacedSlot",
     "PlacementResult",
     "RefusalCount",
     "RefusalReason",
-    "Shortage",
-    "Unplaced",
+    "ResourceShortage",
+    "UnplacedSlots",
 ]
 
 
@@ -32,28 +32,28 @@ class RefusalReason(enum.Enum):
     PAUSED = "paused"
     DRAINED = "drained"
     PINNED_ELSEWHERE = "a volume's data is on another node"
-    HOUSEHOLD = "no room for all services that share volumes"
+    COLOCATION_GROUP_TOO_LARGE = "no room for all services that share volumes"
     CONSTRAINT = "placement constraint"
     PLATFORM = "platform"
-    RELEASE = "older release of dray"
+    OUTDATED_NODE_VERSION = "older release of dray"
     TAINT = "taint"
     PREFERENCE = "placement preference"
     DEVICE = "devices that are not GPUs, or are named by id"
     REPLICAS_PER_NODE = "max_replicas_per_node"
     AFFINITY = "affinity"
-    TASKS = "no free address"
+    NO_FREE_ADDRESS = "no free address"
     PORT = "host port taken"
     CPU = "CPU"
     MEMORY = "memory"
     DISK = "disk"
     PIDS = "pids"
     GPU = "GPU"
-    GENERIC = "generic resource"
+    GENERIC_RESOURCE = "generic resource"
     GANG = "the project is placed whole or not at all"
 
 
 @dataclass(frozen=True, slots=True)
-class Placed:
+class PlacedSlot:
     """The node of a slot's new task.
 
     Attributes:
@@ -96,24 +96,24 @@ class RefusalCount:
 
 
 @dataclass(frozen=True, slots=True)
-class Shortage:
+class ResourceShortage:
     """A resource that a node has too little of for a task.
 
     Attributes:
         reason: The resource.
-        asked: The amount that the task needs, in the resource's unit; thousandths of GPUs.
+        requested: The amount that the task needs, in the resource's unit; thousandths of GPUs.
         free: The amount that is free; of GPUs, on the devices that the task could use.
-        kind: The name of a generic resource; empty for others.
+        generic_resource_name: The name of a generic resource; empty for others.
     """
 
     reason: RefusalReason
-    asked: int
+    requested: int
     free: int
-    kind: str = ""
+    generic_resource_name: str = ""
 
 
 @dataclass(frozen=True, slots=True)
-class NearestNode:
+class ClosestFittingNode:
     """The node that comes closest to taking a task, and what prevents it.
 
     Attributes:
@@ -126,24 +126,25 @@ class NearestNode:
     node_id: NodeId
     name: str
     reason: RefusalReason | None
-    shortages: tuple[Shortage, ...]
+    shortages: tuple[ResourceShortage, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Unplaced:
+class UnplacedSlots:
     """Slots of one group that no node can take.
 
     Attributes:
         slots: The slots, in order.
         refusals: Counts that add up to the number of nodes, most frequent first.
-        nearest: The node that comes closest; None without nodes.
-        advice: The reason, and the smallest change that would help, in terms of the Compose file.
+        closest_node: The node that comes closest; None without nodes.
+        explanation: The reason, and the smallest change that would help, in terms of the Compose
+            file.
     """
 
     slots: tuple[SlotKey, ...]
     refusals: tuple[RefusalCount, ...]
-    nearest: NearestNode | None = None
-    advice: str = ""
+    closest_node: ClosestFittingNode | None = None
+    explanation: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,19 +175,19 @@ class PlacementResult:
         groups: The placed slots by group, in the order of the request.
         unplaced: The others, in the same order.
         evictions: Tasks that should end for them, where services may displace others.
-        turns: Positions of the groups in the request, in the order in which they were placed.
+        group_order: Positions of the groups in the request, in the order in which they were placed.
     """
 
     groups: tuple[PlacedGroup, ...] = ()
-    unplaced: tuple[Unplaced, ...] = ()
+    unplaced: tuple[UnplacedSlots, ...] = ()
     evictions: tuple[Eviction, ...] = ()
-    turns: tuple[int, ...] = ()
+    group_order: tuple[int, ...] = ()
 
     @cached_property
-    def placed(self) -> tuple[Placed, ...]:
+    def placed(self) -> tuple[PlacedSlot, ...]:
         """The slots that have a node, one by one; made when first asked for."""
         return tuple(
-            Placed(slot, node_id, group.gpu_ids[index] if group.gpu_ids else ())
+            PlacedSlot(slot, node_id, group.gpu_ids[index] if group.gpu_ids else ())
             for group in self.groups
             for index, (slot, node_id) in enumerate(zip(group.slots, group.node_ids, strict=True))
         )

@@ -34,7 +34,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from dray.scheduler.planning.placement.advice.explain import explain
+from dray.scheduler.planning.placement.advice.explain import explain_unplaced_slots
 from dray.scheduler.planning.placement.colocation import (
     ColocationTarget,
     best_node_among,
@@ -43,7 +43,7 @@ from dray.scheduler.planning.placement.colocation import (
 from dray.scheduler.planning.placement.columns.arrays import np
 from dray.scheduler.planning.placement.columns.cluster import ClusterView
 from dray.scheduler.planning.placement.columns.request import TaskGroup
-from dray.scheduler.planning.placement.constraints.conditions import condition_masks
+from dray.scheduler.planning.placement.constraints.conditions import placement_condition_masks
 from dray.scheduler.planning.placement.fill import GroupPlacement, place_group
 from dray.scheduler.planning.placement.order import placement_order
 from dray.scheduler.planning.placement.placement_state import PlacementState
@@ -53,7 +53,7 @@ from dray.scheduler.planning.placement.result import (
     PlacedGroup,
     PlacementResult,
     RefusalReason,
-    Unplaced,
+    UnplacedSlots,
 )
 
 __all__ = ["Placer", "place"]
@@ -95,13 +95,15 @@ class Placer:
     def place(self, groups: Sequence[TaskGroup]) -> PlacementResult:
         """Return a node for every slot of every group, or why there is none."""
         self._colocation_targets = {}
-        if len(groups) == 1 and len(groups[0].slots) == 1 and groups[0].household is None:
+        if len(groups) == 1 and len(groups[0].slots) == 1 and groups[0].colocation_group is None:
             filled = self._place_on_allowed_nodes(groups[0])
-            if filled.rows:
-                return PlacementResult((self._build_placed_group(groups[0], filled),), turns=(0,))
+            if filled.node_rows:
+                return PlacementResult(
+                    (self._build_placed_group(groups[0], filled),), group_order=(0,)
+                )
         turns = placement_order(self._placement_state.view, groups)
         placed: dict[int, PlacedGroup] = {}
-        unplaced: dict[int, Unplaced] = {}
+        unplaced: dict[int, UnplacedSlots] = {}
         evicted: list[Eviction] = []
         start = 0
         while start < len(turns):
@@ -117,17 +119,17 @@ class Placer:
 
     def close(self) -> None:
         """Cache the computed columns for the next placement on this view or a derived one."""
-        self._placement_state.keep()
+        self._placement_state.save_to_cache()
 
     def _place_gang(
         self,
         groups: Sequence[TaskGroup],
         members: Sequence[int],
         placed: dict[int, PlacedGroup],
-        unplaced: dict[int, Unplaced],
+        unplaced: dict[int, UnplacedSlots],
     ) -> list[Eviction]:
         """Place one group, or the groups of one gang; add to `placed` and `unplaced`."""
-        mark = len(self._placement_state.takes)
+        mark = len(self._placement_state.allocations)
         filled: dict[int, GroupPlacement] = {}
         pinned: dict[int, TaskGroup] = {}
         for index in members:
@@ -140,16 +142,16 @@ class Placer:
                 continue
             pinned[index] = group
             filled[index] = self._place_on_allowed_nodes(group)
-            if len(filled[index].rows) < len(group.slots):
-                unplaced[index] = self._explain_unplaced(group, len(filled[index].rows))
+            if len(filled[index].node_rows) < len(group.slots):
+                unplaced[index] = self._explain_unplaced(group, len(filled[index].node_rows))
         refused = [index for index in members if index in unplaced]
-        if refused and groups[members[0]].gang:
-            self._placement_state.take_back(mark)
+        if refused and groups[members[0]].gang_name:
+            self._placement_state.undo_allocations_since(mark)
             for index in members:
                 unplaced[index] = self._explain_unplaced(groups[index], 0, unplaced.get(index))
             return []
         for index in members:
-            if filled[index].rows:
+            if filled[index].node_rows:
                 placed[index] = self._build_placed_group(groups[index], filled[index])
         preempted: list[Eviction] = []
         for index in refused:
@@ -161,10 +163,11 @@ class Placer:
 
     def _place_on_allowed_nodes(self, group: TaskGroup) -> GroupPlacement:
         """Place as many tasks of a group as fit on its allowed nodes."""
-        if group.among is None:
+        if group.allowed_nodes is None:
             return place_group(self._placement_state, group)
-        with self._placement_state.only(
-            self._placement_state.ask(group), self._placement_state.rows_of(group.among)
+        with self._placement_state.restrict_to_nodes(
+            self._placement_state.request_for(group),
+            self._placement_state.node_mask(group.allowed_nodes),
         ):
             return place_group(self._placement_state, group)
 
@@ -173,7 +176,7 @@ class Placer:
 
         A group that may preempt is then left unpinned, and its co-location group follows it.
         """
-        colocation = group.household
+        colocation = group.colocation_group
         if colocation is None:
             return group
         target = self._colocation_targets.get(colocation.name)
@@ -181,27 +184,28 @@ class Placer:
             target = choose_colocation_target(self._placement_state, group)
         elif target.node_id is None:  # the earlier, larger groups did not fit either
             target = replace(
-                target, node_id=best_node_among(self._placement_state, group, target.large)
+                target,
+                node_id=best_node_among(self._placement_state, group, target.large_enough_nodes),
             )
         self._colocation_targets[colocation.name] = target
         if target.node_id is not None:
             return replace(group, pinned_to=target.node_id)
-        return group if group.spec.dray.preempt or not target.large.any() else None
+        return group if group.spec.dray.preempt or not target.large_enough_nodes.any() else None
 
     def _build_placed_group(self, group: TaskGroup, filled: GroupPlacement) -> PlacedGroup:
         nodes = self._placement_state.view.nodes
-        node_ids = tuple([nodes[row].node_id for row in filled.rows])
-        if not filled.devices:
+        node_ids = tuple([nodes[row].node_id for row in filled.node_rows])
+        if not filled.gpu_indices:
             return PlacedGroup(group.service, group.slots[: len(node_ids)], node_ids)
         gpu_ids = tuple(
             tuple(nodes[row].capacity.gpus[device].id for device in devices)
-            for row, devices in zip(filled.rows, filled.devices, strict=True)
+            for row, devices in zip(filled.node_rows, filled.gpu_indices, strict=True)
         )
         return PlacedGroup(group.service, group.slots[: len(node_ids)], node_ids, gpu_ids)
 
     def _explain_unplaced(
-        self, group: TaskGroup, done: int, before: Unplaced | None = None
-    ) -> Unplaced:
+        self, group: TaskGroup, done: int, before: UnplacedSlots | None = None
+    ) -> UnplacedSlots:
         """Return why the slots after the first ones have no node.
 
         Args:
@@ -209,27 +213,33 @@ class Placer:
             done: Number of slots that have one.
             before: The group's own refusal, if it was the one that its gang failed for.
         """
-        request = self._placement_state.ask(group)
-        masks = condition_masks(self._placement_state, group, request)
-        if group.gang:
+        request = self._placement_state.request_for(group)
+        masks = placement_condition_masks(self._placement_state, group, request)
+        if group.gang_name:
             nowhere = np.zeros(len(self._placement_state.view.nodes), dtype=np.bool_)
             masks.append((RefusalReason.GANG, nowhere))
-        target = None if group.household is None else self._colocation_targets[group.household.name]
-        if target is not None and target.node_id is None and target.large.any():
-            masks.append((RefusalReason.HOUSEHOLD, target.large))
-        unplaced = explain(self._placement_state, group, masks, group.slots[done:])
-        return unplaced if before is None else with_own_advice(unplaced, before)
+        target = (
+            None
+            if group.colocation_group is None
+            else self._colocation_targets[group.colocation_group.name]
+        )
+        if target is not None and target.node_id is None and target.large_enough_nodes.any():
+            masks.append((RefusalReason.COLOCATION_GROUP_TOO_LARGE, target.large_enough_nodes))
+        unplaced = explain_unplaced_slots(self._placement_state, group, masks, group.slots[done:])
+        return unplaced if before is None else with_explanation_from(unplaced, before)
 
 
-def with_own_advice(gang_refusal: Unplaced, before: Unplaced) -> Unplaced:
+def with_explanation_from(gang_refusal: UnplacedSlots, before: UnplacedSlots) -> UnplacedSlots:
     """Return the refusal of a gang's group that did not fit itself, with its own advice."""
-    return Unplaced(gang_refusal.slots, gang_refusal.refusals, before.nearest, before.advice)
+    return UnplacedSlots(
+        gang_refusal.slots, gang_refusal.refusals, before.closest_node, before.explanation
+    )
 
 
 def _gang_end_index(groups: Sequence[TaskGroup], turns: Sequence[int], start: int) -> int:
     """Return the end of the gang that begins at a position."""
-    gang = groups[turns[start]].gang
+    gang = groups[turns[start]].gang_name
     end = start + 1
-    while gang and end < len(turns) and groups[turns[end]].gang == gang:
+    while gang and end < len(turns) and groups[turns[end]].gang_name == gang:
         end += 1
     return end

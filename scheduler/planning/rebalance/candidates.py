@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 from dray.compose.checks.engine import stop_first_reason
 from dray.model import AffinityTarget, RebalanceMode, ServiceKey, ServiceSpec
-from dray.scheduler.planning.placement.constraints.affinity import named_service
-from dray.scheduler.planning.reconcile import Observed
+from dray.scheduler.planning.placement.constraints.affinity import parse_service_reference
+from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.planning.rollout import ACTIVE_ROLLOUT_STATES
 from dray.scheduler.store.core.snapshot import Snapshot
 
@@ -15,7 +15,7 @@ __all__ = ["unmovable_services"]
 
 
 def unmovable_services(
-    snapshot: Snapshot, observed: Observed, is_wanted: Callable[[RebalanceMode | None], bool]
+    snapshot: Snapshot, observed: ObservedState, is_wanted: Callable[[RebalanceMode | None], bool]
 ) -> frozenset[ServiceKey]:
     """Return the services whose tasks stay where they are.
 
@@ -55,4 +55,4 @@ def _colocated_services(key: ServiceKey, spec: ServiceSpec) -> list[ServiceKey]:
         for rule in spec.dray.affinities
         if rule.target is AffinityTarget.SERVICE and rule.required and not rule.anti
     ]
-    return [named_service(name, key.project) for name in (*names, *spec.task.lenders)]
+    return [parse_service_reference(name, key.project) for name in (*names, *spec.task.lenders)]

@@ -19,17 +19,17 @@ from dray.scheduler.planning.rebalance.candidates import unmovable_services
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.limits.disruption_budget import is_disrupted
-from dray.scheduler.planning.round.node_columns import NodeColumns
+from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.store.core.records import MovesRun, RebalancingRecord, TaskMove
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RebalanceGoal
 
 __all__ = [
     "CONCURRENT_MOVES_MAX",
-    "MOVE_GOALS",
+    "MOVE_GOAL_BY_REBALANCE_GOAL",
     "add_next_moves",
+    "live_tasks_of_slot",
     "snapshot_after_moves",
-    "tasks_of",
 ]
 
 CONCURRENT_MOVES_MAX: Final = 8
@@ -41,14 +41,14 @@ PLANNED_MOVES_MAX: Final = 4 * CONCURRENT_MOVES_MAX
 _DEFAULT_DISRUPTION_BUDGET_DIVISOR: Final = 4
 """Without a budget, a quarter of a service's tasks move at a time; moves are start-first."""
 
-MOVE_GOALS: Final = {
+MOVE_GOAL_BY_REBALANCE_GOAL: Final = {
     RebalanceGoal.EVEN: MoveGoal.REBALANCE,
     RebalanceGoal.COMPACT: MoveGoal.COMPACT,
 }
 
 
 def add_next_moves(
-    context: PlanningContext, node_columns: NodeColumns, run: MovesRun
+    context: PlanningContext, node_columns: ClusterViewBuilder, run: MovesRun
 ) -> tuple[MovesRun, bool]:
     """Return a run with the moves that may begin now, and whether others wait for a budget.
 
@@ -64,10 +64,12 @@ def add_next_moves(
     unmovable = unmovable_services(
         snapshot, context.observed, _rebalance_mode_filter(snapshot, run)
     ) | set(run.left_alone)
-    view = node_columns.view(snapshot_after_moves(snapshot, run.moves), context.observed)
+    view = node_columns.current_view(snapshot_after_moves(snapshot, run.moves), context.observed)
     is_even = run.goal is RebalanceGoal.EVEN
     budget_moves = min(run.moves_left, PLANNED_MOVES_MAX) if is_even else run.moves_left
-    planned: Sequence[Move] = plan_moves(view, budget_moves, MOVE_GOALS[run.goal], unmovable).moves
+    planned: Sequence[Move] = plan_moves(
+        view, budget_moves, MOVE_GOAL_BY_REBALANCE_GOAL[run.goal], unmovable
+    ).moves
     if not is_even:  # one node after the other becomes empty
         sizes = Counter(move.from_node for move in planned)
         planned = sorted(
@@ -88,9 +90,9 @@ def add_next_moves(
     return run, len(chosen) < len(planned)
 
 
-def tasks_of(context: PlanningContext, slot: SlotKey) -> list[AssignedTask]:
+def live_tasks_of_slot(context: PlanningContext, slot: SlotKey) -> list[AssignedTask]:
     """Return the tasks of a slot that are not told to stop."""
-    items = context.held.get(slot.service_key, {}).get(slot.slot, ())
+    items = context.assigned_tasks.get(slot.service_key, {}).get(slot.slot, ())
     return [item for item in items if not item.task.stop]
 
 
@@ -114,7 +116,9 @@ def _slots_highest_first(context: PlanningContext, service: ServiceKey) -> list[
 def _disrupted_slots(context: PlanningContext, service: ServiceKey) -> frozenset[SlotKey]:
     """Return the slots of a service that do not serve, or are being moved."""
     slots = _slots_highest_first(context, service)
-    return frozenset(slot for slot in slots if is_disrupted(context, tasks_of(context, slot)))
+    return frozenset(
+        slot for slot in slots if is_disrupted(context, live_tasks_of_slot(context, slot))
+    )
 
 
 def _start_move_within_budget(
@@ -142,7 +146,10 @@ def _start_move_within_budget(
     ):
         return None
     for slot in slots:
-        if slot not in busy and (item := tasks_of(context, slot)[0]).node_id == move.from_node:
+        if (
+            slot not in busy
+            and (item := live_tasks_of_slot(context, slot)[0]).node_id == move.from_node
+        ):
             now_unix_s = context.now_unix_s
             return TaskMove(slot, item.task.task_id, move.from_node, move.to_node, now_unix_s)
     return None

@@ -17,8 +17,8 @@ from typing import Final
 
 from dray.model import GLOBAL_KINDS, NodeRecord, ServiceKey, ServiceRevision, SlotKey
 from dray.names import NodeId
-from dray.scheduler.planning.reconcile.inputs.accepting_nodes import accepts_new
-from dray.scheduler.planning.reconcile.inputs.observed import Observed
+from dray.scheduler.planning.reconcile.inputs.accepting_nodes import is_node_schedulable
+from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["NodeRecommendation", "NodeRecommender", "idle_nodes"]
@@ -26,7 +26,7 @@ __all__ = ["NodeRecommendation", "NodeRecommender", "idle_nodes"]
 SCALE_UP_AFTER_S: Final = 30.0  # how long a service has had pending tasks
 SCALE_DOWN_AFTER_S: Final = 600.0  # how long a node has been idle
 COOLDOWN_S: Final = 300.0  # between recommendations; provisioning a node takes minutes
-LISTED_MAX: Final = 1_000  # services or nodes in one recommendation
+ITEMS_PER_RECOMMENDATION_MAX: Final = 1_000  # services or nodes in one recommendation
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,8 +55,12 @@ class NodeRecommender:
         self._nodes_at_scale_up: frozenset[NodeId] = frozenset()
         self._revisions_pending_despite_scale_up: dict[ServiceKey, ServiceRevision] = {}
 
-    def next(
-        self, snapshot: Snapshot, observed: Observed, pending: Mapping[SlotKey, str], now_s: float
+    def next_recommendation(
+        self,
+        snapshot: Snapshot,
+        observed: ObservedState,
+        pending: Mapping[SlotKey, str],
+        now_s: float,
     ) -> NodeRecommendation | None:
         """Return the recommendation that is due now, or None.
 
@@ -88,7 +92,7 @@ class NodeRecommender:
         if not lasting or now_s - self._recommended_at_s < COOLDOWN_S:
             return None
         self._recommended_at_s = now_s
-        names = sorted(lasting)[:LISTED_MAX]
+        names = sorted(lasting)[:ITEMS_PER_RECOMMENDATION_MAX]
         if waits:
             self._pending_at_scale_up = Counter(
                 {waits[name]: waiting[waits[name]] for name in names}
@@ -117,13 +121,13 @@ class NodeRecommender:
         self._pending_at_scale_up = Counter()
 
 
-def idle_nodes(snapshot: Snapshot, observed: Observed) -> Iterable[NodeRecord]:
+def idle_nodes(snapshot: Snapshot, observed: ObservedState) -> Iterable[NodeRecord]:
     """Yield the schedulable workers that have no volume data, and only global services' tasks."""
     with_data = {pin.node_id for pin in snapshot.volume_pins.values() if not pin.export}
     for node_id, record in snapshot.nodes.items():
         if record.is_manager or node_id in with_data:
             continue
-        if not accepts_new(snapshot, observed, node_id):
+        if not is_node_schedulable(snapshot, observed, node_id):
             continue
         assignment = snapshot.assignments.get(node_id)
         tasks = assignment.tasks if assignment else ()
@@ -150,7 +154,7 @@ def _describe_service(
     }
 
 
-def _describe_node(record: NodeRecord, observed: Observed) -> dict[str, object]:
+def _describe_node(record: NodeRecord, observed: ObservedState) -> dict[str, object]:
     node = observed.nodes.get(record.node_id)
     address = node.info.advertise_address if node is not None and node.info is not None else ""
     return {"name": record.name, "address": address, "labels": dict(record.labels)}

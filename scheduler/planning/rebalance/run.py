@@ -22,22 +22,22 @@ from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.planning.placement import plan_moves
 from dray.scheduler.planning.rebalance.candidates import unmovable_services
 from dray.scheduler.planning.rebalance.next_moves import (
-    MOVE_GOALS,
+    MOVE_GOAL_BY_REBALANCE_GOAL,
     PLANNED_MOVES_MAX,
     add_next_moves,
+    live_tasks_of_slot,
     snapshot_after_moves,
-    tasks_of,
 )
 from dray.scheduler.planning.rebalance.triggers import (
     RebalanceTrigger,
     find_trigger,
     is_in_time_window,
-    retained_nodes,
+    recorded_nodes_still_available,
     schedulable_nodes,
 )
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
-from dray.scheduler.planning.round.node_columns import NodeColumns
+from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.store.core.records import (
     MovesRecord,
     MovesRun,
@@ -53,7 +53,7 @@ REPLACEMENT_ASSIGN_TIMEOUT_S: Final = (
     15.0  # until a move has a replacement; otherwise the capacity is gone
 )
 REPLACEMENT_READY_TIMEOUT_S: Final = 600.0  # until the replacement serves
-BUDGET_WAIT_TIMEOUT_S: Final = (
+DISRUPTION_BUDGET_TIMEOUT_S: Final = (
     60.0  # an idle run waits for disruption budgets this long after its start
 )
 
@@ -66,7 +66,9 @@ class RebalancingStep:
     events: tuple[EventDraft, ...] = ()
 
 
-def advance_rebalancing(context: PlanningContext, node_columns: NodeColumns) -> RebalancingStep:
+def advance_rebalancing(
+    context: PlanningContext, node_columns: ClusterViewBuilder
+) -> RebalancingStep:
     """Return what to store next; the record as it is if nothing changes.
 
     Args:
@@ -75,7 +77,7 @@ def advance_rebalancing(context: PlanningContext, node_columns: NodeColumns) -> 
     """
     requested = context.snapshot.rebalancing or RebalancingRecord()
     record = context.snapshot.moves or MovesRecord(node_ids=schedulable_nodes(context))
-    record = replace(record, node_ids=retained_nodes(context, record))
+    record = replace(record, node_ids=recorded_nodes_still_available(context, record))
     if requested.order is not None and requested.order.run_id != record.order_id:
         record = _start_requested_run(context, record, requested.order)
     if record.run is None or record.run.ended_unix_s:
@@ -90,7 +92,7 @@ def advance_rebalancing(context: PlanningContext, node_columns: NodeColumns) -> 
     if requested.stopped == run.run_id or is_late:
         run = replace(run, moves_left=0)
     run, is_waiting = add_next_moves(context, node_columns, run)
-    waits = is_waiting and context.now_unix_s - run.started_unix_s < BUDGET_WAIT_TIMEOUT_S
+    waits = is_waiting and context.now_unix_s - run.started_unix_s < DISRUPTION_BUDGET_TIMEOUT_S
     if run.moves or waits:
         return RebalancingStep(replace(record, run=run))
     run = replace(run, ended_unix_s=context.now_unix_s)
@@ -118,14 +120,14 @@ def _start_requested_run(
 
 def _start_automatic_run(
     context: PlanningContext,
-    node_columns: NodeColumns,
+    node_columns: ClusterViewBuilder,
     record: MovesRecord,
     cause: RebalanceTrigger,
 ) -> RebalancingStep:
     """Return the record with a new automatic run, if there is anything to move."""
     snapshot = context.snapshot
     settings = (snapshot.rebalancing or RebalancingRecord()).settings
-    if cause is RebalanceTrigger.TIME:
+    if cause is RebalanceTrigger.TIME_WINDOW_OPENED:
         record = replace(record, looked_unix_s=context.now_unix_s)
     run = MovesRun(
         RequestId(context.ids.new()),
@@ -145,8 +147,12 @@ def _start_automatic_run(
     unmovable = unmovable_services(
         snapshot, context.observed, lambda mode: mode is not RebalanceMode.OFF
     )
-    view = node_columns.view(snapshot_after_moves(snapshot), context.observed)
-    count = len(plan_moves(view, PLANNED_MOVES_MAX, MOVE_GOALS[settings.goal], unmovable).moves)
+    view = node_columns.current_view(snapshot_after_moves(snapshot), context.observed)
+    count = len(
+        plan_moves(
+            view, PLANNED_MOVES_MAX, MOVE_GOAL_BY_REBALANCE_GOAL[settings.goal], unmovable
+        ).moves
+    )
     if not count:
         return RebalancingStep(record)
     message = f"moving {count} tasks would balance the nodes ({cause.value}): see `dray rebalance`"
@@ -159,7 +165,7 @@ def _update_move_progress(context: PlanningContext, run: MovesRun) -> MovesRun:
     alone = set(run.left_alone)
     moved, failed = run.moved, run.failed
     for move in run.moves:
-        live = tasks_of(context, move.slot)
+        live = live_tasks_of_slot(context, move.slot)
         others = [item for item in live if item.task.task_id != move.task_id]
         age_s = abs(context.now_unix_s - move.since_unix_s)  # the clock may have been set back
         if len(others) == len(live):  # the old task has ended
@@ -184,7 +190,7 @@ def _update_move_progress(context: PlanningContext, run: MovesRun) -> MovesRun:
 
 def _has_replacement_failed(context: PlanningContext, item: AssignedTask) -> bool:
     """Return whether a replacement has exited at least once, is unhealthy, or is lost."""
-    attempt = context.attempt(item)
+    attempt = context.latest_attempt(item)
     if attempt is None:
         return context.is_down(item.node_id)
     has_ended = attempt.state in TERMINAL_ATTEMPT_STATES or attempt.attempt > 1

@@ -20,9 +20,9 @@ from dray.views import RebalanceSettings
 __all__ = [
     "RebalanceTrigger",
     "find_trigger",
-    "is_due",
     "is_in_time_window",
-    "retained_nodes",
+    "is_rebalancing_due",
+    "recorded_nodes_still_available",
     "schedulable_nodes",
 ]
 
@@ -34,11 +34,11 @@ _MINUTE_S: Final = 60.0
 class RebalanceTrigger(enum.Enum):
     """Why automatic rebalancing starts; the value is the phrase that users see."""
 
-    NODES = "a node has joined or returned"
-    TIME = "the set time of day has come"
+    NODE_JOINED = "a node has joined or returned"
+    TIME_WINDOW_OPENED = "the set time of day has come"
 
 
-def is_due(context: PlanningContext) -> bool:
+def is_rebalancing_due(context: PlanningContext) -> bool:
     """Return whether rebalancing has work to do. The planning context needs no tasks."""
     record = context.snapshot.moves
     requested = context.snapshot.rebalancing or RebalancingRecord()
@@ -50,7 +50,7 @@ def is_due(context: PlanningContext) -> bool:
         return _is_cluster_stable(context)
     if record.run is not None and not record.run.ended_unix_s:
         return True
-    is_same = retained_nodes(context, record) == record.node_ids
+    is_same = recorded_nodes_still_available(context, record) == record.node_ids
     return not is_same or find_trigger(context, requested, record) is not None
 
 
@@ -68,7 +68,7 @@ def find_trigger(
     is_time = length_s > 0 and not is_recent
     if not (is_new or is_time) or not _is_cluster_stable(context):
         return None
-    return RebalanceTrigger.NODES if is_new else RebalanceTrigger.TIME
+    return RebalanceTrigger.NODE_JOINED if is_new else RebalanceTrigger.TIME_WINDOW_OPENED
 
 
 def is_in_time_window(settings: RebalanceSettings, now_unix_s: float) -> bool:
@@ -87,10 +87,12 @@ def _window_length_and_elapsed_s(
 
 def schedulable_nodes(context: PlanningContext) -> tuple[NodeId, ...]:
     """Return the nodes that take new tasks."""
-    return tuple(sorted(filter(context.accepts_new, context.snapshot.nodes)))
+    return tuple(sorted(filter(context.is_schedulable, context.snapshot.nodes)))
 
 
-def retained_nodes(context: PlanningContext, record: MovesRecord) -> tuple[NodeId, ...]:
+def recorded_nodes_still_available(
+    context: PlanningContext, record: MovesRecord
+) -> tuple[NodeId, ...]:
     """Return the record's nodes that are still registered, and neither down nor drained."""
     return tuple(
         node_id
@@ -103,11 +105,11 @@ def retained_nodes(context: PlanningContext, record: MovesRecord) -> tuple[NodeI
 
 def _is_cluster_stable(context: PlanningContext) -> bool:
     """Return whether all node conditions are known and settled, and no update is in progress."""
-    nodes = [context.node(node_id) for node_id in context.snapshot.nodes]
+    nodes = [context.node_observation(node_id) for node_id in context.snapshot.nodes]
     is_settled = all(
         node is not None
         and node.condition is not NodeCondition.UNKNOWN
-        and context.now_unix_s - node.since_unix_s >= STABLE_AFTER_S
+        and context.now_unix_s - node.condition_since_unix_s >= STABLE_AFTER_S
         for node in nodes
     )
     rollouts = context.snapshot.rollouts.values()

@@ -27,21 +27,21 @@ __all__ = [
     "UPDATE_REASONS",
     "Action",
     "ActionReason",
-    "AssignmentDrop",
     "CreateTask",
-    "Failure",
+    "DeleteAssignment",
+    "DeleteJobRun",
+    "DeleteProject",
+    "DeleteVerdict",
     "ForgetTask",
     "MoveTask",
-    "Note",
     "Plan",
-    "ProjectDrop",
-    "RunDrop",
-    "RunPut",
+    "PlanningFailure",
+    "StatusNote",
     "StopTask",
+    "StoreJobRun",
+    "StoreVerdict",
     "Verdict",
     "VerdictChange",
-    "VerdictDrop",
-    "VerdictPut",
     "VolumeRemoval",
 ]
 
@@ -53,7 +53,7 @@ class ActionReason(enum.Enum):
     SCALED_DOWN = "scaled down"
     SERVICE_REMOVED = "service removed"
     NEW_REVISION = "new revision"
-    BESIDE = "new revision next to the old one"
+    CANARY_STARTED = "new revision next to the old one"
     NODE_DOWN = "node down"
     NODE_ISOLATED = "node isolated"
     NODE_UNREACHABLE = "node out of reach"
@@ -181,7 +181,7 @@ Verdict: TypeAlias = (
 
 
 @dataclass(frozen=True, slots=True)
-class VerdictPut:
+class StoreVerdict:
     """Store a verdict, which is a lasting conclusion of the leader."""
 
     verdict: Verdict
@@ -189,7 +189,7 @@ class VerdictPut:
 
 
 @dataclass(frozen=True, slots=True)
-class VerdictDrop:
+class DeleteVerdict:
     """Delete a stored verdict: its subject is gone, or it is no longer true."""
 
     verdict: Verdict
@@ -197,7 +197,7 @@ class VerdictDrop:
 
 
 @dataclass(frozen=True, slots=True)
-class AssignmentDrop:
+class DeleteAssignment:
     """Delete the empty assignment of a node that is no longer registered."""
 
     node_id: NodeId
@@ -205,7 +205,7 @@ class AssignmentDrop:
 
 
 @dataclass(frozen=True, slots=True)
-class ProjectDrop:
+class DeleteProject:
     """Delete the record of a removed project of which nothing else is left.
 
     Its old revisions and contents are deleted as well.
@@ -216,7 +216,7 @@ class ProjectDrop:
 
 
 @dataclass(frozen=True, slots=True)
-class RunPut:
+class StoreJobRun:
     """Store a run of a job, which is a service, or change it."""
 
     record: ServiceRecord
@@ -224,7 +224,7 @@ class RunPut:
 
 
 @dataclass(frozen=True, slots=True)
-class RunDrop:
+class DeleteJobRun:
     """Delete a finished run of a job."""
 
     record: ServiceRecord
@@ -232,13 +232,13 @@ class RunDrop:
 
 
 VerdictChange: TypeAlias = (
-    VerdictPut | VerdictDrop | AssignmentDrop | ProjectDrop | RunPut | RunDrop
+    StoreVerdict | DeleteVerdict | DeleteAssignment | DeleteProject | StoreJobRun | DeleteJobRun
 )
 """A plan's writes other than assignments. Fenced like all of the leader's writes."""
 
 
 @dataclass(frozen=True, slots=True)
-class Note:
+class StatusNote:
     """A remark for users: its subject, such as "shop/web", and a sentence."""
 
     subject: str
@@ -246,7 +246,7 @@ class Note:
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Failure:
+class PlanningFailure:
     """Planning a project failed, because of a bug. Its tasks stay as they are."""
 
     project: str
@@ -272,22 +272,23 @@ class Plan:
         verdicts: Changes to verdicts, at most one per key. They do not depend on the actions: an
             action that needs a verdict is planned after the verdict was stored.
         notes: Remarks for users.
-        removals: Volumes to remove with their project.
+        volume_removals: Volumes to remove with their project.
         wake_at_unix_s: When the next round is due even if nothing happens, or None.
         failures: Projects that could not be planned.
-        timed: The projects that requested a wake-up time; an empty name means all planned ones.
+        projects_with_wakeup: The projects that requested a wake-up time; an empty name means all
+            planned ones.
     """
 
     base_revision: StoreRevision
     actions: tuple[Action, ...] = ()
     verdicts: tuple[VerdictChange, ...] = ()
-    notes: tuple[Note, ...] = ()
-    removals: tuple[VolumeRemoval, ...] = ()
+    notes: tuple[StatusNote, ...] = ()
+    volume_removals: tuple[VolumeRemoval, ...] = ()
     wake_at_unix_s: float | None = None
-    failures: tuple[Failure, ...] = ()
-    timed: frozenset[str] = frozenset()
+    failures: tuple[PlanningFailure, ...] = ()
+    projects_with_wakeup: frozenset[str] = frozenset()
 
-    def fields(self) -> dict[str, int]:
+    def log_fields(self) -> dict[str, int]:
         """Return the size of the plan, for the round's log line."""
         return {
             "base_revision": self.base_revision,

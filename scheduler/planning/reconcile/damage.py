@@ -14,42 +14,47 @@ from typing import Final
 
 from dray.model import ServiceKey, StoreRevision
 from dray.names import NodeId
-from dray.scheduler.store.core.keys import Kind, assignment_key, parse_key, service_key
+from dray.scheduler.store.core.keys import KeyKind, assignment_key, parse_key, service_key
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["Damage", "damage_of", "describe_damage", "has_damaged_assignment"]
+__all__ = [
+    "CorruptRecords",
+    "describe_corrupt_record",
+    "find_corrupt_records",
+    "has_corrupt_assignment",
+]
 
 _PROJECT_KEY_KINDS: Final = frozenset(
     {
-        Kind.PROJECT,
-        Kind.SERVICE,
-        Kind.REVISION,
-        Kind.CONTENT,
-        Kind.ENVIRONMENT,
-        Kind.PENDING,
-        Kind.JOB,
-        Kind.VOLUME,
-        Kind.ROLLOUT,
-        Kind.CRON,
-        Kind.SCALING,
-        Kind.RUN,
+        KeyKind.PROJECT,
+        KeyKind.SERVICE,
+        KeyKind.REVISION,
+        KeyKind.CONTENT,
+        KeyKind.ENVIRONMENT,
+        KeyKind.PENDING_CHANGE,
+        KeyKind.JOB,
+        KeyKind.VOLUME,
+        KeyKind.ROLLOUT,
+        KeyKind.CRON,
+        KeyKind.SCALING,
+        KeyKind.RUN,
     }
 )
 
 
 @dataclass(frozen=True, slots=True)
-class Damage:
+class CorruptRecords:
     """The projects and nodes that unreadable values belong to.
 
     Attributes:
-        projects: The key of the first such value, by project.
-        assignments: Revision of the unreadable assignment, by node.
+        corrupt_key_by_project: The key of the first such value, by project.
+        assignment_revision_by_node: Revision of the unreadable assignment, by node.
     """
 
-    projects: Mapping[str, str] = field(default_factory=dict)
-    assignments: Mapping[NodeId, StoreRevision] = field(default_factory=dict)
+    corrupt_key_by_project: Mapping[str, str] = field(default_factory=dict)
+    assignment_revision_by_node: Mapping[NodeId, StoreRevision] = field(default_factory=dict)
 
-    def node_that_may_hide_tasks(self, snapshot: Snapshot, service: ServiceKey) -> NodeId | None:
+    def node_with_unreadable_tasks(self, snapshot: Snapshot, service: ServiceKey) -> NodeId | None:
         """Return a node whose unreadable assignment may contain tasks of a service, or None."""
         record = snapshot.services.get(service)
         since = snapshot.mod_revisions.get(service_key(service), StoreRevision(0))
@@ -57,17 +62,17 @@ class Damage:
         return next(
             (
                 node_id
-                for node_id, revision in self.assignments.items()
+                for node_id, revision in self.assignment_revision_by_node.items()
                 if not (is_first and since > revision)
             ),
             None,
         )
 
 
-_NO_DAMAGE: Final = Damage()
+_NO_DAMAGE: Final = CorruptRecords()
 
 
-def damage_of(snapshot: Snapshot) -> Damage:
+def find_corrupt_records(snapshot: Snapshot) -> CorruptRecords:
     """Return the projects and nodes with unreadable values."""
     if not snapshot.damaged:
         return _NO_DAMAGE
@@ -79,17 +84,17 @@ def damage_of(snapshot: Snapshot) -> Damage:
             continue
         if key.kind in _PROJECT_KEY_KINDS:
             projects.setdefault(key.parts[0], name)
-        elif key.kind is Kind.ASSIGNMENT:
+        elif key.kind is KeyKind.ASSIGNMENT:
             assignments[NodeId(key.parts[0])] = snapshot.mod_revisions.get(name, StoreRevision(0))
-    return Damage(projects, assignments)
+    return CorruptRecords(projects, assignments)
 
 
-def describe_damage(snapshot: Snapshot, key: str) -> str:
+def describe_corrupt_record(snapshot: Snapshot, key: str) -> str:
     """Return the reason why a value cannot be read, with its key, for users."""
     reason = snapshot.damaged[key]
     return reason if key in reason else f"{key} cannot be read: {reason}"
 
 
-def has_damaged_assignment(snapshot: Snapshot, node_id: NodeId) -> bool:
+def has_corrupt_assignment(snapshot: Snapshot, node_id: NodeId) -> bool:
     """Return whether a node's assignment cannot be read."""
     return bool(snapshot.damaged) and assignment_key(node_id) in snapshot.damaged

@@ -10,20 +10,26 @@ from dray.model import JOB_KINDS, AttemptState, Health, RestartCondition, Servic
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 
-__all__ = ["FAILOVER_DELAY", "describe_failover_delays", "is_stuck"]
+__all__ = [
+    "FAILOVER_DELAY_NOTE_SUFFIX",
+    "describe_failover_delays",
+    "is_blocked_by_unresponsive_engine",
+]
 
-FAILOVER_DELAY: Final = "(failover delay)"  # ends each note about one
+FAILOVER_DELAY_NOTE_SUFFIX: Final = "(failover delay)"  # ends each note about one
 
 
-def is_stuck(context: PlanningContext, spec: ServiceSpec, item: AssignedTask) -> bool:
+def is_blocked_by_unresponsive_engine(
+    context: PlanningContext, spec: ServiceSpec, item: AssignedTask
+) -> bool:
     """Return whether a task does not serve, and cannot until its node's Docker Engine responds.
 
     A job or a service without restarts that has started is never stuck: only the engine knows
     whether it has done its work.
     """
-    if not context.is_engine_unavailable(item.node_id) or context.has_reported_end(item):
+    if not context.is_engine_unavailable(item.node_id) or context.has_reported_final_exit(item):
         return False
-    attempt = context.attempt(item)
+    attempt = context.latest_attempt(item)
     if attempt is None:
         return False
     if attempt.state is not AttemptState.RUNNING:
@@ -36,12 +42,12 @@ def describe_failover_delays(context: PlanningContext, service: ServiceKey) -> I
     """Yield a sentence for each node that is down, and that the service still waits for."""
     if not context.snapshot.node_verdicts:
         return  # no node is down, so skip scanning the tasks
-    slots = context.held.get(service, {}).values()
+    slots = context.assigned_tasks.get(service, {}).values()
     for node_id in sorted({item.node_id for items in slots for item in items}):
-        due_unix_s = context.failover_at(node_id, service)
-        if due_unix_s is not None and not context.has_passed(due_unix_s):
+        due_unix_s = context.failover_due_unix_s(node_id, service)
+        if due_unix_s is not None and not context.has_passed_else_wake_at(due_unix_s):
             due = datetime.fromtimestamp(due_unix_s, UTC)
             yield (
                 f"node {context.node_name(node_id)} is down; its tasks are not replaced before "
-                f"{due:%H:%M:%S} UTC {FAILOVER_DELAY}"
+                f"{due:%H:%M:%S} UTC {FAILOVER_DELAY_NOTE_SUFFIX}"
             )

@@ -21,11 +21,11 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningCo
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 
 __all__ = [
-    "awaits_node",
     "global_slot_nodes",
     "global_stop_reason",
     "node_slot_numbers",
-    "outlasts_update",
+    "should_keep_until_update_proven",
+    "should_wait_for_node_return",
 ]
 
 NODE_RETURN_TIMEOUT_S: Final = 300.0  # after the failover delay; outlasts the restart of a switch
@@ -72,13 +72,13 @@ def _should_have_task(
     """Return whether a node should have a task; an unknown node keeps what it has."""
     if context.is_down(node_id) or context.is_drained(node_id):
         return False
-    observed = context.node(node_id)
+    observed = context.node_observation(node_id)
     if observed is None or observed.info is None:
         return has_task
     node = context.snapshot.nodes[node_id]
     if not is_eligible(record.spec, node, observed.info, has_task=has_task):
         return False
-    return has_task or context.accepts_new(node_id)
+    return has_task or context.is_schedulable(node_id)
 
 
 def global_stop_reason(context: PlanningContext, items: list[AssignedTask]) -> ActionReason:
@@ -93,7 +93,9 @@ def global_stop_reason(context: PlanningContext, items: list[AssignedTask]) -> A
     return ActionReason.NODE_UNSUITABLE
 
 
-def awaits_node(context: PlanningContext, target_record: ServiceRecord, item: AssignedTask) -> bool:
+def should_wait_for_node_return(
+    context: PlanningContext, target_record: ServiceRecord, item: AssignedTask
+) -> bool:
     """Return whether a task stays assigned to a node that is down, to keep running if it returns.
 
     Args:
@@ -102,7 +104,7 @@ def awaits_node(context: PlanningContext, target_record: ServiceRecord, item: As
         item: The task.
     """
     key = item.task.slot.service_key
-    failover_unix_s = context.failover_at(item.node_id, key)
+    failover_unix_s = context.failover_due_unix_s(item.node_id, key)
     return (
         failover_unix_s is not None
         and not item.task.stop
@@ -111,11 +113,11 @@ def awaits_node(context: PlanningContext, target_record: ServiceRecord, item: As
         and context.are_revisions_equivalent(
             key, item.task.service_revision, target_record.revision
         )
-        and not context.has_passed(failover_unix_s + NODE_RETURN_TIMEOUT_S)
+        and not context.has_passed_else_wake_at(failover_unix_s + NODE_RETURN_TIMEOUT_S)
     )
 
 
-def outlasts_update(
+def should_keep_until_update_proven(
     context: PlanningContext, target_record: ServiceRecord, item: AssignedTask
 ) -> bool:
     """Return whether a task keeps running on a node that the new revision does not use.
@@ -134,7 +136,7 @@ def outlasts_update(
         and record.revision < target_record.revision
         and record.spec.mode.kind is ServiceModeKind.GLOBAL
         and not item.task.stop
-        and not context.has_reported_end(item)
+        and not context.has_reported_final_exit(item)
         and not context.are_revisions_equivalent(key, record.revision, target_record.revision)
         and context.is_registered(item.node_id)
         and _should_have_task(context, record, item.node_id, has_task=True)

@@ -30,27 +30,31 @@ from dray.scheduler.planning.jobs.ticks import (
     SchedulePolicy,
     TickState,
     advance_ticks,
-    is_misdated,
+    should_reset_after_clock_change,
 )
 from dray.scheduler.planning.reconcile.actions import (
     ActionReason,
-    Note,
-    RunDrop,
-    RunPut,
+    DeleteJobRun,
+    DeleteVerdict,
+    StatusNote,
+    StoreJobRun,
+    StoreVerdict,
     VerdictChange,
-    VerdictDrop,
-    VerdictPut,
 )
 from dray.scheduler.planning.reconcile.global_slots import global_slot_nodes
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
-from dray.scheduler.planning.reconcile.run_progress import is_outdated, progress_of
-from dray.scheduler.planning.reconcile.services import ServicePlan, plan_service, subject_of
+from dray.scheduler.planning.reconcile.run_progress import assess_run_progress, is_run_outdated
+from dray.scheduler.planning.reconcile.services import (
+    ServicePlan,
+    plan_service,
+    service_display_name,
+)
 from dray.scheduler.planning.reconcile.slots import stop_or_forget_tasks
 from dray.scheduler.store.core.records import CronVerdict, JobVerdict, RunVerdict
 
-__all__ = ["RUNS_KEPT", "plan_run", "plan_scheduled_job"]
+__all__ = ["RUN_HISTORY_MAX", "plan_run", "plan_scheduled_job"]
 
-RUNS_KEPT: Final = 10  # verdicts of each job
+RUN_HISTORY_MAX: Final = 10  # verdicts of each job
 CLOCK_SYNC_GRACE_S: Final = 600.0  # this long after an election, the leader's clock is trusted
 STOPPED_EXIT_CODE: Final = 143  # as of a process that ends by SIGTERM
 _LOG_NODES_MAX: Final = 100  # nodes that are recorded as having a run's logs
@@ -67,15 +71,15 @@ def plan_scheduled_job(
 ) -> ServicePlan:
     """Return the plan of a job that has tasks only in its runs."""
     plan = ServicePlan()
-    for items in context.held.get(key, {}).values():  # from before it was such a job
-        plan.ends += stop_or_forget_tasks(context, items, ActionReason.NEW_REVISION)
+    for items in context.assigned_tasks.get(key, {}).values():  # from before it was such a job
+        plan.stop_actions += stop_or_forget_tasks(context, items, ActionReason.NEW_REVISION)
     rollout = context.snapshot.rollouts.get(key)
     if rollout is not None:
-        plan.verdicts.append(VerdictDrop(rollout, "only its runs have tasks"))
+        plan.verdicts.append(DeleteVerdict(rollout, "only its runs have tasks"))
     if record.spec.mode.kind not in GLOBAL_KINDS and not record.spec.mode.replicas:
         stored = context.snapshot.cron_verdicts.get(key)
         plan.verdicts += (
-            [VerdictDrop(stored, "it had no replicas, and starts again with the new number")]
+            [DeleteVerdict(stored, "it had no replicas, and starts again with the new number")]
             if stored
             else []
         )
@@ -83,7 +87,9 @@ def plan_scheduled_job(
         try:
             _plan_scheduled_runs(context, key, record, plan)
         except InvalidRequest as error:
-            plan.notes.append(Note(subject_of(key), f"does not run: {error.message}"))
+            plan.notes.append(
+                StatusNote(service_display_name(key), f"does not run: {error.message}")
+            )
     return plan
 
 
@@ -92,12 +98,12 @@ def _plan_scheduled_runs(
 ) -> None:
     """Decide what is due. A schedule is counted from when it was applied."""
     dray, now_unix_s = record.spec.dray, context.now_unix_s
-    schedule = Schedule.of(dray.schedule, dray.schedule_timezone)
+    schedule = Schedule.parse(dray.schedule, dray.schedule_timezone)
     schedule_text = f"{dray.schedule} {dray.schedule_timezone}".strip()
     stored = context.snapshot.cron_verdicts.get(key)
     if stored is None or stored.schedule != schedule_text:
         known = CronVerdict(key, _schedule_applied_unix_s(record, now_unix_s), schedule_text)
-    elif context.observed.is_clock_set_back and is_misdated(
+    elif context.observed.is_clock_set_back and should_reset_after_clock_change(
         schedule, stored.tick_unix_s, now_unix_s
     ):
         known = CronVerdict(key, now_unix_s, schedule_text)
@@ -108,17 +114,17 @@ def _plan_scheduled_runs(
     ticks = _advance_schedule(context, record, schedule, known, plan)
     verdict = CronVerdict(
         key,
-        ticks.until_unix_s,
+        ticks.decided_until_unix_s,
         schedule_text,
-        ticks.waits_unix_s,
+        ticks.queued_tick_unix_s,
         ticks.skipped_unix_s,
         ticks.skipped_reason,
     )
     if verdict != stored:
-        plan.verdicts.append(VerdictPut(verdict, "ticks decided"))
-    following = schedule.after(max(now_unix_s, verdict.tick_unix_s))
+        plan.verdicts.append(StoreVerdict(verdict, "ticks decided"))
+    following = schedule.next_time_after(max(now_unix_s, verdict.tick_unix_s))
     if following is not None:
-        context.wake_at(following)
+        context.request_wakeup_at(following)
 
 
 def _advance_schedule(
@@ -130,30 +136,32 @@ def _advance_schedule(
 ) -> TickState:
     """Return what becomes of the due ticks, and plan the runs that they start and end."""
     key, dray, now_unix_s = known.service, record.spec.dray, context.now_unix_s
-    runs = context.runs_of(key)
+    runs = context.unfinished_runs_of(key)
     ahead_max_s = MISSED_AFTER_S if context.observed.is_clock_set_back else CLOCK_AHEAD_MAX_S
     before = _recover_tick_state(known, runs, now_unix_s + ahead_max_s)
-    progress = [progress_of(context, active, _slot_numbers(context, active)) for active in runs]
+    progress = [
+        assess_run_progress(context, active, _slot_numbers(context, active)) for active in runs
+    ]
     suspects = [
         (active, state)
         for active, state in zip(runs, progress, strict=True)
-        if is_outdated(active, record) and (state.obstacle or state.retried_unix_s)
+        if is_run_outdated(active, record) and (state.stuck_reason or state.retrying_since_unix_s)
     ]
     # A tick is not skipped for runs that it may replace: it waits until they fail again.
     is_awaited = bool(suspects) and len(suspects) == len(runs) and dray.overlap is Overlap.SKIP
     policy = SchedulePolicy(schedule, Overlap.WAIT if is_awaited else dray.overlap, dray.missed)
-    obstacle = next((state.obstacle for state in progress if state.obstacle), "")
+    obstacle = next((state.stuck_reason for state in progress if state.stuck_reason), "")
     ticks = advance_ticks(policy, before, now_unix_s, is_busy=bool(runs), obstacle=obstacle)
-    if ticks.waits_unix_s:
+    if ticks.queued_tick_unix_s:
         plan.verdicts += [
             _stop_run(active, _SUPERSEDED_REASON)
             for active, state in suspects
-            if state.obstacle or state.retried_unix_s >= ticks.waits_unix_s
+            if state.stuck_reason or state.retrying_since_unix_s >= ticks.queued_tick_unix_s
         ]
-    if ticks.run_unix_s:
-        run = JobRun(key.service, next_run_number(context.snapshot, key), ticks.run_unix_s)
-        plan.verdicts.append(RunPut(build_run_service(record, run, now_unix_s), "scheduled"))
-    if ticks.ends_run:
+    if ticks.tick_to_run_unix_s:
+        run = JobRun(key.service, next_run_number(context.snapshot, key), ticks.tick_to_run_unix_s)
+        plan.verdicts.append(StoreJobRun(build_run_service(record, run, now_unix_s), "scheduled"))
+    if ticks.should_stop_current_run:
         plan.verdicts += _stop_scheduled_runs(runs)
     return ticks
 
@@ -199,12 +207,12 @@ def _stop_scheduled_runs(runs: Iterable[ServiceRecord]) -> Iterator[VerdictChang
             yield _stop_run(record, _REPLACED_REASON)
 
 
-def _stop_run(record: ServiceRecord, reason: str) -> RunPut:
+def _stop_run(record: ServiceRecord, reason: str) -> StoreJobRun:
     """Return the change that ends a run early."""
     run = record.spec.dray.run
     assert run is not None
     dray = replace(record.spec.dray, run=replace(run, stopped=reason))
-    return RunPut(replace(record, spec=replace(record.spec, dray=dray)), reason)
+    return StoreJobRun(replace(record, spec=replace(record.spec, dray=dray)), reason)
 
 
 # ---- runs
@@ -221,14 +229,14 @@ def plan_run(context: PlanningContext, key: ServiceKey, record: ServiceRecord) -
     slots = [SlotKey(key.project, key.service, number) for number in _slot_numbers(context, record)]
     unfinished = [slot for slot in slots if slot not in verdicts]
     if unfinished and reason:
-        plan.begins = []
+        plan.start_actions = []
         plan.verdicts += [
-            VerdictPut(_stopped_slot_result(context, slot, reason), reason) for slot in unfinished
+            StoreVerdict(_stopped_slot_result(context, slot, reason), reason) for slot in unfinished
         ]
     is_single = record.spec.dray.singleton
     has_ended = all(
-        context.has_ended(item, is_singleton=is_single)
-        for items in context.held.get(key, {}).values()
+        context.has_exited_or_is_lost(item, is_singleton=is_single)
+        for items in context.assigned_tasks.get(key, {}).values()
         for item in items
     )
     is_over = not unfinished and has_ended and _are_slots_known(context, record)
@@ -237,14 +245,14 @@ def plan_run(context: PlanningContext, key: ServiceKey, record: ServiceRecord) -
             plan.verdicts += _record_run_history(
                 context, record, run, [verdicts[slot] for slot in slots]
             )
-        plan.verdicts.append(RunDrop(record, "it is over"))
+        plan.verdicts.append(DeleteJobRun(record, "it is over"))
     return plan
 
 
 def _slot_numbers(context: PlanningContext, record: ServiceRecord) -> Iterable[int]:
     if record.spec.mode.kind in GLOBAL_KINDS:
         key = ServiceKey(record.project, record.spec.name)
-        return sorted(global_slot_nodes(context, record, context.held.get(key, {})))
+        return sorted(global_slot_nodes(context, record, context.assigned_tasks.get(key, {})))
     return range(1, record.spec.mode.replicas + 1)
 
 
@@ -252,15 +260,15 @@ def _are_slots_known(context: PlanningContext, record: ServiceRecord) -> bool:
     """Return whether every slot of a run is known: of a global one, every node is."""
     if record.spec.mode.kind not in GLOBAL_KINDS:
         return True
-    nodes = [context.node(node_id) for node_id in context.snapshot.nodes]
+    nodes = [context.node_observation(node_id) for node_id in context.snapshot.nodes]
     return all(node and (node.info or node.condition is NodeCondition.DOWN) for node in nodes)
 
 
 def _stopped_slot_result(context: PlanningContext, slot: SlotKey, reason: str) -> JobVerdict:
     """Return the result of a slot that is ended early; its task is told to stop after that."""
     record = context.snapshot.services[slot.service_key]
-    items = context.held.get(slot.service_key, {}).get(slot.slot, [])
-    attempt = context.attempt(items[0]) if items else None
+    items = context.assigned_tasks.get(slot.service_key, {}).get(slot.slot, [])
+    attempt = context.latest_attempt(items[0]) if items else None
     return JobVerdict(
         slot,
         record.revision,
@@ -275,7 +283,7 @@ def _stopped_slot_result(context: PlanningContext, slot: SlotKey, reason: str) -
 def _record_run_history(
     context: PlanningContext, record: ServiceRecord, run: JobRun, ends: list[JobVerdict]
 ) -> Iterator[VerdictChange]:
-    """Yield a run's result, and the deletion of the oldest results beyond `RUNS_KEPT`."""
+    """Yield a run's result, and the deletion of the oldest results beyond `RUN_HISTORY_MAX`."""
     job = ServiceKey(record.project, run.job)
     failed = next((result for result in ends if result.exit_code), None)
     started = [result.started_unix_s for result in ends if result.started_unix_s]
@@ -294,8 +302,8 @@ def _record_run_history(
         ),
         record.by,
     )
-    yield VerdictPut(verdict, "run over")
+    yield StoreVerdict(verdict, "run over")
     known = context.snapshot.run_verdicts
     earlier = sorted(number for owner, number in known if owner == job and number != run.number)
-    for number in earlier[: -(RUNS_KEPT - 1)]:
-        yield VerdictDrop(known[job, number], "newer runs are kept")
+    for number in earlier[: -(RUN_HISTORY_MAX - 1)]:
+        yield DeleteVerdict(known[job, number], "newer runs are kept")

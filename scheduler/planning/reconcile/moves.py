@@ -16,11 +16,11 @@ from dray.scheduler.planning.reconcile.actions import ActionReason
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.records import MovesRecord
 
-__all__ = ["Departure", "leaving_tasks", "moving_slots"]
+__all__ = ["TaskDeparture", "leaving_tasks", "moving_slots"]
 
 
 @dataclass(frozen=True, slots=True)
-class Departure:
+class TaskDeparture:
     """Why a task leaves its node, and where its successor goes; None: it gets none."""
 
     reason: ActionReason
@@ -36,7 +36,7 @@ def leaving_tasks(
     moves: MovesRecord | None,
     held: Mapping[ServiceKey, Mapping[int, list[AssignedTask]]],
     has_ended: Callable[[AssignedTask], bool],
-) -> dict[TaskId, Departure]:
+) -> dict[TaskId, TaskDeparture]:
     """Return the tasks that leave their nodes.
 
     Args:
@@ -44,7 +44,7 @@ def leaving_tasks(
         held: The assigned tasks.
         has_ended: Returns whether a task is over.
     """
-    leaving: dict[TaskId, Departure] = {}
+    leaving: dict[TaskId, TaskDeparture] = {}
     for move in moves.run.moves if moves and moves.run else ():
         items = held.get(move.slot.service_key, {}).get(move.slot.slot, ())
         live = [item for item in items if not item.task.stop]
@@ -52,7 +52,7 @@ def leaving_tasks(
             continue
         if move.is_given_up:
             others = (item.task.task_id for item in live if item.task.task_id != move.task_id)
-            leaving.update(dict.fromkeys(others, Departure(ActionReason.MOVE_FAILED)))
+            leaving.update(dict.fromkeys(others, TaskDeparture(ActionReason.MOVE_FAILED)))
         else:
-            leaving[move.task_id] = Departure(ActionReason.REBALANCED, move.to_node)
+            leaving[move.task_id] = TaskDeparture(ActionReason.REBALANCED, move.to_node)
     return leaving

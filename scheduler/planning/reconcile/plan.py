@@ -31,46 +31,50 @@ from dray.scheduler.planning.reconcile.actions import (
     Action,
     ActionReason,
     CreateTask,
-    Note,
+    DeleteJobRun,
     Plan,
-    RunDrop,
+    StatusNote,
     VerdictChange,
 )
 from dray.scheduler.planning.reconcile.data.colocation_groups import ColocationGroups
 from dray.scheduler.planning.reconcile.data.stale_guard import StaleCopyGuard
-from dray.scheduler.planning.reconcile.inputs.observed import Observed
+from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.jobs import plan_run, plan_scheduled_job
 from dray.scheduler.planning.reconcile.project_removal import plan_project_removals
-from dray.scheduler.planning.reconcile.services import ServicePlan, plan_service, subject_of
+from dray.scheduler.planning.reconcile.services import (
+    ServicePlan,
+    plan_service,
+    service_display_name,
+)
 from dray.scheduler.planning.reconcile.slots import stop_or_forget_tasks
-from dray.scheduler.planning.reconcile.verdicts import housekeeping_changes, verdict_key
+from dray.scheduler.planning.reconcile.verdicts import housekeeping_changes, store_key_of_change
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["Scope", "reconcile"]
+__all__ = ["PlanScope", "reconcile"]
 
 
 @dataclass(frozen=True, slots=True)
-class Scope:
+class PlanScope:
     """The part of the cluster that a plan covers; the rest stays as it is.
 
     Attributes:
-        held: The assigned tasks of the whole cluster, as of the snapshot.
+        assigned_tasks: The assigned tasks of the whole cluster, as of the snapshot.
         services: The services to plan; None: all. All services of a project are planned together,
             since they depend on each other.
     """
 
-    held: Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]
+    assigned_tasks: Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]
     services: frozenset[ServiceKey] | None = None
 
 
 def reconcile(
     snapshot: Snapshot,
-    observed: Observed,
+    observed: ObservedState,
     now_unix_s: float,
     ids: IdFactory,
-    scope: Scope | None = None,
+    scope: PlanScope | None = None,
 ) -> Plan:
     """Return the changes that bring the cluster to the requested state.
 
@@ -85,14 +89,14 @@ def reconcile(
         The plan: stops and removals before creations and moves, each by slot. Its notes name what
         is left alone, and what waits for what.
     """
-    held = None if scope is None else scope.held
+    held = None if scope is None else scope.assigned_tasks
     context = PlanningContext(snapshot, observed, now_unix_s, ids, held)
     desired, removed_services = _services_in_scope(
         context, None if scope is None else scope.services
     )
     colocation = ColocationGroups(context, desired)
     guard = StaleCopyGuard(context)
-    unreadable = context.damage.projects
+    unreadable = context.corrupt_records.corrupt_key_by_project
     stops: list[Action] = []
     starts: list[Action] = []
     verdicts: list[VerdictChange] = []
@@ -100,16 +104,16 @@ def reconcile(
     for key in desired:
         if key.project in unreadable:
             continue
-        record, context.project = snapshot.services[key], key.project
+        record, context.current_project = snapshot.services[key], key.project
         plan = _plan_service_or_job(context, key, record)
-        guard.correct(key, plan)
-        if context.damage.assignments:
+        guard.correct_plan(key, plan)
+        if context.corrupt_records.assignment_revision_by_node:
             _skip_possibly_assigned_slots(context, key, plan)
-        stops += plan.ends
-        starts += colocation.named(plan.begins)
+        stops += plan.stop_actions
+        starts += colocation.annotate_new_tasks(plan.start_actions)
         verdicts += plan.verdicts
         notes += plan.notes
-    context.project = ""
+    context.current_project = ""
     stops += _stop_removed_services(context, removed_services)
     stops.sort(key=lambda action: action.slot)
     verdicts += housekeeping_changes(context)
@@ -120,22 +124,24 @@ def reconcile(
         (*stops, *starts),
         _deduplicate_changes(verdicts),
         (*notes, *removed.notes),
-        tuple(removed.removals),
+        tuple(removed.volume_removals),
         context.wake_at_unix_s,
         tuple(removed.failures),
-        frozenset(context.timed),
+        frozenset(context.projects_with_wakeup),
     )
 
 
-def _corrupt_record_notes(context: PlanningContext, services: list[ServiceKey]) -> Iterator[Note]:
+def _corrupt_record_notes(
+    context: PlanningContext, services: list[ServiceKey]
+) -> Iterator[StatusNote]:
     """Yield a note for each project with an unreadable record, and for each of its services."""
-    unreadable = context.damage.projects
+    unreadable = context.corrupt_records.corrupt_key_by_project
     for project, damaged in unreadable.items():
-        yield Note(project, f"keeps running unchanged: {damaged} cannot be read")
+        yield StatusNote(project, f"keeps running unchanged: {damaged} cannot be read")
     for key in services if unreadable else ():
         if key.project in unreadable:
             problem = f"{unreadable[key.project]} of its project cannot be read"
-            yield Note(subject_of(key), f"keeps running unchanged: {problem}")
+            yield StatusNote(service_display_name(key), f"keeps running unchanged: {problem}")
 
 
 def _stop_removed_services(
@@ -143,8 +149,8 @@ def _stop_removed_services(
 ) -> Iterator[Action]:
     """Yield the actions that remove all tasks of services that no longer exist."""
     for key in services:
-        if key.project not in context.damage.projects:
-            for items in context.held[key].values():
+        if key.project not in context.corrupt_records.corrupt_key_by_project:
+            for items in context.assigned_tasks[key].values():
                 yield from stop_or_forget_tasks(context, items, ActionReason.SERVICE_REMOVED)
 
 
@@ -162,27 +168,27 @@ def _skip_possibly_assigned_slots(
     context: PlanningContext, key: ServiceKey, plan: ServicePlan
 ) -> None:
     """Drop new tasks for slots that may have one on a node whose assignment cannot be read."""
-    node_id = context.damage.node_that_may_hide_tasks(context.snapshot, key)
-    held = context.held.get(key, {})
+    node_id = context.corrupt_records.node_with_unreadable_tasks(context.snapshot, key)
+    held = context.assigned_tasks.get(key, {})
     if node_id is None:
         return
     kept = [
         action
-        for action in plan.begins
+        for action in plan.start_actions
         if not isinstance(action, CreateTask) or held.get(action.slot.slot)
     ]
-    if len(kept) < len(plan.begins):
+    if len(kept) < len(plan.start_actions):
         name = context.node_name(node_id)
         message = f"may have tasks on node {name}, whose stored assignment cannot be read: waiting"
-        plan.notes.append(Note(subject_of(key), message))
-        plan.begins = kept
+        plan.notes.append(StatusNote(service_display_name(key), message))
+        plan.start_actions = kept
 
 
 def _services_in_scope(
     context: PlanningContext, services: frozenset[ServiceKey] | None
 ) -> tuple[list[ServiceKey], list[ServiceKey]]:
     """Return the services to plan, and removed services that still have tasks."""
-    desired, held = context.snapshot.services, context.held
+    desired, held = context.snapshot.services, context.assigned_tasks
     if services is None:
         return sorted(desired), [key for key in held if key not in desired]
     return (
@@ -199,5 +205,5 @@ def _deduplicate_changes(changes: list[VerdictChange]) -> tuple[VerdictChange, .
     """
     by_key: dict[object, VerdictChange] = {}
     for change in changes:
-        by_key.setdefault(verdict_key(change), change)
-    return tuple(sorted(by_key.values(), key=lambda change: isinstance(change, RunDrop)))
+        by_key.setdefault(store_key_of_change(change), change)
+    return tuple(sorted(by_key.values(), key=lambda change: isinstance(change, DeleteJobRun)))

@@ -18,12 +18,12 @@ from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.names import NodeId
 from dray.scheduler.planning.catch import call_catching_errors
 from dray.scheduler.planning.reconcile.actions import (
-    Failure,
-    Note,
-    ProjectDrop,
+    DeleteProject,
+    DeleteVerdict,
+    PlanningFailure,
+    StatusNote,
+    StoreVerdict,
     VerdictChange,
-    VerdictDrop,
-    VerdictPut,
     VolumeRemoval,
 )
 from dray.scheduler.planning.reconcile.data.copies import current_copy, is_copy_gone
@@ -34,7 +34,7 @@ from dray.templates.swarm import could_expand_to, has_placeholders
 __all__ = ["VOLUME_REMOVAL_RETRY_S", "ProjectRemovals", "plan_project_removals"]
 
 VOLUME_REMOVAL_RETRY_S: Final = 5.0  # how often a node is told to remove a volume
-NAMES_MAX: Final = 1_000  # of one message
+VOLUME_NAMES_PER_MESSAGE_MAX: Final = 1_000  # of one message
 
 
 @dataclass(slots=True)
@@ -42,9 +42,9 @@ class ProjectRemovals:
     """The parts of a plan that concern removed projects."""
 
     verdicts: list[VerdictChange] = field(default_factory=list)
-    notes: list[Note] = field(default_factory=list)
-    removals: list[VolumeRemoval] = field(default_factory=list)
-    failures: list[Failure] = field(default_factory=list)
+    notes: list[StatusNote] = field(default_factory=list)
+    volume_removals: list[VolumeRemoval] = field(default_factory=list)
+    failures: list[PlanningFailure] = field(default_factory=list)
 
 
 def plan_project_removals(context: PlanningContext) -> ProjectRemovals:
@@ -55,14 +55,14 @@ def plan_project_removals(context: PlanningContext) -> ProjectRemovals:
         if not project.is_removing:
             continue
         if in_use is None:  # computed once, and only if needed
-            in_use = {key.project for key in (*context.held, *context.snapshot.services)}
-        if name in in_use or name in context.damage.projects:
+            in_use = {key.project for key in (*context.assigned_tasks, *context.snapshot.services)}
+        if name in in_use or name in context.corrupt_records.corrupt_key_by_project:
             continue
         error = call_catching_errors(
             partial(_plan_project_removal, context, name, project, removals)
         )
         if error is not None:
-            removals.failures.append(Failure(name, error))
+            removals.failures.append(PlanningFailure(name, error))
     return removals
 
 
@@ -78,7 +78,9 @@ def _plan_project_removal(
     )
     left = dict(_remaining_volumes(context, doomed))
     for node_id, names in sorted(left.items()):
-        removals.removals.append(VolumeRemoval(node_id, name, tuple(sorted(names)[:NAMES_MAX])))
+        removals.volume_removals.append(
+            VolumeRemoval(node_id, name, tuple(sorted(names)[:VOLUME_NAMES_PER_MESSAGE_MAX]))
+        )
     away = {
         pin.node_id
         for pin in pins
@@ -88,16 +90,16 @@ def _plan_project_removal(
     if left or away:
         where = ", ".join(sorted(context.node_name(node_id) for node_id in {*left, *away}))
         removals.notes.append(
-            Note(name, f"will be removed once its volumes are deleted from {where}")
+            StatusNote(name, f"will be removed once its volumes are deleted from {where}")
         )
     if left:
-        context.wake_at(context.now_unix_s + VOLUME_REMOVAL_RETRY_S)
+        context.request_wakeup_at(context.now_unix_s + VOLUME_REMOVAL_RETRY_S)
     elif not away:
         changes: list[VerdictChange] = []
         for pin in sorted(pins, key=lambda entry: entry.volume) if project.remove_volumes else ():
             is_doomed = _is_volume_to_be_removed(pin, doomed, templates)
             changes += _pin_changes_after_removal(context, pin, is_doomed=is_doomed)
-        removals.verdicts += changes or [ProjectDrop(name, "project removed")]
+        removals.verdicts += changes or [DeleteProject(name, "project removed")]
 
 
 def _is_volume_to_be_removed(
@@ -121,10 +123,10 @@ def _pin_changes_after_removal(
         copies.append(current_copy(snapshot, pin))
     left = tuple(copy for copy in copies if not is_copy_gone(snapshot, nodes, pin.volume, copy))
     if not left:
-        return [VerdictDrop(pin, "project removed with its volumes")]
+        return [DeleteVerdict(pin, "project removed with its volumes")]
     marked = replace(pin, is_made=False, is_given_up=False, is_removed=True, stale_copies=left)
     is_changed = is_doomed and marked != pin
-    return [VerdictPut(marked, "only stale copies are left")] if is_changed else []
+    return [StoreVerdict(marked, "only stale copies are left")] if is_changed else []
 
 
 def _volume_name_templates(project: ProjectRecord) -> dict[str, str]:
@@ -174,6 +176,6 @@ def _remaining_volumes(
 
 def _is_volume_state_unknown(context: PlanningContext, pin: VolumePin) -> bool:
     """Return whether it is unknown if a node still has the volume that was pinned to it."""
-    node = context.node(pin.node_id)
-    is_known = node is not None and node.has_all_volumes
+    node = context.node_observation(pin.node_id)
+    is_known = node is not None and node.has_reported_all_volumes
     return context.is_registered(pin.node_id) and not is_known and not pin.is_removed

@@ -16,7 +16,7 @@ from dray.model import (
 )
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
-from dray.scheduler.planning.rollout import ACTIVE_ROLLOUT_STATES, SlotView
+from dray.scheduler.planning.rollout import ACTIVE_ROLLOUT_STATES, SlotRolloutStatus
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.views import RolloutState
 
@@ -31,9 +31,9 @@ def rollout_status_by_slot(
     target: ServiceRevision,
     wanted: Iterable[int],
     stored: RolloutVerdict | None,
-) -> dict[int, SlotView]:
+) -> dict[int, SlotRolloutStatus]:
     """Return the slots as a rollout sees them; empty if there is no rollout, and none is due."""
-    held = context.held.get(key, {})
+    held = context.assigned_tasks.get(key, {})
     is_open = stored is not None and stored.state in UNFINISHED_ROLLOUT_STATES
     if not is_open and all(
         item.task.service_revision == target for items in held.values() for item in items
@@ -53,17 +53,17 @@ def _rollout_status_of_slot(
     items: list[AssignedTask],
     *,
     is_long: bool,
-) -> SlotView:
+) -> SlotRolloutStatus:
     """Return a slot as a rollout sees it. With `is_long`, a host reboot is not a failure."""
     live = [item for item in items if not item.task.stop]
     new, old = [], []
     for item in live:
         if not context.matches_revision(item, target):
-            if not context.has_reported_end(item):
+            if not context.has_reported_final_exit(item):
                 old.append(item.task.service_revision)
         elif not context.is_given_up(item):
             new.append(item)
-    attempts = [attempt for item in new if (attempt := context.attempt(item))]
+    attempts = [attempt for item in new if (attempt := context.latest_attempt(item))]
     record = context.snapshot.service_revision(key, target)
     may_pause = is_long or (record is not None and record.spec_entry.sleeps)
     failed = [attempt for attempt in attempts if _has_attempt_failed(attempt, may_pause=may_pause)]
@@ -71,11 +71,11 @@ def _rollout_status_of_slot(
     if record is not None and record.spec.task.restart.condition is RestartCondition.NONE:
         has_done = any(attempt.state is AttemptState.COMPLETED for attempt in attempts)
         failed = [] if has_done else failed  # it had to run once, and has
-    return SlotView(
+    return SlotRolloutStatus(
         max(old, default=None),
         bool(new),
         has_done
-        or any(context.serves(item) for item in new)
+        or any(context.is_task_serving(item) for item in new)
         or any(attempt.is_asleep for attempt in attempts),
         bool(failed),
         next((attempt.reason for attempt in failed if attempt.reason), ""),

@@ -24,64 +24,67 @@ from dray.scheduler.planning.reconcile.actions import (
     Action,
     ActionReason,
     CreateTask,
+    DeleteVerdict,
     MoveTask,
-    Note,
+    StatusNote,
+    StoreVerdict,
     VerdictChange,
-    VerdictDrop,
-    VerdictPut,
 )
 from dray.scheduler.planning.reconcile.data.volumes import (
-    Pinning,
+    VolumePinning,
+    compute_volume_pinning,
     nodes_with_network_data,
     per_slot_pinnings,
-    pinning_of,
-    volume_keys,
+    pinning_volume_keys,
 )
 from dray.scheduler.planning.reconcile.failover import describe_failover_delays
 from dray.scheduler.planning.reconcile.global_slots import (
-    awaits_node,
     global_slot_nodes,
     global_stop_reason,
     node_slot_numbers,
-    outlasts_update,
+    should_keep_until_update_proven,
+    should_wait_for_node_return,
 )
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
-from dray.scheduler.planning.reconcile.inputs.traffic import traffic_of
-from dray.scheduler.planning.reconcile.limits.addresses import foreign_addresses
+from dray.scheduler.planning.reconcile.inputs.traffic import gather_canary_inputs
+from dray.scheduler.planning.reconcile.limits.addresses import addresses_taken_by_other_services
 from dray.scheduler.planning.reconcile.limits.capacity_bound import (
-    TASK_BOUND_MIN,
+    TASK_CAPACITY_BOUND_MIN,
     task_capacity_bound,
 )
-from dray.scheduler.planning.reconcile.limits.dependencies import unmet_dependency, unmet_for_update
+from dray.scheduler.planning.reconcile.limits.dependencies import (
+    unmet_dependency_for_start,
+    unmet_dependency_for_update,
+)
 from dray.scheduler.planning.reconcile.limits.disruption_budget import slots_over_budget
-from dray.scheduler.planning.reconcile.limits.scale_down import find_stand_ins
+from dray.scheduler.planning.reconcile.limits.scale_down import surplus_tasks_to_keep
 from dray.scheduler.planning.reconcile.limits.singletons import singleton_wait_messages
-from dray.scheduler.planning.reconcile.paused_updates import find_fallback
+from dray.scheduler.planning.reconcile.paused_updates import find_revision_fallback
 from dray.scheduler.planning.reconcile.rollback_target import with_safe_rollback_target
 from dray.scheduler.planning.reconcile.rollout_status import (
     UNFINISHED_ROLLOUT_STATES,
     rollout_status_by_slot,
 )
 from dray.scheduler.planning.reconcile.slots import (
-    Slot,
-    SteadySlotCheck,
-    first_task,
+    DesiredSlot,
+    UnchangedSlotCheck,
+    create_first_task,
     plan_slot,
     stop_or_forget_tasks,
 )
 from dray.scheduler.planning.rollout import (
     RolloutStep,
-    SlotView,
+    SlotRolloutStatus,
     advance_rollout,
     target_revision,
 )
 from dray.scheduler.store.core.records import JobVerdict, RolloutVerdict
 from dray.views import RolloutState
 
-__all__ = ["ServicePlan", "plan_service", "subject_of"]
+__all__ = ["ServicePlan", "plan_service", "service_display_name"]
 
-ROLLOUT_RECOVERY_S: Final = 60.0  # a paused update is over once its tasks have run this long
+PAUSED_ROLLOUT_RECOVERY_S: Final = 60.0  # a paused update is over once its tasks have run this long
 _NOT_STARTED_EXIT_CODE: Final = (
     125  # Docker's own exit code for a container that could not be started
 )
@@ -89,21 +92,21 @@ _NOT_STARTED_EXIT_CODE: Final = (
 
 @dataclass(slots=True)
 class ServicePlan:
-    """The plan of one service; `is_rolling`: it has a rollout that is not over."""
+    """The plan of one service; `has_unfinished_rollout`: it has a rollout that is not over."""
 
-    ends: list[Action] = field(default_factory=list)
-    begins: list[Action] = field(default_factory=list)
+    stop_actions: list[Action] = field(default_factory=list)
+    start_actions: list[Action] = field(default_factory=list)
     verdicts: list[VerdictChange] = field(default_factory=list)
-    notes: list[Note] = field(default_factory=list)
-    is_rolling: bool = False
+    notes: list[StatusNote] = field(default_factory=list)
+    has_unfinished_rollout: bool = False
 
-    def add(self, ends: list[Action], begins: list[Action]) -> None:
+    def add_actions(self, ends: list[Action], begins: list[Action]) -> None:
         """Add the actions of one slot."""
-        self.ends += ends
-        self.begins += begins
+        self.stop_actions += ends
+        self.start_actions += begins
 
 
-def subject_of(key: ServiceKey) -> str:
+def service_display_name(key: ServiceKey) -> str:
     """Return a service's name for users, such as "shop/web"."""
     return f"{key.project}/{key.service}"
 
@@ -117,7 +120,7 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
         record: Its newest revision.
     """
     plan = ServicePlan()
-    waits = unmet_dependency(context, record)
+    waits = unmet_dependency_for_start(context, record)
     plan.notes += _waiting_notes(context, key, record, waits)
     # The revision that tasks are updated to decides where they may be, and where their data is.
     rollout = _carry_over_rollout(context, record, context.snapshot.rollouts.get(key))
@@ -127,41 +130,41 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
     before = _revision_before_pause(context, record, rollout)
     wanted, pinning, per_slot = _desired_slots(context, record, target_record, before)
     pinnings = (pinning, *per_slot.values())
-    plan.verdicts += dict.fromkeys(change for data in pinnings for change in data.verdicts)
+    plan.verdicts += dict.fromkeys(change for data in pinnings for change in data.pin_changes)
     plan.notes += dict.fromkeys(note for data in pinnings for note in data.notes)
-    base = Slot(
+    base = DesiredSlot(
         SlotKey(key.project, key.service, 0),
         target_record.revision,
-        order=record.spec.update.order,
+        update_order=record.spec.update.order,
         is_singleton=record.spec.dray.singleton,
         spec=target_record.spec,
-        pins=pinning.pins,
-        waits_for_node=True,
-        may_begin=not waits and not pinning.is_unsatisfiable,
-        is_shared=any(data.is_shared for data in pinnings),
+        volumes_to_pin=pinning.volumes_to_pin,
+        waits_for_pinned_node=True,
+        may_create_task=not waits and not pinning.is_unsatisfiable,
+        has_shared_data=any(data.has_network_data for data in pinnings),
     )
     if record.spec.mode.kind in JOB_KINDS:
         # A rollout from before it became a job would never end.
         _record_rollout_change(plan, key, None, context.snapshot.rollouts.get(key))
-        _plan_job(context, record, base, wanted, plan, is_open=pinning.is_open)
+        _plan_job(context, record, base, wanted, plan, is_open=pinning.is_node_undecided)
     else:
-        is_open = pinning.is_open
+        is_open = pinning.is_node_undecided
         _plan_long_running_service(
             context, record, rollout, base, wanted, plan, before, is_open=is_open
         )
     if per_slot:
-        plan.begins = list(_with_per_slot_pins(plan.begins, per_slot))
+        plan.start_actions = list(_with_per_slot_pins(plan.start_actions, per_slot))
     _stop_surplus_tasks(context, record, target_record, wanted, plan)
     return plan
 
 
 def _waiting_notes(
     context: PlanningContext, key: ServiceKey, record: ServiceRecord, dependency: str
-) -> list[Note]:
+) -> list[StatusNote]:
     """Return notes on what a service waits for: an unmet dependency, and unreachable nodes."""
     describe = singleton_wait_messages if record.spec.dray.singleton else describe_failover_delays
     reasons = (dependency, *describe(context, key))
-    return [Note(subject_of(key), reason) for reason in reasons if reason]
+    return [StatusNote(service_display_name(key), reason) for reason in reasons if reason]
 
 
 def _desired_slots(
@@ -169,17 +172,17 @@ def _desired_slots(
     record: ServiceRecord,
     target: ServiceRecord,
     before_pause: ServiceRecord | None,
-) -> tuple[dict[int, NodeId | None], Pinning, dict[int, Pinning]]:
+) -> tuple[dict[int, NodeId | None], VolumePinning, dict[int, VolumePinning]]:
     """Return each slot's required node (None: any), and the shared and per-slot pinnings."""
     key = ServiceKey(record.project, record.spec.name)
-    held = context.held.get(key, {})
+    held = context.assigned_tasks.get(key, {})
     if record.spec.mode.kind in GLOBAL_KINDS:
         latest = _latest_equivalent_revision(context, key, target.revision, record.revision)
         homes = global_slot_nodes(context, latest or target, held, before_pause)
         nodes: dict[int, NodeId | None] = dict(homes)
-        return nodes, Pinning(), {}
+        return nodes, VolumePinning(), {}
     tasks = [item for items in held.values() for item in items]
-    pinning = pinning_of(context, key, target.spec, tasks)
+    pinning = compute_volume_pinning(context, key, target.spec, tasks)
     slots = range(1, record.spec.mode.replicas + 1)
     wanted: dict[int, NodeId | None] = dict.fromkeys(slots, pinning.node_id)
     per_slot = per_slot_pinnings(context, key, target.spec, wanted, held)
@@ -190,14 +193,14 @@ def _desired_slots(
 
 
 def _with_per_slot_pins(
-    begins: Iterable[Action], per_slot: Mapping[int, Pinning]
+    begins: Iterable[Action], per_slot: Mapping[int, VolumePinning]
 ) -> Iterator[Action]:
     """Yield the actions that make tasks, with the volumes that only their slots have."""
     for action in begins:
         assert isinstance(action, CreateTask | MoveTask), action
-        data = per_slot.get(action.slot.slot, Pinning())
+        data = per_slot.get(action.slot.slot, VolumePinning())
         if not data.is_unsatisfiable:
-            yield replace(action, pins=(*action.pins, *data.pins))
+            yield replace(action, pins=(*action.pins, *data.volumes_to_pin))
 
 
 def _stop_surplus_tasks(
@@ -208,41 +211,47 @@ def _stop_surplus_tasks(
     plan: ServicePlan,
 ) -> None:
     """Stop the tasks of surplus slots, except those that must outlast an update."""
-    held = context.held.get(ServiceKey(record.project, record.spec.name), {})
+    held = context.assigned_tasks.get(ServiceKey(record.project, record.spec.name), {})
     unwanted = [items for number, items in held.items() if number not in wanted]
     stay: set[TaskId] = set()
     if record.spec.mode.kind is ServiceModeKind.GLOBAL:
         earlier = [item for items in unwanted for item in items]
         stay = {
-            task.task.task_id for task in earlier if outlasts_update(context, target_record, task)
+            task.task.task_id
+            for task in earlier
+            if should_keep_until_update_proven(context, target_record, task)
         }
         if (
             stay
-            and not plan.is_rolling
+            and not plan.has_unfinished_rollout
             and _has_revision_proved_healthy(context, target_record, wanted)
         ):
             stay.clear()
     if stay:
         revision = target_record.revision
         message = f"{len(stay)} of its tasks stop once revision {revision} is healthy elsewhere"
-        plan.notes.append(Note(subject_of(ServiceKey(record.project, record.spec.name)), message))
+        plan.notes.append(
+            StatusNote(service_display_name(ServiceKey(record.project, record.spec.name)), message)
+        )
     if unwanted and record.spec.mode.kind is ServiceModeKind.REPLICATED:
-        stay = find_stand_ins(context, wanted, held)
+        stay = surplus_tasks_to_keep(context, wanted, held)
         if stay:
             message = (
                 f"{len(stay)} of its surplus tasks stop once the remaining replicas are healthy"
             )
             key = ServiceKey(record.project, record.spec.name)
-            plan.notes.append(Note(subject_of(key), message))
+            plan.notes.append(StatusNote(service_display_name(key), message))
     is_global = record.spec.mode.kind in GLOBAL_KINDS
     for items in unwanted:
         if is_global:
             stay |= {
-                item.task.task_id for item in items if awaits_node(context, target_record, item)
+                item.task.task_id
+                for item in items
+                if should_wait_for_node_return(context, target_record, item)
             }
         reason = global_stop_reason(context, items) if is_global else ActionReason.SCALED_DOWN
         leaving = [item for item in items if item.task.task_id not in stay]
-        plan.ends += stop_or_forget_tasks(
+        plan.stop_actions += stop_or_forget_tasks(
             context, leaving, reason, is_singleton=record.spec.dray.singleton
         )
 
@@ -252,22 +261,22 @@ def _has_revision_proved_healthy(
 ) -> bool:
     """Return whether a task of a revision has served for `monitor_s` on a wanted slot."""
     key = ServiceKey(target_record.project, target_record.spec.name)
-    held = context.held.get(key, {})
+    held = context.assigned_tasks.get(key, {})
     began = [
         attempt.started_unix_s
         for number in wanted
         for item in held.get(number, [])
-        if context.serves(item)
+        if context.is_task_serving(item)
         and context.are_revisions_equivalent(
             key, item.task.service_revision, target_record.revision
         )
-        and (attempt := context.attempt(item)) is not None
+        and (attempt := context.latest_attempt(item)) is not None
     ]
     if not began:
         return False
     proven_at_s = min(began) + target_record.spec.update.monitor_s
     if context.now_unix_s < proven_at_s:
-        context.wake_at(proven_at_s)
+        context.request_wakeup_at(proven_at_s)
         return False
     return True
 
@@ -279,7 +288,7 @@ def _plan_long_running_service(
     context: PlanningContext,
     record: ServiceRecord,
     stored: RolloutVerdict | None,
-    base: Slot,
+    base: DesiredSlot,
     wanted: dict[int, NodeId | None],
     plan: ServicePlan,
     before: ServiceRecord | None,
@@ -287,14 +296,14 @@ def _plan_long_running_service(
     is_open: bool,
 ) -> None:
     key = base.key.service_key
-    held = context.held.get(key, {})
+    held = context.assigned_tasks.get(key, {})
     views = rollout_status_by_slot(context, key, target_revision(record, stored), wanted, stored)
     if stored is not None and stored.state is RolloutState.PAUSED:
         stored = None if _has_paused_update_recovered(context, record, views, held) else stored
     blocker = _rollback_blocker(context, key, stored) if stored is not None else ""
     is_update = _has_outdated_tasks(context, key, target_revision(record, stored), views)
-    awaits = unmet_for_update(context, record) if is_update else ""
-    traffic = traffic_of(context, record)
+    awaits = unmet_dependency_for_update(context, record) if is_update else ""
+    traffic = gather_canary_inputs(context, record)
     step = advance_rollout(
         record,
         stored,
@@ -307,56 +316,75 @@ def _plan_long_running_service(
         and _needs_canary(context, record, stored)
         and _are_old_revisions_stored(context, key, views),
     )
-    plan.is_rolling = step.verdict is not None and step.verdict.state in UNFINISHED_ROLLOUT_STATES
+    plan.has_unfinished_rollout = (
+        step.verdict is not None and step.verdict.state in UNFINISHED_ROLLOUT_STATES
+    )
     _record_rollout_change(plan, key, step.verdict, context.snapshot.rollouts.get(key))
     if step.wake_at_unix_s is not None:
-        context.wake_at(step.wake_at_unix_s)
+        context.request_wakeup_at(step.wake_at_unix_s)
     is_back = step.verdict is not None and step.verdict.state is RolloutState.ROLLING_BACK
     base = _with_update_order(record, base, step, plan, is_rollback=is_back)
-    if step.beside is not None:
+    if step.canary_slots is not None:
         _plan_canary_slots(context, record, base, wanted, plan, step)
         return
     if awaits and step.verdict is None:  # its old tasks have ended, so there is no rollout to hold
-        base = replace(base, may_begin=False)
-        plan.notes.append(Note(subject_of(key), awaits))
+        base = replace(base, may_create_task=False)
+        plan.notes.append(StatusNote(service_display_name(key), awaits))
     elif awaits and not is_back and step.verdict is not None:  # new slots get the old revision
         before = before or context.snapshot.service_revision(key, step.verdict.from_revision)
-    fallback = find_fallback(context, key, step, views)
-    plan.ends += stop_or_forget_tasks(
-        context, fallback.failed, ActionReason.ROLLED_BACK, is_singleton=base.is_singleton
+    fallback = find_revision_fallback(context, key, step, views)
+    plan.stop_actions += stop_or_forget_tasks(
+        context, fallback.failed_tasks, ActionReason.ROLLED_BACK, is_singleton=base.is_singleton
     )
-    held = fallback.without_failed(held)
-    kept = _revisions_of_waiting_slots(context, key, step, views, before) | fallback.revisions
-    _plan_slots(context, record, base, wanted, plan, step.target, kept, held, is_open=is_open)
+    held = fallback.without_failed_tasks(held)
+    kept = (
+        _revisions_of_waiting_slots(context, key, step, views, before) | fallback.revision_by_slot
+    )
+    _plan_slots(
+        context,
+        record,
+        base,
+        wanted,
+        plan,
+        step.target_service_revision,
+        kept,
+        held,
+        is_open=is_open,
+    )
 
 
 def _with_update_order(
-    record: ServiceRecord, base: Slot, step: RolloutStep, plan: ServicePlan, *, is_rollback: bool
-) -> Slot:
+    record: ServiceRecord,
+    base: DesiredSlot,
+    step: RolloutStep,
+    plan: ServicePlan,
+    *,
+    is_rollback: bool,
+) -> DesiredSlot:
     """Return the slot with the order and reason of this step; note if it must be stop-first."""
     # In the step that decides on a rollback, the failed revision is still the target: a stop-first
     # order would then end the healthy task that a start-first update has kept.
-    is_restoring = is_rollback and step.target != record.revision
+    is_restoring = is_rollback and step.target_service_revision != record.revision
     base = replace(
         base,
-        order=record.spec.rollback.order if is_restoring else base.order,
-        replaces_for=ActionReason.ROLLED_BACK if is_rollback else ActionReason.NEW_REVISION,
+        update_order=record.spec.rollback.order if is_restoring else base.update_order,
+        replacement_reason=ActionReason.ROLLED_BACK if is_rollback else ActionReason.NEW_REVISION,
     )
     if (
-        plan.is_rolling
-        and base.order is UpdateOrder.START_FIRST
+        plan.has_unfinished_rollout
+        and base.update_order is UpdateOrder.START_FIRST
         and (reason := stop_first_reason(record.spec))
     ):
-        base = replace(base, order=UpdateOrder.STOP_FIRST)
-        subject = subject_of(base.key.service_key)
-        plan.notes.append(Note(subject, f"the update stops old tasks first: {reason}"))
+        base = replace(base, update_order=UpdateOrder.STOP_FIRST)
+        subject = service_display_name(base.key.service_key)
+        plan.notes.append(StatusNote(subject, f"the update stops old tasks first: {reason}"))
     return base
 
 
 def _plan_canary_slots(
     context: PlanningContext,
     record: ServiceRecord,
-    base: Slot,
+    base: DesiredSlot,
     wanted: dict[int, NodeId | None],
     plan: ServicePlan,
     step: RolloutStep,
@@ -367,33 +395,35 @@ def _plan_canary_slots(
     """
     key = base.key.service_key
     assert step.verdict is not None, key
-    assert step.beside is not None, key
-    held = context.held.get(key, {})
+    assert step.canary_slots is not None, key
+    held = context.assigned_tasks.get(key, {})
     before = context.snapshot.service_revision(key, step.verdict.from_revision)
     assert before is not None, key  # else it would go on task by task
     old, new = _split_canary_tasks(context, key, wanted, before, step, plan)
     has_old, has_new = set(_live_task_by_slot(old)), set(_live_task_by_slot(new))
     # Where both tasks did not fit, the old one was stopped to make space, and does not come back.
     lacking = sorted(wanted.keys() - has_old - has_new)
-    missing = max(0, step.old_min - len(has_old))
-    comes_old = (wanted.keys() - step.beside) | has_old | set(lacking[:missing])
-    comes_new = step.beside - comes_old | has_new
+    missing = max(0, step.old_tasks_min - len(has_old))
+    comes_old = (wanted.keys() - step.canary_slots) | has_old | set(lacking[:missing])
+    comes_new = step.canary_slots - comes_old | has_new
     for number in comes_new - comes_old:  # the next task waits for the end of the last one
         new[number] = [*new.get(number, []), *old.pop(number, [])]
     home = _pinned_node(context, key, before.spec, held)
-    kept = replace(base, revision=before.revision, spec=before.spec, pins=())
+    kept = replace(base, revision=before.revision, spec=before.spec, volumes_to_pin=())
     homes: dict[int, NodeId | None] = dict.fromkeys(comes_old, home)
     _plan_slots(context, record, kept, homes, plan, before.revision, {}, old, is_open=False)
-    busy = {action.slot.slot for action in plan.begins}  # a slot begins one task at a time
+    busy = {action.slot.slot for action in plan.start_actions}  # a slot begins one task at a time
     coming = {number: wanted[number] for number in comes_new - busy}
-    _plan_slots(context, record, base, coming, plan, step.target, {}, new, is_open=False)
-    busy |= {action.slot.slot for action in plan.begins}
-    if base.may_begin:
-        spare = len(has_old) - step.old_min
+    _plan_slots(
+        context, record, base, coming, plan, step.target_service_revision, {}, new, is_open=False
+    )
+    busy |= {action.slot.slot for action in plan.start_actions}
+    if base.may_create_task:
+        spare = len(has_old) - step.old_tasks_min
         for number, item in sorted(_live_task_by_slot(old).items()):
-            if number in step.beside - has_new - busy:
-                reason = ActionReason.NEW_REVISION if spare > 0 else ActionReason.BESIDE
-                plan.begins.append(
+            if number in step.canary_slots - has_new - busy:
+                reason = ActionReason.NEW_REVISION if spare > 0 else ActionReason.CANARY_STARTED
+                plan.start_actions.append(
                     _start_task_alongside(context, base, item, reason, wanted[number])
                 )
                 spare -= 1
@@ -401,10 +431,10 @@ def _plan_canary_slots(
             (n, item) for n, item in _live_task_by_slot(new).items() if n not in has_old | busy
         )
         for _, item in alone[: max(0, missing - len(lacking))]:
-            plan.begins.append(
-                _start_task_alongside(context, kept, item, ActionReason.BESIDE, home)
+            plan.start_actions.append(
+                _start_task_alongside(context, kept, item, ActionReason.CANARY_STARTED, home)
             )
-    plan.begins.sort(key=lambda action: action.slot)
+    plan.start_actions.sort(key=lambda action: action.slot)
     plan.notes = list(dict.fromkeys(plan.notes))
 
 
@@ -417,21 +447,23 @@ def _split_canary_tasks(
     plan: ServicePlan,
 ) -> tuple[dict[int, list[AssignedTask]], dict[int, list[AssignedTask]]]:
     """Return the old and the new revision's tasks by slot, and stop all others."""
-    assert step.beside is not None, key
-    held = context.held.get(key, {})
+    assert step.canary_slots is not None, key
+    held = context.assigned_tasks.get(key, {})
     old: dict[int, list[AssignedTask]] = {}
     new: dict[int, list[AssignedTask]] = {}
     for number in wanted:
         for item in held.get(number, []):
             revision = item.task.service_revision
-            if number in step.beside and context.are_revisions_equivalent(
-                key, revision, step.target
+            if number in step.canary_slots and context.are_revisions_equivalent(
+                key, revision, step.target_service_revision
             ):
                 new.setdefault(number, []).append(item)
             elif context.are_revisions_equivalent(key, revision, before.revision):
                 old.setdefault(number, []).append(item)
             else:
-                plan.ends += stop_or_forget_tasks(context, [item], ActionReason.NEW_REVISION)
+                plan.stop_actions += stop_or_forget_tasks(
+                    context, [item], ActionReason.NEW_REVISION
+                )
     return old, new
 
 
@@ -446,7 +478,7 @@ def _live_task_by_slot(held: Mapping[int, list[AssignedTask]]) -> dict[int, Assi
 
 def _start_task_alongside(
     context: PlanningContext,
-    slot: Slot,
+    slot: DesiredSlot,
     item: AssignedTask,
     reason: ActionReason,
     node_id: NodeId | None,
@@ -461,7 +493,7 @@ def _start_task_alongside(
         reason,
         UpdateOrder.START_FIRST,
         node_id,
-        slot.pins,
+        slot.volumes_to_pin,
     )
 
 
@@ -481,10 +513,10 @@ def _needs_canary(
 
 
 def _are_old_revisions_stored(
-    context: PlanningContext, key: ServiceKey, views: Mapping[int, SlotView]
+    context: PlanningContext, key: ServiceKey, views: Mapping[int, SlotRolloutStatus]
 ) -> bool:
     """Return whether the revisions of the tasks to be replaced are still stored."""
-    olds = {view.old for view in views.values() if view.old is not None}
+    olds = {view.old_revision for view in views.values() if view.old_revision is not None}
     return all(context.snapshot.service_revision(key, old) is not None for old in olds)
 
 
@@ -492,12 +524,12 @@ def _has_outdated_tasks(
     context: PlanningContext,
     key: ServiceKey,
     target: ServiceRevision,
-    views: Mapping[int, SlotView],
+    views: Mapping[int, SlotRolloutStatus],
 ) -> bool:
     """Return whether a service has a live task of another revision, or only such tasks."""
-    if any(view.old is not None for view in views.values()):
+    if any(view.old_revision is not None for view in views.values()):
         return True
-    held = context.held.get(key, {}) if views else {}
+    held = context.assigned_tasks.get(key, {}) if views else {}
     tasks = [item for items in held.values() for item in items]
     return bool(tasks) and not any(context.matches_revision(item, target) for item in tasks)
 
@@ -505,7 +537,7 @@ def _has_outdated_tasks(
 def _plan_slots(
     context: PlanningContext,
     record: ServiceRecord,
-    base: Slot,
+    base: DesiredSlot,
     wanted: dict[int, NodeId | None],
     plan: ServicePlan,
     target: ServiceRevision,
@@ -522,53 +554,55 @@ def _plan_slots(
     spec = base.spec
     assert spec is not None, key
     stay = _slots_that_must_stay(context, record, base, wanted, held, plan)
-    steady = SteadySlotCheck(context, spec, target)
+    steady = UnchangedSlotCheck(context, spec, target)
     budget = _new_task_limit(context, record, wanted, held, plan)
     first = min(wanted, default=0)
     own_homes: dict[ServiceRevision, NodeId | None] = {}  # of tasks that keep their revision
     for number, node_id in sorted(wanted.items()):
         items = held.get(number, [])
-        if steady.needs_nothing(items, node_id):
+        if steady.needs_no_change(items, node_id):
             continue
         slot_key = SlotKey(key.project, key.service, number)
-        may_begin = base.may_begin and (not is_open or number == first)
+        may_begin = base.may_create_task and (not is_open or number == first)
         revision, is_waiting = kept.get(number, target), number in kept
         if not items:
             budget -= 1
             if may_begin and budget >= 0:
-                plan.begins.append(first_task(context, slot_key, revision, node_id, base.pins))
+                plan.start_actions.append(
+                    create_first_task(context, slot_key, revision, node_id, base.volumes_to_pin)
+                )
             continue
         own_record = context.snapshot.service_revision(key, revision)
         slot_spec = own_record.spec if own_record is not None else spec
-        pins = base.pins if not is_open or number == first else ()
+        pins = base.volumes_to_pin if not is_open or number == first else ()
         if is_waiting and slot_spec.mode.kind not in GLOBAL_KINDS:
             if revision not in own_homes:
                 own_homes[revision] = _pinned_node(context, key, slot_spec, held)
             node_id, pins = own_homes[revision], ()
             if node_id is None:  # it may have data of its own
-                node_id = pinning_of(context, key, slot_spec, items, number).node_id
-        slot = Slot(
+                node_id = compute_volume_pinning(context, key, slot_spec, items, number).node_id
+        slot = DesiredSlot(
             slot_key,
             revision,
             spec=slot_spec,
-            may_replace=not is_waiting,
-            order=base.order,
+            may_update_now=not is_waiting,
+            update_order=base.update_order,
             is_singleton=base.is_singleton,
             pinned_to=node_id,
-            pins=pins,
-            waits_for_node=base.waits_for_node,
-            may_begin=may_begin,
-            may_leave=number not in stay,
-            is_shared=base.is_shared,
-            replaces_for=base.replaces_for,
+            volumes_to_pin=pins,
+            waits_for_pinned_node=base.waits_for_pinned_node,
+            may_create_task=may_begin,
+            may_leave_node=number not in stay,
+            has_shared_data=base.has_shared_data,
+            replacement_reason=base.replacement_reason,
         )
-        plan.add(*plan_slot(context, slot, items))
+        plan.add_actions(*plan_slot(context, slot, items))
 
 
 def _slots_that_must_stay(
     context: PlanningContext,
     record: ServiceRecord,
-    base: Slot,
+    base: DesiredSlot,
     wanted: Collection[int],
     held: Mapping[int, list[AssignedTask]],
     plan: ServicePlan,
@@ -579,13 +613,13 @@ def _slots_that_must_stay(
     stay = slots_over_budget(context, record.spec.dray.unavailable_max, wanted, held)
     if stay:
         message = f"{len(stay)} of its tasks wait before leaving drained nodes (unavailable_max)"
-        plan.notes.append(Note(subject_of(key), message))
-    if base.is_shared and _is_stuck_without_network_mount(context, key, spec, held):
+        plan.notes.append(StatusNote(service_display_name(key), message))
+    if base.has_shared_data and _is_stuck_without_network_mount(context, key, spec, held):
         stay = frozenset(wanted)
         message = (
             "its data is on a network file system that no other node has mounted: its tasks stay"
         )
-        plan.notes.append(Note(subject_of(key), message))
+        plan.notes.append(StatusNote(service_display_name(key), message))
     return stay
 
 
@@ -602,7 +636,7 @@ def _new_task_limit(
     """
     vacant = sum(not held.get(number) for number in wanted)
     project = context.snapshot.projects.get(record.project)
-    if vacant <= TASK_BOUND_MIN or (project is not None and project.spec.gang):
+    if vacant <= TASK_CAPACITY_BOUND_MIN or (project is not None and project.spec.gang):
         return vacant
     bound = task_capacity_bound(context, record.spec)
     if vacant > bound:
@@ -610,7 +644,9 @@ def _new_task_limit(
             f"{vacant - bound} of its {len(wanted)} replicas are not tried yet: the nodes "
             "lack the capacity for that many"
         )
-        plan.notes.append(Note(subject_of(ServiceKey(record.project, record.spec.name)), message))
+        plan.notes.append(
+            StatusNote(service_display_name(ServiceKey(record.project, record.spec.name)), message)
+        )
     return bound
 
 
@@ -629,9 +665,12 @@ def _is_stuck_without_network_mount(
         )
     ]
     for number in leaving:
-        keys = (*volume_keys(context, key, spec), *volume_keys(context, key, spec, number))
+        keys = (
+            *pinning_volume_keys(context, key, spec),
+            *pinning_volume_keys(context, key, spec, number),
+        )
         nodes = nodes_with_network_data(context, keys)
-        if nodes is not None and not any(map(context.accepts_new, nodes)):
+        if nodes is not None and not any(map(context.is_schedulable, nodes)):
             return True
     return False
 
@@ -673,12 +712,12 @@ def _is_fully_rolled_out(context: PlanningContext, record: ServiceRecord) -> boo
     key = ServiceKey(record.project, record.spec.name)
     live = [
         item
-        for items in context.held.get(key, {}).values()
+        for items in context.assigned_tasks.get(key, {}).values()
         for item in items
-        if not item.task.stop and not context.has_reported_end(item)
+        if not item.task.stop and not context.has_reported_final_exit(item)
     ]
     return any(
-        context.serves(item) and _has_run_stably(context, record, item) for item in live
+        context.is_task_serving(item) and _has_run_stably(context, record, item) for item in live
     ) and all(
         context.are_revisions_equivalent(key, item.task.service_revision, record.revision)
         for item in live
@@ -687,8 +726,8 @@ def _is_fully_rolled_out(context: PlanningContext, record: ServiceRecord) -> boo
 
 def _has_run_stably(context: PlanningContext, record: ServiceRecord, item: AssignedTask) -> bool:
     """Return whether a task has run for long, unlike one that fails again and again."""
-    since_unix_s = context.now_unix_s - max(record.spec.update.monitor_s, ROLLOUT_RECOVERY_S)
-    attempt = context.attempt(item)
+    since_unix_s = context.now_unix_s - max(record.spec.update.monitor_s, PAUSED_ROLLOUT_RECOVERY_S)
+    attempt = context.latest_attempt(item)
     return attempt is not None and attempt.started_unix_s <= since_unix_s
 
 
@@ -699,7 +738,7 @@ def _pinned_node(
     held: Mapping[int, list[AssignedTask]],
 ) -> NodeId | None:
     tasks = [item for items in held.values() for item in items]
-    return pinning_of(context, key, spec, tasks).node_id
+    return compute_volume_pinning(context, key, spec, tasks).node_id
 
 
 def _carry_over_rollout(
@@ -729,11 +768,13 @@ def _carry_over_rollout(
 def _has_paused_update_recovered(
     context: PlanningContext,
     record: ServiceRecord,
-    views: Mapping[int, SlotView],
+    views: Mapping[int, SlotRolloutStatus],
     held: Mapping[int, list[AssignedTask]],
 ) -> bool:
     """Return whether all tasks of a paused update are healthy, and have been for long."""
-    if not views or any(view.old is not None or not view.is_well for view in views.values()):
+    if not views or any(
+        view.old_revision is not None or not view.is_new_task_healthy for view in views.values()
+    ):
         return False
     return all(_has_run_stably(context, record, item) for items in held.values() for item in items)
 
@@ -743,7 +784,7 @@ def _rollback_blocker(context: PlanningContext, key: ServiceKey, rollout: Rollou
     before = context.snapshot.service_revision(key, rollout.from_revision)
     if before is None:
         return "is no longer kept"
-    foreign = foreign_addresses(context.snapshot, key, before.spec)
+    foreign = addresses_taken_by_other_services(context.snapshot, key, before.spec)
     return "; ".join(
         f"needs the address {address}, which {holder.project}/{holder.service} has now"
         for address, holder in foreign
@@ -757,18 +798,20 @@ def _record_rollout_change(
     stored: RolloutVerdict | None,
 ) -> None:
     if verdict is None and stored is not None:
-        plan.verdicts.append(VerdictDrop(stored, "the service is gone"))
+        plan.verdicts.append(DeleteVerdict(stored, "the service is gone"))
     elif verdict is not None and verdict != stored:
-        plan.verdicts.append(VerdictPut(verdict, verdict.state.name.lower().replace("_", " ")))
+        plan.verdicts.append(StoreVerdict(verdict, verdict.state.name.lower().replace("_", " ")))
     if verdict is not None and verdict.state is RolloutState.PAUSED:
-        plan.notes.append(Note(subject_of(key), f"its update has stopped: {verdict.message}"))
+        plan.notes.append(
+            StatusNote(service_display_name(key), f"its update has stopped: {verdict.message}")
+        )
 
 
 def _revisions_of_waiting_slots(
     context: PlanningContext,
     key: ServiceKey,
     step: RolloutStep,
-    views: Mapping[int, SlotView],
+    views: Mapping[int, SlotRolloutStatus],
     before: ServiceRecord | None,
 ) -> dict[int, ServiceRevision]:
     """Return the revisions of the slots that must not be updated yet: those of their last tasks.
@@ -782,12 +825,14 @@ def _revisions_of_waiting_slots(
             the target.
     """
     kept = {}
-    for number in step.waiting:
-        old = views[number].old
+    for number in step.waiting_slots:
+        old = views[number].old_revision
         is_known = old is not None and context.snapshot.service_revision(key, old) is not None
-        kept[number] = old if is_known and old is not None else step.target
+        kept[number] = old if is_known and old is not None else step.target_service_revision
     if before is not None:
-        vacant = {n for n, view in views.items() if view.old is None and not view.has_new}
+        vacant = {
+            n for n, view in views.items() if view.old_revision is None and not view.has_new_task
+        }
         # An old task in a slot whose turn has come would be replaced again at once.
         batches = step.verdict.batches if step.verdict is not None else ()
         vacant -= {number for batch in batches for number in batch.slots}
@@ -801,14 +846,14 @@ def _revisions_of_waiting_slots(
 def _plan_job(
     context: PlanningContext,
     record: ServiceRecord,
-    base: Slot,
+    base: DesiredSlot,
     wanted: dict[int, NodeId | None],
     plan: ServicePlan,
     *,
     is_open: bool,
 ) -> None:
     key = base.key.service_key
-    held = context.held.get(key, {})
+    held = context.assigned_tasks.get(key, {})
     allowed = record.spec.mode.parallel_max or len(wanted)
     under_way = sum(_has_unfinished_task(context, held.get(number, [])) for number in wanted)
     has_first = False
@@ -819,27 +864,27 @@ def _plan_job(
             key, verdict.service_revision, record.revision
         ):
             if _is_job_result_superseded(context, verdict, items):
-                plan.verdicts.append(VerdictDrop(verdict, "another revision has started since"))
+                plan.verdicts.append(DeleteVerdict(verdict, "another revision has started since"))
             else:
-                plan.ends += stop_or_forget_tasks(context, items, ActionReason.JOB_DONE)
+                plan.stop_actions += stop_or_forget_tasks(context, items, ActionReason.JOB_DONE)
             continue
         ended = _job_result(context, record, slot_key, items)
         if ended is not None:
-            plan.verdicts.append(VerdictPut(ended, ActionReason.JOB_DONE.value))
+            plan.verdicts.append(StoreVerdict(ended, ActionReason.JOB_DONE.value))
             continue
         is_going = _has_unfinished_task(context, items)
-        may_begin = base.may_begin and (is_going or under_way < allowed)
+        may_begin = base.may_create_task and (is_going or under_way < allowed)
         may_begin &= not (is_open and has_first)
         slot = replace(
             base,
             key=slot_key,
             pinned_to=node_id,
-            order=UpdateOrder.STOP_FIRST,
-            may_begin=may_begin,
-            is_shared=True,  # two tasks at once would do the job twice
+            update_order=UpdateOrder.STOP_FIRST,
+            may_create_task=may_begin,
+            has_shared_data=True,  # two tasks at once would do the job twice
         )
         ends, begins = plan_slot(context, slot, items)
-        plan.add(ends, begins)
+        plan.add_actions(ends, begins)
         has_first |= bool(begins)
         under_way += bool(begins) and not is_going
     kept = set(wanted)
@@ -847,7 +892,7 @@ def _plan_job(
         kept |= node_slot_numbers(context)
     for slot_key, verdict in context.snapshot.job_verdicts.items():
         if slot_key.service_key == key and slot_key.slot not in kept:
-            plan.verdicts.append(VerdictDrop(verdict, "slot no longer wanted"))
+            plan.verdicts.append(DeleteVerdict(verdict, "slot no longer wanted"))
 
 
 def _is_job_result_superseded(
@@ -863,7 +908,7 @@ def _is_job_result_superseded(
 
 
 def _has_unfinished_task(context: PlanningContext, items: list[AssignedTask]) -> bool:
-    return any(not item.task.stop and not context.has_reported_end(item) for item in items)
+    return any(not item.task.stop and not context.has_reported_final_exit(item) for item in items)
 
 
 def _job_result(
@@ -872,11 +917,11 @@ def _job_result(
     """Return the final result of a job's slot if it was reported; a success comes first."""
     ends: list[JobVerdict] = []
     for item in items:
-        attempt = context.attempt(item)
+        attempt = context.latest_attempt(item)
         is_current = context.are_revisions_equivalent(
             slot.service_key, item.task.service_revision, record.revision
         )
-        if attempt is None or not is_current or not context.has_reported_end(item):
+        if attempt is None or not is_current or not context.has_reported_final_exit(item):
             continue
         if attempt.state is AttemptState.COMPLETED:
             exit_code, reason = 0, ""

@@ -29,16 +29,16 @@ from dray.scheduler.planning.reconcile.actions import (
     MoveTask,
     StopTask,
 )
-from dray.scheduler.planning.reconcile.failover import is_stuck
-from dray.scheduler.planning.reconcile.inputs.observed import is_ready
+from dray.scheduler.planning.reconcile.failover import is_blocked_by_unresponsive_engine
+from dray.scheduler.planning.reconcile.inputs.observed import is_attempt_ready
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.snapshot import VolumeKey
 
 __all__ = [
-    "Slot",
-    "SteadySlotCheck",
-    "first_task",
+    "DesiredSlot",
+    "UnchangedSlotCheck",
+    "create_first_task",
     "must_leave_node",
     "plan_slot",
     "stop_or_forget_tasks",
@@ -58,48 +58,49 @@ class _LastReportedHealth(enum.IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Slot:
+class DesiredSlot:
     """The desired state of one slot.
 
     Attributes:
         key: The slot.
         revision: The revision of its next task.
         spec: The specification, for conditions on its node, or None.
-        may_replace: A task of another revision is replaced now; otherwise it waits for its turn.
-        order: Whether the old or the new task comes first when the revision changes.
+        may_update_now: A task of another revision is replaced now; otherwise it waits for its turn.
+        update_order: Whether the old or the new task comes first when the revision changes.
         is_singleton: There must never be two tasks at once.
         pinned_to: The only possible node, or None.
-        pins: Volumes to pin to the node of its next task.
-        waits_for_node: It waits while the node that it is pinned to is down.
-        may_begin: A new task may be created now.
-        may_leave: It may leave a drained node now; otherwise it waits for its turn. Of shared data
-            also an isolated one: its old task ends before there is another.
-        is_shared: Its data is on a network file system, or it is a job: a move also obeys `order`.
-        replaces_for: The reason given for replacing a task of another revision.
+        volumes_to_pin: Volumes to pin to the node of its next task.
+        waits_for_pinned_node: It waits while the node that it is pinned to is down.
+        may_create_task: A new task may be created now.
+        may_leave_node: It may leave a drained node now; otherwise it waits for its turn. Of shared
+            data also an isolated one: its old task ends before there is another.
+        has_shared_data: Its data is on a network file system, or it is a job: a move also obeys
+            `update_order`.
+        replacement_reason: The reason given for replacing a task of another revision.
     """
 
     key: SlotKey
     revision: ServiceRevision
     spec: ServiceSpec | None = None
-    may_replace: bool = True
-    order: UpdateOrder = UpdateOrder.STOP_FIRST
+    may_update_now: bool = True
+    update_order: UpdateOrder = UpdateOrder.STOP_FIRST
     is_singleton: bool = False
     pinned_to: NodeId | None = None
-    pins: tuple[VolumeKey, ...] = ()
-    waits_for_node: bool = False
-    may_begin: bool = True
-    may_leave: bool = True
-    is_shared: bool = False
-    replaces_for: ActionReason = ActionReason.NEW_REVISION
+    volumes_to_pin: tuple[VolumeKey, ...] = ()
+    waits_for_pinned_node: bool = False
+    may_create_task: bool = True
+    may_leave_node: bool = True
+    has_shared_data: bool = False
+    replacement_reason: ActionReason = ActionReason.NEW_REVISION
 
     @property
-    def may_overlap(self) -> bool:
+    def may_run_two_tasks(self) -> bool:
         """Whether two of its tasks may run on different nodes without harm to its data."""
-        has_data = self.is_shared or self.pinned_to is not None or bool(self.pins)
+        has_data = self.has_shared_data or self.pinned_to is not None or bool(self.volumes_to_pin)
         return not self.is_singleton and not has_data
 
 
-class SteadySlotCheck:
+class UnchangedSlotCheck:
     """A fast check for slots that need no change, which is nearly all of them.
 
     A slot that fails it may still need none: `plan_slot` decides.
@@ -112,10 +113,10 @@ class SteadySlotCheck:
         self._context = context
         self._spec = spec
         self._revision = revision
-        self._departures_by_task = context.leaving
+        self._departures_by_task = context.departures_by_task
         self._may_stay_by_node: dict[NodeId, bool] = {}
 
-    def needs_nothing(self, items: list[AssignedTask], pinned_to: NodeId | None) -> bool:
+    def needs_no_change(self, items: list[AssignedTask], pinned_to: NodeId | None) -> bool:
         """Return whether a slot has exactly the right task, on a node where it may stay.
 
         Args:
@@ -145,13 +146,13 @@ class SteadySlotCheck:
             and not context.is_drained(node_id)
             and not context.is_isolated(node_id)
             and not context.is_engine_unavailable(node_id)
-            and not (self._spec.dray.singleton and context.has_lapsed(node_id))
+            and not (self._spec.dray.singleton and context.has_singleton_lease_expired(node_id))
             and _is_node_still_eligible(context, self._spec, node_id)
         )
 
 
 def plan_slot(
-    context: PlanningContext, slot: Slot, items: list[AssignedTask]
+    context: PlanningContext, slot: DesiredSlot, items: list[AssignedTask]
 ) -> tuple[list[Action], list[Action]]:
     """Return the actions that stop tasks, and those that create one.
 
@@ -172,18 +173,18 @@ def plan_slot(
     standbys = _choose_standby_tasks(context, slot, keep, others)
     for item in others:
         if item not in standbys:
-            is_beaten = context.serves(keep) and not context.serves(item)
+            is_beaten = context.is_task_serving(keep) and not context.is_task_serving(item)
             spare = ActionReason.NOT_NEEDED if is_beaten else ActionReason.DUPLICATE
             reason = _reason_to_move(context, slot, item) or spare
             ends += stop_or_forget_tasks(context, [item], reason, is_singleton=slot.is_singleton)
-    if not slot.may_begin:
+    if not slot.may_create_task:
         return ends, []
     if slot.is_singleton:
         return _replace_singleton(context, slot, keep, items, ends)
     return ends, _move_task_if_needed(context, slot, keep)
 
 
-def first_task(
+def create_first_task(
     context: PlanningContext,
     slot: SlotKey,
     revision: ServiceRevision,
@@ -209,7 +210,7 @@ def stop_or_forget_tasks(
     ends: list[Action] = []
     for item in items:
         task = item.task
-        if context.has_ended(item, is_singleton=is_singleton):
+        if context.has_exited_or_is_lost(item, is_singleton=is_singleton):
             ends.append(ForgetTask(task.slot, task.task_id, item.node_id, reason))
         elif not task.stop:
             ends.append(StopTask(task.slot, task.task_id, item.node_id, reason))
@@ -220,25 +221,25 @@ def must_leave_node(context: PlanningContext, item: AssignedTask) -> bool:
     """Return whether a task's node is a reason to replace it, whatever its revision."""
     task = item.task
     record = context.snapshot.service_revision(task.slot.service_key, task.service_revision)
-    slot = Slot(task.slot, task.service_revision, record.spec if record else None)
+    slot = DesiredSlot(task.slot, task.service_revision, record.spec if record else None)
     return _reason_to_move(context, slot, item) is not None
 
 
-def _needs_new_revision(context: PlanningContext, slot: Slot, item: AssignedTask) -> bool:
-    return slot.may_replace and not context.matches_revision(item, slot.revision)
+def _needs_new_revision(context: PlanningContext, slot: DesiredSlot, item: AssignedTask) -> bool:
+    return slot.may_update_now and not context.matches_revision(item, slot.revision)
 
 
-def _is_exited_old_task(context: PlanningContext, slot: Slot, item: AssignedTask) -> bool:
+def _is_exited_old_task(context: PlanningContext, slot: DesiredSlot, item: AssignedTask) -> bool:
     """Return whether a task of another revision has exited, so that it needs no replacing."""
     return (
         _needs_new_revision(context, slot, item)
-        and context.has_reported_end(item)
+        and context.has_reported_final_exit(item)
         and not context.is_given_up(item)
     )
 
 
 def _task_retention_rank(
-    context: PlanningContext, slot: Slot, item: AssignedTask
+    context: PlanningContext, slot: DesiredSlot, item: AssignedTask
 ) -> tuple[int, ...]:
     """Return the rank of a task among several of one slot, before (epoch, task id).
 
@@ -247,43 +248,43 @@ def _task_retention_rank(
     """
     reason = _reason_to_move(context, slot, item)
     is_present = not context.is_given_up(item)
-    may_return = reason is ActionReason.NODE_DOWN and slot.may_overlap
+    may_return = reason is ActionReason.NODE_DOWN and slot.may_run_two_tasks
     return (
         is_present and reason is None,
-        context.serves(item),
+        context.is_task_serving(item),
         _last_reported_health(context, item)
         if is_present or may_return
         else _LastReportedHealth.NOT_READY,
         is_present,
-        not context.has_ended(item, is_singleton=slot.is_singleton),
+        not context.has_exited_or_is_lost(item, is_singleton=slot.is_singleton),
     )
 
 
 def _last_reported_health(context: PlanningContext, item: AssignedTask) -> _LastReportedHealth:
-    attempt = context.attempt(item)
+    attempt = context.latest_attempt(item)
     if attempt is None:
         return _LastReportedHealth.UNKNOWN
-    return _LastReportedHealth.READY if is_ready(attempt) else _LastReportedHealth.NOT_READY
+    return _LastReportedHealth.READY if is_attempt_ready(attempt) else _LastReportedHealth.NOT_READY
 
 
 def _choose_standby_tasks(
-    context: PlanningContext, slot: Slot, keep: AssignedTask, others: list[AssignedTask]
+    context: PlanningContext, slot: DesiredSlot, keep: AssignedTask, others: list[AssignedTask]
 ) -> list[AssignedTask]:
     """Return the tasks that stay beside the one to keep until it serves."""
-    if slot.is_singleton or context.serves(keep):
+    if slot.is_singleton or context.is_task_serving(keep):
         return []
-    attempt = context.attempt(keep)
+    attempt = context.latest_attempt(keep)
     has_completed = attempt is not None and attempt.state is AttemptState.COMPLETED
 
     def may_stay(item: AssignedTask) -> bool:
         reason = _reason_to_move(context, slot, item)
         if reason in (None, ActionReason.NODE_DOWN):
-            is_over = has_completed or context.has_reported_end(item)
-            return slot.may_overlap and not is_over
+            is_over = has_completed or context.has_reported_final_exit(item)
+            return slot.may_run_two_tasks and not is_over
         return _update_order(context, slot, item, reason) is UpdateOrder.START_FIRST
 
     candidates = list(filter(may_stay, others))
-    if serving := [item for item in candidates if context.serves(item)]:
+    if serving := [item for item in candidates if context.is_task_serving(item)]:
         return serving[:1]
     maybe_healthy = [
         item
@@ -296,29 +297,33 @@ def _choose_standby_tasks(
 
 
 def _create_task_if_allowed(
-    context: PlanningContext, slot: Slot, leaving: list[AssignedTask]
+    context: PlanningContext, slot: DesiredSlot, leaving: list[AssignedTask]
 ) -> list[Action]:
     """Return the new task of a slot without a live one, once the order allows it."""
-    if not slot.may_begin:
+    if not slot.may_create_task:
         return []
-    waits = slot.is_singleton or slot.order is UpdateOrder.STOP_FIRST
+    waits = slot.is_singleton or slot.update_order is UpdateOrder.STOP_FIRST
     are_stopped = all(
-        context.has_ended(item, is_singleton=slot.is_singleton)
-        or (slot.may_overlap and context.is_engine_unavailable(item.node_id))
+        context.has_exited_or_is_lost(item, is_singleton=slot.is_singleton)
+        or (slot.may_run_two_tasks and context.is_engine_unavailable(item.node_id))
         for item in leaving
     )
     if waits and not are_stopped:
         return []
     if not leaving:
-        return [first_task(context, slot.key, slot.revision, slot.pinned_to, slot.pins)]
+        return [
+            create_first_task(context, slot.key, slot.revision, slot.pinned_to, slot.volumes_to_pin)
+        ]
     reason = _reason_to_move(context, slot, leaving[0]) or ActionReason.ENDED
     task_id = context.new_task_id()
-    return [CreateTask(slot.key, task_id, slot.revision, reason, slot.pinned_to, slot.pins)]
+    return [
+        CreateTask(slot.key, task_id, slot.revision, reason, slot.pinned_to, slot.volumes_to_pin)
+    ]
 
 
 def _replace_singleton(
     context: PlanningContext,
-    slot: Slot,
+    slot: DesiredSlot,
     keep: AssignedTask,
     items: list[AssignedTask],
     ends: list[Action],
@@ -348,18 +353,20 @@ def _replace_singleton(
         ]
         return ends, []
     others = [item for item in items if item is not keep]
-    is_alone = all(context.has_ended(item, is_singleton=True) for item in others)
+    is_alone = all(context.has_exited_or_is_lost(item, is_singleton=True) for item in others)
     return ends, _move_task_if_needed(context, slot, keep) if is_alone else []
 
 
-def _move_task_if_needed(context: PlanningContext, slot: Slot, keep: AssignedTask) -> list[Action]:
+def _move_task_if_needed(
+    context: PlanningContext, slot: DesiredSlot, keep: AssignedTask
+) -> list[Action]:
     """Return the move of a slot's only live task, if there is a reason for it."""
     reason = _reason_to_move(context, slot, keep)
     if reason is None:
         return []
     target = slot.pinned_to
     if reason is ActionReason.REBALANCED:
-        target = context.leaving[keep.task.task_id].to_node
+        target = context.departures_by_task[keep.task.task_id].to_node
     return [
         MoveTask(
             slot.key,
@@ -370,30 +377,30 @@ def _move_task_if_needed(context: PlanningContext, slot: Slot, keep: AssignedTas
             reason,
             _update_order(context, slot, keep, reason),
             target,
-            slot.pins,
+            slot.volumes_to_pin,
         )
     ]
 
 
 def _update_order(
-    context: PlanningContext, slot: Slot, item: AssignedTask, reason: ActionReason | None
+    context: PlanningContext, slot: DesiredSlot, item: AssignedTask, reason: ActionReason | None
 ) -> UpdateOrder:
     """Return whether a task ends before or after its successor starts."""
     if slot.is_singleton or reason is ActionReason.NODE_REMOVED:
         return UpdateOrder.STOP_FIRST
     if reason is ActionReason.NODE_DOWN:
-        may_return = slot.may_overlap and not context.has_reported_end(item)
+        may_return = slot.may_run_two_tasks and not context.has_reported_final_exit(item)
         return UpdateOrder.START_FIRST if may_return else UpdateOrder.STOP_FIRST
-    if slot.may_overlap and context.is_engine_unavailable(item.node_id):
+    if slot.may_run_two_tasks and context.is_engine_unavailable(item.node_id):
         return UpdateOrder.START_FIRST  # the node could not stop it
     is_planned = reason in _PLANNED_MOVE_REASONS or (
         reason is ActionReason.NODE_UNSUITABLE and slot.pinned_to is None
     )
-    return UpdateOrder.START_FIRST if is_planned and not slot.is_shared else slot.order
+    return UpdateOrder.START_FIRST if is_planned and not slot.has_shared_data else slot.update_order
 
 
 def _reason_to_move(
-    context: PlanningContext, slot: Slot, item: AssignedTask
+    context: PlanningContext, slot: DesiredSlot, item: AssignedTask
 ) -> ActionReason | None:
     """Return why a task must be replaced, or None. An unknown node is not a reason."""
     is_lost = context.is_given_up(item, is_singleton=slot.is_singleton)
@@ -401,28 +408,28 @@ def _reason_to_move(
         return ActionReason.NODE_REMOVED if is_lost else None
     is_down = context.is_down(item.node_id)
     if is_lost or is_down:
-        if not is_lost or (slot.waits_for_node and slot.pinned_to == item.node_id):
+        if not is_lost or (slot.waits_for_pinned_node and slot.pinned_to == item.node_id):
             return None
         return ActionReason.NODE_DOWN if is_down else ActionReason.NODE_UNREACHABLE
     if _needs_new_revision(context, slot, item):
-        return slot.replaces_for
+        return slot.replacement_reason
     if slot.pinned_to is not None:
         return ActionReason.NODE_UNSUITABLE if item.node_id != slot.pinned_to else None
-    if slot.spec is not None and is_stuck(context, slot.spec, item):
+    if slot.spec is not None and is_blocked_by_unresponsive_engine(context, slot.spec, item):
         return ActionReason.ENGINE_UNAVAILABLE
-    if slot.may_leave and context.is_drained(item.node_id):
+    if slot.may_leave_node and context.is_drained(item.node_id):
         return ActionReason.NODE_DRAINED
-    if context.is_isolated(item.node_id) and (slot.may_leave or not slot.is_shared):
+    if context.is_isolated(item.node_id) and (slot.may_leave_node or not slot.has_shared_data):
         return ActionReason.NODE_ISOLATED
     if slot.spec is not None and not _is_node_still_eligible(context, slot.spec, item.node_id):
         return ActionReason.NODE_UNSUITABLE
-    leaving = context.leaving.get(item.task.task_id)
-    return leaving.reason if leaving is not None and slot.may_leave else None
+    leaving = context.departures_by_task.get(item.task.task_id)
+    return leaving.reason if leaving is not None and slot.may_leave_node else None
 
 
 def _is_node_still_eligible(context: PlanningContext, spec: ServiceSpec, node_id: NodeId) -> bool:
     """Return whether a node still suits a service; True if the node is unknown."""
-    record, node = context.snapshot.nodes.get(node_id), context.node(node_id)
+    record, node = context.snapshot.nodes.get(node_id), context.node_observation(node_id)
     if record is None or node is None or node.info is None:
         return True
     return is_eligible(spec, record, node.info, has_task=True)

@@ -10,14 +10,14 @@ from typing import Final
 
 from dray.model import ONLY_BY_HAND, NodeCondition, ServiceKey
 from dray.scheduler.planning.reconcile.actions import (
-    AssignmentDrop,
-    ProjectDrop,
-    RunDrop,
-    RunPut,
+    DeleteAssignment,
+    DeleteJobRun,
+    DeleteProject,
+    DeleteVerdict,
+    StoreJobRun,
+    StoreVerdict,
     Verdict,
     VerdictChange,
-    VerdictDrop,
-    VerdictPut,
 )
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.store.core.keys import (
@@ -40,7 +40,7 @@ from dray.scheduler.store.core.records import (
     VolumePin,
 )
 
-__all__ = ["housekeeping_changes", "verdict_key"]
+__all__ = ["housekeeping_changes", "store_key_of_change"]
 
 _CLOCK_SKEW_MAX_S: Final = 60.0  # between the clocks of two leaders
 _SUBJECT_DELETED_REASON: Final = "its subject is gone"
@@ -56,16 +56,16 @@ def housekeeping_changes(context: PlanningContext) -> list[VerdictChange]:
     ]
 
 
-def verdict_key(change: VerdictChange) -> str:
+def store_key_of_change(change: VerdictChange) -> str:
     """Return the key that a change writes or deletes."""
     match change:
-        case AssignmentDrop(node_id):
+        case DeleteAssignment(node_id):
             return assignment_key(node_id)
-        case ProjectDrop(project):
+        case DeleteProject(project):
             return project_key(project)
-        case RunPut(record) | RunDrop(record):
+        case StoreJobRun(record) | DeleteJobRun(record):
             return service_key(ServiceKey(record.project, record.spec.name))
-        case VerdictPut(verdict) | VerdictDrop(verdict):
+        case StoreVerdict(verdict) | DeleteVerdict(verdict):
             return _store_key_of_verdict(verdict)
 
 
@@ -89,49 +89,49 @@ def _node_verdict_changes(context: PlanningContext) -> Iterable[VerdictChange]:
     """Yield changes of the verdicts on nodes that are down, which a new leader relies on."""
     stored = context.snapshot.node_verdicts
     for node_id in sorted(context.snapshot.nodes):
-        node, verdict = context.node(node_id), stored.get(node_id)
+        node, verdict = context.node_observation(node_id), stored.get(node_id)
         if node is None:
             continue
         if node.condition is NodeCondition.DOWN and verdict is None:
-            yield VerdictPut(NodeVerdict(node_id, node.since_unix_s), "node down")
+            yield StoreVerdict(NodeVerdict(node_id, node.condition_since_unix_s), "node down")
         elif node.condition is NodeCondition.READY and verdict is not None:
-            yield VerdictDrop(verdict, "node is back")
+            yield DeleteVerdict(verdict, "node is back")
     for node_id in sorted(stored):  # of a removed node: kept while it has tasks
         if context.is_registered(node_id):
             continue
         if node_id not in context.snapshot.assignments:
-            yield VerdictDrop(stored[node_id], _SUBJECT_DELETED_REASON)
+            yield DeleteVerdict(stored[node_id], _SUBJECT_DELETED_REASON)
         elif not 0 < stored[node_id].down_since_unix_s <= context.now_unix_s + _CLOCK_SKEW_MAX_S:
             # The scheduler that removed it has another clock, or this one was ahead.
-            yield VerdictPut(NodeVerdict(node_id, context.now_unix_s), "node removed")
+            yield StoreVerdict(NodeVerdict(node_id, context.now_unix_s), "node removed")
 
 
 def _obsolete_assignments(context: PlanningContext) -> Iterable[VerdictChange]:
     for node_id, assignment in sorted(context.snapshot.assignments.items()):
         if not assignment.tasks and not context.is_registered(node_id):
-            yield AssignmentDrop(node_id, "node removed")
+            yield DeleteAssignment(node_id, "node removed")
 
 
 def _obsolete_rollouts_and_results(context: PlanningContext) -> Iterable[VerdictChange]:
     services = context.snapshot.services
-    unreadable = context.damage.projects
+    unreadable = context.corrupt_records.corrupt_key_by_project
     for key, rollout in sorted(context.snapshot.rollouts.items()):
         if key not in services and key.project not in unreadable:
-            yield VerdictDrop(rollout, _SUBJECT_DELETED_REASON)
+            yield DeleteVerdict(rollout, _SUBJECT_DELETED_REASON)
     for slot, verdict in sorted(context.snapshot.job_verdicts.items()):
         if slot.service_key not in services and slot.project not in unreadable:
-            yield VerdictDrop(verdict, _SUBJECT_DELETED_REASON)
+            yield DeleteVerdict(verdict, _SUBJECT_DELETED_REASON)
 
 
 def _obsolete_job_records(context: PlanningContext) -> Iterable[VerdictChange]:
     """Yield deletions for the records of jobs that are gone, or no longer scheduled."""
     services = context.snapshot.services
-    unreadable = context.damage.projects
+    unreadable = context.corrupt_records.corrupt_key_by_project
     for key, cron_verdict in sorted(context.snapshot.cron_verdicts.items()):
         record = services.get(key)
         is_scheduled = record is not None and record.spec.dray.schedule not in ("", ONLY_BY_HAND)
         if not is_scheduled and key.project not in unreadable:
-            yield VerdictDrop(cron_verdict, "it does not run by the clock")
+            yield DeleteVerdict(cron_verdict, "it does not run by the clock")
     for (key, _), verdict in sorted(context.snapshot.run_verdicts.items()):
         if key not in services and key.project not in unreadable:
-            yield VerdictDrop(verdict, _SUBJECT_DELETED_REASON)
+            yield DeleteVerdict(verdict, _SUBJECT_DELETED_REASON)

@@ -3,17 +3,17 @@
 from dray.scheduler.planning.rollout.advance import (
     ACTIVE_ROLLOUT_STATES,
     RolloutStep,
-    SlotView,
+    SlotRolloutStatus,
     advance_rollout,
     target_revision,
 )
-from dray.scheduler.planning.rollout.canary import Traffic
+from dray.scheduler.planning.rollout.canary import CanaryInputs
 
 __all__ = [
     "ACTIVE_ROLLOUT_STATES",
+    "CanaryInputs",
     "RolloutStep",
-    "SlotView",
-    "Traffic",
+    "SlotRolloutStatus",
     "advance_rollout",
     "target_revision",
 ]

@@ -32,44 +32,44 @@ from dray.model import (
     ServiceRevision,
     UpdatePolicy,
 )
-from dray.scheduler.planning.rollout.canary import CanaryProgress, Traffic, advance_canary
+from dray.scheduler.planning.rollout.canary import CanaryInputs, CanaryProgress, advance_canary
 from dray.scheduler.store.core.records import CanaryVerdict, RolloutBatch, RolloutVerdict
 from dray.views import RolloutState
 
 __all__ = [
     "ACTIVE_ROLLOUT_STATES",
-    "BATCHES_MAX",
+    "STORED_BATCHES_MAX",
     "RolloutStep",
-    "SlotView",
+    "SlotRolloutStatus",
     "advance_rollout",
     "target_revision",
 ]
 
-BATCHES_MAX: Final = 1_000  # batches in a verdict; older ones are merged
+STORED_BATCHES_MAX: Final = 1_000  # batches in a verdict; older ones are merged
 ACTIVE_ROLLOUT_STATES: Final = frozenset({RolloutState.RUNNING, RolloutState.ROLLING_BACK})
 """The states of a rollout that is replacing tasks."""
 _ROLLBACK_STATES: Final = frozenset({RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK})
 
 
 @dataclass(frozen=True, slots=True)
-class SlotView:
+class SlotRolloutStatus:
     """One slot, as a rollout sees it.
 
     Attributes:
-        old: Revision of a live task that differs from the target; None: there is none.
-        has_new: It has a task of the target revision.
-        is_well: That task serves.
+        old_revision: Revision of a live task that differs from the target; None: there is none.
+        has_new_task: It has a task of the target revision.
+        is_new_task_healthy: That task serves.
         has_failed: That task has failed: it exited, was restarted, or is unhealthy.
-        why: The reason that its node reported; may be empty.
-        was_refused: The engine refused to create it.
+        failure_reason: The reason that its node reported; may be empty.
+        was_rejected_by_engine: The engine refused to create it.
     """
 
-    old: ServiceRevision | None = None
-    has_new: bool = False
-    is_well: bool = False
+    old_revision: ServiceRevision | None = None
+    has_new_task: bool = False
+    is_new_task_healthy: bool = False
     has_failed: bool = False
-    why: str = ""
-    was_refused: bool = False
+    failure_reason: str = ""
+    was_rejected_by_engine: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,20 +78,21 @@ class RolloutStep:
 
     Attributes:
         verdict: The new state of the rollout; None: there is none.
-        target: The revision that tasks are updated to.
-        waiting: Slots whose task must not be replaced yet; all others get `target`.
+        target_service_revision: The revision that tasks are updated to.
+        waiting_slots: Slots whose task must not be replaced yet; all others get
+            `target_service_revision`.
         wake_at_unix_s: When the next step is due regardless of events, or None.
-        beside: In a canary step, the slots that run a target task alongside their old one; None:
-            each slot has one task.
-        old_min: This many old tasks stay even if new ones do not fit.
+        canary_slots: In a canary step, the slots that run a target task alongside their old one;
+            None: each slot has one task.
+        old_tasks_min: This many old tasks stay even if new ones do not fit.
     """
 
     verdict: RolloutVerdict | None
-    target: ServiceRevision
-    waiting: frozenset[int] = frozenset()
+    target_service_revision: ServiceRevision
+    waiting_slots: frozenset[int] = frozenset()
     wake_at_unix_s: float | None = None
-    beside: frozenset[int] | None = None
-    old_min: int = 0
+    canary_slots: frozenset[int] | None = None
+    old_tasks_min: int = 0
 
 
 def target_revision(record: ServiceRecord, verdict: RolloutVerdict | None) -> ServiceRevision:
@@ -105,12 +106,12 @@ def target_revision(record: ServiceRecord, verdict: RolloutVerdict | None) -> Se
 def advance_rollout(
     record: ServiceRecord,
     verdict: RolloutVerdict | None,
-    slots: Mapping[int, SlotView],
+    slots: Mapping[int, SlotRolloutStatus],
     now_unix_s: float,
     *,
     no_way_back: str = "",
     awaits: str = "",
-    traffic: Traffic | None = None,
+    traffic: CanaryInputs | None = None,
     begins_by_degrees: bool = False,
 ) -> RolloutStep:
     """Return the next step of a service's rollout.
@@ -132,13 +133,13 @@ def advance_rollout(
     if verdict is not None and verdict.to_revision != record.revision:
         verdict = None
     target = target_revision(record, verdict)
-    has_old = any(view.old is not None for view in slots.values())
+    has_old = any(view.old_revision is not None for view in slots.values())
     if verdict is None:
         if not has_old:
             return RolloutStep(None, target)
         verdict = _start_rollout(record, last, slots, now_unix_s, by_degrees=begins_by_degrees)
     elif verdict.state is RolloutState.COMPLETED and any(
-        view.old is not None and not view.has_new for view in slots.values()
+        view.old_revision is not None and not view.has_new_task for view in slots.values()
     ):  # with start-first an old task stays beside a failing new one
         verdict = _start_rollout(record, verdict, slots, now_unix_s)
     if verdict.state is RolloutState.PAUSED:
@@ -160,7 +161,7 @@ def _advance_rolling_update(
     record: ServiceRecord,
     verdict: RolloutVerdict,
     target: ServiceRevision,
-    slots: Mapping[int, SlotView],
+    slots: Mapping[int, SlotRolloutStatus],
     now_unix_s: float,
     no_way_back: str,
     awaits: str,
@@ -177,11 +178,11 @@ def _advance_rolling_update(
     verdict = _with_failed_slots(verdict, slots)
     failed_views = [slots[number] for number in verdict.failed_slots if number in slots]
     has_way_back = not is_rollback and not no_way_back
-    is_refused = has_way_back and any(view.was_refused for view in failed_views)
+    is_refused = has_way_back and any(view.was_rejected_by_engine for view in failed_views)
     if is_refused:
         policy = replace(policy, failure_action=FailureAction.ROLLBACK)
     if is_refused or _exceeds_failure_ratio(verdict, policy, len(slots)):
-        reason = next((view.why for view in failed_views), "")
+        reason = next((view.failure_reason for view in failed_views), "")
         failed = _apply_failure_action(
             verdict, policy, reason, no_way_back=no_way_back, now_unix_s=now_unix_s
         )
@@ -196,13 +197,15 @@ def _advance_rolling_update(
 def _start_rollout(
     record: ServiceRecord,
     last: RolloutVerdict | None,
-    slots: Mapping[int, SlotView],
+    slots: Mapping[int, SlotRolloutStatus],
     now_unix_s: float,
     *,
     by_degrees: bool = False,
 ) -> RolloutVerdict:
     """Return a new rollout; it can return to the last revision that was rolled out completely."""
-    from_revision = max(view.old for view in slots.values() if view.old is not None)
+    from_revision = max(
+        view.old_revision for view in slots.values() if view.old_revision is not None
+    )
     if last is not None and last.state is not RolloutState.COMPLETED:
         from_revision = last.from_revision
     service = ServiceKey(record.project, record.spec.name)
@@ -219,9 +222,9 @@ def _start_rollout(
 def _advance_canary(
     record: ServiceRecord,
     verdict: RolloutVerdict,
-    slots: Mapping[int, SlotView],
+    slots: Mapping[int, SlotRolloutStatus],
     now_unix_s: float,
-    traffic: Traffic | None,
+    traffic: CanaryInputs | None,
     no_way_back: str,
     awaits: str,
 ) -> RolloutStep | RolloutVerdict:
@@ -230,20 +233,22 @@ def _advance_canary(
     assert before is not None
     if canary is None or traffic is None or no_way_back:
         return replace(verdict, canary=replace(before, step=0))
-    awaits = awaits or traffic.waits
-    if awaits and not any(view.has_new for view in slots.values()):
+    awaits = awaits or traffic.blocked_reason
+    if awaits and not any(view.has_new_task for view in slots.values()):
         return RolloutStep(
-            replace(verdict, message=awaits), verdict.to_revision, beside=frozenset()
+            replace(verdict, message=awaits), verdict.to_revision, canary_slots=frozenset()
         )
     progress = advance_canary(canary, before, slots, traffic, now_unix_s)
     verdict = replace(verdict, canary=progress.verdict, message="")
-    if progress.failed or progress.errors:
+    if progress.failed_slots or progress.rollback_reason:
         back = _roll_back_canary(verdict, progress, slots, now_unix_s)
-        return RolloutStep(back, verdict.to_revision, wake_at_unix_s=now_unix_s, beside=frozenset())
-    if progress.awaits:
+        return RolloutStep(
+            back, verdict.to_revision, wake_at_unix_s=now_unix_s, canary_slots=frozenset()
+        )
+    if progress.waiting_for:
         message = (
             f"revision {verdict.to_revision} stays at {progress.verdict.percent} % of the traffic: "
-            f"it waits for {progress.awaits}"
+            f"it waits for {progress.waiting_for}"
         )
         verdict = replace(verdict, message=message)
     if not progress.verdict.step:
@@ -252,21 +257,21 @@ def _advance_canary(
         verdict,
         verdict.to_revision,
         wake_at_unix_s=progress.wake_at_unix_s,
-        beside=progress.beside,
-        old_min=progress.old_min,
+        canary_slots=progress.canary_slots,
+        old_tasks_min=progress.old_tasks_min,
     )
 
 
 def _roll_back_canary(
     verdict: RolloutVerdict,
     progress: CanaryProgress,
-    slots: Mapping[int, SlotView],
+    slots: Mapping[int, SlotRolloutStatus],
     now_unix_s: float,
 ) -> RolloutVerdict:
-    cause, percent = progress.errors, progress.verdict.percent
-    if progress.failed:
-        name = f"{verdict.service.service}.{progress.failed[0]}"
-        reason = slots[progress.failed[0]].why
+    cause, percent = progress.rollback_reason, progress.verdict.percent
+    if progress.failed_slots:
+        name = f"{verdict.service.service}.{progress.failed_slots[0]}"
+        reason = slots[progress.failed_slots[0]].failure_reason
         cause = f"{name} failed{f': {reason}' if reason else ''}"
     return replace(
         verdict,
@@ -283,7 +288,7 @@ def _advance_batches(
     verdict: RolloutVerdict,
     policy: UpdatePolicy,
     target: ServiceRevision,
-    slots: Mapping[int, SlotView],
+    slots: Mapping[int, SlotRolloutStatus],
     now_unix_s: float,
     *,
     is_held: bool,
@@ -337,9 +342,9 @@ def _merge_oldest_batches(batches: list[RolloutBatch]) -> tuple[RolloutBatch, ..
 
     They are watched until the last of them would have been.
     """
-    if len(batches) <= BATCHES_MAX:
+    if len(batches) <= STORED_BATCHES_MAX:
         return tuple(batches)
-    old, kept = batches[: 1 - BATCHES_MAX], batches[1 - BATCHES_MAX :]
+    old, kept = batches[: 1 - STORED_BATCHES_MAX], batches[1 - STORED_BATCHES_MAX :]
     settled = [batch.settled_unix_s for batch in old]
     slots = tuple(number for batch in old for number in batch.slots)
     return (RolloutBatch(slots, max(settled) if all(settled) else 0.0), *kept)
@@ -353,30 +358,30 @@ def _finish_rollout(verdict: RolloutVerdict) -> RolloutVerdict:
 
 
 def _slots_awaiting_update(
-    slots: Mapping[int, SlotView], verdict: RolloutVerdict
+    slots: Mapping[int, SlotRolloutStatus], verdict: RolloutVerdict
 ) -> frozenset[int]:
     """Return the slots that must keep their task: they are in no batch, and have no new task."""
     begun = {number for batch in verdict.batches for number in batch.slots}
     return frozenset(
         number
         for number, view in slots.items()
-        if view.old is not None and not view.has_new and number not in begun
+        if view.old_revision is not None and not view.has_new_task and number not in begun
     )
 
 
 def _slots_for_next_batches(
-    verdict: RolloutVerdict, batches: list[RolloutBatch], slots: Mapping[int, SlotView]
+    verdict: RolloutVerdict, batches: list[RolloutBatch], slots: Mapping[int, SlotRolloutStatus]
 ) -> list[int]:
     begun = {number for batch in batches for number in batch.slots} | set(verdict.failed_slots)
     return sorted(
         number
         for number, view in slots.items()
-        if view.old is not None and not view.has_new and number not in begun
+        if view.old_revision is not None and not view.has_new_task and number not in begun
     )
 
 
 def _count_slots_being_replaced(
-    verdict: RolloutVerdict, batches: list[RolloutBatch], slots: Mapping[int, SlotView]
+    verdict: RolloutVerdict, batches: list[RolloutBatch], slots: Mapping[int, SlotRolloutStatus]
 ) -> int:
     """Return the number of slots that are being replaced: their new tasks do not serve yet.
 
@@ -386,23 +391,27 @@ def _count_slots_being_replaced(
     settled = {number for batch in batches if batch.settled_unix_s for number in batch.slots}
     begun = {number for batch in batches for number in batch.slots} - settled
     return sum(
-        (view.has_new or number in begun) and not view.is_well and not view.has_failed
+        (view.has_new_task or number in begun)
+        and not view.is_new_task_healthy
+        and not view.has_failed
         for number, view in slots.items()
         if number not in settled and number not in verdict.failed_slots
     )
 
 
 def _is_batch_finished(
-    batch: RolloutBatch, verdict: RolloutVerdict, slots: Mapping[int, SlotView]
+    batch: RolloutBatch, verdict: RolloutVerdict, slots: Mapping[int, SlotRolloutStatus]
 ) -> bool:
     """Return whether every slot of a batch serves, has failed, or is no longer wanted."""
     return all(
-        number in verdict.failed_slots or number not in slots or slots[number].is_well
+        number in verdict.failed_slots or number not in slots or slots[number].is_new_task_healthy
         for number in batch.slots
     )
 
 
-def _with_failed_slots(verdict: RolloutVerdict, slots: Mapping[int, SlotView]) -> RolloutVerdict:
+def _with_failed_slots(
+    verdict: RolloutVerdict, slots: Mapping[int, SlotRolloutStatus]
+) -> RolloutVerdict:
     watched = {number for batch in verdict.batches for number in batch.slots}
     failed = {number for number in watched if number in slots and slots[number].has_failed}
     failed |= slots.keys() & set(verdict.failed_slots)  # removed slots no longer count

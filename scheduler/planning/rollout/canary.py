@@ -24,20 +24,24 @@ from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 
 from dray.model import Canary, RequestCounts, ServiceRevision
-from dray.scheduler.planning.rollout.evidence import REQUESTS_MIN, TaskEvidence, missing_evidence
+from dray.scheduler.planning.rollout.evidence import (
+    ERROR_RATE_REQUESTS_MIN,
+    CanaryTaskHealth,
+    missing_canary_success_signal,
+)
 from dray.scheduler.store.core.records import CanaryVerdict
 
 __all__ = [
     "BLUE_GREEN_RETENTION_S",
+    "CanaryInputs",
     "CanaryProgress",
-    "Stage",
-    "Traffic",
+    "CanaryStage",
     "advance_canary",
+    "canary_stages",
     "format_error_rate",
-    "is_worse",
+    "is_error_rate_worse",
     "requests_since",
     "split_request_counts",
-    "stages",
 ]
 
 BLUE_GREEN_RETENTION_S: Final = (
@@ -50,53 +54,53 @@ BASELINE_MIN_REQUESTS: Final = 1_000  # to the new revision
 CLOSED_PORT_TIMEOUT_MIN_S: Final = (
     60.0  # a port may stay closed for the pause of a step, and at least this long
 )
-ERRORS_MIN: Final = 5
-DEVIATIONS: Final = 2.5  # of a Poisson distribution: what chance explains
-OVERLOAD_MAX: Final = 1.25  # load factor allowed on old tasks while new ones do not fit
+ROLLBACK_ERROR_COUNT_MIN: Final = 5
+ERROR_TOLERANCE_STDDEVS: Final = 2.5  # of a Poisson distribution: what chance explains
+OLD_TASK_LOAD_FACTOR_MAX: Final = 1.25  # load factor allowed on old tasks while new ones do not fit
 NO_REQUESTS: Final = RequestCounts()
 
 
 @dataclass(frozen=True, slots=True)
-class Stage:
+class CanaryStage:
     """One step of a canary update.
 
     Attributes:
-        percent: The new revision's share of the traffic.
+        traffic_percent: The new revision's share of the traffic.
         slots_percent: The share of slots that have a new task.
         pause_s: How long the step lasts; None: until a user promotes it.
     """
 
-    percent: int
+    traffic_percent: int
     slots_percent: int
     pause_s: float | None
 
 
 @dataclass(frozen=True, slots=True)
-class Traffic:
+class CanaryInputs:
     """The inputs of a canary update besides its slots.
 
     Attributes:
-        old: Requests to the old revision, as the proxies have counted them.
-        new: Requests to the new one.
-        is_counted: The service has ingress routes, so there may be requests.
+        old_requests: Requests to the old revision, as the proxies have counted them.
+        new_requests: Requests to the new one.
+        has_ingress_routes: The service has ingress routes, so there may be requests.
         promoted_step: The step that a user has promoted it past; 0: none.
-        waits: Why no canary update can begin now; empty: one can.
-        tasks: What nodes report about the new tasks.
+        blocked_reason: Why no canary update can begin now; empty: one can.
+        task_health: What nodes report about the new tasks.
     """
 
-    old: RequestCounts = NO_REQUESTS
-    new: RequestCounts = NO_REQUESTS
-    is_counted: bool = False
+    old_requests: RequestCounts = NO_REQUESTS
+    new_requests: RequestCounts = NO_REQUESTS
+    has_ingress_routes: bool = False
     promoted_step: int = 0
-    waits: str = ""
-    tasks: TaskEvidence = field(default_factory=TaskEvidence)
+    blocked_reason: str = ""
+    task_health: CanaryTaskHealth = field(default_factory=CanaryTaskHealth)
 
 
 class SlotHealth(Protocol):
     """The health of a slot's new task."""
 
     @property
-    def is_well(self) -> bool:
+    def is_new_task_healthy(self) -> bool:
         """Whether its new task serves."""
         ...
 
@@ -112,21 +116,22 @@ class CanaryProgress:
 
     Attributes:
         verdict: Its new state.
-        beside: Slots that have a new task alongside the old one.
-        old_min: This many old tasks stay even if new ones do not fit.
-        failed: Slots whose new task has failed, which causes a rollback.
-        errors: A message about its error rate or a closed port, which also causes a rollback.
+        canary_slots: Slots that have a new task alongside the old one.
+        old_tasks_min: This many old tasks stay even if new ones do not fit.
+        failed_slots: Slots whose new task has failed, which causes a rollback.
+        rollback_reason: A message about its error rate or a closed port, which also causes a
+            rollback.
         wake_at_unix_s: When to check again regardless of events, or None.
-        awaits: The evidence that the step waits for, in words; empty: none.
+        waiting_for: The evidence that the step waits for, in words; empty: none.
     """
 
     verdict: CanaryVerdict
-    beside: frozenset[int] = frozenset()
-    old_min: int = 0
-    failed: tuple[int, ...] = ()
-    errors: str = ""
+    canary_slots: frozenset[int] = frozenset()
+    old_tasks_min: int = 0
+    failed_slots: tuple[int, ...] = ()
+    rollback_reason: str = ""
     wake_at_unix_s: float | None = None
-    awaits: str = ""
+    waiting_for: str = ""
 
 
 def split_request_counts(
@@ -142,18 +147,18 @@ def split_request_counts(
     return sums[False], sums[True]
 
 
-def stages(canary: Canary) -> tuple[Stage, ...]:
+def canary_stages(canary: Canary) -> tuple[CanaryStage, ...]:
     """Return the steps of an update."""
     if canary.is_blue_green:
-        return (Stage(0, 100, None), Stage(100, 100, BLUE_GREEN_RETENTION_S))
-    return tuple(Stage(percent, percent, canary.pause_s) for percent in canary.steps)
+        return (CanaryStage(0, 100, None), CanaryStage(100, 100, BLUE_GREEN_RETENTION_S))
+    return tuple(CanaryStage(percent, percent, canary.pause_s) for percent in canary.steps)
 
 
 def advance_canary(
     canary: Canary,
     verdict: CanaryVerdict,
     slots: Mapping[int, SlotHealth],
-    traffic: Traffic,
+    traffic: CanaryInputs,
     now_unix_s: float,
 ) -> CanaryProgress:
     """Advance a canary update as far as its steps allow.
@@ -171,25 +176,31 @@ def advance_canary(
         since_unix_s=min(verdict.since_unix_s, now_unix_s),
         based_unix_s=min(verdict.based_unix_s, now_unix_s),
         closed_since_unix_s=min(verdict.closed_since_unix_s or now_unix_s, now_unix_s)
-        if traffic.tasks.closed_port
+        if traffic.task_health.closed_port
         else 0.0,
-        step_successes=min(verdict.step_successes, traffic.new.successes),  # counts may fall
+        step_successes=min(
+            verdict.step_successes, traffic.new_requests.successes
+        ),  # counts may fall
     )
     if errors := _error_rate_failure(canary, verdict, traffic) or _closed_port_error(
         canary, verdict, traffic, now_unix_s
     ):
-        return CanaryProgress(verdict, errors=errors)
+        return CanaryProgress(verdict, rollback_reason=errors)
     verdict = _refresh_request_baseline(verdict, traffic, now_unix_s)
-    steps = stages(canary)
+    steps = canary_stages(canary)
     while 0 < verdict.step <= len(steps):  # the file may have fewer by now
         stage = steps[verdict.step - 1]
         count = max(1, math.ceil(len(slots) * stage.slots_percent / 100))
         beside = frozenset(sorted(slots)[:count])
         failed = tuple(sorted(number for number in beside if slots[number].has_failed))
         if failed:
-            return CanaryProgress(verdict, beside, failed=failed)
-        is_open = not traffic.tasks.closed_port and not traffic.tasks.is_unmeasured
-        if not verdict.since_unix_s and is_open and all(slots[slot].is_well for slot in beside):
+            return CanaryProgress(verdict, beside, failed_slots=failed)
+        is_open = not traffic.task_health.closed_port and not traffic.task_health.are_ports_unknown
+        if (
+            not verdict.since_unix_s
+            and is_open
+            and all(slots[slot].is_new_task_healthy for slot in beside)
+        ):
             verdict = _shift_traffic(verdict, stage, traffic, now_unix_s)
         is_promoted = verdict.step == traffic.promoted_step
         if is_promoted and stage.pause_s is not None:
@@ -199,77 +210,86 @@ def advance_canary(
         awaits = _describe_step_wait(canary, verdict, traffic, is_due=is_due)
         if not verdict.since_unix_s or awaits or not (is_promoted or is_due):
             wake_times = [due] if verdict.since_unix_s and now_unix_s < due < math.inf else []
-            if awaits or not is_open or (verdict.percent and traffic.is_counted):
+            if awaits or not is_open or (verdict.percent and traffic.has_ingress_routes):
                 wake_times.append(now_unix_s + POLL_INTERVAL_S)
             old_min, wake_at = (
                 _old_tasks_needed(canary, stage, len(slots)),
                 min(wake_times, default=None),
             )
-            return CanaryProgress(verdict, beside, old_min, wake_at_unix_s=wake_at, awaits=awaits)
+            return CanaryProgress(
+                verdict, beside, old_min, wake_at_unix_s=wake_at, waiting_for=awaits
+            )
         verdict = replace(verdict, step=verdict.step + 1, since_unix_s=0.0)
     return CanaryProgress(replace(verdict, step=0))
 
 
 def _describe_step_wait(
-    canary: Canary, verdict: CanaryVerdict, traffic: Traffic, *, is_due: bool
+    canary: Canary, verdict: CanaryVerdict, traffic: CanaryInputs, *, is_due: bool
 ) -> str:
     """Return what a step waits for besides time and the start of its tasks; empty: nothing."""
-    if port := traffic.tasks.closed_port:
+    if port := traffic.task_health.closed_port:
         return f"its replicas to listen on port {port}"
     if not is_due:
         return ""
-    return missing_evidence(
-        traffic.tasks,
-        requests_since(verdict.old_base, traffic.old),
-        requests_since(verdict.new_base, traffic.new),
-        successes=traffic.new.successes - verdict.step_successes,
+    return missing_canary_success_signal(
+        traffic.task_health,
+        requests_since(verdict.old_baseline_counts, traffic.old_requests),
+        requests_since(verdict.new_baseline_counts, traffic.new_requests),
+        successes=traffic.new_requests.successes - verdict.step_successes,
         error_percent=canary.error_percent,
-        has_routes=traffic.is_counted,
+        has_routes=traffic.has_ingress_routes,
     )
 
 
 def _closed_port_error(
-    canary: Canary, verdict: CanaryVerdict, traffic: Traffic, now_unix_s: float
+    canary: Canary, verdict: CanaryVerdict, traffic: CanaryInputs, now_unix_s: float
 ) -> str:
     """Return which port has been closed for too long, in words; empty: none."""
-    timeout_s, port = max(canary.pause_s, CLOSED_PORT_TIMEOUT_MIN_S), traffic.tasks.closed_port
+    timeout_s, port = (
+        max(canary.pause_s, CLOSED_PORT_TIMEOUT_MIN_S),
+        traffic.task_health.closed_port,
+    )
     if not port or now_unix_s < verdict.closed_since_unix_s + timeout_s:
         return ""
     return f"a replica did not listen on port {port} within {timeout_s:g} s"
 
 
-def _old_tasks_needed(canary: Canary, stage: Stage, slots: int) -> int:
+def _old_tasks_needed(canary: Canary, stage: CanaryStage, slots: int) -> int:
     """Return how many old tasks the traffic needs: each may get somewhat more than usual."""
     if canary.is_blue_green:
         return slots
-    return math.ceil((100 - stage.percent) / 100 * slots / OVERLOAD_MAX)
+    return math.ceil((100 - stage.traffic_percent) / 100 * slots / OLD_TASK_LOAD_FACTOR_MAX)
 
 
 def _shift_traffic(
-    verdict: CanaryVerdict, stage: Stage, traffic: Traffic, now_unix_s: float
+    verdict: CanaryVerdict, stage: CanaryStage, traffic: CanaryInputs, now_unix_s: float
 ) -> CanaryVerdict:
     """Return the state of a step whose tasks all serve: the new revision gets its share."""
     if not verdict.percent:  # it had no traffic until now; the old one may get none from now on
-        old = traffic.old if verdict.step == 1 else verdict.old_base
-        verdict = verdict.based_on(old, traffic.new, now_unix_s)
-    successes = traffic.new.successes
+        old = traffic.old_requests if verdict.step == 1 else verdict.old_baseline_counts
+        verdict = verdict.with_new_baseline(old, traffic.new_requests, now_unix_s)
+    successes = traffic.new_requests.successes
     return replace(
-        verdict, percent=stage.percent, since_unix_s=now_unix_s, step_successes=successes
+        verdict, percent=stage.traffic_percent, since_unix_s=now_unix_s, step_successes=successes
     )
 
 
 def _refresh_request_baseline(
-    verdict: CanaryVerdict, traffic: Traffic, now_unix_s: float
+    verdict: CanaryVerdict, traffic: CanaryInputs, now_unix_s: float
 ) -> CanaryVerdict:
     """Return the state with a new baseline, if the current one is old."""
     if now_unix_s < verdict.based_unix_s + BASELINE_MIN_AGE_S:
         return verdict
-    old = requests_since(verdict.old_base, traffic.old)
-    new = requests_since(verdict.new_base, traffic.new)
+    old = requests_since(verdict.old_baseline_counts, traffic.old_requests)
+    new = requests_since(verdict.new_baseline_counts, traffic.new_requests)
     if new is not None and new.requests < BASELINE_MIN_REQUESTS:
         return verdict
-    has_old = old is None or old.requests >= REQUESTS_MIN
-    return verdict.based_on(traffic.old if has_old else verdict.old_base, traffic.new, now_unix_s)
+    has_old = old is None or old.requests >= ERROR_RATE_REQUESTS_MIN
+    return verdict.with_new_baseline(
+        traffic.old_requests if has_old else verdict.old_baseline_counts,
+        traffic.new_requests,
+        now_unix_s,
+    )
 
 
 def requests_since(base: RequestCounts, now: RequestCounts) -> RequestCounts | None:
@@ -282,25 +302,27 @@ def requests_since(base: RequestCounts, now: RequestCounts) -> RequestCounts | N
     return RequestCounts(now.requests - base.requests, now.errors - base.errors)
 
 
-def _error_rate_failure(canary: Canary, verdict: CanaryVerdict, traffic: Traffic) -> str:
+def _error_rate_failure(canary: Canary, verdict: CanaryVerdict, traffic: CanaryInputs) -> str:
     """Describe the new revision's excess errors; empty if there are none, or too few requests."""
-    old = requests_since(verdict.old_base, traffic.old)
-    new = requests_since(verdict.new_base, traffic.new)
+    old = requests_since(verdict.old_baseline_counts, traffic.old_requests)
+    new = requests_since(verdict.new_baseline_counts, traffic.new_requests)
     if not verdict.percent or old is None or new is None:
         return ""
-    if not is_worse(old, new, canary.error_percent):
+    if not is_error_rate_worse(old, new, canary.error_percent):
         return ""
     new_rate, old_rate = format_error_rate(new), format_error_rate(old)
     return f"{new_rate} of its requests failed, {old_rate} of the old revision's"
 
 
-def is_worse(old: RequestCounts, new: RequestCounts, error_percent: float) -> bool:
+def is_error_rate_worse(old: RequestCounts, new: RequestCounts, error_percent: float) -> bool:
     """Return whether the new error rate exceeds the allowed one by more than chance explains."""
-    if new.errors < ERRORS_MIN or (new.requests < REQUESTS_MIN and new.errors < new.requests):
+    if new.errors < ROLLBACK_ERROR_COUNT_MIN or (
+        new.requests < ERROR_RATE_REQUESTS_MIN and new.errors < new.requests
+    ):
         return False
     rate = (old.errors / old.requests if old.requests else 0.0) + error_percent / 100
     allowed = new.requests * min(1.0, rate)
-    return new.errors > allowed + DEVIATIONS * math.sqrt(allowed)
+    return new.errors > allowed + ERROR_TOLERANCE_STDDEVS * math.sqrt(allowed)
 
 
 def format_error_rate(counts: RequestCounts) -> str:

@@ -13,30 +13,30 @@ from typing import Final
 
 from dray.model import RequestCounts
 
-__all__ = ["REQUESTS_MIN", "TaskEvidence", "missing_evidence"]
+__all__ = ["ERROR_RATE_REQUESTS_MIN", "CanaryTaskHealth", "missing_canary_success_signal"]
 
-REQUESTS_MIN: Final = 20  # below this, an error rate is not meaningful
+ERROR_RATE_REQUESTS_MIN: Final = 20  # below this, an error rate is not meaningful
 
 
 @dataclass(frozen=True, slots=True)
-class TaskEvidence:
+class CanaryTaskHealth:
     """What nodes report of the running tasks of the new revision.
 
     Attributes:
         closed_port: A TCP port that clients need and a task does not listen on; 0: none.
-        is_unmeasured: A task has just started, and its ports are not known yet.
+        are_ports_unknown: A task has just started, and its ports are not known yet.
         is_healthy: A task has a health check, and passes it.
-        has_replied: A task has accepted a TCP connection and sent data.
+        has_replied_over_tcp: A task has accepted a TCP connection and sent data.
     """
 
     closed_port: int = 0
-    is_unmeasured: bool = False
+    are_ports_unknown: bool = False
     is_healthy: bool = False
-    has_replied: bool = False
+    has_replied_over_tcp: bool = False
 
 
-def missing_evidence(
-    tasks: TaskEvidence,
+def missing_canary_success_signal(
+    tasks: CanaryTaskHealth,
     old: RequestCounts | None,
     new: RequestCounts | None,
     *,
@@ -55,14 +55,14 @@ def missing_evidence(
         has_routes: The proxies lead to the service.
     """
     if not has_routes:
-        is_shown = tasks.is_healthy or tasks.has_replied
+        is_shown = tasks.is_healthy or tasks.has_replied_over_tcp
         return "" if is_shown else "a reply on a TCP connection, as it has no health check"
     if old is None or new is None:
         return "the request counts of all proxies"
     if not successes:
         is_uncounted = not old.requests and not new.requests
-        return "" if is_uncounted and tasks.has_replied else "a successful request"
+        return "" if is_uncounted and tasks.has_replied_over_tcp else "a successful request"
     allowed = (old.errors / old.requests if old.requests else 0.0) + error_percent / 100
-    if new.requests < REQUESTS_MIN and new.errors > allowed * new.requests:
-        return f"{REQUESTS_MIN} requests, as some of the first ones failed"
+    if new.requests < ERROR_RATE_REQUESTS_MIN and new.errors > allowed * new.requests:
+        return f"{ERROR_RATE_REQUESTS_MIN} requests, as some of the first ones failed"
     return ""

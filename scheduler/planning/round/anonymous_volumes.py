@@ -18,12 +18,12 @@ from dray.scheduler.planning.reconcile import (
     CreateTask,
     ForgetTask,
     MoveTask,
-    Observed,
+    ObservedState,
     Plan,
 )
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["home_nodes", "place_at_home"]
+__all__ = ["anonymous_volume_nodes", "place_near_anonymous_volumes"]
 
 _StartAction: TypeAlias = CreateTask | MoveTask
 _GroupsAndPlacement: TypeAlias = tuple[list[TaskGroup], PlacementResult]
@@ -33,7 +33,9 @@ _SAME_NODE_REASONS: Final = frozenset(
 )
 
 
-def home_nodes(snapshot: Snapshot, observed: Observed, plan: Plan) -> dict[SlotKey, list[NodeId]]:
+def anonymous_volume_nodes(
+    snapshot: Snapshot, observed: ObservedState, plan: Plan
+) -> dict[SlotKey, list[NodeId]]:
     """Return the nodes that have anonymous volumes of each slot, the last used first."""
     copies = sorted(
         (-used_unix_s, node_id, slot)
@@ -52,7 +54,7 @@ def home_nodes(snapshot: Snapshot, observed: Observed, plan: Plan) -> dict[SlotK
     return homes
 
 
-def place_at_home(
+def place_near_anonymous_volumes(
     wanted: Sequence[_StartAction],
     homes: Mapping[SlotKey, Sequence[NodeId]],
     plan: Plan,
@@ -62,7 +64,7 @@ def place_at_home(
 
     Args:
         wanted: The actions that need a node.
-        homes: The result of `home_nodes`.
+        homes: The result of `anonymous_volume_nodes`.
         plan: The plan that they are from.
         place: Returns the groups and the placement of actions, without changing anything.
     """

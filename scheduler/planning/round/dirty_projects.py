@@ -31,7 +31,7 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import NodeId, TaskId
-from dray.scheduler.planning.reconcile import Observed, Scope, TaskIndex
+from dray.scheduler.planning.reconcile import ObservedState, PlanScope, TaskIndex
 from dray.scheduler.planning.reconcile.moves import moving_slots
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 from dray.utils.sharded_map import changed_keys
@@ -78,16 +78,16 @@ class DirtyProjects:
         self._clock_jump_count = 0
 
     @property
-    def has_more(self) -> bool:
+    def has_queued_projects(self) -> bool:
         """Whether projects are left that did not fit into the last round."""
         return bool(self._urgent_projects or self._changed_projects or self._full_pass_projects)
 
     @property
-    def is_sweeping(self) -> bool:
+    def is_full_pass_in_progress(self) -> bool:
         """Whether planning all projects is not finished yet."""
         return bool(self._full_pass_projects)
 
-    def tasks(self) -> TaskIndex:
+    def copy_task_index(self) -> TaskIndex:
         """Return the assigned tasks that the last round was planned from, for other threads."""
         return self._task_index.copy()
 
@@ -95,9 +95,9 @@ class DirtyProjects:
         """Return the slot of an assigned task; None if it is not assigned."""
         return self._task_index.slot_of(task_id)
 
-    def scope(
-        self, snapshot: Snapshot, observed: Observed, *, is_full: bool, is_time: bool
-    ) -> Scope:
+    def next_round_scope(
+        self, snapshot: Snapshot, observed: ObservedState, *, is_full: bool, is_time: bool
+    ) -> PlanScope:
         """Return the scope of the next round.
 
         Args:
@@ -123,8 +123,8 @@ class DirtyProjects:
         if nodes or touched:
             _enqueue(self._changed_projects, self._projects_with_pending_tasks)
         is_clock_set, self._clock_jump_count = (
-            observed.clock_steps != self._clock_jump_count,
-            observed.clock_steps,
+            observed.clock_jump_count != self._clock_jump_count,
+            observed.clock_jump_count,
         )
         if is_time or is_clock_set:
             _enqueue(self._changed_projects, self._projects_with_wakeup)
@@ -137,15 +137,15 @@ class DirtyProjects:
         projects = self._select_projects(snapshot)
         desired = {key for key in snapshot.services if key.project in projects}
         assigned = {key for key in self._task_index if key.project in projects}
-        return Scope(self._task_index, frozenset(desired | assigned))
+        return PlanScope(self._task_index, frozenset(desired | assigned))
 
-    def done(
-        self, scope: Scope, waiting: Iterable[SlotKey], left: Set[str], *, timed: Set[str]
+    def record_committed_round(
+        self, scope: PlanScope, waiting: Iterable[SlotKey], left: Set[str], *, timed: Set[str]
     ) -> None:
         """Record that a round was committed.
 
         Args:
-            scope: Its scope, from `scope`.
+            scope: Its scope, from `next_round_scope`.
             waiting: Slots that could not be placed.
             left: Projects that were only partly committed; they are due again.
             timed: Projects that requested a wake-up time; an empty name means all of them.
@@ -163,7 +163,7 @@ class DirtyProjects:
     def _select_projects(self, snapshot: Snapshot) -> set[str]:
         """Return the projects of the next round, and forget those that no longer exist."""
         queues = (self._urgent_projects, self._changed_projects, self._full_pass_projects)
-        if not self.has_more:
+        if not self.has_queued_projects:
             return set()
         sizes = self._task_counts_by_project(snapshot)
         selected: set[str] = set()
@@ -192,7 +192,7 @@ class DirtyProjects:
                 sizes[key.project] += len(slots)
         return sizes
 
-    def _projects_with_new_reports(self, observed: Observed) -> set[str]:
+    def _projects_with_new_reports(self, observed: ObservedState) -> set[str]:
         """Return the projects whose tasks have new reports."""
         before, self._last_attempts = self._last_attempts, observed.attempts
         if before is observed.attempts:
@@ -201,7 +201,7 @@ class DirtyProjects:
         services = map(self._task_index.service_of, task_ids)
         return {key.project for key in services if key is not None}
 
-    def _changed_nodes(self, snapshot: Snapshot, observed: Observed) -> list[NodeId]:
+    def _changed_nodes(self, snapshot: Snapshot, observed: ObservedState) -> list[NodeId]:
         """Return the nodes whose entry, condition or reports have changed."""
         fingerprints = {
             node_id: _node_fingerprint(snapshot, observed, node_id) for node_id in snapshot.nodes
@@ -225,7 +225,9 @@ def _projects_with_global_services(snapshot: Snapshot) -> set[str]:
     }
 
 
-def _node_fingerprint(snapshot: Snapshot, observed: Observed, node_id: NodeId) -> _NodeFingerprint:
+def _node_fingerprint(
+    snapshot: Snapshot, observed: ObservedState, node_id: NodeId
+) -> _NodeFingerprint:
     node = observed.nodes.get(node_id)
     record = snapshot.nodes[node_id]
     if node is None:
@@ -247,13 +249,13 @@ def _node_fingerprint(snapshot: Snapshot, observed: Observed, node_id: NodeId) -
         node.condition,
         node.info,
         node.is_leaving,
-        node.has_all_attempts,
+        node.has_reported_all_attempts,
         node.volumes,
         frozenset(fault.kind for fault in node.faults),
-        bool(node.unread),
-        node.has_lapsed,
+        bool(node.unreadable_report_error),
+        node.has_singleton_lease_expired,
         node.is_catching_up,
-        node.has_all_volumes,
+        node.has_reported_all_volumes,
     )
 
 

@@ -9,28 +9,28 @@ from dray.model import EventKind, EventLevel, NodeCondition, SlotKey
 from dray.names import NodeId, slot_name
 from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.nodes.core.observations import ConditionChange
-from dray.scheduler.planning.placement import RefusalReason, Unplaced
+from dray.scheduler.planning.placement import RefusalReason, UnplacedSlots
 from dray.scheduler.planning.reconcile import (
     ActionReason,
     CreateTask,
-    Failure,
     ForgetTask,
     MoveTask,
+    PlanningFailure,
     StopTask,
-    subject_of,
+    service_display_name,
 )
 from dray.scheduler.planning.reconcile.data.copies import RECOVER_COMMAND
-from dray.scheduler.planning.round.anonymous_volumes import home_nodes
+from dray.scheduler.planning.round.anonymous_volumes import anonymous_volume_nodes
 from dray.scheduler.planning.round.plan import RoundPlan
-from dray.scheduler.planning.round.steps import AddEdit, Step
+from dray.scheduler.planning.round.steps import AddTaskEdit, AssignmentStep
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = [
-    "condition_events",
-    "failure_event",
-    "leader_event",
+    "leader_elected_event",
+    "node_condition_events",
     "pending_reasons_and_events",
-    "round_events",
+    "planning_failure_event",
+    "task_action_events",
 ]
 
 _LEVEL_BY_CONDITION: Mapping[NodeCondition, EventLevel] = {
@@ -51,7 +51,7 @@ _MESSAGE_BY_CONDITION: Mapping[NodeCondition, str] = {
 _LOST_VOLUME_REFUSALS = frozenset({RefusalReason.NOT_READY, RefusalReason.PINNED_ELSEWHERE})
 
 
-def leader_event(scheduler: str, epoch: str) -> EventDraft:
+def leader_elected_event(scheduler: str, epoch: str) -> EventDraft:
     """Return the event of an election."""
     message = f"scheduler {scheduler} is now the leader"
     fields = (("epoch", epoch),)
@@ -60,7 +60,7 @@ def leader_event(scheduler: str, epoch: str) -> EventDraft:
     )
 
 
-def failure_event(failure: Failure) -> EventDraft:
+def planning_failure_event(failure: PlanningFailure) -> EventDraft:
     """Return the event of a project that cannot be planned."""
     error = failure.error
     message = f"project {failure.project} keeps running unchanged: planning failed: {error!r}"
@@ -69,7 +69,7 @@ def failure_event(failure: Failure) -> EventDraft:
     )
 
 
-def condition_events(
+def node_condition_events(
     snapshot: Snapshot, changes: Iterable[ConditionChange]
 ) -> Iterator[EventDraft]:
     """Yield events of nodes' changed conditions, except changes from and to UNKNOWN."""
@@ -88,12 +88,14 @@ def condition_events(
         )
 
 
-def round_events(round_plan: RoundPlan, done: Iterable[Step]) -> Iterator[EventDraft]:
+def task_action_events(
+    round_plan: RoundPlan, done: Iterable[AssignmentStep]
+) -> Iterator[EventDraft]:
     """Yield the events of steps that were carried out."""
     snapshot = round_plan.snapshot
-    homes = home_nodes(snapshot, round_plan.observed, round_plan.plan)
+    homes = anonymous_volume_nodes(snapshot, round_plan.observed, round_plan.plan)
     for step in done:
-        added = next((edit.node_id for edit in step.edits if isinstance(edit, AddEdit)), None)
+        added = next((edit.node_id for edit in step.edits if isinstance(edit, AddTaskEdit)), None)
         action = step.action
         subject = _slot_display_name(action.slot)
         match action:
@@ -104,7 +106,7 @@ def round_events(round_plan: RoundPlan, done: Iterable[Step]) -> Iterator[EventD
                 old = _node_name(snapshot, action.old_node_id)
                 to = "" if added is None else f" to {_node_name(snapshot, added)}"
                 message = f"{subject} moves from {old}{to}" if to else f"{subject} stops on {old}"
-                if added is not None and action.reason is ActionReason.BESIDE:
+                if added is not None and action.reason is ActionReason.CANARY_STARTED:
                     message = f"{subject} starts on {_node_name(snapshot, added)}"
             case StopTask():
                 message = f"{subject} stops on {_node_name(snapshot, action.node_id)}"
@@ -149,7 +151,7 @@ def pending_reasons_and_events(
         if RECOVER_COMMAND in note.message:
             lost_volumes.setdefault(note.subject, []).append(note.message)
     for unplaced in round_plan.placement.unplaced:
-        notes = lost_volumes.get(subject_of(unplaced.slots[0].service_key), ())
+        notes = lost_volumes.get(service_display_name(unplaced.slots[0].service_key), ())
         reason = _pending_reason(unplaced, notes)
         fresh = [slot for slot in unplaced.slots if last_reasons.get(slot) != reason]
         pending.update(dict.fromkeys(unplaced.slots, reason))
@@ -169,13 +171,13 @@ def pending_reasons_and_events(
     return pending, drafts
 
 
-def _pending_reason(unplaced: Unplaced, lost_volume_notes: Sequence[str]) -> str:
+def _pending_reason(unplaced: UnplacedSlots, lost_volume_notes: Sequence[str]) -> str:
     """Return why slots have no node; a lost volume is a more useful cause than the refusals."""
-    nearest = unplaced.nearest
+    nearest = unplaced.closest_node
     if lost_volume_notes and nearest is not None and nearest.reason in _LOST_VOLUME_REFUSALS:
         return "; ".join(lost_volume_notes)
-    if unplaced.advice:
-        return unplaced.advice
+    if unplaced.explanation:
+        return unplaced.explanation
     if not unplaced.refusals:
         return "there are no nodes"
     return ", ".join(f"{refusal.nodes} × {refusal.reason.value}" for refusal in unplaced.refusals)

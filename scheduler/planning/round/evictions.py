@@ -14,14 +14,14 @@ from collections.abc import Iterable
 from dray.model import AttemptState, ServiceKey, TaskAssignment
 from dray.names import NodeId
 from dray.scheduler.planning.placement import Eviction
-from dray.scheduler.planning.reconcile import ActionReason, Observed, StopTask
+from dray.scheduler.planning.reconcile import ActionReason, ObservedState, StopTask
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["eviction_stops"]
 
 
 def eviction_stops(
-    snapshot: Snapshot, observed: Observed, evictions: Iterable[Eviction]
+    snapshot: Snapshot, observed: ObservedState, evictions: Iterable[Eviction]
 ) -> list[StopTask]:
     """Return the actions that stop displaced tasks.
 
@@ -46,6 +46,6 @@ def eviction_stops(
     return stops
 
 
-def _is_running(observed: Observed, task: TaskAssignment) -> bool:
+def _is_running(observed: ObservedState, task: TaskAssignment) -> bool:
     attempt = observed.attempts.get(task.task_id)
     return attempt is not None and attempt.state is AttemptState.RUNNING

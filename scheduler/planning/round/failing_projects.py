@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.model import ServiceKey, ServiceRecord
-from dray.scheduler.planning.reconcile import Failure, Scope, subject_of
+from dray.scheduler.planning.reconcile import PlanningFailure, PlanScope, service_display_name
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 
@@ -29,14 +29,14 @@ class _FailedProject:
     Attributes:
         record: Its record.
         services: Its services.
-        failed_s: When it failed last, on the monotonic clock.
-        why: The failure, in words.
+        failed_at_s: When it failed last, on the monotonic clock.
+        reason: The failure, in words.
     """
 
     record: ProjectRecord | None
     services: Mapping[ServiceKey, ServiceRecord]
-    failed_s: float
-    why: str
+    failed_at_s: float
+    reason: str
 
 
 class FailingProjects:
@@ -47,41 +47,45 @@ class FailingProjects:
         self._projects: dict[str, _FailedProject] = {}
 
     @property
-    def problems(self) -> tuple[str, ...]:
+    def problem_messages(self) -> tuple[str, ...]:
         """The reason for each project, one sentence each."""
         return tuple(
-            f"project {name} {project.why}" for name, project in sorted(self._projects.items())
+            f"project {name} {project.reason}" for name, project in sorted(self._projects.items())
         )
 
     @property
-    def suspects(self) -> Set[str]:
+    def project_names(self) -> Set[str]:
         """The projects that failed when they were last planned."""
         return self._projects.keys()
 
-    def notes(self) -> dict[str, str]:
+    def notes_by_service(self) -> dict[str, str]:
         """Return the reason for each service of these projects, by subject."""
         return {
-            subject_of(key): f"its project {project.why}"
+            service_display_name(key): f"its project {project.reason}"
             for project in self._projects.values()
             for key in project.services
         }
 
-    def without(self, scope: Scope, snapshot: Snapshot, now_s: float) -> Scope:
+    def exclude_from_scope(self, scope: PlanScope, snapshot: Snapshot, now_s: float) -> PlanScope:
         """Return the scope without the projects that are not yet due for a retry."""
         if not self._projects or scope.services is None:
             return scope
         skipped = {
             name
             for name, project in self._projects.items()
-            if now_s < project.failed_s + RETRY_INTERVAL_S
+            if now_s < project.failed_at_s + RETRY_INTERVAL_S
             and not _has_project_changed(name, project, snapshot)
         }
         services = frozenset(key for key in scope.services if key.project not in skipped)
-        return Scope(scope.held, services)
+        return PlanScope(scope.assigned_tasks, services)
 
-    def note(
-        self, scope: Scope, failures: Iterable[Failure], snapshot: Snapshot, now_s: float
-    ) -> list[Failure]:
+    def record_failures(
+        self,
+        scope: PlanScope,
+        failures: Iterable[PlanningFailure],
+        snapshot: Snapshot,
+        now_s: float,
+    ) -> list[PlanningFailure]:
         """Note the results of a round.
 
         Args:
@@ -103,7 +107,7 @@ class FailingProjects:
         fresh = []
         for name, failure in failed.items():
             reason = _describe_failure(failure.error)
-            if name not in known or known[name].why != reason:
+            if name not in known or known[name].reason != reason:
                 fresh.append(failure)
             services = _services_of_project(name, snapshot)
             failing[name] = _FailedProject(snapshot.projects.get(name), services, now_s, reason)

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from dray.cluster.crash_loops import CRASH_LOOP_RUNS
+from dray.cluster.crash_loops import CRASH_LOOP_MIN_RUNS
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -25,7 +25,7 @@ from dray.model import (
 )
 from dray.names import TaskId, slot_name
 from dray.scheduler.api.core.events import EventDraft
-from dray.scheduler.planning.reconcile import subject_of
+from dray.scheduler.planning.reconcile import service_display_name
 from dray.scheduler.planning.round.volume_events import volume_events
 from dray.scheduler.planning.scaling.events import scaling_events
 from dray.scheduler.store.core.records import RolloutVerdict
@@ -46,31 +46,31 @@ TRACKED_FAILURES_MAX: Final = 10_000  # the oldest are dropped
 _NO_REPORTS: Mapping[TaskId, AttemptReport] = {}
 
 
-class _Problem(enum.Enum):
+class _TaskProblem(enum.Enum):
     """The kinds of task problem; the value is the event's reason."""
 
     FAILED = "task failed"
     REJECTED = "task refused"
-    IMAGE = "image not pulled"
+    IMAGE_PULL_FAILED = "image not pulled"
     UNHEALTHY = "task unhealthy"
     CRASH_LOOP = "crash loop"
 
 
-_PHRASE_BY_PROBLEM: Final[Mapping[_Problem, str]] = {
-    _Problem.FAILED: "failed",
-    _Problem.REJECTED: "was rejected by the Docker Engine",
-    _Problem.IMAGE: "cannot pull its image",
-    _Problem.UNHEALTHY: "is unhealthy",
-    _Problem.CRASH_LOOP: "is in a crash loop",
+_PHRASE_BY_PROBLEM: Final[Mapping[_TaskProblem, str]] = {
+    _TaskProblem.FAILED: "failed",
+    _TaskProblem.REJECTED: "was rejected by the Docker Engine",
+    _TaskProblem.IMAGE_PULL_FAILED: "cannot pull its image",
+    _TaskProblem.UNHEALTHY: "is unhealthy",
+    _TaskProblem.CRASH_LOOP: "is in a crash loop",
 }
 
 
 @dataclass(frozen=True, slots=True)
-class _Reported:
+class _LastReport:
     """When a problem was last reported (monotonic clock), and the delay before the next report."""
 
     at_s: float
-    pause_s: float
+    backoff_s: float
 
 
 class TaskFailureEvents:
@@ -79,9 +79,9 @@ class TaskFailureEvents:
     def __init__(self) -> None:
         """Start with no history, so that problems in nodes' first reports are reported too."""
         self._previous_attempts: Mapping[TaskId, AttemptReport] = _NO_REPORTS
-        self._last_report_by_problem: dict[tuple[ServiceKey, _Problem], _Reported] = {}
+        self._last_report_by_problem: dict[tuple[ServiceKey, _TaskProblem], _LastReport] = {}
 
-    def events(
+    def collect_new_events(
         self,
         attempts: Mapping[TaskId, AttemptReport],
         slot_of: Callable[[TaskId], SlotKey | None],
@@ -95,7 +95,7 @@ class TaskFailureEvents:
             now_s: Monotonic clock.
         """
         before, self._previous_attempts = self._previous_attempts, attempts
-        grouped: dict[tuple[ServiceKey, _Problem], list[tuple[SlotKey, AttemptReport]]] = {}
+        grouped: dict[tuple[ServiceKey, _TaskProblem], list[tuple[SlotKey, AttemptReport]]] = {}
         for task_id in changed_keys(before, attempts):
             report = attempts.get(task_id)
             if report is None:
@@ -109,13 +109,13 @@ class TaskFailureEvents:
             if self._claim_report_if_due(service, kind, now_s):
                 yield _task_problem_event(kind, members)
 
-    def _claim_report_if_due(self, service: ServiceKey, kind: _Problem, now_s: float) -> bool:
+    def _claim_report_if_due(self, service: ServiceKey, kind: _TaskProblem, now_s: float) -> bool:
         """Return whether a problem should be reported now, and if so record that it was."""
         last = self._last_report_by_problem.pop((service, kind), None)
         if last is None or now_s >= last.at_s + 2 * REPEAT_BACKOFF_MAX_S:
-            fresh = _Reported(now_s, REPEAT_BACKOFF_INITIAL_S)
-        elif now_s >= last.at_s + last.pause_s:
-            fresh = _Reported(now_s, min(2 * last.pause_s, REPEAT_BACKOFF_MAX_S))
+            fresh = _LastReport(now_s, REPEAT_BACKOFF_INITIAL_S)
+        elif now_s >= last.at_s + last.backoff_s:
+            fresh = _LastReport(now_s, min(2 * last.backoff_s, REPEAT_BACKOFF_MAX_S))
         else:
             self._last_report_by_problem[service, kind] = last
             return False
@@ -125,35 +125,39 @@ class TaskFailureEvents:
         return True
 
 
-def _problems_of(report: AttemptReport) -> tuple[_Problem, ...]:
+def _problems_of(report: AttemptReport) -> tuple[_TaskProblem, ...]:
     """Return a task's problems; a crash loop is reported when one of its containers exits."""
     kind = _problem_from_state(report)
     kinds = () if kind is None else (kind,)
-    is_loop = len(report.short_runs_s) >= CRASH_LOOP_RUNS and report.next_attempt_unix_s > 0
-    return (*kinds, _Problem.CRASH_LOOP) if is_loop else kinds
+    is_loop = len(report.short_runs_s) >= CRASH_LOOP_MIN_RUNS and report.next_attempt_unix_s > 0
+    return (*kinds, _TaskProblem.CRASH_LOOP) if is_loop else kinds
 
 
-def _problem_from_state(report: AttemptReport) -> _Problem | None:
+def _problem_from_state(report: AttemptReport) -> _TaskProblem | None:
     """Return the problem that a task's state indicates, or None."""
     match report.state:
         case AttemptState.FAILED:
-            return _Problem.FAILED
+            return _TaskProblem.FAILED
         case AttemptState.REJECTED:
-            return _Problem.REJECTED
+            return _TaskProblem.REJECTED
         case AttemptState.PULLING if report.reason:
-            return _Problem.IMAGE
+            return _TaskProblem.IMAGE_PULL_FAILED
         case AttemptState.RUNNING if report.health is Health.UNHEALTHY:
-            return _Problem.UNHEALTHY
+            return _TaskProblem.UNHEALTHY
         case _:
             return None
 
 
-def _was_in_previous_report(last: AttemptReport | None, now: AttemptReport, kind: _Problem) -> bool:
+def _was_in_previous_report(
+    last: AttemptReport | None, now: AttemptReport, kind: _TaskProblem
+) -> bool:
     """Return whether the previous report had the same problem in the same attempt."""
     return last is not None and last.attempt == now.attempt and kind in _problems_of(last)
 
 
-def _task_problem_event(kind: _Problem, members: list[tuple[SlotKey, AttemptReport]]) -> EventDraft:
+def _task_problem_event(
+    kind: _TaskProblem, members: list[tuple[SlotKey, AttemptReport]]
+) -> EventDraft:
     """Return one event for the tasks of a service that have the same problem."""
     slot, report = min(members, key=lambda member: member[0])
     subject = f"{slot.project}/{slot_name(slot.service, slot.slot)}"
@@ -180,7 +184,7 @@ def verdict_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
             None,
             _canary_traffic_share(known),
         ):
-            subject = subject_of(rollout.service)
+            subject = service_display_name(rollout.service)
             share = f"gets {_canary_traffic_share(rollout)} % of the traffic"
             message = f"revision {rollout.to_revision} of {subject} {share}"
             yield EventDraft(EventKind.ROLLOUT, EventLevel.INFO, subject, message, "traffic moved")
@@ -199,11 +203,11 @@ def _canary_traffic_share(rollout: RolloutVerdict | None) -> int | None:
     """Return the new revision's share of traffic in a running canary update, or None."""
     if rollout is None or rollout.canary is None or rollout.state is not RolloutState.RUNNING:
         return None
-    return rollout.canary.share
+    return rollout.canary.traffic_percent
 
 
 def _rollout_event(rollout: RolloutVerdict) -> Iterator[EventDraft]:
-    subject = subject_of(rollout.service)
+    subject = service_display_name(rollout.service)
     update = f"the update of {subject} to revision {rollout.to_revision}"
     back = "is being rolled back"
     event = {

@@ -14,23 +14,25 @@ from typing import Final, TypeAlias
 from dray.model import ServiceKey
 from dray.scheduler.planning.catch import call_catching_errors
 from dray.scheduler.planning.placement import PlacementResult
-from dray.scheduler.planning.reconcile import Failure, Plan, Scope
-from dray.scheduler.planning.reconcile.verdicts import verdict_key
+from dray.scheduler.planning.reconcile import Plan, PlanningFailure, PlanScope
+from dray.scheduler.planning.reconcile.verdicts import store_key_of_change
 from dray.scheduler.planning.round.plan import RoundPlan
-from dray.scheduler.planning.round.transactions import Batch
+from dray.scheduler.planning.round.transactions import WriteBatch
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["PARTS_MAX", "PlanPart", "plan_with_fault_isolation"]
+__all__ = ["PLANNING_ATTEMPTS_MAX", "PlanScopeFunction", "plan_with_fault_isolation"]
 
-PARTS_MAX: Final = 100  # in one round; projects that are not reached by then wait for the next one
+PLANNING_ATTEMPTS_MAX: Final = (
+    100  # in one round; projects that are not reached by then wait for the next one
+)
 
-PlanPart: TypeAlias = Callable[[Snapshot, Scope], tuple[RoundPlan, list[Batch]]]
+PlanScopeFunction: TypeAlias = Callable[[Snapshot, PlanScope], tuple[RoundPlan, list[WriteBatch]]]
 """Plans a part of the cluster, and returns the transactions for it as well."""
 
 
 def plan_with_fault_isolation(
-    plan: PlanPart, snapshot: Snapshot, scope: Scope, suspects: Set[str] = frozenset()
-) -> tuple[RoundPlan, list[Batch]]:
+    plan: PlanScopeFunction, snapshot: Snapshot, scope: PlanScope, suspects: Set[str] = frozenset()
+) -> tuple[RoundPlan, list[WriteBatch]]:
     """Return the plan of a round, without the projects that make planning fail.
 
     Args:
@@ -48,48 +50,48 @@ def plan_with_fault_isolation(
         if not isinstance(result, Exception):
             return result
     projects = {key.project for key in scope.services}
-    parts = _Parts(plan, snapshot, scope)
-    parts.begin()
-    parts.add(sorted(projects - suspects))
+    parts = _BisectingPlanner(plan, snapshot, scope)
+    parts.plan_cluster_housekeeping()
+    parts.plan_projects(sorted(projects - suspects))
     for project in sorted(projects & suspects):
-        parts.add([project])
-    return parts.whole(), parts.batches
+        parts.plan_projects([project])
+    return parts.merge_plans(), parts.batches
 
 
 @dataclass(slots=True)
-class _Parts:
+class _BisectingPlanner:
     """The parts planned so far.
 
     Attributes:
-        plan: Plans a part.
+        plan_scope: Plans a part.
         snapshot: The store, with the assignments as the parts have changed them.
         scope: The scope of the round.
-        plans: The plans of the parts, in order.
+        partial_plans: The plans of the parts, in order.
         batches: Their transactions.
         failures: The projects that fail.
-        left: Projects that were not reached.
-        tries: Number of parts that were tried.
+        deferred_projects: Projects that were not reached.
+        attempt_count: Number of parts that were tried.
     """
 
-    plan: PlanPart
+    plan_scope: PlanScopeFunction
     snapshot: Snapshot
-    scope: Scope
-    plans: list[RoundPlan] = field(default_factory=list)
-    batches: list[Batch] = field(default_factory=list)
-    failures: list[Failure] = field(default_factory=list)
-    left: set[str] = field(default_factory=set)
-    tries: int = 0
+    scope: PlanScope
+    partial_plans: list[RoundPlan] = field(default_factory=list)
+    batches: list[WriteBatch] = field(default_factory=list)
+    failures: list[PlanningFailure] = field(default_factory=list)
+    deferred_projects: set[str] = field(default_factory=set)
+    attempt_count: int = 0
 
-    def begin(self) -> None:
+    def plan_cluster_housekeeping(self) -> None:
         """Plan everything that belongs to no project."""
         self._plan_services(frozenset())
 
-    def add(self, projects: list[str]) -> None:
+    def plan_projects(self, projects: list[str]) -> None:
         """Plan projects; if that fails, plan them in halves, down to those that fail alone."""
         if not projects:
             return
-        if self.tries >= PARTS_MAX:
-            self.left.update(projects)
+        if self.attempt_count >= PLANNING_ATTEMPTS_MAX:
+            self.deferred_projects.update(projects)
             return
         names = set(projects)
         services = frozenset(key for key in self.scope.services or () if key.project in names)
@@ -97,17 +99,19 @@ class _Parts:
         if error is None:
             return
         if len(projects) == 1:
-            self.failures.append(Failure(projects[0], error))
+            self.failures.append(PlanningFailure(projects[0], error))
             return
         middle = len(projects) // 2
-        self.add(projects[:middle])
-        self.add(projects[middle:])
+        self.plan_projects(projects[:middle])
+        self.plan_projects(projects[middle:])
 
     def _plan_services(self, services: frozenset[ServiceKey]) -> None:
         """Plan some services, based on the results of the earlier parts."""
-        self.tries += 1
-        planned, batches = self.plan(self.snapshot, Scope(self.scope.held, services))
-        self.plans.append(planned)
+        self.attempt_count += 1
+        planned, batches = self.plan_scope(
+            self.snapshot, PlanScope(self.scope.assigned_tasks, services)
+        )
+        self.partial_plans.append(planned)
         self.batches += batches
         changed = {
             assignment.node_id: assignment for batch in batches for assignment in batch.assignments
@@ -116,25 +120,27 @@ class _Parts:
             assignments = {**self.snapshot.assignments, **changed}
             self.snapshot = replace(self.snapshot, assignments=assignments)
 
-    def whole(self) -> RoundPlan:
+    def merge_plans(self) -> RoundPlan:
         """Return the parts as one plan; what several parts contain is there once."""
-        plans = [part.plan for part in self.plans]
-        first = self.plans[0]
+        plans = [part.plan for part in self.partial_plans]
+        first = self.partial_plans[0]
         wakes = [part.wake_at_unix_s for part in plans if part.wake_at_unix_s is not None]
         verdicts = {
-            verdict_key(verdict): verdict for plan in reversed(plans) for verdict in plan.verdicts
+            store_key_of_change(verdict): verdict
+            for plan in reversed(plans)
+            for verdict in plan.verdicts
         }
         plan = Plan(
             first.plan.base_revision,
             tuple(action for part in plans for action in part.actions),
             tuple(verdicts.values()),
             tuple(dict.fromkeys(note for part in plans for note in part.notes)),
-            tuple(dict.fromkeys(removal for part in plans for removal in part.removals)),
+            tuple(dict.fromkeys(removal for part in plans for removal in part.volume_removals)),
             min(wakes, default=None),
             (*first.plan.failures, *self.failures),
-            frozenset().union(*(part.timed for part in plans)),
+            frozenset().union(*(part.projects_with_wakeup for part in plans)),
         )
-        placed = [part.placement for part in self.plans]
+        placed = [part.placement for part in self.partial_plans]
         placement = PlacementResult(
             tuple(group for part in placed for group in part.groups),
             tuple(unplaced for part in placed for unplaced in part.unplaced),
@@ -145,7 +151,9 @@ class _Parts:
             first.observed,
             plan,
             placement,
-            tuple(step for part in self.plans for step in part.steps),
-            tuple(slot for part in self.plans for slot in part.waiting),
-            frozenset(self.left).union(*(part.left for part in self.plans)),
+            tuple(step for part in self.partial_plans for step in part.steps),
+            tuple(slot for part in self.partial_plans for slot in part.pending_slots),
+            frozenset(self.deferred_projects).union(
+                *(part.deferred_projects for part in self.partial_plans)
+            ),
         )

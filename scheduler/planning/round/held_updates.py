@@ -13,18 +13,18 @@ from dataclasses import replace
 
 from dray.model import JOB_KINDS, AffinityTarget, ServiceSpec, UpdateOrder
 from dray.names import NodeId, TaskId
-from dray.scheduler.planning.placement import Unplaced, place, update_view
-from dray.scheduler.planning.reconcile import MoveTask, Observed, Plan, StopTask
+from dray.scheduler.planning.placement import UnplacedSlots, place, update_cluster_view
+from dray.scheduler.planning.reconcile import MoveTask, ObservedState, Plan, StopTask
 from dray.scheduler.planning.reconcile.actions import UPDATE_REASONS
-from dray.scheduler.planning.round.node_columns import NodeColumns, build_task_groups
+from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build_task_groups
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["hold_unplaceable_updates"]
 
 
 def hold_unplaceable_updates(
-    snapshot: Snapshot, observed: Observed, node_columns: NodeColumns, plan: Plan
-) -> tuple[Plan, tuple[Unplaced, ...]]:
+    snapshot: Snapshot, observed: ObservedState, node_columns: ClusterViewBuilder, plan: Plan
+) -> tuple[Plan, tuple[UnplacedSlots, ...]]:
     """Return the plan without the stops of such updates, and why their slots have no node.
 
     A trial placement decides, on the nodes as they will be when all these old tasks have exited.
@@ -32,7 +32,7 @@ def hold_unplaceable_updates(
     """
     moves = {move.slot: move for move in _stop_first_updates(plan)}
     groups = [
-        replace(group, gang="", household=None)
+        replace(group, gang_name="", colocation_group=None)
         for group in build_task_groups(snapshot, moves.values())
         if group.spec.mode.kind not in JOB_KINDS and not _requires_colocation(group.spec)
     ]
@@ -41,9 +41,9 @@ def hold_unplaceable_updates(
     leaving: defaultdict[NodeId, set[TaskId]] = defaultdict(set)
     for move in moves.values():
         leaving[move.old_node_id].add(move.old_task_id)
-    view = node_columns.view(snapshot, observed)
-    nodes = [node_columns.without_tasks(snapshot, *entry) for entry in leaving.items()]
-    trial = place(update_view(view, [node for node in nodes if node is not None]), groups)
+    view = node_columns.current_view(snapshot, observed)
+    nodes = [node_columns.node_without_tasks(snapshot, *entry) for entry in leaving.items()]
+    trial = place(update_cluster_view(view, [node for node in nodes if node is not None]), groups)
     evicting = {eviction.slot.service_key for eviction in trial.evictions}
     unplaced = tuple(
         group for group in trial.unplaced if group.slots[0].service_key not in evicting

@@ -31,14 +31,17 @@ from dray.scheduler.planning.placement import (
     PlacementRules,
     RunningTasks,
     TaskGroup,
-    cluster_view,
-    update_view,
+    build_cluster_view,
+    update_cluster_view,
 )
-from dray.scheduler.planning.reconcile import ActionReason, CreateTask, MoveTask, Observed
-from dray.scheduler.planning.reconcile.inputs.accepting_nodes import accepts_new, not_ready_reason
+from dray.scheduler.planning.reconcile import ActionReason, CreateTask, MoveTask, ObservedState
+from dray.scheduler.planning.reconcile.inputs.accepting_nodes import (
+    is_node_schedulable,
+    not_ready_reason,
+)
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["NodeColumns", "build_task_groups"]
+__all__ = ["ClusterViewBuilder", "build_task_groups"]
 
 _UNKNOWN_CAPACITY: Final = NodeCapacity(0, 0)  # of a node that has not connected in this term
 _GroupKey: TypeAlias = tuple[
@@ -53,16 +56,16 @@ class _RowInputs:
 
     record: NodeRecord
     info: NodeInfo | None
-    accepts_new: bool
+    is_schedulable: bool
     not_ready_reason: str
     assignment: Assignment | None
 
 
-class NodeColumns:
+class ClusterViewBuilder:
     """The nodes as placement sees them. For one term, and one thread.
 
     Attributes:
-        problems: Nodes that cannot be used, since their data causes errors.
+        errors_by_node: Nodes that cannot be used, since their data causes errors.
     """
 
     def __init__(self, rules: PlacementRules | None = None) -> None:
@@ -71,12 +74,12 @@ class NodeColumns:
         Args:
             rules: The operator's rules, or None.
         """
-        self.problems: dict[NodeId, Exception] = {}
+        self.errors_by_node: dict[NodeId, Exception] = {}
         self._inputs_by_node: dict[NodeId, _RowInputs] = {}
         self._rules = rules
         self._last_view: ClusterView | None = None  # made when it is needed: it takes numpy
 
-    def view(self, snapshot: Snapshot, observed: Observed) -> ClusterView:
+    def current_view(self, snapshot: Snapshot, observed: ObservedState) -> ClusterView:
         """Return the columns for a snapshot and what was observed.
 
         Args:
@@ -86,7 +89,7 @@ class NodeColumns:
         fresh: dict[NodeId, _RowInputs] = {}
         for node_id, record in snapshot.nodes.items():
             node = observed.nodes.get(node_id)
-            is_schedulable = accepts_new(snapshot, observed, node_id)
+            is_schedulable = is_node_schedulable(snapshot, observed, node_id)
             inputs = _RowInputs(
                 record,
                 None if node is None else node.info,
@@ -98,7 +101,7 @@ class NodeColumns:
                 fresh[node_id] = inputs
         removed = [node_id for node_id in self._inputs_by_node if node_id not in snapshot.nodes]
         if self._last_view is None:
-            self._last_view = cluster_view([], self._rules)
+            self._last_view = build_cluster_view([], self._rules)
         if fresh or removed:
             self._last_view = self._update_view(self._last_view, snapshot, fresh, removed)
             self._inputs_by_node.update(fresh)
@@ -106,7 +109,7 @@ class NodeColumns:
                 del self._inputs_by_node[node_id]
         return self._last_view
 
-    def without_tasks(
+    def node_without_tasks(
         self, snapshot: Snapshot, node_id: NodeId, task_ids: Container[TaskId]
     ) -> PlacementNode | None:
         """Return a node without some of its tasks; None: it is unknown.
@@ -117,7 +120,7 @@ class NodeColumns:
             task_ids: The tasks.
         """
         inputs = self._inputs_by_node.get(node_id)
-        if inputs is None or inputs.assignment is None or node_id in self.problems:
+        if inputs is None or inputs.assignment is None or node_id in self.errors_by_node:
             return None
         tasks = tuple(task for task in inputs.assignment.tasks if task.task_id not in task_ids)
         assignment = replace(inputs.assignment, tasks=tasks)
@@ -132,12 +135,12 @@ class NodeColumns:
     ) -> ClusterView:
         """Return the last columns with some nodes changed.
 
-        A node whose data causes errors gets no new tasks, and is added to `problems`.
+        A node whose data causes errors gets no new tasks, and is added to `errors_by_node`.
         """
         for node_id in (*fresh, *removed):
-            self.problems.pop(node_id, None)
+            self.errors_by_node.pop(node_id, None)
         view = call_catching_errors(
-            lambda: update_view(
+            lambda: update_cluster_view(
                 last,
                 [_build_placement_node(snapshot, inputs) for inputs in fresh.values()],
                 removed,
@@ -145,7 +148,7 @@ class NodeColumns:
         )
         if not isinstance(view, Exception):
             return view
-        return update_view(
+        return update_cluster_view(
             last,
             [self._placement_node_or_placeholder(snapshot, inputs) for inputs in fresh.values()],
             removed,
@@ -157,16 +160,18 @@ class NodeColumns:
         """Return a node, or a placeholder without capacity if its data causes errors."""
         record = inputs.record
         alone = call_catching_errors(
-            lambda: cluster_view([_build_placement_node(snapshot, inputs)], self._rules).nodes[0]
+            lambda: build_cluster_view(
+                [_build_placement_node(snapshot, inputs)], self._rules
+            ).nodes[0]
         )
         if not isinstance(alone, Exception):
             return alone
-        self.problems[record.node_id] = alone
+        self.errors_by_node[record.node_id] = alone
         return PlacementNode(
             record.node_id,
             record.name,
             _UNKNOWN_CAPACITY,
-            accepts_new=False,
+            is_schedulable=False,
             not_ready_reason="its reported data is invalid",
         )
 
@@ -203,8 +208,8 @@ def build_task_groups(
             tuple(member.slot for member in members),
             max(record.spec.mode.replicas, len(members)),
             pinned_to,
-            household=colocation,
-            among=among,
+            colocation_group=colocation,
+            allowed_nodes=among,
         )
         if project is not None:
             # An optional rebalancing move may not fit, and must not block the gang.
@@ -225,8 +230,8 @@ def _with_project_settings(group: TaskGroup, is_gang: bool, snapshot: Snapshot) 
         group.pinned_to,
         project.spec.policy,
         group.service.project if is_gang else "",
-        household=group.household,
-        among=group.among,
+        colocation_group=group.colocation_group,
+        allowed_nodes=group.allowed_nodes,
     )
 
 
@@ -235,7 +240,7 @@ def _are_inputs_unchanged(before: _RowInputs | None, now: _RowInputs) -> bool:
     return (
         before is not None
         and before.assignment is now.assignment
-        and before.accepts_new is now.accepts_new
+        and before.is_schedulable is now.is_schedulable
         and before.not_ready_reason == now.not_ready_reason
         and (before.record is now.record or before.record == now.record)
         and (before.info is now.info or before.info == now.info)
@@ -248,7 +253,7 @@ def _build_placement_node(snapshot: Snapshot, inputs: _RowInputs) -> PlacementNo
         inputs.record.node_id,
         inputs.record.name,
         _UNKNOWN_CAPACITY if info is None else info.capacity,
-        inputs.accepts_new,
+        inputs.is_schedulable,
         inputs.record.labels,
         inputs.record.taints,
         Platform() if info is None else info.platform,
@@ -256,8 +261,8 @@ def _build_placement_node(snapshot: Snapshot, inputs: _RowInputs) -> PlacementNo
         inputs.record.is_manager,
         "" if info is None else info.advertise_address,
         () if info is None else info.engine_labels,
-        knows_placeholders=info is None or info.knows_placeholders,
-        guards_singletons=info is None or info.guards_singletons,
+        supports_placeholders=info is None or info.knows_placeholders,
+        supports_singletons=info is None or info.guards_singletons,
         availability=inputs.record.availability,
         not_ready_reason=inputs.not_ready_reason,
     )
@@ -286,8 +291,8 @@ def _running_tasks(snapshot: Snapshot, assignment: Assignment | None) -> Sequenc
                 spec.task.reservations,
                 spec,
                 tuple(devices.get((service, revision), ())),
-                pinned=_has_pinning_mount(spec),
-                ending=ending[(service, revision)],
+                is_pinned_by_volume=_has_pinning_mount(spec),
+                stopping_count=ending[(service, revision)],
             )
         )
     return shares

@@ -14,24 +14,27 @@ from dray.scheduler.planning.reconcile import (
     CreateTask,
     ForgetTask,
     MoveTask,
-    Observed,
+    ObservedState,
     Plan,
-    Scope,
+    PlanScope,
     reconcile,
 )
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
-from dray.scheduler.planning.round.anonymous_volumes import home_nodes, place_at_home
+from dray.scheduler.planning.round.anonymous_volumes import (
+    anonymous_volume_nodes,
+    place_near_anonymous_volumes,
+)
 from dray.scheduler.planning.round.evictions import eviction_stops
 from dray.scheduler.planning.round.held_updates import hold_unplaceable_updates
-from dray.scheduler.planning.round.node_columns import NodeColumns, build_task_groups
+from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build_task_groups
 from dray.scheduler.planning.round.optional_moves import drop_unplaced_rebalancing_moves
-from dray.scheduler.planning.round.steps import Step, build_steps, needs_node
+from dray.scheduler.planning.round.steps import AssignmentStep, build_steps, needs_node
 from dray.scheduler.planning.round.stop_first import fall_back_to_stop_first
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["STEPS_MAX", "RoundPlan", "plan_round", "with_leaving_tasks"]
+__all__ = ["ROUND_STEPS_MAX", "RoundPlan", "plan_round", "with_leaving_tasks"]
 
-STEPS_MAX: Final = 20_000  # in one round; a project with more is due again at once
+ROUND_STEPS_MAX: Final = 20_000  # in one round; a project with more is due again at once
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,34 +47,34 @@ class RoundPlan:
         plan: The result of reconciling.
         placement: The nodes of new tasks, and why some have none.
         steps: The changes to write.
-        waiting: Slots that need a node and got none in this round.
-        left: Projects with steps that are left to the next round.
+        pending_slots: Slots that need a node and got none in this round.
+        deferred_projects: Projects with steps that are left to the next round.
     """
 
     snapshot: Snapshot
-    observed: Observed
+    observed: ObservedState
     plan: Plan
     placement: PlacementResult
-    steps: tuple[Step, ...]
-    waiting: tuple[SlotKey, ...] = ()
-    left: frozenset[str] = frozenset()
+    steps: tuple[AssignmentStep, ...]
+    pending_slots: tuple[SlotKey, ...] = ()
+    deferred_projects: frozenset[str] = frozenset()
 
     @property
-    def unplaced(self) -> int:
+    def unplaced_count(self) -> int:
         """Number of slots that could not be placed."""
         return sum(len(group.slots) for group in self.placement.unplaced)
 
 
 def plan_round(
     snapshot: Snapshot,
-    observed: Observed,
-    node_columns: NodeColumns,
+    observed: ObservedState,
+    node_columns: ClusterViewBuilder,
     *,
     epoch: Epoch,
     now_unix_s: float,
     ids: IdFactory,
-    scope: Scope | None = None,
-    steps_max: int = STEPS_MAX,
+    scope: PlanScope | None = None,
+    steps_max: int = ROUND_STEPS_MAX,
 ) -> RoundPlan:
     """Return the plan of a round. Only `node_columns` is changed.
 
@@ -94,8 +97,8 @@ def plan_round(
     ]
     placement = PlacementResult()
     if wanted:
-        held = TaskIndex(snapshot) if scope is None else scope.held
-        view = node_columns.view(snapshot, observed)
+        held = TaskIndex(snapshot) if scope is None else scope.assigned_tasks
+        view = node_columns.current_view(snapshot, observed)
 
         def place_all(
             begins: Sequence[CreateTask | MoveTask],
@@ -103,8 +106,8 @@ def plan_round(
             groups = with_leaving_tasks(build_task_groups(snapshot, begins), plan, held)
             return groups, drop_unplaced_rebalancing_moves(place(view, groups), begins)
 
-        homes = home_nodes(snapshot, observed, plan)
-        groups, placement = place_at_home(wanted, homes, plan, place_all)
+        homes = anonymous_volume_nodes(snapshot, observed, plan)
+        groups, placement = place_near_anonymous_volumes(wanted, homes, plan, place_all)
         plan, placement = fall_back_to_stop_first(
             snapshot, node_columns, view, plan, groups, placement, scope
         )
@@ -147,14 +150,16 @@ def with_leaving_tasks(
     for (node_id, _), service in gone.items():
         leaving[service].append(node_id)
     return [
-        replace(group, leaving=tuple(leaving[group.service])) if group.service in leaving else group
+        replace(group, leaving_task_nodes=tuple(leaving[group.service]))
+        if group.service in leaving
+        else group
         for group in groups
     ]
 
 
 def _limit_steps(
-    snapshot: Snapshot, steps: list[Step], count: int
-) -> tuple[list[Step], frozenset[str]]:
+    snapshot: Snapshot, steps: list[AssignmentStep], count: int
+) -> tuple[list[AssignmentStep], frozenset[str]]:
     """Return the first steps and those of all gangs, and the projects of the others."""
     if len(steps) <= count:
         return steps, frozenset()

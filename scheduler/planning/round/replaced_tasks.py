@@ -15,18 +15,18 @@ from dray.model import (
     TaskAssignment,
 )
 from dray.names import NodeId, TaskId
-from dray.scheduler.planning.reconcile import Observed
-from dray.scheduler.planning.round.steps import AddEdit, DropEdit, Step
+from dray.scheduler.planning.reconcile import ObservedState
+from dray.scheduler.planning.round.steps import AddTaskEdit, AssignmentStep, RemoveTaskEdit
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import SlotState, Task
 
 __all__ = ["ReplacedTasks"]
 
-PER_SLOT_MAX: Final = 4  # with the current task, Swarm's default of 5
-PER_SERVICE_MAX: Final = 50
-SERVICES_MAX: Final = 500  # those whose tasks were replaced last
-STEPS_MAX: Final = 500  # of one round, the last ones
-STOPPING_MAX: Final = 10_000  # tasks whose reason to stop is remembered
+HISTORY_PER_SLOT_MAX: Final = 4  # with the current task, Swarm's default of 5
+HISTORY_PER_SERVICE_MAX: Final = 50
+TRACKED_SERVICES_MAX: Final = 500  # those whose tasks were replaced last
+RECORDED_STEPS_MAX: Final = 500  # of one round, the last ones
+STOP_REASONS_MAX: Final = 10_000  # tasks whose reason to stop is remembered
 
 
 class ReplacedTasks:
@@ -41,37 +41,41 @@ class ReplacedTasks:
         self.by_service: Mapping[ServiceKey, tuple[Task, ...]] = {}
         self._stop_reasons: dict[TaskId, str] = {}
 
-    def note(
-        self, snapshot: Snapshot, observed: Observed, steps: Sequence[Step], now_unix_s: float
+    def record_steps(
+        self,
+        snapshot: Snapshot,
+        observed: ObservedState,
+        steps: Sequence[AssignmentStep],
+        now_unix_s: float,
     ) -> None:
         """Record the tasks that these committed steps removed from their nodes."""
         history = {key: tasks for key, tasks in self.by_service.items() if key in snapshot.services}
-        for step in steps[-STEPS_MAX:]:
+        for step in steps[-RECORDED_STEPS_MAX:]:
             key, reason = step.action.slot.service_key, step.action.reason.value
             record = snapshot.services.get(key)
             if record is None or record.spec.mode.kind in JOB_KINDS:
                 continue
             for edit in step.edits:
-                if isinstance(edit, DropEdit):
+                if isinstance(edit, RemoveTaskEdit):
                     reason = self._stop_reasons.pop(edit.task_id, reason)
                     if (task := _find_removed_task(snapshot, edit)) is not None:
                         report = _last_report(observed, task.task_id, now_unix_s)
                         past = _build_history_entry(snapshot, edit.node_id, task, report, reason)
                         history[key] = _prepend_and_trim(past, history.pop(key, ()))
-                elif not isinstance(edit, AddEdit):
+                elif not isinstance(edit, AddTaskEdit):
                     self._stop_reasons[edit.task_id] = reason
-        while len(self._stop_reasons) > STOPPING_MAX:
+        while len(self._stop_reasons) > STOP_REASONS_MAX:
             del self._stop_reasons[next(iter(self._stop_reasons))]
-        self.by_service = dict(list(history.items())[-SERVICES_MAX:])
+        self.by_service = dict(list(history.items())[-TRACKED_SERVICES_MAX:])
 
 
-def _find_removed_task(snapshot: Snapshot, edit: DropEdit) -> TaskAssignment | None:
+def _find_removed_task(snapshot: Snapshot, edit: RemoveTaskEdit) -> TaskAssignment | None:
     assignment = snapshot.assignments.get(edit.node_id)
     tasks = assignment.tasks if assignment else ()
     return next((task for task in tasks if task.task_id == edit.task_id), None)
 
 
-def _last_report(observed: Observed, task_id: TaskId, now_unix_s: float) -> AttemptReport:
+def _last_report(observed: ObservedState, task_id: TaskId, now_unix_s: float) -> AttemptReport:
     """Return how a task ended; without a report of that, only when it was given up."""
     report = observed.attempts.get(task_id) or AttemptReport(task_id, 1, AttemptState.PENDING)
     if report.state in TERMINAL_ATTEMPT_STATES:
@@ -102,5 +106,7 @@ def _build_history_entry(
 
 def _prepend_and_trim(newest: Task, older: tuple[Task, ...]) -> tuple[Task, ...]:
     of_slot = [task for task in older if task.slot == newest.slot]
-    dropped = {task.task_id for task in of_slot[PER_SLOT_MAX - 1 :]}
-    return (newest, *(task for task in older if task.task_id not in dropped))[:PER_SERVICE_MAX]
+    dropped = {task.task_id for task in of_slot[HISTORY_PER_SLOT_MAX - 1 :]}
+    return (newest, *(task for task in older if task.task_id not in dropped))[
+        :HISTORY_PER_SERVICE_MAX
+    ]

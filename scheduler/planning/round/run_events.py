@@ -7,7 +7,7 @@ from typing import Final
 
 from dray.model import EventKind, EventLevel
 from dray.scheduler.api.core.events import EventDraft
-from dray.scheduler.planning.reconcile import subject_of
+from dray.scheduler.planning.reconcile import service_display_name
 from dray.scheduler.store.core.records import CronVerdict, RunVerdict
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 
@@ -43,7 +43,7 @@ def run_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
 
 
 def _run_ended_event(verdict: RunVerdict) -> EventDraft:
-    subject, number = subject_of(verdict.job), verdict.run.number
+    subject, number = service_display_name(verdict.job), verdict.run.number
     fields = (("exit_code", str(verdict.exit_code)),)
     if not verdict.exit_code:
         took = ""
@@ -60,6 +60,6 @@ def _run_ended_event(verdict: RunVerdict) -> EventDraft:
 
 
 def _run_skipped_event(verdict: CronVerdict) -> EventDraft:
-    subject = subject_of(verdict.service)
+    subject = service_display_name(verdict.service)
     message = f"{subject} did not run as scheduled: {verdict.skipped_reason}"
     return EventDraft(EventKind.JOB, EventLevel.WARNING, subject, message, "run skipped")

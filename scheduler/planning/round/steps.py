@@ -28,19 +28,27 @@ from dray.scheduler.planning.reconcile import (
     CreateTask,
     ForgetTask,
     MoveTask,
-    Observed,
+    ObservedState,
     StopTask,
 )
-from dray.scheduler.planning.reconcile.data.copies import next_pin
+from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 
-__all__ = ["AddEdit", "DropEdit", "Edit", "Step", "StopEdit", "build_steps", "needs_node"]
+__all__ = [
+    "AddTaskEdit",
+    "AssignmentEdit",
+    "AssignmentStep",
+    "RemoveTaskEdit",
+    "StopTaskEdit",
+    "build_steps",
+    "needs_node",
+]
 
 
 @dataclass(frozen=True, slots=True)
-class AddEdit:
+class AddTaskEdit:
     """Add a task to a node's assignment."""
 
     node_id: NodeId
@@ -48,7 +56,7 @@ class AddEdit:
 
 
 @dataclass(frozen=True, slots=True)
-class StopEdit:
+class StopTaskEdit:
     """Mark a task in a node's assignment to be stopped."""
 
     node_id: NodeId
@@ -56,29 +64,29 @@ class StopEdit:
 
 
 @dataclass(frozen=True, slots=True)
-class DropEdit:
+class RemoveTaskEdit:
     """Remove a task from a node's assignment."""
 
     node_id: NodeId
     task_id: TaskId
 
 
-Edit: TypeAlias = AddEdit | StopEdit | DropEdit
+AssignmentEdit: TypeAlias = AddTaskEdit | StopTaskEdit | RemoveTaskEdit
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class AssignmentStep:
     """Changes that apply together or not at all.
 
     Attributes:
         action: The action that they carry out.
         edits: Changes of the assignments of one or two nodes.
-        pins: Volumes that are pinned with it, by key: new ones, and those that start empty.
+        volume_pins: Volumes that are pinned with it, by key: new ones, and those that start empty.
     """
 
     action: Action
-    edits: tuple[Edit, ...]
-    pins: tuple[tuple[str, VolumePin], ...] = ()
+    edits: tuple[AssignmentEdit, ...]
+    volume_pins: tuple[tuple[str, VolumePin], ...] = ()
 
     @property
     def node_ids(self) -> tuple[NodeId, ...]:
@@ -88,7 +96,7 @@ class Step:
         return tuple(dict.fromkeys(edit.node_id for edit in self.edits))
 
 
-def needs_node(snapshot: Snapshot, observed: Observed, action: Action) -> bool:
+def needs_node(snapshot: Snapshot, observed: ObservedState, action: Action) -> bool:
     """Return whether an action needs a node in this round."""
     match action:
         case CreateTask():
@@ -104,13 +112,13 @@ def needs_node(snapshot: Snapshot, observed: Observed, action: Action) -> bool:
 
 def build_steps(
     snapshot: Snapshot,
-    observed: Observed,
+    observed: ObservedState,
     actions: Iterable[Action],
     placement: PlacementResult,
     *,
     epoch: Epoch,
     now_unix_s: float,
-) -> list[Step]:
+) -> list[AssignmentStep]:
     """Return the steps of a plan, in its order.
 
     Args:
@@ -122,14 +130,18 @@ def build_steps(
         now_unix_s: Wall clock, for pins.
     """
     targets = _targets_by_slot(placement)
-    steps: list[Step] = []
+    steps: list[AssignmentStep] = []
     pinned: dict[VolumeKey, NodeId] = {}
     for action in actions:
         match action:
             case StopTask():
-                steps.append(Step(action, (StopEdit(action.node_id, action.task_id),)))
+                steps.append(
+                    AssignmentStep(action, (StopTaskEdit(action.node_id, action.task_id),))
+                )
             case ForgetTask():
-                steps.append(Step(action, (DropEdit(action.node_id, action.task_id),)))
+                steps.append(
+                    AssignmentStep(action, (RemoveTaskEdit(action.node_id, action.task_id),))
+                )
             case CreateTask() | MoveTask():
                 target = targets.get(action.slot)
                 edits = _edits_for_action(snapshot, observed, action, target, epoch)
@@ -140,7 +152,7 @@ def build_steps(
                     pins = _claim_new_volume_pins(
                         snapshot, action.pins, node_id, pinned, now_unix_s
                     )
-                    steps.append(Step(action, edits, pins))
+                    steps.append(AssignmentStep(action, edits, pins))
             case _:
                 assert_never(action)
     return steps
@@ -164,27 +176,27 @@ def _targets_by_slot(placement: PlacementResult) -> dict[SlotKey, _PlacementTarg
 
 def _edits_for_action(
     snapshot: Snapshot,
-    observed: Observed,
+    observed: ObservedState,
     action: CreateTask | MoveTask,
     target: _PlacementTarget | None,
     epoch: Epoch,
-) -> tuple[Edit, ...]:
+) -> tuple[AssignmentEdit, ...]:
     """Return the edits that an action makes now; empty if its new task was not placed."""
     if not needs_node(snapshot, observed, action):
         assert isinstance(action, MoveTask)
-        return (StopEdit(action.old_node_id, action.old_task_id),)
+        return (StopTaskEdit(action.old_node_id, action.old_task_id),)
     if target is None:
         return ()
     task = TaskAssignment(
         action.task_id, action.slot, action.service_revision, epoch, gpu_ids=target.gpu_ids
     )
-    add = AddEdit(target.node_id, task)
+    add = AddTaskEdit(target.node_id, task)
     if isinstance(action, MoveTask) and _is_old_task_lost(snapshot, observed, action):
-        return (DropEdit(action.old_node_id, action.old_task_id), add)
+        return (RemoveTaskEdit(action.old_node_id, action.old_task_id), add)
     return (add,)
 
 
-def _is_old_task_lost(snapshot: Snapshot, observed: Observed, move: MoveTask) -> bool:
+def _is_old_task_lost(snapshot: Snapshot, observed: ObservedState, move: MoveTask) -> bool:
     """Return whether the old task is lost: its node is down, was removed, or had a singleton."""
     if move.reason is ActionReason.NODE_DOWN and move.order is UpdateOrder.START_FIRST:
         return False
@@ -215,6 +227,6 @@ def _claim_new_volume_pins(
     for volume in volumes:
         if volume not in pinned:
             pinned[volume] = node_id
-            pin = next_pin(snapshot, volume, node_id, now_unix_s)
+            pin = pin_volume_to_node(snapshot, volume, node_id, now_unix_s)
             pins.append((volume_key(volume.project, volume.volume), pin))
     return tuple(pins)

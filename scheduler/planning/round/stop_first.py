@@ -17,24 +17,24 @@ from dray.scheduler.planning.placement import (
     ClusterView,
     PlacementResult,
     TaskGroup,
-    Unplaced,
+    UnplacedSlots,
     place,
-    update_view,
+    update_cluster_view,
 )
 from dray.scheduler.planning.reconcile import (
     Action,
     AssignedTask,
     ForgetTask,
     MoveTask,
-    Note,
     Plan,
-    Scope,
+    PlanScope,
+    StatusNote,
     StopTask,
     TaskIndex,
-    subject_of,
+    service_display_name,
 )
 from dray.scheduler.planning.reconcile.actions import UPDATE_REASONS
-from dray.scheduler.planning.round.node_columns import NodeColumns
+from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["fall_back_to_stop_first"]
@@ -45,12 +45,12 @@ _AssignedTasks: TypeAlias = Mapping[ServiceKey, Mapping[int, list[AssignedTask]]
 
 def fall_back_to_stop_first(
     snapshot: Snapshot,
-    node_columns: NodeColumns,
+    node_columns: ClusterViewBuilder,
     view: ClusterView,
     plan: Plan,
     groups: Sequence[TaskGroup],
     placement: PlacementResult,
-    scope: Scope | None,
+    scope: PlanScope | None,
 ) -> tuple[Plan, PlacementResult]:
     """Return the plan with such updates changed to stop-first, and the placement without them.
 
@@ -71,7 +71,7 @@ def fall_back_to_stop_first(
     group_of = {slot: group for group in groups for slot in group.slots}
     converted: dict[SlotKey, MoveTask] = {}
     tries = 0
-    held = TaskIndex(snapshot) if scope is None else scope.held
+    held = TaskIndex(snapshot) if scope is None else scope.assigned_tasks
     moving = {a.slot.service_key for a in plan.actions if isinstance(a, StopTask | ForgetTask)}
     for action in plan.actions:
         if not _is_unplaced_update(action, refused, evicting) or tries >= SLOTS_TRIED_MAX:
@@ -81,7 +81,9 @@ def fall_back_to_stop_first(
         if action.old_node_id in taken or service in moving or _has_stopping_task(held, service):
             continue  # something changes there already: check again in the next round
         tries += 1
-        alone = replace(group_of[action.slot], slots=(action.slot,), gang="", household=None)
+        alone = replace(
+            group_of[action.slot], slots=(action.slot,), gang_name="", colocation_group=None
+        )
         if _fits_without_old_task(snapshot, node_columns, view, action, alone):
             converted[action.slot] = replace(action, order=UpdateOrder.STOP_FIRST)
             taken.add(action.old_node_id)
@@ -89,10 +91,11 @@ def fall_back_to_stop_first(
     if not converted and not ending:
         return plan, placement
     notes = {
-        subject_of(slot.service_key): refused[slot].refusals[0].reason.value for slot in converted
+        service_display_name(slot.service_key): refused[slot].refusals[0].reason.value
+        for slot in converted
     }
     new_notes = tuple(
-        Note(
+        StatusNote(
             subject,
             f"the update stops old tasks first: old and new do not both fit ({reason})",
         )
@@ -107,7 +110,7 @@ def fall_back_to_stop_first(
 
 
 def _is_unplaced_update(
-    action: Action, refused: Mapping[SlotKey, Unplaced], evicting: AbstractSet[SlotKey]
+    action: Action, refused: Mapping[SlotKey, UnplacedSlots], evicting: AbstractSet[SlotKey]
 ) -> bool:
     """Return whether an action is a start-first update whose new task was not placed."""
     return (
@@ -121,16 +124,16 @@ def _is_unplaced_update(
 
 def _fits_without_old_task(
     snapshot: Snapshot,
-    node_columns: NodeColumns,
+    node_columns: ClusterViewBuilder,
     view: ClusterView,
     action: MoveTask,
     group: TaskGroup,
 ) -> bool:
     """Return whether the new task would fit on the old one's node without the old one."""
-    node = node_columns.without_tasks(snapshot, action.old_node_id, {action.old_task_id})
+    node = node_columns.node_without_tasks(snapshot, action.old_node_id, {action.old_task_id})
     if node is None:
         return False
-    result = place(update_view(view, [node]), [group])
+    result = place(update_cluster_view(view, [node]), [group])
     return any(action.old_node_id in placed.node_ids for placed in result.groups)
 
 
@@ -149,8 +152,8 @@ def _slots_with_stopping_task(refused: Iterable[SlotKey], held: _AssignedTasks) 
 
 
 def _without_slots(
-    unplaced: Iterable[Unplaced], slots: AbstractSet[SlotKey]
-) -> tuple[Unplaced, ...]:
+    unplaced: Iterable[UnplacedSlots], slots: AbstractSet[SlotKey]
+) -> tuple[UnplacedSlots, ...]:
     remaining = []
     for group in unplaced:
         left = tuple(slot for slot in group.slots if slot not in slots)

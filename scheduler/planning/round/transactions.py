@@ -18,18 +18,30 @@ from typing import Final, assert_never
 from dray.model import Assignment, Epoch, StoreRevision, TaskAssignment
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile import (
-    AssignmentDrop,
-    ProjectDrop,
-    RunDrop,
-    RunPut,
+    DeleteAssignment,
+    DeleteJobRun,
+    DeleteProject,
+    DeleteVerdict,
+    StoreJobRun,
+    StoreVerdict,
     VerdictChange,
-    VerdictDrop,
-    VerdictPut,
 )
-from dray.scheduler.planning.reconcile.verdicts import verdict_key
-from dray.scheduler.planning.round.steps import AddEdit, DropEdit, Edit, Step, StopEdit
+from dray.scheduler.planning.reconcile.verdicts import store_key_of_change
+from dray.scheduler.planning.round.steps import (
+    AddTaskEdit,
+    AssignmentEdit,
+    AssignmentStep,
+    RemoveTaskEdit,
+    StopTaskEdit,
+)
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import CLUSTER, Kind, assignment_key, prefix_of, project_key
+from dray.scheduler.store.core.keys import (
+    CLUSTER_KEY,
+    KeyKind,
+    assignment_key,
+    prefix_of,
+    project_key,
+)
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.staging import split_into_transactions
 from dray.scheduler.store.interface import (
@@ -44,7 +56,7 @@ from dray.scheduler.store.interface import (
 )
 
 __all__ = [
-    "Batch",
+    "WriteBatch",
     "fences_of",
     "merge_batches",
     "operation_batches",
@@ -52,8 +64,8 @@ __all__ = [
     "verdict_batches",
 ]
 
-KEYS_MAX: Final = TXN_KEYS_MAX - 1  # leaves room for the comparisons of leader and cluster
-BYTES_MAX: Final = TXN_BYTES_MAX - 65_536  # a margin, since sizes are estimated
+BATCH_KEYS_MAX: Final = TXN_KEYS_MAX - 1  # leaves room for the comparisons of leader and cluster
+BATCH_BYTES_MAX: Final = TXN_BYTES_MAX - 65_536  # a margin, since sizes are estimated
 _ENCODED_TASK_BYTES: Final = 32  # slot, id and variant of a task, see store/core/assignments.py
 _ENCODED_TASK_VARIANT_BYTES: Final = 21
 _ENCODED_SERVICE_BYTES: Final = 8
@@ -63,7 +75,7 @@ _MERGED_BATCH_BYTES_MAX: Final = 65_536
 
 
 @dataclass(frozen=True, slots=True)
-class Batch:
+class WriteBatch:
     """The writes of one transaction.
 
     Attributes:
@@ -74,9 +86,9 @@ class Batch:
 
     operations: tuple[Operation, ...]
     assignments: tuple[Assignment, ...] = ()
-    steps: tuple[Step, ...] = ()
+    steps: tuple[AssignmentStep, ...] = ()
 
-    def txn(self, fences: tuple[Compare, ...], revisions: Mapping[str, StoreRevision]) -> Txn:
+    def build_txn(self, fences: tuple[Compare, ...], revisions: Mapping[str, StoreRevision]) -> Txn:
         """Return the transaction. It changes what it compares, so it may be sent again.
 
         Args:
@@ -91,10 +103,10 @@ class Batch:
             )
             for operation in self.operations
         ]
-        return Txn((*fences, *compares), self.operations, applies_once=True)
+        return Txn((*fences, *compares), self.operations, is_safe_to_retry=True)
 
     @property
-    def keys(self) -> tuple[str, ...]:
+    def put_keys(self) -> tuple[str, ...]:
         """The keys that it writes."""
         return tuple(operation.key for operation in self.operations if isinstance(operation, Put))
 
@@ -106,11 +118,11 @@ def fences_of(snapshot: Snapshot, leader: Compare) -> tuple[Compare, ...]:
         snapshot: The snapshot of the round.
         leader: The fence of the term.
     """
-    cluster = snapshot.mod_revisions.get(CLUSTER, StoreRevision(0))
-    return (leader, Compare(CLUSTER, CompareField.MOD_REVISION, cluster))
+    cluster = snapshot.mod_revisions.get(CLUSTER_KEY, StoreRevision(0))
+    return (leader, Compare(CLUSTER_KEY, CompareField.MOD_REVISION, cluster))
 
 
-def verdict_batches(snapshot: Snapshot, changes: Iterable[VerdictChange]) -> Iterator[Batch]:
+def verdict_batches(snapshot: Snapshot, changes: Iterable[VerdictChange]) -> Iterator[WriteBatch]:
     """Yield the transactions that change verdicts.
 
     A removed project's record is deleted after its revisions and contents, so that an interrupted
@@ -122,7 +134,7 @@ def verdict_batches(snapshot: Snapshot, changes: Iterable[VerdictChange]) -> Ite
     yield from operation_batches(operations)
 
 
-def merge_batches(verdicts: Iterable[Batch], steps: Iterable[Batch]) -> list[Batch]:
+def merge_batches(verdicts: Iterable[WriteBatch], steps: Iterable[WriteBatch]) -> list[WriteBatch]:
     """Return the transactions of a round: verdicts, then steps; merged into one if small.
 
     Nodes learn of steps only after the commit, and each transaction waits for several disk syncs.
@@ -138,21 +150,25 @@ def merge_batches(verdicts: Iterable[Batch], steps: Iterable[Batch]) -> list[Bat
     return [replace(second[0], operations=operations), *second[1:]]
 
 
-def operation_batches(operations: Iterable[Operation]) -> Iterator[Batch]:
+def operation_batches(operations: Iterable[Operation]) -> Iterator[WriteBatch]:
     """Yield the transactions for single writes, in order; each key occurs once."""
-    return map(Batch, split_into_transactions(operations))
+    return map(WriteBatch, split_into_transactions(operations))
 
 
 def _operations_for_change(snapshot: Snapshot, change: VerdictChange) -> list[Operation]:
     match change:
-        case VerdictPut(verdict):
-            return [Put(verdict_key(change), encode(verdict))]
-        case RunPut(record):
-            return [Put(verdict_key(change), encode(record))]
-        case VerdictDrop() | AssignmentDrop() | RunDrop():
-            return [Delete(verdict_key(change))]
-        case ProjectDrop(project):
-            kinds = (Kind.REVISION, Kind.CONTENT, Kind.SCALING)  # its next revisions begin at 1
+        case StoreVerdict(verdict):
+            return [Put(store_key_of_change(change), encode(verdict))]
+        case StoreJobRun(record):
+            return [Put(store_key_of_change(change), encode(record))]
+        case DeleteVerdict() | DeleteAssignment() | DeleteJobRun():
+            return [Delete(store_key_of_change(change))]
+        case DeleteProject(project):
+            kinds = (
+                KeyKind.REVISION,
+                KeyKind.CONTENT,
+                KeyKind.SCALING,
+            )  # its next revisions begin at 1
             below = tuple(prefix_of(kind, project) for kind in kinds)
             keys = sorted(key for key in snapshot.mod_revisions if key.startswith(below))
             return [*(Delete(key) for key in keys), Delete(project_key(project))]
@@ -161,8 +177,12 @@ def _operations_for_change(snapshot: Snapshot, change: VerdictChange) -> list[Op
 
 
 def step_batches(
-    snapshot: Snapshot, steps: Iterable[Step], epoch: Epoch, *, keys_max: int = KEYS_MAX
-) -> Iterator[Batch]:
+    snapshot: Snapshot,
+    steps: Iterable[AssignmentStep],
+    epoch: Epoch,
+    *,
+    keys_max: int = BATCH_KEYS_MAX,
+) -> Iterator[WriteBatch]:
     """Yield the transactions that commit steps; committing any prefix of them is safe.
 
     Stops and removals come first, so that no task starts on capacity that a later transaction
@@ -176,21 +196,21 @@ def step_batches(
     """
     builder = _BatchBuilder(snapshot, epoch, keys_max)
     for step in _sort_steps(steps):
-        if not builder.add(step):
-            yield builder.closed()
-            assert builder.add(step), "an empty batch takes any step"
+        if not builder.try_add_step(step):
+            yield builder.finish_batch()
+            assert builder.try_add_step(step), "an empty batch takes any step"
     if builder.steps:
-        yield builder.closed()
+        yield builder.finish_batch()
 
 
-def _sort_steps(steps: Iterable[Step]) -> list[Step]:
+def _sort_steps(steps: Iterable[AssignmentStep]) -> list[AssignmentStep]:
     """Return the steps sorted so that those of the same nodes are together.
 
     Ends come first, then steps of one node, then those of two, by their nodes.
     """
 
-    def turn(step: Step) -> tuple[bool, int, tuple[NodeId, ...]]:
-        begins = any(isinstance(edit, AddEdit) for edit in step.edits)
+    def turn(step: AssignmentStep) -> tuple[bool, int, tuple[NodeId, ...]]:
+        begins = any(isinstance(edit, AddTaskEdit) for edit in step.edits)
         return begins, len(step.node_ids), step.node_ids
 
     return sorted(steps, key=turn)
@@ -201,62 +221,64 @@ class _BatchBuilder:
     """The batch that is being filled, and the assignments after it.
 
     Attributes:
-        tasks: Tasks of every changed node of this round, by id.
-        touched: Nodes of this batch.
+        tasks_by_node: Tasks of every changed node of this round, by id.
+        changed_nodes: Nodes of this batch.
         size_bytes: An upper bound of the bytes of this batch.
-        pins: Other writes of this batch.
+        volume_pin_puts: Other writes of this batch.
         steps: Steps of this batch.
     """
 
     snapshot: Snapshot
     epoch: Epoch
     keys_max: int
-    tasks: dict[NodeId, dict[TaskId, TaskAssignment]] = field(default_factory=dict)
-    touched: set[NodeId] = field(default_factory=set)
+    tasks_by_node: dict[NodeId, dict[TaskId, TaskAssignment]] = field(default_factory=dict)
+    changed_nodes: set[NodeId] = field(default_factory=set)
     size_bytes: int = 0
-    pins: list[Put] = field(default_factory=list)
-    steps: list[Step] = field(default_factory=list)
+    volume_pin_puts: list[Put] = field(default_factory=list)
+    steps: list[AssignmentStep] = field(default_factory=list)
 
-    def add(self, step: Step) -> bool:
+    def try_add_step(self, step: AssignmentStep) -> bool:
         """Apply a step; return False, without a change, if it does not fit in the batch."""
-        new = [node_id for node_id in step.node_ids if node_id not in self.touched]
+        new = [node_id for node_id in step.node_ids if node_id not in self.changed_nodes]
         added_bytes = sum([_estimate_edit_bytes(edit) for edit in step.edits])
         if new:
             added_bytes += sum(map(self._estimate_assignment_bytes, new))
-        if step.pins:
-            pins = [Put(key, encode(pin)) for key, pin in step.pins]
+        if step.volume_pins:
+            pins = [Put(key, encode(pin)) for key, pin in step.volume_pins]
             added_bytes += sum(len(pin.key) + len(pin.value) for pin in pins)
         else:
             pins = []
-        n_keys = len(self.touched) + len(new) + len(self.pins) + len(pins)
-        has_room = n_keys <= self.keys_max and self.size_bytes + added_bytes <= BYTES_MAX
+        n_keys = len(self.changed_nodes) + len(new) + len(self.volume_pin_puts) + len(pins)
+        has_room = n_keys <= self.keys_max and self.size_bytes + added_bytes <= BATCH_BYTES_MAX
         if self.steps and not has_room:
             return False
-        self.touched.update(new)
+        self.changed_nodes.update(new)
         self.size_bytes += added_bytes
         for edit in step.edits:
             _apply_edit(edit, self._tasks_of_node(edit.node_id))
-        self.pins += pins
+        self.volume_pin_puts += pins
         self.steps.append(step)
         return True
 
-    def closed(self) -> Batch:
+    def finish_batch(self) -> WriteBatch:
         """Return the batch, and start the next one."""
-        assignments = tuple(self._build_assignment(node_id) for node_id in sorted(self.touched))
+        assignments = tuple(
+            self._build_assignment(node_id) for node_id in sorted(self.changed_nodes)
+        )
         puts = (
             Put(assignment_key(assignment.node_id), encode(assignment))
             for assignment in assignments
         )
-        batch = Batch((*puts, *self.pins), assignments, tuple(self.steps))
-        self.touched, self.pins, self.steps, self.size_bytes = set(), [], [], 0
+        batch = WriteBatch((*puts, *self.volume_pin_puts), assignments, tuple(self.steps))
+        self.changed_nodes, self.volume_pin_puts, self.steps, self.size_bytes = set(), [], [], 0
         return batch
 
     def _tasks_of_node(self, node_id: NodeId) -> dict[TaskId, TaskAssignment]:
-        tasks = self.tasks.get(node_id)
+        tasks = self.tasks_by_node.get(node_id)
         if tasks is None:
             stored = self.snapshot.assignments.get(node_id)
             listed = () if stored is None else stored.tasks
-            tasks = self.tasks[node_id] = {task.task_id: task for task in listed}
+            tasks = self.tasks_by_node[node_id] = {task.task_id: task for task in listed}
         return tasks
 
     def _estimate_assignment_bytes(self, node_id: NodeId) -> int:
@@ -282,24 +304,24 @@ class _BatchBuilder:
         return Assignment(cluster_id, node_id, self.epoch, StoreRevision(0), tuple(tasks))
 
 
-def _apply_edit(edit: Edit, tasks: dict[TaskId, TaskAssignment]) -> None:
+def _apply_edit(edit: AssignmentEdit, tasks: dict[TaskId, TaskAssignment]) -> None:
     """Change a node's tasks. A task that is not there any more needs neither stop nor removal."""
     match edit:
-        case AddEdit(_, task):
+        case AddTaskEdit(_, task):
             assert task.task_id not in tasks, f"task {task.task_id} is added twice"
             tasks[task.task_id] = task
-        case StopEdit(_, task_id):
+        case StopTaskEdit(_, task_id):
             if task_id in tasks:
                 tasks[task_id] = replace(tasks[task_id], stop=True)
-        case DropEdit(_, task_id):
+        case RemoveTaskEdit(_, task_id):
             tasks.pop(task_id, None)
         case _:
             assert_never(edit)
 
 
-def _estimate_edit_bytes(edit: Edit) -> int:
+def _estimate_edit_bytes(edit: AssignmentEdit) -> int:
     """Return an upper bound of the bytes that an edit adds."""
-    if not isinstance(edit, AddEdit):
+    if not isinstance(edit, AddTaskEdit):
         return 0
     slot = edit.task.slot
     names = len(slot.project) + 4 * len(slot.service) + _ENCODED_SERVICE_BYTES

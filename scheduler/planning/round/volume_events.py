@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from dray.model import EventKind, EventLevel
 from dray.scheduler.api.core.events import EventDraft
-from dray.scheduler.planning.reconcile.data.copies import node_label, volume_label
+from dray.scheduler.planning.reconcile.data.copies import pinned_node_name, volume_display_name
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 
@@ -19,10 +19,12 @@ def volume_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
         old, new = before.volume_pins.get(key), after.volume_pins.get(key)
         if old is None or new is None:
             continue
-        change = _describe_pin_change(old, new, node_label(before, old), node_label(after, new))
+        change = _describe_pin_change(
+            old, new, pinned_node_name(before, old), pinned_node_name(after, new)
+        )
         if change is not None:
             level, reason, text = change
-            label = volume_label(after, new)
+            label = volume_display_name(after, new)
             yield EventDraft(EventKind.VOLUME, level, label, f"volume {label} {text}", reason)
 
 

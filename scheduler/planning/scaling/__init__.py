@@ -5,7 +5,7 @@ from dray.scheduler.planning.scaling.decision import (
     ScalingState,
     decide_replicas,
 )
-from dray.scheduler.planning.scaling.loads import recommend_replicas, serving_task
+from dray.scheduler.planning.scaling.loads import first_serving_task, recommend_replicas
 from dray.scheduler.planning.scaling.recommendations import (
     describe_recommendation,
     recommend_by_average,
@@ -17,8 +17,8 @@ __all__ = [
     "ScalingState",
     "decide_replicas",
     "describe_recommendation",
+    "first_serving_task",
     "recommend_by_average",
     "recommend_by_total",
     "recommend_replicas",
-    "serving_task",
 ]

@@ -25,19 +25,19 @@ class ScalingState:
 
     Attributes:
         replicas: The last decision.
-        asked: The last recommendation.
-        wishes: Recent recommendations with their times (monotonic clock), oldest first. Each is
-            higher than all later ones; the others can no longer matter.
+        last_recommendation: The last recommendation.
+        recent_recommendations: Recent recommendations with their times (monotonic clock), oldest
+            first. Each is higher than all later ones; the others can no longer matter.
     """
 
     replicas: int
-    asked: int
-    wishes: tuple[tuple[float, int], ...]
+    last_recommendation: int
+    recent_recommendations: tuple[tuple[float, int], ...]
 
     @property
-    def held(self) -> int:
+    def highest_recent_recommendation(self) -> int:
         """The highest recommendation in the scale-down window."""
-        return self.wishes[0][1]
+        return self.recent_recommendations[0][1]
 
 
 def decide_replicas(
@@ -69,9 +69,9 @@ def decide_replicas(
     recommended = autoscale.clamped(recommended)
     higher = tuple(
         (at_s, number)
-        for at_s, number in previous.wishes
+        for at_s, number in previous.recent_recommendations
         if number > recommended and now_s - at_s < SCALE_DOWN_WINDOW_S
     )
     window = (*higher, (now_s, recommended))
-    replicas = max(min(recommended, previous.asked), min(replicas_now, window[0][1]))
+    replicas = max(min(recommended, previous.last_recommendation), min(replicas_now, window[0][1]))
     return ScalingState(autoscale.clamped(replicas), recommended, window)

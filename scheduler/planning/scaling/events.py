@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from dray.model import EventKind, EventLevel
 from dray.scheduler.api.core.events import EventDraft
-from dray.scheduler.planning.reconcile import subject_of
+from dray.scheduler.planning.reconcile import service_display_name
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 
 __all__ = ["scaling_events"]
@@ -18,7 +18,7 @@ def scaling_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
         verdict, old = after.scalings.get(key), before.services.get(key)
         if verdict is None or old is None or old.spec.mode.replicas == verdict.replicas:
             continue
-        subject = subject_of(key)
+        subject = service_display_name(key)
         counts = f"from {old.spec.mode.replicas} to {verdict.replicas} replicas"
         message = f"service {subject} was scaled {counts}: {verdict.reason}"
         yield EventDraft(

@@ -7,12 +7,12 @@ from typing import Final
 
 from dray.model import ServiceRecord, TaskUsage
 from dray.names import TaskId
-from dray.scheduler.planning.reconcile import AssignedTask, Observed
+from dray.scheduler.planning.reconcile import AssignedTask, ObservedState
 from dray.scheduler.planning.scaling.metric_values import MetricValue
 from dray.scheduler.planning.scaling.recommendations import recommend_by_average, recommend_by_total
 from dray.views import ScalingWish
 
-__all__ = ["WARMUP_S", "recommend_replicas", "serving_task"]
+__all__ = ["WARMUP_S", "first_serving_task", "recommend_replicas"]
 
 WARMUP_S: Final = 30.0  # usage before this reflects startup, not load
 
@@ -20,7 +20,7 @@ WARMUP_S: Final = 30.0  # usage before this reflects startup, not load
 def recommend_replicas(
     record: ServiceRecord,
     held: Mapping[int, list[AssignedTask]],
-    observed: Observed,
+    observed: ObservedState,
     usage: Mapping[TaskId, TaskUsage],
     metric_values: Mapping[str, MetricValue],
     requests_per_s: float | None,
@@ -71,11 +71,13 @@ def recommend_replicas(
     return tuple(recommendations)
 
 
-def serving_task(held: Mapping[int, list[AssignedTask]], observed: Observed) -> AssignedTask | None:
+def first_serving_task(
+    held: Mapping[int, list[AssignedTask]], observed: ObservedState
+) -> AssignedTask | None:
     """Return the task of the lowest slot that serves; None: none does."""
     for _, items in sorted(held.items()):
         for item in items:
-            if not item.task.stop and observed.serves(item.node_id, item.task.task_id):
+            if not item.task.stop and observed.is_task_serving(item.node_id, item.task.task_id):
                 return item
     return None
 
@@ -93,7 +95,10 @@ def _task_ids(held: Mapping[int, list[AssignedTask]]) -> Iterator[TaskId]:
 
 
 def _warmed_up_tasks(
-    held: Mapping[int, list[AssignedTask]], replicas: int, observed: Observed, now_unix_s: float
+    held: Mapping[int, list[AssignedTask]],
+    replicas: int,
+    observed: ObservedState,
+    now_unix_s: float,
 ) -> Iterator[TaskId]:
     """Yield the tasks that have served for a while, at most one of each slot."""
     for number, items in held.items():
@@ -101,7 +106,7 @@ def _warmed_up_tasks(
             continue
         for item in items:
             task_id = item.task.task_id
-            if item.task.stop or not observed.serves(item.node_id, task_id):
+            if item.task.stop or not observed.is_task_serving(item.node_id, task_id):
                 continue
             if observed.attempts[task_id].started_unix_s <= now_unix_s - WARMUP_S:
                 yield task_id

@@ -1,8 +1,9 @@
 """Computes the replicas that one metric calls for, as Kubernetes' HorizontalPodAutoscaler does.
 
 The replica count changes by the ratio of the measured value to the target value, unless the change
-is within `TOLERANCE`. Replicas with unknown usage (just started, or on a silent node) count as idle
-when scaling up and as busy when scaling down, so missing data never enlarges a step.
+is within `SCALING_TOLERANCE_FRACTION`. Replicas with unknown usage (just started, or on a silent
+node) count as idle when scaling up and as busy when scaling down, so missing data never enlarges a
+step.
 """
 
 from __future__ import annotations
@@ -13,9 +14,14 @@ from typing import Final
 
 from dray.views import ScalingWish
 
-__all__ = ["TOLERANCE", "describe_recommendation", "recommend_by_average", "recommend_by_total"]
+__all__ = [
+    "SCALING_TOLERANCE_FRACTION",
+    "describe_recommendation",
+    "recommend_by_average",
+    "recommend_by_total",
+]
 
-TOLERANCE: Final = 0.1  # share of the present number that a change must exceed
+SCALING_TOLERANCE_FRACTION: Final = 0.1  # share of the present number that a change must exceed
 _ROUNDING_EPSILON: Final = 1e-9  # so that 3.0000000001 replicas are 3
 _REPLICAS_MAX: Final = 1_000_000  # replicas; a queue's length may be any number
 
@@ -66,6 +72,6 @@ def describe_recommendation(recommendation: ScalingWish) -> str:
 
 def _round_replicas(needed: float, current: int) -> int:
     """Return a number of replicas; the present one if that is close enough."""
-    if abs(needed - current) <= TOLERANCE * current:
+    if abs(needed - current) <= SCALING_TOLERANCE_FRACTION * current:
         return current
     return math.ceil(min(needed, _REPLICAS_MAX) - _ROUNDING_EPSILON)

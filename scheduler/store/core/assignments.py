@@ -45,9 +45,9 @@ from dray.model import (
 )
 from dray.names import ID_LENGTH, ClusterId, NodeId, TaskId
 
-__all__ = ["TASKS_MAX", "DamagedValue", "pack_assignment", "unpack_assignment"]
+__all__ = ["TASKS_PER_SERVICE_MAX", "DamagedValue", "pack_assignment", "unpack_assignment"]
 
-TASKS_MAX: Final = 65_535  # tasks of one service on one node; a node has 508 addresses
+TASKS_PER_SERVICE_MAX: Final = 65_535  # tasks of one service on one node; a node has 508 addresses
 _FORMAT_V1: Final = 1
 _FORMAT_WITH_DEVICES: Final = 2
 _KNOWN_FORMAT_BYTES: Final = (bytes([_FORMAT_V1]), bytes([_FORMAT_WITH_DEVICES]))
@@ -146,7 +146,7 @@ def unpack_assignment(data: bytes, mod_revision: StoreRevision) -> Assignment:
 def _pack_service(key: ServiceKey, tasks: list[TaskAssignment]) -> bytes:
     """Encode the tasks of one service."""
     count = len(tasks)
-    assert count <= TASKS_MAX, f"{count} tasks of {key}"
+    assert count <= TASKS_PER_SERVICE_MAX, f"{count} tasks of {key}"
     variants: dict[_TaskVariant, int] = {}
     columns = [
         variants.setdefault((task.service_revision, task.epoch, task.stop), len(variants))

@@ -16,7 +16,7 @@ from dray.errors import InvalidRequest
 from dray.model import Assignment, ClusterRecord, NodeRecord, ServiceRecord
 from dray.scheduler.store.core import records
 from dray.scheduler.store.core.assignments import DamagedValue, pack_assignment, unpack_assignment
-from dray.scheduler.store.core.keys import Kind, ParsedKey, parse_key
+from dray.scheduler.store.core.keys import KeyKind, ParsedKey, parse_key
 from dray.scheduler.store.interface import Item
 from dray.scheduler.store.v1 import records_pb2
 from dray.views import User
@@ -24,9 +24,9 @@ from dray.views import User
 __all__ = [
     "READ_FORMAT_VERSION",
     "RECORD_CLASSES",
-    "TEXT_KINDS",
+    "TEXT_VALUED_KINDS",
     "DamagedValue",
-    "Stored",
+    "StoredValue",
     "decode",
     "decode_as",
     "encode",
@@ -38,7 +38,7 @@ READ_FORMAT_VERSION: Final = (
     1  # raised with each new kind of record that every scheduler must be able to read
 )
 
-Stored: TypeAlias = (
+StoredValue: TypeAlias = (
     Assignment
     | ClusterRecord
     | NodeRecord
@@ -74,42 +74,44 @@ Stored: TypeAlias = (
 
 _StoredT = TypeVar("_StoredT")
 
-RECORD_CLASSES: Final[dict[Kind, type]] = {
-    Kind.CLUSTER: ClusterRecord,
-    Kind.KEYRING: records.KeyringRecord,
-    Kind.LEADER: records.LeaderRecord,
-    Kind.SCHEDULER: records.SchedulerRecord,
-    Kind.PROJECT: records.ProjectRecord,
-    Kind.SERVICE: ServiceRecord,
-    Kind.REVISION: ServiceRecord,
-    Kind.CONTENT: records.ContentRecord,
-    Kind.ENVIRONMENT: records.EnvironmentRecord,
-    Kind.STAGED: records.StagedRecord,
-    Kind.PENDING: records.PendingRecord,
-    Kind.NODE: NodeRecord,
-    Kind.REQUEST: records.RequestRecord,
-    Kind.ASSIGNMENT: Assignment,
-    Kind.JOB: records.JobVerdict,
-    Kind.VOLUME: records.VolumePin,
-    Kind.ROLLOUT: records.RolloutVerdict,
-    Kind.NODE_VERDICT: records.NodeVerdict,
-    Kind.CRON: records.CronVerdict,
-    Kind.SCALING: records.ScalingVerdict,
-    Kind.RUN: records.RunVerdict,
-    Kind.EVENT: records.EventBatch,
-    Kind.AUTHORITY: records.AuthorityRecord,
-    Kind.TOKEN: records.TokenRecord,
-    Kind.USER: User,
-    Kind.SEALING: records.SealingRecord,
-    Kind.MOVING: records.MoveRecord,
-    Kind.REBALANCING: records.RebalancingRecord,
-    Kind.MOVES: records.MovesRecord,
-    Kind.INGRESS_KEY: records.IngressKey,
+RECORD_CLASSES: Final[dict[KeyKind, type]] = {
+    KeyKind.CLUSTER: ClusterRecord,
+    KeyKind.KEYRING: records.KeyringRecord,
+    KeyKind.LEADER: records.LeaderRecord,
+    KeyKind.SCHEDULER: records.SchedulerRecord,
+    KeyKind.PROJECT: records.ProjectRecord,
+    KeyKind.SERVICE: ServiceRecord,
+    KeyKind.REVISION: ServiceRecord,
+    KeyKind.CONTENT: records.ContentRecord,
+    KeyKind.ENVIRONMENT: records.EnvironmentRecord,
+    KeyKind.STAGED_CHANGE: records.StagedRecord,
+    KeyKind.PENDING_CHANGE: records.PendingRecord,
+    KeyKind.NODE: NodeRecord,
+    KeyKind.REQUEST: records.RequestRecord,
+    KeyKind.ASSIGNMENT: Assignment,
+    KeyKind.JOB: records.JobVerdict,
+    KeyKind.VOLUME: records.VolumePin,
+    KeyKind.ROLLOUT: records.RolloutVerdict,
+    KeyKind.NODE_VERDICT: records.NodeVerdict,
+    KeyKind.CRON: records.CronVerdict,
+    KeyKind.SCALING: records.ScalingVerdict,
+    KeyKind.RUN: records.RunVerdict,
+    KeyKind.EVENT: records.EventBatch,
+    KeyKind.AUTHORITY: records.AuthorityRecord,
+    KeyKind.TOKEN: records.TokenRecord,
+    KeyKind.USER: User,
+    KeyKind.SEALING_KEYS: records.SealingRecord,
+    KeyKind.MIGRATION_TARGET: records.MoveRecord,
+    KeyKind.REBALANCING: records.RebalancingRecord,
+    KeyKind.REBALANCING_STATUS: records.MovesRecord,
+    KeyKind.INGRESS_KEY: records.IngressKey,
 }
-TEXT_KINDS: Final = frozenset({Kind.NODE_NAME, Kind.SUBNET, Kind.VIP, Kind.PORTS})
+TEXT_VALUED_KINDS: Final = frozenset(
+    {KeyKind.NODE_NAME, KeyKind.SUBNET, KeyKind.VIP, KeyKind.PORTS}
+)
 
 
-def encode(value: Stored) -> bytes:
+def encode(value: StoredValue) -> bytes:
     """Return the stored form of a value.
 
     Raises:
@@ -122,7 +124,7 @@ def encode(value: Stored) -> bytes:
     return to_bytes(value)
 
 
-def decode(item: Item) -> tuple[ParsedKey, Stored] | None:
+def decode(item: Item) -> tuple[ParsedKey, StoredValue] | None:
     """Return the parsed key and the value of an item; None for a key of a newer version.
 
     Raises:
@@ -131,7 +133,7 @@ def decode(item: Item) -> tuple[ParsedKey, Stored] | None:
     key = parse_key(item.key)
     if key is None:
         return None
-    if key.kind in TEXT_KINDS:
+    if key.kind in TEXT_VALUED_KINDS:
         return key, decode_as(item, str)
     cls = RECORD_CLASSES.get(key.kind)
     return None if cls is None else (key, decode_as(item, cls))

@@ -420,16 +420,18 @@ class CanaryVerdict:
     closed_since_unix_s: float = 0.0
 
     @property
-    def old_base(self) -> RequestCounts:
+    def old_baseline_counts(self) -> RequestCounts:
         """The old revision's request counts at the start of the window."""
         return RequestCounts(self.old_requests, self.old_errors)
 
     @property
-    def new_base(self) -> RequestCounts:
+    def new_baseline_counts(self) -> RequestCounts:
         """The new revision's request counts at the start of the window."""
         return RequestCounts(self.new_requests, self.new_errors)
 
-    def based_on(self, old: RequestCounts, new: RequestCounts, now_unix_s: float) -> CanaryVerdict:
+    def with_new_baseline(
+        self, old: RequestCounts, new: RequestCounts, now_unix_s: float
+    ) -> CanaryVerdict:
         """Return a copy whose error measurement window starts now."""
         return replace(
             self,
@@ -441,7 +443,7 @@ class CanaryVerdict:
         )
 
     @property
-    def share(self) -> int | None:
+    def traffic_percent(self) -> int | None:
         """The new revision's traffic percentage for nodes; None: no traffic split."""
         return self.percent if self.step else None
 
@@ -497,7 +499,7 @@ class CronVerdict:
 
 @dataclass(frozen=True, slots=True)
 class RunVerdict:
-    """The result of one run of a job. The last `RUNS_KEPT` of each job are kept.
+    """The result of one run of a job. The last `RUN_HISTORY_MAX` of each job are kept.
 
     Attributes:
         job: The job, or the service that it was made from.

@@ -24,15 +24,15 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Put
 
 __all__ = [
-    "SHARED_BYTES_MIN",
+    "SHARED_ENVIRONMENT_BYTES_MIN",
     "EnvironmentEncoder",
     "environment_bytes",
     "environment_of",
-    "reference_of",
+    "shared_environment_key_of",
     "with_environment",
 ]
 
-SHARED_BYTES_MIN: Final = 4_096  # smaller ones are not worth a key of their own
+SHARED_ENVIRONMENT_BYTES_MIN: Final = 4_096  # smaller ones are not worth a key of their own
 INLINE_BYTES_MAX: Final = 524_288  # of all environments of one write; it has a transaction of 1 MiB
 _DIGEST_PREFIX: Final = "sha256:"
 _DIGEST_DIGITS: Final = 64
@@ -48,7 +48,7 @@ def environment_bytes(variables: tuple[EnvVar, ...]) -> int:
     return sum(len(variable.name) + len(variable.value or "") + 8 for variable in variables)
 
 
-def reference_of(record: ServiceRecord) -> str | None:
+def shared_environment_key_of(record: ServiceRecord) -> str | None:
     """Return the key of the environment that a stored revision refers to; None: it has none."""
     variables = environment_of(record)
     if len(variables) != 1 or variables[0].name:
@@ -69,15 +69,15 @@ class EnvironmentEncoder:
     """Decides which environments one write of a project shares, and encodes its revisions.
 
     Attributes:
-        ahead: Writes that must come first. An unreferenced environment is stored again, because the
-            leader may be about to delete it.
+        prerequisite_writes: Writes that must come first. An unreferenced environment is stored
+            again, because the leader may be about to delete it.
     """
 
     def __init__(
         self, snapshot: Snapshot, project: str, changed: Mapping[ServiceKey, ServiceRecord | None]
     ) -> None:
         """Take the services that change; None: it is removed."""
-        self.ahead: list[Put] = []
+        self.prerequisite_writes: list[Put] = []
         self._snapshot = snapshot
         self._project = project
         self._keys_by_environment: dict[tuple[EnvVar, ...], str] = {}
@@ -90,11 +90,15 @@ class EnvironmentEncoder:
         )
         self._should_share = inline_bytes > INLINE_BYTES_MAX
 
-    def encoded(self, record: ServiceRecord) -> bytes:
+    def encode_revision(self, record: ServiceRecord) -> bytes:
         """Return a revision as it is stored."""
         variables = environment_of(record)
         key = self._existing_key(record)
-        if key is None and self._should_share and environment_bytes(variables) >= SHARED_BYTES_MIN:
+        if (
+            key is None
+            and self._should_share
+            and environment_bytes(variables) >= SHARED_ENVIRONMENT_BYTES_MIN
+        ):
             key = self._keys_by_environment.get(variables) or self._queue_environment(variables)
         if key is None:
             return encode(record)
@@ -116,7 +120,7 @@ class EnvironmentEncoder:
         if self._referenced_keys is None:
             self._referenced_keys = frozenset(self._snapshot.environment_keys.values())
         if key not in self._referenced_keys:
-            self.ahead.append(Put(key, value))
+            self.prerequisite_writes.append(Put(key, value))
         return key
 
 

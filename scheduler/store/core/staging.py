@@ -23,7 +23,7 @@ from typing import Final
 from dray.model import StoreRevision
 from dray.names import RequestId
 from dray.scheduler.store.core.codec import decode_as, encode
-from dray.scheduler.store.core.keys import Kind, pending_key, prefix_of, staged_key
+from dray.scheduler.store.core.keys import KeyKind, pending_change_key, prefix_of, staged_change_key
 from dray.scheduler.store.core.records import PendingRecord, StagedRecord, StagedWrite
 from dray.scheduler.store.interface import (
     TXN_BYTES_MAX,
@@ -42,23 +42,23 @@ from dray.scheduler.store.interface import (
 __all__ = [
     "PART_BYTES_MAX",
     "PART_KEYS_MAX",
-    "Claim",
-    "claim",
+    "KeyReservation",
     "finish_staged_change",
-    "size_of",
+    "operation_size_bytes",
+    "reserve_keys",
     "split_into_transactions",
-    "stage",
-    "store_ahead",
+    "stage_change",
+    "store_prerequisite_values",
 ]
 
 PART_KEYS_MAX: Final = TXN_KEYS_MAX - 1  # one is for the part's own key
 PART_BYTES_MAX: Final = TXN_BYTES_MAX - 65_536  # the rest is for per-write overhead
 
-Claim = tuple[Compare, Put]
+KeyReservation = tuple[Compare, Put]
 """A key that is reserved before a change, and the condition for writing it."""
 
 
-def size_of(operation: Operation) -> int:
+def operation_size_bytes(operation: Operation) -> int:
     """Return the bytes of a write."""
     return len(operation.key) + (len(operation.value) if isinstance(operation, Put) else 0)
 
@@ -68,7 +68,7 @@ def split_into_transactions(operations: Iterable[Operation]) -> Iterator[tuple[O
     part: list[Operation] = []
     remaining_bytes = PART_BYTES_MAX
     for operation in operations:
-        size_bytes = size_of(operation)
+        size_bytes = operation_size_bytes(operation)
         if part and (len(part) == PART_KEYS_MAX or size_bytes > remaining_bytes):
             yield tuple(part)
             part, remaining_bytes = [], PART_BYTES_MAX
@@ -78,17 +78,17 @@ def split_into_transactions(operations: Iterable[Operation]) -> Iterator[tuple[O
         yield tuple(part)
 
 
-async def store_ahead(store: Store, puts: Iterable[Put]) -> None:
+async def store_prerequisite_values(store: Store, puts: Iterable[Put]) -> None:
     """Store values that have no effect before something refers to them."""
     for part in split_into_transactions(puts):
-        await store.commit(Txn((), part, applies_once=True))
+        await store.commit(Txn((), part, is_safe_to_retry=True))
 
 
-async def claim(store: Store, claims: Iterable[Claim]) -> Conflict | None:
+async def reserve_keys(store: Store, claims: Iterable[KeyReservation]) -> Conflict | None:
     """Reserve keys before a change; return the conflict if one is already taken."""
     compares = {put.key: compare for compare, put in claims}
     for part in split_into_transactions(put for _, put in claims):
-        txn = Txn(tuple(compares[put.key] for put in part), part, applies_once=True)
+        txn = Txn(tuple(compares[put.key] for put in part), part, is_safe_to_retry=True)
         outcome = await store.commit(txn)
         if isinstance(outcome, Conflict) and not _is_own_write(outcome, part):
             return outcome
@@ -97,14 +97,14 @@ async def claim(store: Store, claims: Iterable[Claim]) -> Conflict | None:
 
 def _is_own_write(conflict: Conflict, part: tuple[Operation, ...]) -> bool:
     """Return whether a conflict is with our own earlier write, whose response was lost."""
-    current = {item.key: item.value for item in conflict.current}
+    current = {item.key: item.value for item in conflict.current_items}
     return all(
         isinstance(operation, Put) and current.get(operation.key) == operation.value
         for operation in part
     )
 
 
-async def stage(
+async def stage_change(
     store: Store, change_id: RequestId, operations: Iterable[Operation]
 ) -> PendingRecord:
     """Store the writes of a change; return the record that makes them take effect."""
@@ -113,8 +113,8 @@ async def stage(
             StagedWrite(operation.key, operation.value if isinstance(operation, Put) else None)
             for operation in part
         )
-        put = Put(staged_key(change_id, number), encode(StagedRecord(writes)))
-        await store.commit(Txn((), (put,), applies_once=True))
+        put = Put(staged_change_key(change_id, number), encode(StagedRecord(writes)))
+        await store.commit(Txn((), (put,), is_safe_to_retry=True))
     return PendingRecord(change_id)
 
 
@@ -123,12 +123,12 @@ async def finish_staged_change(store: Store, project: str) -> StoreRevision | No
 
     Safe to call concurrently. None: there is nothing to do, or another caller finished it.
     """
-    marker = await store.get(pending_key(project))
+    marker = await store.get(pending_change_key(project))
     if marker.item is None:
         return None
     fence = Compare(marker.item.key, CompareField.MOD_REVISION, marker.item.mod_revision)
     pending = decode_as(marker.item, PendingRecord)
-    for item in (await store.list(prefix_of(Kind.STAGED, pending.change_id))).items:
+    for item in (await store.list(prefix_of(KeyKind.STAGED_CHANGE, pending.change_id))).items:
         part_unchanged = Compare(item.key, CompareField.MOD_REVISION, item.mod_revision)
         writes = decode_as(item, StagedRecord).writes
         operations = tuple(
@@ -136,5 +136,5 @@ async def finish_staged_change(store: Store, project: str) -> StoreRevision | No
             for write in writes
         )
         await store.commit(Txn((fence, part_unchanged), (*operations, Delete(item.key)), True))
-    outcome = await store.commit(Txn((fence,), (Delete(fence.key),), applies_once=True))
+    outcome = await store.commit(Txn((fence,), (Delete(fence.key),), is_safe_to_retry=True))
     return outcome.revision if isinstance(outcome, Committed) else None

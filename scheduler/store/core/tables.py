@@ -35,8 +35,8 @@ from dray.model import (
 )
 from dray.names import NodeId, SchedulerId
 from dray.scheduler.nodes.core.subnets import subnet_of
-from dray.scheduler.store.core.codec import DamagedValue, Stored, decode
-from dray.scheduler.store.core.keys import Kind, ParsedKey, parse_key
+from dray.scheduler.store.core.codec import DamagedValue, StoredValue, decode
+from dray.scheduler.store.core.keys import KeyKind, ParsedKey, parse_key
 from dray.scheduler.store.core.records import (
     AuthorityRecord,
     KeyringRecord,
@@ -49,7 +49,10 @@ from dray.scheduler.store.core.records import (
     StagedRecord,
     StagedWrite,
 )
-from dray.scheduler.store.core.shared_environments import reference_of, with_environment
+from dray.scheduler.store.core.shared_environments import (
+    shared_environment_key_of,
+    with_environment,
+)
 from dray.scheduler.store.core.snapshot import Leader, Snapshot, VolumeKey
 from dray.scheduler.store.interface import Change, Item
 
@@ -62,19 +65,19 @@ class DecodedChange:
 
     Attributes:
         key: The parsed key.
-        name: The key as stored.
+        raw_key: The key as stored.
         item: The item; None: it was deleted.
         value: Its value; None: it was deleted, or the value is not kept in memory.
-        staged: The changes that a part of a staged change will make.
-        damage: Why the value cannot be read; empty: it can.
+        staged_changes: The changes that a part of a staged change will make.
+        decode_error: Why the value cannot be read; empty: it can.
     """
 
     key: ParsedKey
-    name: str
+    raw_key: str
     item: Item | None
-    value: Stored | None = None
-    staged: tuple[DecodedChange, ...] = ()
-    damage: str = ""
+    value: StoredValue | None = None
+    staged_changes: tuple[DecodedChange, ...] = ()
+    decode_error: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,38 +89,40 @@ class _TableMapping:
     value: Callable[[Any], object] = lambda value: value
 
 
-def _service(parts: tuple[str, ...]) -> ServiceKey:
+def _service_key_from_parts(parts: tuple[str, ...]) -> ServiceKey:
     return ServiceKey(parts[0], parts[1])
 
 
-_TABLE_MAPPINGS: Final[dict[Kind, _TableMapping]] = {
-    Kind.SERVICE: _TableMapping("services", _service),
-    Kind.REVISION: _TableMapping(
-        "revisions", lambda parts: (_service(parts), ServiceRevision(int(parts[2])))
+_TABLE_MAPPINGS: Final[dict[KeyKind, _TableMapping]] = {
+    KeyKind.SERVICE: _TableMapping("services", _service_key_from_parts),
+    KeyKind.REVISION: _TableMapping(
+        "revisions", lambda parts: (_service_key_from_parts(parts), ServiceRevision(int(parts[2])))
     ),
-    Kind.NODE: _TableMapping("nodes", lambda parts: NodeId(parts[0])),
-    Kind.ASSIGNMENT: _TableMapping("assignments", lambda parts: NodeId(parts[0])),
-    Kind.VOLUME: _TableMapping("volume_pins", lambda parts: VolumeKey(parts[0], parts[1])),
-    Kind.JOB: _TableMapping(
+    KeyKind.NODE: _TableMapping("nodes", lambda parts: NodeId(parts[0])),
+    KeyKind.ASSIGNMENT: _TableMapping("assignments", lambda parts: NodeId(parts[0])),
+    KeyKind.VOLUME: _TableMapping("volume_pins", lambda parts: VolumeKey(parts[0], parts[1])),
+    KeyKind.JOB: _TableMapping(
         "job_verdicts", lambda parts: SlotKey(parts[0], parts[1], int(parts[2]))
     ),
-    Kind.ROLLOUT: _TableMapping("rollouts", _service),
-    Kind.PROJECT: _TableMapping("projects", lambda parts: parts[0]),
-    Kind.SCHEDULER: _TableMapping("schedulers", lambda parts: SchedulerId(parts[0])),
-    Kind.NODE_NAME: _TableMapping("node_names", lambda parts: parts[0], NodeId),
-    Kind.SUBNET: _TableMapping("subnets", lambda parts: int(parts[0]), NodeId),
-    Kind.VIP: _TableMapping(
+    KeyKind.ROLLOUT: _TableMapping("rollouts", _service_key_from_parts),
+    KeyKind.PROJECT: _TableMapping("projects", lambda parts: parts[0]),
+    KeyKind.SCHEDULER: _TableMapping("schedulers", lambda parts: SchedulerId(parts[0])),
+    KeyKind.NODE_NAME: _TableMapping("node_names", lambda parts: parts[0], NodeId),
+    KeyKind.SUBNET: _TableMapping("subnets", lambda parts: int(parts[0]), NodeId),
+    KeyKind.VIP: _TableMapping(
         "vips", lambda parts: parts[0], lambda text: ServiceKey(*text.split("/", 1))
     ),
-    Kind.NODE_VERDICT: _TableMapping("node_verdicts", lambda parts: NodeId(parts[0])),
-    Kind.CRON: _TableMapping("cron_verdicts", _service),
-    Kind.SCALING: _TableMapping("scalings", _service),
-    Kind.RUN: _TableMapping("run_verdicts", lambda parts: (_service(parts), int(parts[2]))),
-    Kind.EVENT: _TableMapping("events", lambda parts: int(parts[0]), lambda batch: batch.events),
-    Kind.PENDING: _TableMapping("pending", lambda parts: parts[0]),
-    Kind.TOKEN: _TableMapping("tokens", lambda parts: parts[0]),
-    Kind.USER: _TableMapping("users", lambda parts: parts[0]),
-    Kind.INGRESS_KEY: _TableMapping("ingress_keys", lambda parts: parts[0]),
+    KeyKind.NODE_VERDICT: _TableMapping("node_verdicts", lambda parts: NodeId(parts[0])),
+    KeyKind.CRON: _TableMapping("cron_verdicts", _service_key_from_parts),
+    KeyKind.SCALING: _TableMapping("scalings", _service_key_from_parts),
+    KeyKind.RUN: _TableMapping(
+        "run_verdicts", lambda parts: (_service_key_from_parts(parts), int(parts[2]))
+    ),
+    KeyKind.EVENT: _TableMapping("events", lambda parts: int(parts[0]), lambda batch: batch.events),
+    KeyKind.PENDING_CHANGE: _TableMapping("pending", lambda parts: parts[0]),
+    KeyKind.TOKEN: _TableMapping("tokens", lambda parts: parts[0]),
+    KeyKind.USER: _TableMapping("users", lambda parts: parts[0]),
+    KeyKind.INGRESS_KEY: _TableMapping("ingress_keys", lambda parts: parts[0]),
 }
 _TABLE_NAMES: Final = (
     "contents",
@@ -131,7 +136,7 @@ _TABLE_NAMES: Final = (
 
 
 # Without these records nothing works, so damage to them is raised.
-_REQUIRED_KINDS: Final = frozenset({Kind.CLUSTER, Kind.KEYRING, Kind.AUTHORITY})
+_REQUIRED_KINDS: Final = frozenset({KeyKind.CLUSTER, KeyKind.KEYRING, KeyKind.AUTHORITY})
 _DECODE_ERRORS: Final = (DrayError, AssertionError, LookupError, TypeError, ValueError)
 
 
@@ -144,7 +149,7 @@ def decode_change(change: Change) -> DecodedChange | None:
     key = parse_key(change.key)
     if key is None:
         return None
-    if change.item is None or key.kind is Kind.REQUEST:
+    if change.item is None or key.kind is KeyKind.REQUEST:
         return DecodedChange(key, change.key, change.item)
     try:
         return _decode_item(key, change.item)
@@ -152,7 +157,7 @@ def decode_change(change: Change) -> DecodedChange | None:
         if key.kind in _REQUIRED_KINDS:
             raise
         damage = str(error) or type(error).__name__
-        return DecodedChange(key, change.key, change.item, damage=damage)
+        return DecodedChange(key, change.key, change.item, decode_error=damage)
 
 
 def _decode_item(key: ParsedKey, item: Item) -> DecodedChange | None:
@@ -195,7 +200,7 @@ class StoreTables:
         self._rebalancing: RebalancingRecord | None = None
         self._rebalancing_status: MovesRecord | None = None
         self._cached_snapshot: Snapshot | None = None
-        self._staged: dict[
+        self._staged_parts_by_change: dict[
             str, dict[str, tuple[DecodedChange, ...]]
         ] = {}  # by change, then by part
         self._damaged_nodes: set[NodeId] = set()  # whose records are damaged
@@ -213,7 +218,7 @@ class StoreTables:
         self._cached_snapshot = None
         pending_changes: list[DecodedChange] = []
         for change in changes:
-            self._apply(change)
+            self._apply_change(change)
             if isinstance(change.value, PendingRecord):
                 pending_changes.append(change)
         for change in pending_changes:  # last: a listing may already contain some of its writes
@@ -225,17 +230,17 @@ class StoreTables:
             }
             self._writable_table("nodes").update(placeholders)
 
-    def _apply(self, change: DecodedChange) -> None:
+    def _apply_change(self, change: DecodedChange) -> None:
         """Apply one change; an unreadable value leaves its table and is noted as damaged."""
         self._record_mod_revision(change)
-        if change.damage:
-            self._writable_table("damaged")[change.name] = change.damage
-        elif change.name in self._tables["damaged"]:
-            del self._writable_table("damaged")[change.name]
-        if change.key.kind is Kind.NODE:
-            update = self._damaged_nodes.add if change.damage else self._damaged_nodes.discard
+        if change.decode_error:
+            self._writable_table("damaged")[change.raw_key] = change.decode_error
+        elif change.raw_key in self._tables["damaged"]:
+            del self._writable_table("damaged")[change.raw_key]
+        if change.key.kind is KeyKind.NODE:
+            update = self._damaged_nodes.add if change.decode_error else self._damaged_nodes.discard
             update(NodeId(change.key.parts[0]))
-        if change.damage:
+        if change.decode_error:
             with contextlib.suppress(ValueError):  # the key itself is malformed
                 self._update_tables(dataclasses.replace(change, item=None, value=None))
         else:
@@ -256,52 +261,52 @@ class StoreTables:
 
     def _update_tables(self, change: DecodedChange) -> None:
         match change.key.kind:
-            case Kind.CLUSTER:
+            case KeyKind.CLUSTER:
                 assert change.value is None or isinstance(change.value, ClusterRecord)
                 self._cluster = change.value
-            case Kind.KEYRING:
+            case KeyKind.KEYRING:
                 record = change.value
                 self._keyring = record.keys if isinstance(record, KeyringRecord) else ()
-            case Kind.LEADER:
+            case KeyKind.LEADER:
                 self._leader = _leader(change)
-            case Kind.AUTHORITY:
+            case KeyKind.AUTHORITY:
                 assert change.value is None or isinstance(change.value, AuthorityRecord)
                 self._authority = change.value
-            case Kind.SEALING:
+            case KeyKind.SEALING_KEYS:
                 assert change.value is None or isinstance(change.value, SealingRecord)
                 self._key_rotation = change.value
-            case Kind.MOVING:
+            case KeyKind.MIGRATION_TARGET:
                 assert change.value is None or isinstance(change.value, MoveRecord)
                 self._migration_target = change.value
-            case Kind.REBALANCING:
+            case KeyKind.REBALANCING:
                 assert change.value is None or isinstance(change.value, RebalancingRecord)
                 self._rebalancing = change.value
-            case Kind.MOVES:
+            case KeyKind.REBALANCING_STATUS:
                 assert change.value is None or isinstance(change.value, MovesRecord)
                 self._rebalancing_status = change.value
-            case Kind.REQUEST | Kind.PORTS:
+            case KeyKind.REQUEST | KeyKind.PORTS:
                 pass
-            case Kind.CONTENT:
-                self._set_table_entry("contents", change.name, change, lambda record: record.ref)
+            case KeyKind.CONTENT:
+                self._set_table_entry("contents", change.raw_key, change, lambda record: record.ref)
                 self._set_table_entry(
-                    "sealed_by", change.name, change, lambda record: record.sealed_by
+                    "sealed_by", change.raw_key, change, lambda record: record.sealed_by
                 )
-            case Kind.ENVIRONMENT:
+            case KeyKind.ENVIRONMENT:
                 self._set_table_entry(
-                    "environments", change.name, change, lambda record: record.variables
+                    "environments", change.raw_key, change, lambda record: record.variables
                 )
-            case Kind.STAGED:
+            case KeyKind.STAGED_CHANGE:
                 self._track_staged_part(change)
-            case Kind.SERVICE | Kind.REVISION:
+            case KeyKind.SERVICE | KeyKind.REVISION:
                 self._apply_service_change(change)
-            case Kind.SCALING:
-                key = _service(change.key.parts)
+            case KeyKind.SCALING:
+                key = _service_key_from_parts(change.key.parts)
                 self._set_table_entry("scalings", key, change, lambda verdict: verdict)
                 self._apply_scaling(key)
             case kind:
-                if kind is Kind.INGRESS_KEY:
+                if kind is KeyKind.INGRESS_KEY:
                     self._set_table_entry(
-                        "sealed_by", change.name, change, lambda record: record.sealed_by
+                        "sealed_by", change.raw_key, change, lambda record: record.sealed_by
                     )
                 mapping = _TABLE_MAPPINGS[kind]
                 self._set_table_entry(
@@ -311,49 +316,51 @@ class StoreTables:
     def _track_staged_part(self, change: DecodedChange) -> None:
         """Keep a part of a staged change, or drop one that was applied or abandoned."""
         change_id, part = change.key.parts
-        parts = self._staged.setdefault(change_id, {})
+        parts = self._staged_parts_by_change.setdefault(change_id, {})
         if change.item is None:
             parts.pop(part, None)
         else:
-            parts[part] = change.staged
+            parts[part] = change.staged_changes
         if not parts:
-            del self._staged[change_id]
+            del self._staged_parts_by_change[change_id]
 
     def _apply_staged(self, pending: DecodedChange) -> None:
         """Apply the writes of a staged change, at the revision that named it."""
         assert isinstance(pending.value, PendingRecord)
         assert pending.item is not None
         revision = pending.item.mod_revision
-        for staged in self._staged.get(pending.value.change_id, {}).values():
+        for staged in self._staged_parts_by_change.get(pending.value.change_id, {}).values():
             for change in staged:
                 item = change.item and dataclasses.replace(change.item, mod_revision=revision)
-                self._apply(dataclasses.replace(change, item=item))
+                self._apply_change(dataclasses.replace(change, item=item))
 
     def _apply_service_change(self, change: DecodedChange) -> None:
         """Apply a change of a service's revision, with its environment wherever that is stored."""
         mapping = _TABLE_MAPPINGS[change.key.kind]
         key = mapping.key(change.key.parts)
         record = change.value
-        environment_key = reference_of(record) if isinstance(record, ServiceRecord) else None
+        environment_key = (
+            shared_environment_key_of(record) if isinstance(record, ServiceRecord) else None
+        )
         if environment_key is not None:
             assert isinstance(record, ServiceRecord)
             variables = self._tables["environments"].get(environment_key)
             if variables is None:
                 damage = f"its environment is missing: {environment_key}"
-                self._apply(dataclasses.replace(change, value=None, damage=damage))
+                self._apply_change(dataclasses.replace(change, value=None, decode_error=damage))
                 return
             record = with_environment(record, variables)
-            if self._tables["environment_keys"].get(change.name) != environment_key:
-                self._writable_table("environment_keys")[change.name] = environment_key
-        elif change.name in self._tables["environment_keys"]:
-            del self._writable_table("environment_keys")[change.name]
+            if self._tables["environment_keys"].get(change.raw_key) != environment_key:
+                self._writable_table("environment_keys")[change.raw_key] = environment_key
+        elif change.raw_key in self._tables["environment_keys"]:
+            del self._writable_table("environment_keys")[change.raw_key]
         if record is not None and self._stored_record(mapping.table, key) == record:
             return  # a staged write reached its key; the table already has it
         self._set_table_entry(
             mapping.table, key, dataclasses.replace(change, value=record), mapping.value
         )
-        if change.key.kind is Kind.SERVICE:
-            service = _service(change.key.parts)
+        if change.key.kind is KeyKind.SERVICE:
+            service = _service_key_from_parts(change.key.parts)
             self._stored_autoscaled_services.pop(service, None)
             if isinstance(record, ServiceRecord) and record.spec.dray.autoscale is not None:
                 self._stored_autoscaled_services[service] = record
@@ -402,9 +409,9 @@ class StoreTables:
     def _record_mod_revision(self, change: DecodedChange) -> None:
         table = self._writable_table("mod_revisions")
         if change.item is None:
-            table.pop(change.name, None)
+            table.pop(change.raw_key, None)
         else:
-            table[change.name] = change.item.mod_revision
+            table[change.raw_key] = change.item.mod_revision
 
     def _set_table_entry(
         self, name: str, key: object, change: DecodedChange, value_of: Callable[[Any], object]

@@ -1,6 +1,6 @@
 """The etcd implementation of `Store`: a thin asyncio client of etcd's v3 gRPC API."""
 
-from dray.scheduler.store.etcd.calls import EtcdTimeouts, Login
+from dray.scheduler.store.etcd.calls import EtcdCredentials, EtcdTimeouts
 from dray.scheduler.store.etcd.store import EtcdStore
 
-__all__ = ["EtcdStore", "EtcdTimeouts", "Login"]
+__all__ = ["EtcdCredentials", "EtcdStore", "EtcdTimeouts"]

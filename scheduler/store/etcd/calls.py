@@ -35,12 +35,12 @@ from dray.tls import ETCD_PINGS, Tls, client_channel
 
 __all__ = [
     "RESPONSE_BYTES_MAX",
-    "Effect",
-    "Endpoint",
-    "Endpoints",
+    "CallEffect",
+    "EtcdCredentials",
+    "EtcdEndpoint",
+    "EtcdEndpointPool",
+    "EtcdMethod",
     "EtcdTimeouts",
-    "Login",
-    "Method",
     "NotApplied",
     "OutcomeUnknown",
     "classify_rpc_error",
@@ -84,44 +84,44 @@ class EtcdTimeouts:
         idempotent_write_s: The first attempts of an idempotent write: one sent to a dead leader is
             never answered, and etcd elects a new one in 1 to 2 s. It grows with the size of the
             write, and doubles after each pass over the servers, for slow disks.
-        away_s: One call while no server accepts connections. Each server is tried once.
+        all_unreachable_s: One call while no server accepts connections. Each server is tried once.
         connect_s: Connecting to a server.
-        pause: The backoff after each pass in which every server has failed.
+        retry_backoff: The backoff after each pass in which every server has failed.
     """
 
     call_s: float = 7.0
     attempt_s: float = 2.0
     write_s: float = 3.0
     idempotent_write_s: float = 0.5
-    away_s: float = 2.0
+    all_unreachable_s: float = 2.0
     connect_s: float = 2.0
-    pause: Backoff = _RETRY_BACKOFF
+    retry_backoff: Backoff = _RETRY_BACKOFF
 
     def __post_init__(self) -> None:
         """Check that the limits fit into one another."""
         assert 0 < self.attempt_s <= self.call_s
         assert 0 < self.write_s <= self.call_s
         assert self.idempotent_write_s > 0
-        assert self.away_s > 0
+        assert self.all_unreachable_s > 0
         assert 0 < self.connect_s <= self.call_s
 
 
 @dataclass(frozen=True, slots=True)
-class Method(Generic[Q, A]):
+class EtcdMethod(Generic[Q, A]):
     """One method of etcd's API.
 
     Attributes:
         path: "/etcdserverpb.KV/Range" …; written by hand, since our messages are not in etcd's
             package.
-        answer: The class of its responses.
+        response_type: The class of its responses.
     """
 
     path: str
-    answer: type[A]
+    response_type: type[A]
 
 
 @dataclass(frozen=True, slots=True)
-class Login:
+class EtcdCredentials:
     """A user of etcd; the password never shows in `repr` or logs."""
 
     user: str
@@ -132,17 +132,17 @@ class Login:
         return f"Login(user={self.user!r}, password=<hidden>)"
 
 
-_AUTHENTICATE_METHOD: Final[Method[pb.AuthenticateRequest, pb.AuthenticateResponse]] = Method(
-    "/etcdserverpb.Auth/Authenticate", pb.AuthenticateResponse
+_AUTHENTICATE_METHOD: Final[EtcdMethod[pb.AuthenticateRequest, pb.AuthenticateResponse]] = (
+    EtcdMethod("/etcdserverpb.Auth/Authenticate", pb.AuthenticateResponse)
 )
 
 
-class Effect(enum.Enum):
+class CallEffect(enum.Enum):
     """The effect of a call on the store, which decides whether it may be retried."""
 
-    NONE = 1  # a read, or a call whose effect need not be known
-    SAME_TWICE = 2  # an idempotent write
-    ONCE = 3  # a write that must not be applied twice
+    READ_ONLY = 1  # a read, or a call whose effect need not be known
+    IDEMPOTENT_WRITE = 2  # an idempotent write
+    NON_IDEMPOTENT_WRITE = 3  # a write that must not be applied twice
 
 
 class NotApplied(Exception):
@@ -159,15 +159,15 @@ def classify_rpc_error(
     """Convert a gRPC failure to the exception that classifies it."""
     details = err.details() or ""
     match classify_failure(err.code(), details):
-        case FailureKind.NOT_DONE:
+        case FailureKind.NOT_APPLIED:
             return NotApplied(f"{address}: {details}")
-        case FailureKind.LOST:
+        case FailureKind.OUTCOME_UNKNOWN:
             return OutcomeUnknown(f"{address}: {err.code().name}: {details}")
         case FailureKind.REFUSED:
             return refusal_error(err.code(), details)
 
 
-class Endpoint:
+class EtcdEndpoint:
     """One server of etcd: its `address` and the channel to it."""
 
     def __init__(
@@ -177,7 +177,7 @@ class Endpoint:
         self._channel = channel
         self._token = token
 
-    async def connected(self, connect_s: float) -> None:
+    async def wait_until_connected(self, connect_s: float) -> None:
         """Wait until the channel is connected.
 
         Raises:
@@ -198,8 +198,8 @@ class Endpoint:
         except grpc.aio.UsageError as err:
             raise NotApplied(f"{self.address}: the store was closed") from err
 
-    async def unary(
-        self, method: Method[Q, A], request: Q, timeout_s: float, *, needs_leader: bool = True
+    async def call_unary(
+        self, method: EtcdMethod[Q, A], request: Q, timeout_s: float, *, needs_leader: bool = True
     ) -> A:
         """Make one attempt at one call; with `needs_leader` it fails at once when there is none.
 
@@ -209,29 +209,31 @@ class Endpoint:
         call = self._channel.unary_unary(
             method.path,
             request_serializer=_serialize,
-            response_deserializer=method.answer.FromString,
+            response_deserializer=method.response_type.FromString,
         )
         metadata = self._build_metadata(needs_leader=needs_leader)
         response: A = await call(request, timeout=timeout_s, metadata=metadata)
         return response
 
-    def stream(
-        self, method: Method[Q, A], timeout_s: float | None = None
+    def open_bidi_stream(
+        self, method: EtcdMethod[Q, A], timeout_s: float | None = None
     ) -> grpc.aio.StreamStreamCall[Q, A]:
         """Open a bidirectional stream, without a timeout unless one is given."""
         call: grpc.aio.StreamStreamMultiCallable[Q, A] = self._channel.stream_stream(
             method.path,
             request_serializer=_serialize,
-            response_deserializer=method.answer.FromString,
+            response_deserializer=method.response_type.FromString,
         )
         return call(timeout=timeout_s, metadata=self._build_metadata(needs_leader=True))
 
-    def pieces(self, method: Method[Q, A], request: Q) -> grpc.aio.UnaryStreamCall[Q, A]:
+    def call_server_streaming(
+        self, method: EtcdMethod[Q, A], request: Q
+    ) -> grpc.aio.UnaryStreamCall[Q, A]:
         """Make a server-streaming call, without a timeout."""
         call: grpc.aio.UnaryStreamMultiCallable[Q, A] = self._channel.unary_stream(
             method.path,
             request_serializer=_serialize,
-            response_deserializer=method.answer.FromString,
+            response_deserializer=method.response_type.FromString,
         )
         return call(request, metadata=self._build_metadata(needs_leader=True))
 
@@ -249,13 +251,13 @@ def _serialize(message: Message) -> bytes:
     return message.SerializeToString()
 
 
-class Endpoints:
+class EtcdEndpointPool:
     """All servers of one etcd cluster.
 
     Attributes:
-        limits: Timeouts.
+        timeouts: Timeouts.
         log: Gets a line for every failure that is retried.
-        all: One for each address.
+        endpoints: One for each address.
     """
 
     def __init__(
@@ -267,24 +269,24 @@ class Endpoints:
         rng: random.Random,
         limits: EtcdTimeouts,
         log: Logger,
-        login: Login | None = None,
+        login: EtcdCredentials | None = None,
     ) -> None:
         assert addresses, "etcd needs at least one address"
-        self.limits = limits
+        self.timeouts = limits
         self.log = log
         self._closed = asyncio.Event()
         self._login = login
         self._token = ""
         self._tls = tls
         self._insecure = insecure
-        self.all = tuple(map(self._endpoint, addresses))
+        self.endpoints = tuple(map(self._endpoint, addresses))
         self._retired_endpoints: list[
-            Endpoint
+            EtcdEndpoint
         ] = []  # with earlier certificates; watches may still use them
         self._rng = rng
         self._current_index = 0
 
-    def _endpoint(self, address: HostPort) -> Endpoint:
+    def _endpoint(self, address: HostPort) -> EtcdEndpoint:
         channel = client_channel(
             address,
             self._tls,
@@ -292,24 +294,26 @@ class Endpoints:
             message_bytes_max=RESPONSE_BYTES_MAX,
             pings=ETCD_PINGS,
         )
-        return Endpoint(address, channel, lambda: self._token)
+        return EtcdEndpoint(address, channel, lambda: self._token)
 
-    async def know(self, addresses: Sequence[HostPort]) -> None:
+    async def set_addresses(self, addresses: Sequence[HostPort]) -> None:
         """Replace the list of servers; calls in flight to a removed one fail."""
         assert addresses, "etcd needs at least one address"
-        known = {endpoint.address: endpoint for endpoint in self.all}
+        known = {endpoint.address: endpoint for endpoint in self.endpoints}
         current = self.current
-        self.all = tuple(known.get(address) or self._endpoint(address) for address in addresses)
-        self._current_index = self.all.index(current) if current in self.all else 0
+        self.endpoints = tuple(
+            known.get(address) or self._endpoint(address) for address in addresses
+        )
+        self._current_index = self.endpoints.index(current) if current in self.endpoints else 0
         for address, endpoint in known.items():
             if address not in addresses:
                 await endpoint.close()
 
-    def show(self, tls: Tls) -> None:
+    def set_tls(self, tls: Tls) -> None:
         """Use new certificates for new connections; calls in flight are unaffected."""
         self._tls = tls
-        self._retired_endpoints += self.all
-        self.all = tuple(self._endpoint(endpoint.address) for endpoint in self.all)
+        self._retired_endpoints += self.endpoints
+        self.endpoints = tuple(self._endpoint(endpoint.address) for endpoint in self.endpoints)
 
     @property
     def is_closed(self) -> bool:
@@ -317,58 +321,60 @@ class Endpoints:
         return self._closed.is_set()
 
     @property
-    def current(self) -> Endpoint:
+    def current(self) -> EtcdEndpoint:
         """The server to ask next; the first address until it fails."""
-        return self.all[self._current_index]
+        return self.endpoints[self._current_index]
 
-    def failed(self, endpoint: Endpoint) -> None:
+    def fail_over_from(self, endpoint: EtcdEndpoint) -> None:
         """Switch from a failed server to the next one, unless that has happened already."""
         if endpoint is self.current:
-            self._current_index = (self._current_index + 1) % len(self.all)
+            self._current_index = (self._current_index + 1) % len(self.endpoints)
 
-    def pause_s(self, failures: int) -> float:
+    def backoff_delay_s(self, failures: int) -> float:
         """Return the backoff after consecutive failures: 0 within a pass over the servers."""
-        rounds, within = divmod(failures, len(self.all))
+        rounds, within = divmod(failures, len(self.endpoints))
         if within or not rounds:
             return 0.0
-        return self.limits.pause.delay_s(rounds, self._rng)
+        return self.timeouts.retry_backoff.delay_s(rounds, self._rng)
 
-    async def pause(self, pause_s: float) -> None:
+    async def sleep_unless_closed(self, pause_s: float) -> None:
         """Wait, or return early when the client is closed."""
         if pause_s:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(pause_s):
                     await self._closed.wait()
 
-    async def unary(self, method: Method[Q, A], request: Q, effect: Effect) -> A:
-        """Call a method at one server after another; raises what `call` raises."""
+    async def call_unary(self, method: EtcdMethod[Q, A], request: Q, effect: CallEffect) -> A:
+        """Call a method at one server after another; raises what `call_with_failover` raises."""
         attempt_counter = itertools.count()
 
-        async def attempt(endpoint: Endpoint, left_s: float) -> A:
+        async def attempt(endpoint: EtcdEndpoint, left_s: float) -> A:
             timeout_s = self._attempt_timeout_s(effect, next(attempt_counter), request.ByteSize())
-            return await endpoint.unary(method, request, min(left_s, timeout_s))
+            return await endpoint.call_unary(method, request, min(left_s, timeout_s))
 
-        return await self.call(attempt, what=method.path, effect=effect)
+        return await self.call_with_failover(attempt, what=method.path, effect=effect)
 
-    def _attempt_timeout_s(self, effect: Effect, previous_attempts: int, size_bytes: int) -> float:
+    def _attempt_timeout_s(
+        self, effect: CallEffect, previous_attempts: int, size_bytes: int
+    ) -> float:
         """Return the timeout of an attempt, given the number of earlier ones."""
         match effect:
-            case Effect.NONE:
-                return self.limits.attempt_s
-            case Effect.SAME_TWICE:
-                first_s = self.limits.idempotent_write_s + size_bytes / _ASSUMED_WRITE_BYTES_PER_S
-                return first_s * 2.0 ** (previous_attempts // len(self.all))
-            case Effect.ONCE:
-                return self.limits.write_s
+            case CallEffect.READ_ONLY:
+                return self.timeouts.attempt_s
+            case CallEffect.IDEMPOTENT_WRITE:
+                first_s = self.timeouts.idempotent_write_s + size_bytes / _ASSUMED_WRITE_BYTES_PER_S
+                return first_s * 2.0 ** (previous_attempts // len(self.endpoints))
+            case CallEffect.NON_IDEMPOTENT_WRITE:
+                return self.timeouts.write_s
 
-    async def call(
+    async def call_with_failover(
         self,
-        attempt: Callable[[Endpoint, float], Awaitable[T]],
+        attempt: Callable[[EtcdEndpoint, float], Awaitable[T]],
         *,
         what: str,
-        effect: Effect,
+        effect: CallEffect,
     ) -> T:
-        """Try one server after another until an attempt succeeds or `limits.call_s` is over.
+        """Try one server after another until an attempt succeeds or `timeouts.call_s` is over.
 
         Args:
             attempt: One attempt at a connected server, given the seconds that are left.
@@ -379,13 +385,13 @@ class Endpoints:
         Raises:
             AmbiguousWrite: It is a write, and may have been applied.
             Unavailable: No server could be reached, or the store was closed. Nothing was changed.
-                Raised after `limits.away_s` when no server accepted a connection.
+                Raised after `timeouts.all_unreachable_s` when no server accepted a connection.
             DeadlineExceeded: A server was reached and did not answer a read.
         """
         clock = asyncio.get_running_loop().time
         start_s = clock()
-        deadline_s = start_s + self.limits.call_s
-        unreachable_at_s = start_s + min(self.limits.away_s, self.limits.call_s)
+        deadline_s = start_s + self.timeouts.call_s
+        unreachable_at_s = start_s + min(self.timeouts.all_unreachable_s, self.timeouts.call_s)
         is_reached = False
         failures = 0
         is_lost = False
@@ -394,26 +400,32 @@ class Endpoints:
             try:
                 if self.is_closed:
                     raise NotApplied("the store is closed")
-                connect_s = _FIRST_CONNECT_TIMEOUT_S * 2.0 ** (failures // len(self.all))
+                connect_s = _FIRST_CONNECT_TIMEOUT_S * 2.0 ** (failures // len(self.endpoints))
                 remaining_s = deadline_s - clock()
-                await endpoint.connected(min(self.limits.connect_s, connect_s, remaining_s))
+                await endpoint.wait_until_connected(
+                    min(self.timeouts.connect_s, connect_s, remaining_s)
+                )
                 is_reached = True
                 return await self._run_attempt(attempt, endpoint, deadline_s - clock())
             except (NotApplied, OutcomeUnknown) as err:
-                self.failed(endpoint)
+                self.fail_over_from(endpoint)
                 failures += 1
                 is_lost = is_lost or isinstance(err, OutcomeUnknown)
-                pause_s = self.pause_s(failures)
-                is_unreachable = not is_reached and failures >= len(self.all)
+                pause_s = self.backoff_delay_s(failures)
+                is_unreachable = not is_reached and failures >= len(self.endpoints)
                 is_last = clock() + pause_s >= (unreachable_at_s if is_unreachable else deadline_s)
-                if is_last or self.is_closed or (is_lost and effect is Effect.ONCE):
+                if (
+                    is_last
+                    or self.is_closed
+                    or (is_lost and effect is CallEffect.NON_IDEMPOTENT_WRITE)
+                ):
                     raise _final_error(what, effect, failures, err, is_lost=is_lost) from err
-                await self.pause(pause_s)
+                await self.sleep_unless_closed(pause_s)
 
     async def _run_attempt(
         self,
-        attempt: Callable[[Endpoint, float], Awaitable[T]],
-        endpoint: Endpoint,
+        attempt: Callable[[EtcdEndpoint, float], Awaitable[T]],
+        endpoint: EtcdEndpoint,
         remaining_s: float,
     ) -> T:
         try:
@@ -430,7 +442,7 @@ class Endpoints:
             # The store was closed, or this server was removed from the cluster.
             raise OutcomeUnknown(f"{endpoint.address}: the connection was closed") from err
 
-    async def log_in(self, endpoint: Endpoint, left_s: float, *, afresh: bool = False) -> None:
+    async def log_in(self, endpoint: EtcdEndpoint, left_s: float, *, afresh: bool = False) -> None:
         """Get an auth token for later calls, if there is a user and no token yet.
 
         Args:
@@ -447,8 +459,8 @@ class Endpoints:
         request = pb.AuthenticateRequest(name=self._login.user, password=self._login.password)
         self._token = ""  # with an expired token even this call fails
         try:
-            response = await endpoint.unary(
-                _AUTHENTICATE_METHOD, request, min(left_s, self.limits.attempt_s)
+            response = await endpoint.call_unary(
+                _AUTHENTICATE_METHOD, request, min(left_s, self.timeouts.attempt_s)
             )
         except grpc.aio.AioRpcError as err:
             if err.code() is grpc.StatusCode.INVALID_ARGUMENT:
@@ -467,7 +479,7 @@ class Endpoints:
     async def close(self) -> None:
         """Close all connections, cancelling their calls."""
         self._closed.set()
-        for endpoint in (*self.all, *self._retired_endpoints):
+        for endpoint in (*self.endpoints, *self._retired_endpoints):
             await endpoint.close()
 
 
@@ -478,12 +490,12 @@ def is_task_cancelled() -> bool:
 
 
 def _final_error(
-    what: str, effect: Effect, failures: int, last: Exception, *, is_lost: bool
+    what: str, effect: CallEffect, failures: int, last: Exception, *, is_lost: bool
 ) -> DrayError:
     """Return the error of a call whose attempts have all failed."""
     text = f"{what}: {last} (attempt {failures})"
     if not is_lost:
         return Unavailable(text)
-    if effect is Effect.NONE:
+    if effect is CallEffect.READ_ONLY:
         return DeadlineExceeded(text)
     return AmbiguousWrite(text, hint="read, then decide whether to write again")

@@ -23,18 +23,18 @@ from dray.errors import (
 )
 from dray.scheduler.store.interface import Compacted, LeaseLost
 
-__all__ = ["UNHEALTHY", "FailureKind", "classify_failure", "refusal_error"]
+__all__ = ["UNHEALTHY_CLUSTER_MESSAGE", "FailureKind", "classify_failure", "refusal_error"]
 
 
 class FailureKind(enum.Enum):
     """The outcome of a request whose call failed."""
 
-    NOT_DONE = 1  # never sent, or rejected unprocessed: safe to retry on any server
-    LOST = 2  # connection lost or timed out: it may have been applied
+    NOT_APPLIED = 1  # never sent, or rejected unprocessed: safe to retry on any server
+    OUTCOME_UNKNOWN = 2  # connection lost or timed out: it may have been applied
     REFUSED = 3  # rejected by the server: a retry changes nothing
 
 
-UNHEALTHY: Final = "etcdserver: unhealthy cluster"
+UNHEALTHY_CLUSTER_MESSAGE: Final = "etcdserver: unhealthy cluster"
 """etcd's error for a membership change while servers have not been connected for 5 s."""
 
 _NOT_APPLIED_MESSAGES: Final = (
@@ -42,7 +42,7 @@ _NOT_APPLIED_MESSAGES: Final = (
     "etcdserver: no leader",  # rejected up front (metadata "hasleader")
     "raft proposal dropped",  # no leader at the moment of proposing
     "etcdserver: too many requests",  # rejected up front
-    UNHEALTHY,  # membership change rejected up front
+    UNHEALTHY_CLUSTER_MESSAGE,  # membership change rejected up front
 )
 _OUTCOME_UNKNOWN_CODES: Final = frozenset(
     {
@@ -64,8 +64,8 @@ _NO_SPACE_HINT: Final = (
 def classify_failure(code: grpc.StatusCode, details: str) -> FailureKind:
     """Classify the outcome of a failed call."""
     if any(text in details for text in _NOT_APPLIED_MESSAGES):
-        return FailureKind.NOT_DONE
-    return FailureKind.LOST if code in _OUTCOME_UNKNOWN_CODES else FailureKind.REFUSED
+        return FailureKind.NOT_APPLIED
+    return FailureKind.OUTCOME_UNKNOWN if code in _OUTCOME_UNKNOWN_CODES else FailureKind.REFUSED
 
 
 def refusal_error(code: grpc.StatusCode, details: str) -> DrayError:

@@ -13,18 +13,23 @@ from typing import Final
 from dray.addresses import HostPort, parse_service_url
 from dray.clock import Clock
 from dray.errors import DrayError
-from dray.scheduler.store.etcd.members import EtcdMember, EtcdMembers
+from dray.scheduler.store.etcd.members import EtcdMember, EtcdMembershipClient
 from dray.scheduler.store.etcd.store import EtcdStore
 from dray.scheduler.store.interface import StoreStatus
 from dray.tls import Tls
 
-__all__ = ["addresses_of", "are_all_members_healthy", "current_status", "follow_members"]
+__all__ = [
+    "are_all_members_healthy",
+    "fetch_current_members_status",
+    "sync_member_addresses",
+    "voting_member_addresses",
+]
 
 _POLL_INTERVAL_S: Final = 5.0
 _LIST_TIMEOUT_S: Final = 2.0  # a leader notices the loss of quorum only after a moment
 
 
-def addresses_of(members: Iterable[EtcdMember], first: HostPort) -> tuple[HostPort, ...]:
+def voting_member_addresses(members: Iterable[EtcdMember], first: HostPort) -> tuple[HostPort, ...]:
     """Return the client addresses of voting members, this host's first.
 
     A learner serves no requests, and a member that has never started has no address yet.
@@ -46,18 +51,18 @@ async def are_all_members_healthy(store: EtcdStore, tls: Tls | None) -> bool:
     Raises:
         DrayError: A store call failed.
     """
-    members = EtcdMembers(store.addresses, tls)
+    members = EtcdMembershipClient(store.addresses, tls)
     try:
         listed = await members.list()
     finally:
         await members.close()
     known = store.addresses  # a client that has just started may know one only
-    if len(listed) != len(known) or {*addresses_of(listed, known[0])} != {*known}:
+    if len(listed) != len(known) or {*voting_member_addresses(listed, known[0])} != {*known}:
         return False
     return all(member.healthy for member in (await store.status()).members)
 
 
-async def current_status(store: EtcdStore, first: HostPort) -> StoreStatus:
+async def fetch_current_members_status(store: EtcdStore, first: HostPort) -> StoreStatus:
     """Return the status of the current members, including one that has just joined.
 
     Members cannot be listed while etcd has no leader; the last known ones are used then.
@@ -71,16 +76,18 @@ async def current_status(store: EtcdStore, first: HostPort) -> StoreStatus:
         return status
     try:
         async with asyncio.timeout(_LIST_TIMEOUT_S):
-            addresses = addresses_of(await store.members(), first)
+            addresses = voting_member_addresses(await store.members(), first)
     except (DrayError, TimeoutError):
         return status
     if not addresses or [*map(str, addresses)] == [member.address for member in status.members]:
         return status
-    await asyncio.shield(store.know(addresses))  # or connections to removed servers may stay open
+    await asyncio.shield(
+        store.set_addresses(addresses)
+    )  # or connections to removed servers may stay open
     return await store.status()
 
 
-async def follow_members(
+async def sync_member_addresses(
     first: HostPort,
     tls: Callable[[], Tls | None],
     stores: Callable[[], Iterable[EtcdStore]],
@@ -95,7 +102,7 @@ async def follow_members(
         clock: The time.
     """
     known: tuple[HostPort, ...] = (first,)
-    members: EtcdMembers | None = None
+    members: EtcdMembershipClient | None = None
     client_settings: object = None
     try:
         while True:
@@ -106,15 +113,18 @@ async def follow_members(
             ):  # a new connection costs a handshake
                 if members is not None:
                     await members.close()
-                members, client_settings = EtcdMembers(known, current_tls), (known, current_tls)
+                members, client_settings = (
+                    EtcdMembershipClient(known, current_tls),
+                    (known, current_tls),
+                )
             try:
-                addresses = addresses_of(await members.list(), first)
+                addresses = voting_member_addresses(await members.list(), first)
             except DrayError:  # no quorum: retried at the next poll
                 addresses = ()
             known = addresses or known
             for store in tuple(stores()):
                 if addresses and store.addresses != addresses:
-                    await asyncio.shield(store.know(addresses))
+                    await asyncio.shield(store.set_addresses(addresses))
             await clock.sleep(_POLL_INTERVAL_S)
     finally:
         if members is not None:

@@ -23,34 +23,37 @@ from dray.errors import (
     Unavailable,
 )
 from dray.retry import Backoff
-from dray.scheduler.store.etcd.calls import Effect, Endpoints, EtcdTimeouts, Method
-from dray.scheduler.store.etcd.errors import UNHEALTHY
+from dray.scheduler.store.etcd.calls import CallEffect, EtcdEndpointPool, EtcdMethod, EtcdTimeouts
+from dray.scheduler.store.etcd.errors import UNHEALTHY_CLUSTER_MESSAGE
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.tls import Tls
 
-__all__ = ["EtcdMember", "EtcdMembers", "format_initial_cluster", "list_members"]
+__all__ = ["EtcdMember", "EtcdMembershipClient", "format_initial_cluster", "list_members"]
 
 _T = TypeVar("_T")
 
-_MEMBER_LIST_METHOD: Final[Method[pb.MemberListRequest, pb.MemberListResponse]] = Method(
+_MEMBER_LIST_METHOD: Final[EtcdMethod[pb.MemberListRequest, pb.MemberListResponse]] = EtcdMethod(
     "/etcdserverpb.Cluster/MemberList", pb.MemberListResponse
 )
-_MEMBER_ADD_METHOD: Final[Method[pb.MemberAddRequest, pb.MemberAddResponse]] = Method(
+_MEMBER_ADD_METHOD: Final[EtcdMethod[pb.MemberAddRequest, pb.MemberAddResponse]] = EtcdMethod(
     "/etcdserverpb.Cluster/MemberAdd", pb.MemberAddResponse
 )
-_MEMBER_REMOVE_METHOD: Final[Method[pb.MemberRemoveRequest, pb.MemberRemoveResponse]] = Method(
-    "/etcdserverpb.Cluster/MemberRemove", pb.MemberRemoveResponse
+_MEMBER_REMOVE_METHOD: Final[EtcdMethod[pb.MemberRemoveRequest, pb.MemberRemoveResponse]] = (
+    EtcdMethod("/etcdserverpb.Cluster/MemberRemove", pb.MemberRemoveResponse)
 )
-_MEMBER_UPDATE_METHOD: Final[Method[pb.MemberUpdateRequest, pb.MemberUpdateResponse]] = Method(
-    "/etcdserverpb.Cluster/MemberUpdate", pb.MemberUpdateResponse
+_MEMBER_UPDATE_METHOD: Final[EtcdMethod[pb.MemberUpdateRequest, pb.MemberUpdateResponse]] = (
+    EtcdMethod("/etcdserverpb.Cluster/MemberUpdate", pb.MemberUpdateResponse)
 )
-_MEMBER_PROMOTE_METHOD: Final[Method[pb.MemberPromoteRequest, pb.MemberPromoteResponse]] = Method(
-    "/etcdserverpb.Cluster/MemberPromote", pb.MemberPromoteResponse
+_MEMBER_PROMOTE_METHOD: Final[EtcdMethod[pb.MemberPromoteRequest, pb.MemberPromoteResponse]] = (
+    EtcdMethod("/etcdserverpb.Cluster/MemberPromote", pb.MemberPromoteResponse)
 )
 
 # A change is refused until all servers have been connected for 5 s, so a call outlasts that.
 MEMBERSHIP_TIMEOUTS: Final = EtcdTimeouts(
-    call_s=15.0, idempotent_write_s=5.0, away_s=5.0, pause=Backoff(first_s=0.25, max_s=1.0)
+    call_s=15.0,
+    idempotent_write_s=5.0,
+    all_unreachable_s=5.0,
+    retry_backoff=Backoff(first_s=0.25, max_s=1.0),
 )
 RETRY_INTERVAL_S: Final = 0.5
 
@@ -99,13 +102,15 @@ def format_initial_cluster(members: Sequence[EtcdMember], peer_url: str, name: s
     )
 
 
-async def list_members(endpoints: Endpoints) -> tuple[EtcdMember, ...]:
+async def list_members(endpoints: EtcdEndpointPool) -> tuple[EtcdMember, ...]:
     """Return all members, using existing connections."""
     request = pb.MemberListRequest(linearizable=True)
-    return _members((await endpoints.unary(_MEMBER_LIST_METHOD, request, Effect.NONE)).members)
+    return _members(
+        (await endpoints.call_unary(_MEMBER_LIST_METHOD, request, CallEffect.READ_ONLY)).members
+    )
 
 
-class EtcdMembers:
+class EtcdMembershipClient:
     """A client of one etcd cluster's membership API."""
 
     def __init__(
@@ -122,7 +127,7 @@ class EtcdMembers:
             tls: Certificates, or None for plain text on this host.
             limits: Timeouts.
         """
-        self._endpoints = Endpoints(
+        self._endpoints = EtcdEndpointPool(
             addresses,
             tls,
             insecure=False,
@@ -139,7 +144,7 @@ class EtcdMembers:
         """Return all members."""
         return await list_members(self._endpoints)
 
-    async def join(self, name: str, peer_url: str, *, has_data: bool, wait_s: float) -> str:
+    async def add_learner(self, name: str, peer_url: str, *, has_data: bool, wait_s: float) -> str:
         """Add a server as a learner, unless it is a member; return its `initial-cluster`.
 
         Args:
@@ -181,8 +186,8 @@ class EtcdMembers:
 
         async def add() -> tuple[EtcdMember, ...]:
             try:
-                response = await self._endpoints.unary(
-                    _MEMBER_ADD_METHOD, request, Effect.SAME_TWICE
+                response = await self._endpoints.call_unary(
+                    _MEMBER_ADD_METHOD, request, CallEffect.IDEMPOTENT_WRITE
                 )
             except FailedPrecondition as error:
                 if (
@@ -221,7 +226,9 @@ class EtcdMembers:
                 raise NotFound(f"etcd has no server at {peer_url}", hint="let it join first")
             if member.is_learner:
                 request = pb.MemberPromoteRequest(id=member.member_id)
-                await self._endpoints.unary(_MEMBER_PROMOTE_METHOD, request, Effect.SAME_TWICE)
+                await self._endpoints.call_unary(
+                    _MEMBER_PROMOTE_METHOD, request, CallEffect.IDEMPOTENT_WRITE
+                )
 
         try:
             await _retry_on_transient_error(promote, _LEARNER_BEHIND_MESSAGE, wait_s)
@@ -255,7 +262,9 @@ class EtcdMembers:
         request = pb.MemberRemoveRequest(id=member.member_id)
         refused = f"without {_display_name(member)}, etcd would lose its quorum"
         try:
-            await self._endpoints.unary(_MEMBER_REMOVE_METHOD, request, Effect.SAME_TWICE)
+            await self._endpoints.call_unary(
+                _MEMBER_REMOVE_METHOD, request, CallEffect.IDEMPOTENT_WRITE
+            )
         except NotFound:  # the response to an earlier attempt was lost
             return
         except Unavailable as error:
@@ -265,7 +274,7 @@ class EtcdMembers:
                 raise FailedPrecondition(refused, hint=_OFFLINE_MEMBERS_HINT) from error
             raise
 
-    async def move(self, name: str, peer_url: str) -> bool:
+    async def update_peer_url(self, name: str, peer_url: str) -> bool:
         """Update a member's peer URL; return whether it changed.
 
         Raises:
@@ -279,7 +288,9 @@ class EtcdMembers:
         if member.peer_urls == (peer_url,):
             return False
         request = pb.MemberUpdateRequest(id=member.member_id, peer_urls=[peer_url])
-        await self._endpoints.unary(_MEMBER_UPDATE_METHOD, request, Effect.SAME_TWICE)
+        await self._endpoints.call_unary(
+            _MEMBER_UPDATE_METHOD, request, CallEffect.IDEMPOTENT_WRITE
+        )
         return True
 
 
@@ -306,7 +317,7 @@ async def _retry_on_transient_error(
 
 def _members_down_error(error: Unavailable, refused: str) -> DrayError:
     """Return the error for a change that etcd rejects while members are down."""
-    if UNHEALTHY not in error.message:
+    if UNHEALTHY_CLUSTER_MESSAGE not in error.message:
         return error
     return FailedPrecondition(refused, hint=_OFFLINE_MEMBERS_HINT)
 

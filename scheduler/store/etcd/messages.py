@@ -25,13 +25,13 @@ from dray.scheduler.store.interface import (
 )
 
 __all__ = [
-    "change_of",
-    "item_of",
-    "member_of",
+    "build_txn_request",
+    "build_watch_request",
     "prefix_end",
     "range_of_prefix",
-    "txn_request",
-    "watch_request",
+    "to_change",
+    "to_item",
+    "to_store_member",
 ]
 
 # etcd says "memberID:10276657743932975437 alarm:NOSPACE" among the errors of its status.
@@ -53,7 +53,7 @@ def range_of_prefix(prefix: str) -> tuple[bytes, bytes]:
     return key or b"\0", prefix_end(key)
 
 
-def item_of(kv: pb.KeyValue) -> Item:
+def to_item(kv: pb.KeyValue) -> Item:
     """Convert an etcd key-value pair to an `Item`."""
     return Item(
         kv.key.decode(errors="backslashreplace"),
@@ -64,15 +64,15 @@ def item_of(kv: pb.KeyValue) -> Item:
     )
 
 
-def change_of(event: pb.Event) -> Change:
+def to_change(event: pb.Event) -> Change:
     """Return one key's change."""
     if event.kind == pb.Event.KIND_DELETE:
         return Change(event.kv.key.decode(errors="backslashreplace"), None)
-    item = item_of(event.kv)
+    item = to_item(event.kv)
     return Change(item.key, item)
 
 
-def txn_request(txn: Txn) -> pb.TxnRequest:
+def build_txn_request(txn: Txn) -> pb.TxnRequest:
     """Return the transaction; if a compare does not hold, it reads every compared key."""
     return pb.TxnRequest(
         compare=[_to_compare(compare) for compare in txn.compares],
@@ -109,7 +109,7 @@ def _read_request_op(key: bytes) -> pb.RequestOp:
     return pb.RequestOp(request_range=pb.RangeRequest(key=key))
 
 
-def watch_request(prefix: str, start_revision: int) -> pb.WatchRequest:
+def build_watch_request(prefix: str, start_revision: int) -> pb.WatchRequest:
     """Return the request for all changes below a prefix from a revision on."""
     key, range_end = range_of_prefix(prefix)
     return pb.WatchRequest(
@@ -123,7 +123,7 @@ def watch_request(prefix: str, start_revision: int) -> pb.WatchRequest:
     )
 
 
-def member_of(address: str, status: pb.StatusResponse) -> StoreMember:
+def to_store_member(address: str, status: pb.StatusResponse) -> StoreMember:
     """Return the status of one server, from its own answer."""
     member_id = status.header.member_id
     alarms = {

@@ -13,16 +13,22 @@ import grpc
 from dray.addresses import HostPort
 from dray.daemon.log import get_logger
 from dray.errors import PeerMisbehaved, Unavailable
-from dray.scheduler.store.etcd.calls import Effect, Endpoint, Endpoints, EtcdTimeouts, Method
+from dray.scheduler.store.etcd.calls import (
+    CallEffect,
+    EtcdEndpoint,
+    EtcdEndpointPool,
+    EtcdMethod,
+    EtcdTimeouts,
+)
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.tls import Tls
 
 __all__ = ["save_snapshot"]
 
-_RANGE_METHOD: Final[Method[pb.RangeRequest, pb.RangeResponse]] = Method(
+_RANGE_METHOD: Final[EtcdMethod[pb.RangeRequest, pb.RangeResponse]] = EtcdMethod(
     "/etcdserverpb.KV/Range", pb.RangeResponse
 )
-_SNAPSHOT_METHOD: Final[Method[pb.SnapshotRequest, pb.SnapshotResponse]] = Method(
+_SNAPSHOT_METHOD: Final[EtcdMethod[pb.SnapshotRequest, pb.SnapshotResponse]] = EtcdMethod(
     "/etcdserverpb.Maintenance/Snapshot", pb.SnapshotResponse
 )
 _WRITE_CHUNK_BYTES: Final = 1_048_576  # per write; etcd sends chunks of 32 kB
@@ -43,7 +49,7 @@ async def save_snapshot(
         Unavailable: No server answers, or the connection broke.
         PeerMisbehaved: The checksum does not match.
     """
-    endpoints = Endpoints(
+    endpoints = EtcdEndpointPool(
         addresses,
         tls,
         insecure=False,
@@ -52,8 +58,8 @@ async def save_snapshot(
         log=get_logger("store"),
     )
     try:
-        endpoint = await endpoints.call(
-            _await_up_to_date, what=_SNAPSHOT_METHOD.path, effect=Effect.NONE
+        endpoint = await endpoints.call_with_failover(
+            _await_up_to_date, what=_SNAPSHOT_METHOD.path, effect=CallEffect.READ_ONLY
         )
         await _stream_snapshot(endpoint, write)
     except grpc.aio.AioRpcError as error:
@@ -64,13 +70,15 @@ async def save_snapshot(
         await endpoints.close()
 
 
-async def _await_up_to_date(endpoint: Endpoint, remaining_s: float) -> Endpoint:
+async def _await_up_to_date(endpoint: EtcdEndpoint, remaining_s: float) -> EtcdEndpoint:
     """Return a server after a linearizable read, so that it has all earlier writes."""
-    await endpoint.unary(_RANGE_METHOD, pb.RangeRequest(key=b"\0", count_only=True), remaining_s)
+    await endpoint.call_unary(
+        _RANGE_METHOD, pb.RangeRequest(key=b"\0", count_only=True), remaining_s
+    )
     return endpoint
 
 
-async def _stream_snapshot(endpoint: Endpoint, write: Callable[[bytes], None]) -> None:
+async def _stream_snapshot(endpoint: EtcdEndpoint, write: Callable[[bytes], None]) -> None:
     digest = hashlib.sha256()
 
     def take(part: bytes) -> None:
@@ -78,7 +86,7 @@ async def _stream_snapshot(endpoint: Endpoint, write: Callable[[bytes], None]) -
         write(part)
 
     buffer = bytearray()
-    async for piece in endpoint.pieces(_SNAPSHOT_METHOD, pb.SnapshotRequest()):
+    async for piece in endpoint.call_server_streaming(_SNAPSHOT_METHOD, pb.SnapshotRequest()):
         buffer += piece.blob
         if len(buffer) >= _WRITE_CHUNK_BYTES + _DIGEST_BYTES:
             await asyncio.to_thread(take, bytes(buffer[:-_DIGEST_BYTES]))

@@ -20,22 +20,22 @@ from dray.daemon.log import Logger, get_logger
 from dray.errors import InvalidRequest, PeerMisbehaved, ResourceExhausted
 from dray.model import StoreRevision
 from dray.scheduler.store.etcd.calls import (
-    Effect,
-    Endpoint,
-    Endpoints,
+    CallEffect,
+    EtcdCredentials,
+    EtcdEndpoint,
+    EtcdEndpointPool,
+    EtcdMethod,
     EtcdTimeouts,
-    Login,
-    Method,
     NotApplied,
     OutcomeUnknown,
     classify_rpc_error,
 )
 from dray.scheduler.store.etcd.members import EtcdMember, list_members
 from dray.scheduler.store.etcd.messages import (
-    item_of,
-    member_of,
+    build_txn_request,
     range_of_prefix,
-    txn_request,
+    to_item,
+    to_store_member,
 )
 from dray.scheduler.store.etcd.watch import EtcdWatch
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
@@ -43,11 +43,11 @@ from dray.scheduler.store.interface import (
     Committed,
     Compacted,
     Conflict,
+    GetResult,
     Item,
     LeaseId,
     LeaseLost,
-    Listing,
-    Reading,
+    ListResult,
     StoreMember,
     StoreStatus,
     Txn,
@@ -56,25 +56,25 @@ from dray.tls import Tls
 
 __all__ = ["EtcdStore"]
 
-_RANGE_METHOD: Final[Method[pb.RangeRequest, pb.RangeResponse]] = Method(
+_RANGE_METHOD: Final[EtcdMethod[pb.RangeRequest, pb.RangeResponse]] = EtcdMethod(
     "/etcdserverpb.KV/Range", pb.RangeResponse
 )
-_TXN_METHOD: Final[Method[pb.TxnRequest, pb.TxnResponse]] = Method(
+_TXN_METHOD: Final[EtcdMethod[pb.TxnRequest, pb.TxnResponse]] = EtcdMethod(
     "/etcdserverpb.KV/Txn", pb.TxnResponse
 )
-_COMPACT_METHOD: Final[Method[pb.CompactionRequest, pb.CompactionResponse]] = Method(
+_COMPACT_METHOD: Final[EtcdMethod[pb.CompactionRequest, pb.CompactionResponse]] = EtcdMethod(
     "/etcdserverpb.KV/Compact", pb.CompactionResponse
 )
-_LEASE_GRANT_METHOD: Final[Method[pb.LeaseGrantRequest, pb.LeaseGrantResponse]] = Method(
+_LEASE_GRANT_METHOD: Final[EtcdMethod[pb.LeaseGrantRequest, pb.LeaseGrantResponse]] = EtcdMethod(
     "/etcdserverpb.Lease/LeaseGrant", pb.LeaseGrantResponse
 )
-_LEASE_REVOKE_METHOD: Final[Method[pb.LeaseRevokeRequest, pb.LeaseRevokeResponse]] = Method(
+_LEASE_REVOKE_METHOD: Final[EtcdMethod[pb.LeaseRevokeRequest, pb.LeaseRevokeResponse]] = EtcdMethod(
     "/etcdserverpb.Lease/LeaseRevoke", pb.LeaseRevokeResponse
 )
-_LEASE_KEEP_ALIVE_METHOD: Final[Method[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]] = (
-    Method("/etcdserverpb.Lease/LeaseKeepAlive", pb.LeaseKeepAliveResponse)
+_LEASE_KEEP_ALIVE_METHOD: Final[EtcdMethod[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]] = (
+    EtcdMethod("/etcdserverpb.Lease/LeaseKeepAlive", pb.LeaseKeepAliveResponse)
 )
-_STATUS_METHOD: Final[Method[pb.StatusRequest, pb.StatusResponse]] = Method(
+_STATUS_METHOD: Final[EtcdMethod[pb.StatusRequest, pb.StatusResponse]] = EtcdMethod(
     "/etcdserverpb.Maintenance/Status", pb.StatusResponse
 )
 
@@ -97,7 +97,7 @@ class EtcdStore:
         rng: random.Random | None = None,
         limits: EtcdTimeouts | None = None,
         log: Logger | None = None,
-        login: Login | None = None,
+        login: EtcdCredentials | None = None,
     ) -> None:
         """Make a client; nothing is sent before the first call. Needs a running event loop.
 
@@ -110,7 +110,7 @@ class EtcdStore:
             log: Gets a line for every failure that is retried.
             login: A user of etcd; None: etcd needs none, or the certificate names the user.
         """
-        self._endpoints = Endpoints(
+        self._endpoints = EtcdEndpointPool(
             addresses,
             tls,
             insecure=insecure,
@@ -122,15 +122,15 @@ class EtcdStore:
         self._watches: set[EtcdWatch] = set()
         self._loop = asyncio.get_running_loop()
 
-    async def get(self, key: str) -> Reading:
+    async def get(self, key: str) -> GetResult:
         """Return one key as it is now (linearizable)."""
-        response = await self._endpoints.unary(
-            _RANGE_METHOD, pb.RangeRequest(key=key.encode()), Effect.NONE
+        response = await self._endpoints.call_unary(
+            _RANGE_METHOD, pb.RangeRequest(key=key.encode()), CallEffect.READ_ONLY
         )
-        item = item_of(response.kvs[0]) if response.kvs else None
-        return Reading(item, StoreRevision(response.header.revision))
+        item = to_item(response.kvs[0]) if response.kvs else None
+        return GetResult(item, StoreRevision(response.header.revision))
 
-    async def list(self, prefix: str) -> Listing:
+    async def list(self, prefix: str) -> ListResult:
         """Return all keys that start with `prefix`, read in pages at one revision."""
         key, range_end = range_of_prefix(prefix)
         items: list[Item] = []
@@ -141,16 +141,18 @@ class EtcdStore:
                 key=key, range_end=range_end, limit=page_keys, revision=revision
             )
             try:
-                response = await self._endpoints.unary(_RANGE_METHOD, request, Effect.NONE)
+                response = await self._endpoints.call_unary(
+                    _RANGE_METHOD, request, CallEffect.READ_ONLY
+                )
             except ResourceExhausted:
                 if page_keys == 1:
                     raise
                 page_keys = max(1, page_keys // 16)
                 continue
             revision = revision or response.header.revision
-            items += [item_of(kv) for kv in response.kvs]
+            items += [to_item(kv) for kv in response.kvs]
             if not response.more:
-                return Listing(tuple(items), StoreRevision(revision))
+                return ListResult(tuple(items), StoreRevision(revision))
             assert response.kvs, "etcd says there is more, and gives nothing"
             key = response.kvs[-1].key + b"\0"
             key_bytes = response.ByteSize() / len(response.kvs)
@@ -158,13 +160,15 @@ class EtcdStore:
 
     async def commit(self, txn: Txn) -> Committed | Conflict:
         """Apply `txn` if all of its compares hold, else change nothing."""
-        effect = Effect.SAME_TWICE if txn.applies_once else Effect.ONCE
-        answer = await self._endpoints.unary(_TXN_METHOD, txn_request(txn), effect)
+        effect = (
+            CallEffect.IDEMPOTENT_WRITE if txn.is_safe_to_retry else CallEffect.NON_IDEMPOTENT_WRITE
+        )
+        answer = await self._endpoints.call_unary(_TXN_METHOD, build_txn_request(txn), effect)
         revision = StoreRevision(answer.header.revision)
         if answer.succeeded:
             return Committed(revision)
         pairs = [kv for response in answer.responses for kv in response.response_range.kvs]
-        return Conflict(revision, tuple(item_of(kv) for kv in pairs))
+        return Conflict(revision, tuple(to_item(kv) for kv in pairs))
 
     @asynccontextmanager
     async def watch(self, prefix: str, *, after: StoreRevision) -> AsyncIterator[EtcdWatch]:
@@ -176,12 +180,12 @@ class EtcdStore:
             yield watch
         finally:
             self._watches.discard(watch)
-            watch.end()
+            watch.close()
 
     async def _read_current_revision(self, prefix: str) -> StoreRevision:
         """Return the newest revision, by a read that the user is allowed to make."""
         request = pb.RangeRequest(key=prefix.encode(), count_only=True)
-        response = await self._endpoints.unary(_RANGE_METHOD, request, Effect.NONE)
+        response = await self._endpoints.call_unary(_RANGE_METHOD, request, CallEffect.READ_ONLY)
         return StoreRevision(response.header.revision)
 
     async def grant_lease(self, ttl_s: int) -> LeaseId:
@@ -189,7 +193,9 @@ class EtcdStore:
         assert ttl_s >= 1, f"a lease of {ttl_s} s"
         request = pb.LeaseGrantRequest(ttl_s=ttl_s)
         # An extra lease, whose response was lost, simply expires.
-        response = await self._endpoints.unary(_LEASE_GRANT_METHOD, request, Effect.SAME_TWICE)
+        response = await self._endpoints.call_unary(
+            _LEASE_GRANT_METHOD, request, CallEffect.IDEMPOTENT_WRITE
+        )
         if response.error:
             raise PeerMisbehaved(f"etcd granted no lease: {response.error}")
         return LeaseId(response.id)
@@ -197,9 +203,9 @@ class EtcdStore:
     async def renew_lease(self, lease: LeaseId) -> float:
         """Renew a lease and return its time to live in seconds."""
 
-        async def attempt(endpoint: Endpoint, left_s: float) -> pb.LeaseKeepAliveResponse:
-            timeout_s = min(left_s, self._endpoints.limits.attempt_s)
-            call = endpoint.stream(_LEASE_KEEP_ALIVE_METHOD, timeout_s)
+        async def attempt(endpoint: EtcdEndpoint, left_s: float) -> pb.LeaseKeepAliveResponse:
+            timeout_s = min(left_s, self._endpoints.timeouts.attempt_s)
+            call = endpoint.open_bidi_stream(_LEASE_KEEP_ALIVE_METHOD, timeout_s)
             try:
                 await call.write(pb.LeaseKeepAliveRequest(id=lease))
                 response = await call.read()
@@ -211,8 +217,8 @@ class EtcdStore:
                 return response
             raise OutcomeUnknown(f"{endpoint.address}: the stream closed without a response")
 
-        response = await self._endpoints.call(
-            attempt, what=_LEASE_KEEP_ALIVE_METHOD.path, effect=Effect.NONE
+        response = await self._endpoints.call_with_failover(
+            attempt, what=_LEASE_KEEP_ALIVE_METHOD.path, effect=CallEffect.READ_ONLY
         )
         if response.ttl_s <= 0:
             raise LeaseLost(f"lease {lease:x} has ended")
@@ -221,8 +227,8 @@ class EtcdStore:
     async def revoke_lease(self, lease: LeaseId) -> None:
         """Revoke a lease and delete its keys. One that does not exist is not an error."""
         try:
-            await self._endpoints.unary(
-                _LEASE_REVOKE_METHOD, pb.LeaseRevokeRequest(id=lease), Effect.SAME_TWICE
+            await self._endpoints.call_unary(
+                _LEASE_REVOKE_METHOD, pb.LeaseRevokeRequest(id=lease), CallEffect.IDEMPOTENT_WRITE
             )
         except LeaseLost:
             return
@@ -230,8 +236,10 @@ class EtcdStore:
     async def compact(self, revision: StoreRevision) -> None:
         """Discard history up to `revision`; current values stay."""
         try:
-            await self._endpoints.unary(
-                _COMPACT_METHOD, pb.CompactionRequest(revision=revision), Effect.SAME_TWICE
+            await self._endpoints.call_unary(
+                _COMPACT_METHOD,
+                pb.CompactionRequest(revision=revision),
+                CallEffect.IDEMPOTENT_WRITE,
             )
         except Compacted as err:
             if "future" in err.message:
@@ -240,25 +248,27 @@ class EtcdStore:
     async def status(self) -> StoreStatus:
         """Return the status of every server; one that does not answer is reported, not raised."""
         results = await asyncio.gather(
-            *(self._member_status(endpoint) for endpoint in self._endpoints.all)
+            *(self._member_status(endpoint) for endpoint in self._endpoints.endpoints)
         )
         return StoreStatus(
             members=tuple(member for member, _ in results),
             revision=max(revision for _, revision in results),
         )
 
-    async def _member_status(self, endpoint: Endpoint) -> tuple[StoreMember, StoreRevision]:
-        limits = self._endpoints.limits
+    async def _member_status(self, endpoint: EtcdEndpoint) -> tuple[StoreMember, StoreRevision]:
+        limits = self._endpoints.timeouts
         try:
-            await endpoint.connected(limits.connect_s)
-            response = await endpoint.unary(
+            await endpoint.wait_until_connected(limits.connect_s)
+            response = await endpoint.call_unary(
                 _STATUS_METHOD, pb.StatusRequest(), limits.attempt_s, needs_leader=False
             )
         except NotApplied as err:
             return _unhealthy_member(endpoint, str(err))
         except grpc.aio.AioRpcError as err:
             return _unhealthy_member(endpoint, str(classify_rpc_error(err, endpoint.address)))
-        return member_of(str(endpoint.address), response), StoreRevision(response.header.revision)
+        return to_store_member(str(endpoint.address), response), StoreRevision(
+            response.header.revision
+        )
 
     async def members(self) -> tuple[EtcdMember, ...]:
         """Return the servers that etcd has now, also those that this client does not know."""
@@ -267,17 +277,17 @@ class EtcdStore:
     @property
     def addresses(self) -> tuple[HostPort, ...]:
         """The addresses of the servers that this client knows."""
-        return tuple(endpoint.address for endpoint in self._endpoints.all)
+        return tuple(endpoint.address for endpoint in self._endpoints.endpoints)
 
-    async def know(self, addresses: Sequence[HostPort]) -> None:
+    async def set_addresses(self, addresses: Sequence[HostPort]) -> None:
         """Replace the list of servers; may be called from any thread's loop."""
-        await self._run_on_own_loop(self._endpoints.know(addresses))
+        await self._run_on_own_loop(self._endpoints.set_addresses(addresses))
 
-    async def show(self, tls: Tls) -> None:
+    async def set_tls(self, tls: Tls) -> None:
         """Use new certificates for new connections; may be called from any thread's loop."""
 
         async def show() -> None:
-            self._endpoints.show(tls)
+            self._endpoints.set_tls(tls)
 
         await self._run_on_own_loop(show())
 
@@ -297,8 +307,8 @@ class EtcdStore:
         """Close all watches and connections. Idempotent."""
         await self._endpoints.close()
         for watch in tuple(self._watches):
-            watch.end()
+            watch.close()
 
 
-def _unhealthy_member(endpoint: Endpoint, problem: str) -> tuple[StoreMember, StoreRevision]:
+def _unhealthy_member(endpoint: EtcdEndpoint, problem: str) -> tuple[StoreMember, StoreRevision]:
     return StoreMember(str(endpoint.address), healthy=False, problem=problem), StoreRevision(0)

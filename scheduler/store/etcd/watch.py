@@ -28,28 +28,28 @@ import grpc
 from dray.errors import DeadlineExceeded, PermissionDenied, Unavailable
 from dray.model import StoreRevision
 from dray.scheduler.store.etcd.calls import (
-    Endpoint,
-    Endpoints,
-    Method,
+    EtcdEndpoint,
+    EtcdEndpointPool,
+    EtcdMethod,
     NotApplied,
     OutcomeUnknown,
     classify_rpc_error,
     is_task_cancelled,
 )
-from dray.scheduler.store.etcd.messages import change_of, watch_request
+from dray.scheduler.store.etcd.messages import build_watch_request, to_change
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
-from dray.scheduler.store.interface import Change, Changes, Compacted
+from dray.scheduler.store.interface import Change, Compacted, RevisionChanges
 
 __all__ = ["EtcdWatch"]
 
-WATCH: Final[Method[pb.WatchRequest, pb.WatchResponse]] = Method(
+WATCH_METHOD: Final[EtcdMethod[pb.WatchRequest, pb.WatchResponse]] = EtcdMethod(
     "/etcdserverpb.Watch/Watch", pb.WatchResponse
 )
 _WatchCall: TypeAlias = grpc.aio.StreamStreamCall[pb.WatchRequest, pb.WatchResponse]
 _RELIST_HINT: Final = "list again, then watch from that revision"
 
 
-class EtcdWatch(AsyncIterator[Changes]):
+class EtcdWatch(AsyncIterator[RevisionChanges]):
     """All changes below a prefix after a revision. For one reader at a time.
 
     A reader that times out (`asyncio.timeout`) loses nothing and may resume.
@@ -57,7 +57,7 @@ class EtcdWatch(AsyncIterator[Changes]):
 
     def __init__(
         self,
-        endpoints: Endpoints,
+        endpoints: EtcdEndpointPool,
         store_revision: Callable[[], Awaitable[StoreRevision]],
         prefix: str,
         *,
@@ -75,9 +75,9 @@ class EtcdWatch(AsyncIterator[Changes]):
         self._read_store_revision = store_revision
         self._prefix = prefix
         self._delivered_revision = int(after)
-        self._endpoint: Endpoint | None = None
+        self._endpoint: EtcdEndpoint | None = None
         self._call: _WatchCall | None = None
-        self._ready_changes: deque[Changes] = deque()
+        self._ready_changes: deque[RevisionChanges] = deque()
         self._partial_changes: list[
             Change
         ] = []  # changes of `_partial_revision`, perhaps not all of them
@@ -90,16 +90,16 @@ class EtcdWatch(AsyncIterator[Changes]):
         """Return the watch."""
         return self
 
-    async def __anext__(self) -> Changes:
+    async def __anext__(self) -> RevisionChanges:
         """Wait for the next change, through any number of lost connections."""
         assert not self._is_being_read, "two readers of one watch"
         self._is_being_read = True
         try:
             while not self._ready_changes:
-                if self._is_over:
+                if self._is_watch_or_client_closed:
                     self._close_stream()
                     raise StopAsyncIteration
-                await self._advance()
+                await self._open_or_read_stream()
         finally:
             self._is_being_read = False
         changes = self._ready_changes.popleft()
@@ -107,26 +107,26 @@ class EtcdWatch(AsyncIterator[Changes]):
         return changes
 
     @property
-    def _is_over(self) -> bool:
+    def _is_watch_or_client_closed(self) -> bool:
         return self._is_closed or self._endpoints.is_closed
 
-    def end(self) -> None:
+    def close(self) -> None:
         """Close the watch and its stream; its reader stops. Idempotent."""
         self._is_closed = True
         self._ready_changes.clear()
         self._close_stream()
 
-    async def _advance(self) -> None:
+    async def _open_or_read_stream(self) -> None:
         """Open the stream or read its next message; after a failure the next call opens another."""
         try:
             if self._call is None:
-                await self._open()
+                await self._open_stream()
             else:
-                self._take(await self._message(self._call))
+                self._process_response(await self._read_message(self._call))
                 self._consecutive_failures = 0
         except (NotApplied, OutcomeUnknown) as err:
             self._close_stream()
-            if not self._is_over:
+            if not self._is_watch_or_client_closed:
                 await self._fail_over(err)
         except BaseException:
             self._close_stream()
@@ -136,27 +136,27 @@ class EtcdWatch(AsyncIterator[Changes]):
         """Fail over to another server, with a backoff when all have failed."""
         endpoints = self._endpoints
         if self._endpoint is not None:
-            endpoints.failed(self._endpoint)
+            endpoints.fail_over_from(self._endpoint)
         self._consecutive_failures += 1
         if self._consecutive_failures == 1:
             endpoints.log.warning(
                 "watch lost its server", error=str(err), revision=self._delivered_revision
             )
-        await endpoints.pause(endpoints.pause_s(self._consecutive_failures))
+        await endpoints.sleep_unless_closed(endpoints.backoff_delay_s(self._consecutive_failures))
 
-    async def _open(self) -> None:
-        limits = self._endpoints.limits
+    async def _open_stream(self) -> None:
+        limits = self._endpoints.timeouts
         self._endpoint = self._endpoints.current
-        await self._endpoint.connected(limits.connect_s)
+        await self._endpoint.wait_until_connected(limits.connect_s)
         try:
             await self._endpoints.log_in(self._endpoint, limits.attempt_s, afresh=True)
         except grpc.aio.AioRpcError as err:
             raise classify_rpc_error(err, self._endpoint.address) from err
-        self._call = call = self._endpoint.stream(WATCH)
+        self._call = call = self._endpoint.open_bidi_stream(WATCH_METHOD)
         try:
             async with asyncio.timeout(limits.attempt_s):
-                request = watch_request(self._prefix, max(self._delivered_revision, 1))
-                created = await self._message(call, request)
+                request = build_watch_request(self._prefix, max(self._delivered_revision, 1))
+                created = await self._read_message(call, request)
         except TimeoutError as err:
             raise OutcomeUnknown(
                 f"{self._endpoint.address}: no response to a watch request"
@@ -167,7 +167,7 @@ class EtcdWatch(AsyncIterator[Changes]):
             )
         if created.header.revision < self._delivered_revision:
             await self._check_not_restored()
-        self._take(created)
+        self._process_response(created)
 
     async def _check_not_restored(self) -> None:
         try:
@@ -181,7 +181,7 @@ class EtcdWatch(AsyncIterator[Changes]):
                 hint=_RELIST_HINT,
             )
 
-    async def _message(
+    async def _read_message(
         self, call: _WatchCall, request: pb.WatchRequest | None = None
     ) -> pb.WatchResponse:
         """Send a request, if there is one, and return the next message of a stream."""
@@ -202,7 +202,7 @@ class EtcdWatch(AsyncIterator[Changes]):
             return message
         raise OutcomeUnknown(f"{self._endpoint.address}: the stream ended")
 
-    def _take(self, message: pb.WatchResponse) -> None:
+    def _process_response(self, message: pb.WatchResponse) -> None:
         """Add a message's changes to those that are ready.
 
         Raises:
@@ -220,29 +220,29 @@ class EtcdWatch(AsyncIterator[Changes]):
                 raise PermissionDenied(f"etcd refused a watch: {message.cancel_reason}")
             raise OutcomeUnknown(f"the watch was cancelled: {message.cancel_reason}")
         for event in message.events:
-            self._add(event)
+            self._buffer_event(event)
         if not message.fragment:
-            self._complete()
+            self._finish_partial_revision()
             if not message.events and not message.created and not self._ready_changes:
                 # Progress notification: resuming from this revision survives compaction.
                 self._delivered_revision = max(self._delivered_revision, message.header.revision)
 
-    def _add(self, event: pb.Event) -> None:
+    def _buffer_event(self, event: pb.Event) -> None:
         revision = event.kv.mod_revision
-        if revision <= self._known():
+        if revision <= self._last_buffered_revision():
             return
         if revision != self._partial_revision:
-            self._complete()
+            self._finish_partial_revision()
             self._partial_revision = revision
-        self._partial_changes.append(change_of(event))
+        self._partial_changes.append(to_change(event))
 
-    def _known(self) -> int:
+    def _last_buffered_revision(self) -> int:
         return self._ready_changes[-1].revision if self._ready_changes else self._delivered_revision
 
-    def _complete(self) -> None:
+    def _finish_partial_revision(self) -> None:
         if self._partial_changes:
             revision = StoreRevision(self._partial_revision)
-            self._ready_changes.append(Changes(revision, tuple(self._partial_changes)))
+            self._ready_changes.append(RevisionChanges(revision, tuple(self._partial_changes)))
             self._partial_changes = []
 
     def _close_stream(self) -> None:

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 
-from dray.access.authority import Authority
+from dray.access.authority import CertificateAuthority
 from dray.addresses import HostPort
 from dray.client import Client, ClientLimits
 from dray.clock import SystemClock
@@ -36,8 +36,8 @@ from dray.model import (
     TaskAssignment,
 )
 from dray.names import NodeId, RandomIds, SchedulerId, TaskId
-from dray.scheduler.access.callers import Callers
-from dray.scheduler.access.certificates import Certificates, encrypt_ca
+from dray.scheduler.access.callers import Authenticator
+from dray.scheduler.access.certificates import CertificateIssuer, encrypt_ca
 from dray.scheduler.api.context import ApiEnvironment
 from dray.scheduler.api.core.interfaces import (
     LeaderInfo,
@@ -48,12 +48,12 @@ from dray.scheduler.api.core.interfaces import (
 )
 from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer
 from dray.scheduler.api.service import ClusterService
-from dray.scheduler.planning.reconcile import NodeObservation, Observed
+from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import AuthorityRecord, EventBatch, KeyringRecord
 from dray.scheduler.store.interface import Committed, Delete, Operation, Put, Store, Txn
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 from dray.tls import Tls, client_channel, server
 from dray.views import Orphan, Role, User
 from tests.builders import CLUSTER_ID, EPOCH, a_node, an_id, node_id
@@ -147,11 +147,11 @@ class FakeLeadership:
         """Return who leads."""
         return self.info
 
-    def memory(self) -> LeaderState | None:
+    def leader_state(self) -> LeaderState | None:
         """Return what is held."""
         return self.held
 
-    async def wait_memory(self, after: LeaderState | None) -> LeaderState | None:
+    async def wait_for_state_change(self, after: LeaderState | None) -> LeaderState | None:
         """Wait for another memory."""
         while self.held is after:
             await self.changed.wait()
@@ -189,13 +189,13 @@ class ApiScheduler:
         self.store = store
         self.leadership = FakeLeadership()
         self.relays = FakeRelays()
-        self.mirror = Mirror(
+        self.mirror = StoreCache(
             store, clock=SystemClock(), rng=random.Random(number), log=get_logger("mirror")
         )
         self.address = HostPort("127.0.0.1", 0)
         self.sealer = Sealer(b"s" * KEY_BYTES, secrets.token_bytes)
         self.full_etcd_disk = ""
-        self.certificates: Certificates | None = None  # with them it serves TLS
+        self.certificates: CertificateIssuer | None = None  # with them it serves TLS
         self.shown_to_store = b""
 
     @property
@@ -218,18 +218,20 @@ class ApiScheduler:
             RandomIds(secrets.randbits),
             secrets.token_bytes,
             self.sealer,
-            full_etcd_disk=lambda: self.full_etcd_disk,
-            callers=Callers(lambda: self.mirror.snapshot, has_authority=bool(self.certificates)),
+            host_if_etcd_disk_full=lambda: self.full_etcd_disk,
+            authenticator=Authenticator(
+                lambda: self.mirror.snapshot, has_authority=bool(self.certificates)
+            ),
             certificates=self.certificates,
             store_urls=("https://192.0.2.1:7404",),
-            shown_to_store=lambda: self.shown_to_store,
+            etcd_client_chain=lambda: self.shown_to_store,
         )
         issued = self.certificates
-        bound = server(self.address, issued.serving if issued else None)
+        bound = server(self.address, issued.server_tls if issued else None)
         self.address = bound.address
         service = ClusterService(
             environment,
-            lambda address: client_channel(address, issued.calling() if issued else None),
+            lambda address: client_channel(address, issued.client_tls() if issued else None),
         )
         service.add_to(bound.server)
         loops = [self.mirror.run()]
@@ -267,7 +269,7 @@ class Cluster:
             ApiScheduler(number, store, self.clock)
             for number, store in enumerate(self.stores, start=1)
         ]
-        self.observed = Observed()
+        self.observed = ObservedState()
 
     @property
     def first(self) -> ApiScheduler:
@@ -362,7 +364,7 @@ async def cluster(
     *,
     leads: bool = True,
     new_store: Callable[[], Store] | None = None,
-    authority: Authority | None = None,
+    authority: CertificateAuthority | None = None,
 ) -> AsyncIterator[Cluster]:
     """Serve a cluster of some schedulers; the first leads unless a test says otherwise.
 
@@ -370,15 +372,15 @@ async def cluster(
     has the user "root".
     """
     made = Cluster(schedulers, new_store or memory_stores())
-    for item in (await made.writer.list(keys.ROOT)).items:
+    for item in (await made.writer.list(keys.KEY_ROOT)).items:
         await made.writer.commit(Txn((), (Delete(item.key),)))
     keyring = KeyringRecord((GossipKey(0, b"k" * 32, primary=True),))
     await made.writer.commit(
         Txn(
             (),
             (
-                Put(keys.CLUSTER, encode(ClusterRecord(CLUSTER_ID))),
-                Put(keys.KEYRING, encode(keyring)),
+                Put(keys.CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID))),
+                Put(keys.GOSSIP_KEYRING_KEY, encode(keyring)),
             ),
         )
     )
@@ -394,17 +396,17 @@ async def cluster(
             await store.close()
 
 
-async def _found(made: Cluster, authority: Authority) -> None:
+async def _found(made: Cluster, authority: CertificateAuthority) -> None:
     """Make an authority the cluster's own."""
     now_unix_s = SystemClock().unix_s()
     sealer = made.first.sealer
     own = (encrypt_ca(authority, sealer, now_unix_s),)
     record = AuthorityRecord(own, own)
     root = User("root", Role.ADMIN)
-    writes = (Put(keys.AUTHORITY, encode(record)), Put(keys.user_key("root"), encode(root)))
+    writes = (Put(keys.CA_KEY, encode(record)), Put(keys.user_key("root"), encode(root)))
     await made.writer.commit(Txn((), writes))
     for each in made.schedulers:
-        each.certificates = Certificates(each.scheduler_id, sealer, made.clock.unix_s, record)
+        each.certificates = CertificateIssuer(each.scheduler_id, sealer, made.clock.unix_s, record)
 
 
 @asynccontextmanager

@@ -7,8 +7,13 @@ import pytest
 from cryptography import x509
 from structlog.testing import capture_logs
 
-from dray.access.authority import Authority, certificate_request, key_pem, new_key
-from dray.access.identity import SERVER_NAME, Identity, IdentityKind
+from dray.access.authority import (
+    CertificateAuthority,
+    create_csr,
+    generate_private_key,
+    private_key_to_pem,
+)
+from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
 from dray.access.token import Token
 from dray.api.v1 import cluster_pb2
 from dray.client import Write
@@ -29,14 +34,14 @@ METHODS = cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"].methods
 
 @pytest.fixture(name="authority", scope="module")
 def _authority():
-    return Authority.new(NOW_S)
+    return CertificateAuthority.new(NOW_S)
 
 
 def shown_by(authority, identity):
     """Return what somebody shows who has a certificate of the cluster."""
-    key = new_key()
-    certificate = authority.certify(key.public_key(), identity, SystemClock().unix_s())
-    return Tls(certificate, key_pem(key), authority.pem, SERVER_NAME)
+    key = generate_private_key()
+    certificate = authority.issue_certificate(key.public_key(), identity, SystemClock().unix_s())
+    return Tls(certificate, private_key_to_pem(key), authority.pem, SCHEDULER_TLS_SERVER_NAME)
 
 
 def user(authority, name):
@@ -55,10 +60,12 @@ async def token_for(client, authority, kind, **options):
 
 async def joined(made, token, **node):
     """Join with a token, as soon as the scheduler knows it; return the reply and the new files."""
-    key = new_key()
-    async with made.client(tls=token.tls(NOW_S)) as client:
-        reply = await client.join(certificate_request(key), **node)
-    return reply, Tls(reply.certificate, key_pem(key), reply.authorities, SERVER_NAME)
+    key = generate_private_key()
+    async with made.client(tls=token.create_tls_credentials(NOW_S)) as client:
+        reply = await client.join(create_csr(key), **node)
+    return reply, Tls(
+        reply.certificate, private_key_to_pem(key), reply.authorities, SCHEDULER_TLS_SERVER_NAME
+    )
 
 
 async def test_a_machine_joins_and_renews_its_certificate(authority):
@@ -71,7 +78,7 @@ async def test_a_machine_joins_and_renews_its_certificate(authority):
             assert reply.name == "n1"
             assert reply.manager_keys is None
             async with made.client(tls=machine) as client:
-                renewed = await client.renew_certificate(certificate_request(new_key()))
+                renewed = await client.renew_certificate(create_csr(generate_private_key()))
                 assert renewed.certificate != reply.certificate
                 with pytest.raises(PermissionDenied):
                     await client.list_nodes()
@@ -80,7 +87,7 @@ async def test_a_machine_joins_and_renews_its_certificate(authority):
                 with pytest.raises(PermissionDenied):
                     await client.update_node("n1", availability=Availability.ACTIVE)
                 with pytest.raises(PermissionDenied):
-                    await client.join(certificate_request(new_key()))
+                    await client.join(create_csr(generate_private_key()))
             with pytest.raises(DrayError) as taken:
                 await joined(made, token, node_id=node_id(2), node_name="n1")
             assert taken.value.code is ErrorCode.ALREADY_EXISTS
@@ -89,15 +96,15 @@ async def test_a_machine_joins_and_renews_its_certificate(authority):
 async def test_a_manager_gets_the_keys_of_the_store(authority):
     """They are in the reply, and nowhere in the store."""
     async with cluster(authority=authority) as made:
-        forgotten = Authority.new(NOW_S)
-        endorsement = forgotten.endorse(authority.key.public_key(), NOW_S)
+        forgotten = CertificateAuthority.new(NOW_S)
+        endorsement = forgotten.cross_sign(authority.key.public_key(), NOW_S)
         made.first.shown_to_store = user(authority, "etcd").cert + endorsement
         async with made.client(tls=user(authority, "root")) as root:
             token = await token_for(root, authority, TokenKind.MANAGER)
         reply, _ = await joined(made, token, node_id=node_id(1), node_name="n1")
         keys = reply.manager_keys
         assert keys.secrets_key == made.first.sealer.keys
-        assert keys.store_authority_key == key_pem(authority.key)
+        assert keys.store_authority_key == private_key_to_pem(authority.key)
         assert keys.store_urls
         [named] = x509.load_pem_x509_certificates(keys.store_endorsements)
         assert named.subject == authority.certificate.subject
@@ -191,7 +198,7 @@ async def test_a_write_keeps_who_made_it(authority):
             async with made.client(tls=user(authority, "root")) as root:
                 await root.remove_project("shop")
                 await root.remove_node("n2", force=True)
-                removed = (await made.writer.get(keys.CLUSTER)).revision
+                removed = (await made.writer.get(keys.CLUSTER_KEY)).revision
                 await made.first.mirror.wait_revision(removed)
             after = made.first.mirror.snapshot
             told = [*desired_state_events(before, applied), *desired_state_events(applied, after)]

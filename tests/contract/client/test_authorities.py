@@ -8,19 +8,19 @@ from dataclasses import replace
 import pytest
 
 from dray.access.authority import (
-    Authority,
-    authority_ids,
-    certificate_request,
-    key_pem,
-    new_key,
-    signer_id,
+    CertificateAuthority,
+    create_csr,
+    generate_private_key,
+    private_key_to_pem,
+    read_ca_ids,
+    read_issuer_id,
 )
-from dray.access.identity import SERVER_NAME
+from dray.access.identity import SCHEDULER_TLS_SERVER_NAME
 from dray.clock import SystemClock
 from dray.errors import DrayError, FailedPrecondition, Unavailable
 from dray.names import SchedulerId
-from dray.scheduler.access.certificates import Certificates
-from dray.scheduler.access.core.ca_rotation import SIGNS_AFTER_S
+from dray.scheduler.access.certificates import CertificateIssuer
+from dray.scheduler.access.core.ca_rotation import CA_ACTIVATION_DELAY_S
 from dray.tls import Tls
 from dray.views import TokenKind
 from tests.builders import a_node, node_id
@@ -32,16 +32,16 @@ CALLS = 12
 
 @pytest.fixture(name="authority", scope="module")
 def _authority():
-    return Authority.new(SystemClock().unix_s())
+    return CertificateAuthority.new(SystemClock().unix_s())
 
 
 async def signing(made):
     """Set the clock forward until the new authority signs; return its id."""
-    made.clock.ahead_s += SIGNS_AFTER_S + 1
-    wanted = authority_ids(made.first.mirror.snapshot.authority.cluster[0].certificate)[0]
+    made.clock.ahead_s += CA_ACTIVATION_DELAY_S + 1
+    wanted = read_ca_ids(made.first.mirror.snapshot.authority.cluster[0].certificate)[0]
     async with asyncio.timeout(DEADLINE_S):
         for each in made.schedulers:
-            while authority_ids(each.certificates.trusted)[0] != wanted:
+            while read_ca_ids(each.certificates.trust_bundle)[0] != wanted:
                 await asyncio.sleep(0.01)
     return wanted
 
@@ -50,15 +50,17 @@ async def trusted_alone(made):
     """Wait until no scheduler accepts an older authority."""
     async with asyncio.timeout(DEADLINE_S):
         for each in made.schedulers:
-            while len(authority_ids(each.certificates.trusted)) > 1:
+            while len(read_ca_ids(each.certificates.trust_bundle)) > 1:
                 await asyncio.sleep(0.01)
 
 
 async def renewed(client):
     """Return what somebody shows after a renewal."""
-    key = new_key()
-    reply = await client.renew_certificate(certificate_request(key))
-    return Tls(reply.certificate, key_pem(key), reply.authorities, SERVER_NAME)
+    key = generate_private_key()
+    reply = await client.renew_certificate(create_csr(key))
+    return Tls(
+        reply.certificate, private_key_to_pem(key), reply.authorities, SCHEDULER_TLS_SERVER_NAME
+    )
 
 
 def shown_with(made, identity, authority_id):
@@ -109,7 +111,7 @@ async def test_nobody_notices_a_new_authority(authority):
                     new = await signing(made)
                     await more_calls()
                     fresh = await renewed(client)
-                    assert signer_id(fresh.cert) == new
+                    assert read_issuer_id(fresh.cert) == new
                     root = fresh
                     await more_calls()
             finally:
@@ -123,7 +125,7 @@ async def test_the_old_authority_goes_when_no_machine_needs_it(authority):
     async with cluster(2, authority=authority) as made:
         made.limits = PATIENT
         await made.register(a_node(1), a_node(2))
-        old, root = authority_ids(authority.pem)[0], user(authority, "root")
+        old, root = read_ca_ids(authority.pem)[0], user(authority, "root")
         shown_with(made, 1, old)
         async with made.client(made.schedulers[1], tls=root) as client:
             assert (await client.get_authority()).nodes == ()
@@ -145,7 +147,7 @@ async def test_the_old_authority_goes_when_no_machine_needs_it(authority):
         await trusted_alone(made)
         async with made.client(tls=fresh) as client:
             await client.list_nodes()
-            assert signer_id((await renewed(client)).cert) == new
+            assert read_issuer_id((await renewed(client)).cert) == new
         made.limits = LIMITS
         async with made.client(tls=root) as client:
             with pytest.raises(DrayError):
@@ -164,11 +166,11 @@ async def test_tokens_go_on_until_their_authority_ends(authority):
                 await signing(made)
             issued = made.first.certificates
             assert issued is not None
-            signer = issued.authority
+            signer = issued.signing_ca
             after = await token_for(root, signer, TokenKind.WORKER)
             for number, token in enumerate((before, after), start=1):
                 _, tls = await joined(made, token, node_id=node_id(number), node_name=f"n{number}")
-                assert len(authority_ids(tls.ca)) == 3
+                assert len(read_ca_ids(tls.ca)) == 3
                 async with made.client(tls=tls) as client:
                     await renewed(client)
             left = await root.get_authority()
@@ -211,9 +213,9 @@ async def test_a_scheduler_that_was_away_follows(authority):
             new = await signing(made)
         stored = made.first.mirror.snapshot.authority
         assert stored is not None
-        late = Certificates(SchedulerId("late"), made.first.sealer, made.clock.unix_s, stored)
-        assert signer_id(late.serving().cert) == new
-        assert authority_ids(late.trusted) == (new, authority_ids(authority.pem)[0])
+        late = CertificateIssuer(SchedulerId("late"), made.first.sealer, made.clock.unix_s, stored)
+        assert read_issuer_id(late.server_tls().cert) == new
+        assert read_ca_ids(late.trust_bundle) == (new, read_ca_ids(authority.pem)[0])
 
 
 async def test_without_an_authority_there_is_nothing_to_replace():

@@ -286,7 +286,7 @@ async def test_names_for_the_shell(folder: Path) -> None:
 async def cut_off(made: Cluster, **memory: object) -> None:
     """Let node n1 be down since time 100."""
     node = replace(made.observed.nodes[node_id(1)], condition=NodeCondition.DOWN)
-    nodes = {**made.observed.nodes, node_id(1): replace(node, since_unix_s=100.0)}
+    nodes = {**made.observed.nodes, node_id(1): replace(node, condition_since_unix_s=100.0)}
     made.observed = replace(made.observed, nodes=nodes)
     made.lead(**memory)
 

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from dray.access.authority import Authority
+from dray.access.authority import CertificateAuthority
 from tests.contract.client.test_people import NOW_S, Person, administered
 from tests.house import tree
 
@@ -25,7 +25,7 @@ async def test_the_example_lists_tasks_after_a_login(tmp_path):
     viewer = await asyncio.to_thread(Person, tmp_path / "viewer")
     compose = tmp_path / "compose.yaml"
     await asyncio.to_thread(compose.write_text, "name: shop\nservices: {web: {image: web:1}}\n")
-    async with administered(Authority.new(NOW_S), admin):
+    async with administered(CertificateAuthority.new(NOW_S), admin):
         await admin.does("up", "--detach", "--file", str(compose))
         invitation = await admin.does("user", "add", "eve", "--role", "viewer")
         await viewer.does(*invitation.split()[1:], *login.split())

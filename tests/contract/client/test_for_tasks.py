@@ -8,8 +8,13 @@ from dataclasses import replace
 
 import pytest
 
-from dray.access.authority import Authority, certificate_request, key_pem, new_key
-from dray.access.identity import SERVER_NAME, Identity, IdentityKind
+from dray.access.authority import (
+    CertificateAuthority,
+    create_csr,
+    generate_private_key,
+    private_key_to_pem,
+)
+from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
 from dray.clock import SystemClock
 from dray.errors import PermissionDenied
 from dray.model import Mount, MountKind, ServiceKey, ServiceSpec
@@ -26,12 +31,12 @@ MOUNTS = {"all": (SOCKET,), "ask": (replace(SOCKET, read_only=True),), "none": (
 TASKS = {name: task_id(number) for number, name in enumerate(MOUNTS, 1)}
 
 
-def shown_by(authority: Authority, kind: IdentityKind, name: str) -> Tls:
+def shown_by(authority: CertificateAuthority, kind: IdentityKind, name: str) -> Tls:
     """Return what somebody shows who has a certificate of the cluster."""
-    key = new_key()
+    key = generate_private_key()
     now_unix_s = SystemClock().unix_s()
-    certificate = authority.certify(key.public_key(), Identity(kind, name), now_unix_s)
-    return Tls(certificate, key_pem(key), authority.pem, SERVER_NAME)
+    certificate = authority.issue_certificate(key.public_key(), Identity(kind, name), now_unix_s)
+    return Tls(certificate, private_key_to_pem(key), authority.pem, SCHEDULER_TLS_SERVER_NAME)
 
 
 def service(name: str) -> ServiceSpec:
@@ -42,7 +47,7 @@ def service(name: str) -> ServiceSpec:
 @asynccontextmanager
 async def applied() -> AsyncIterator[tuple[Cluster, Tls, Tls]]:
     """Give a cluster in which dan's tasks run on n1, and what root and n1 show."""
-    authority = Authority.new(SystemClock().unix_s())
+    authority = CertificateAuthority.new(SystemClock().unix_s())
     async with cluster(2, authority=authority) as made:
         await with_nodes(made, 2)
         root = shown_by(authority, IdentityKind.USER, "root")
@@ -107,7 +112,7 @@ async def test_a_machine_gains_nothing_that_outlasts_its_task() -> None:
         async with made.client(tls=node, for_task=TASKS["all"]) as client:
             await client.list_nodes()
             for call in (
-                client.renew_certificate(certificate_request(new_key())),
+                client.renew_certificate(create_csr(generate_private_key())),
                 client.create_token(b"", TokenKind.USER, user="root"),
                 client.set_user(User("eve", Role.ADMIN)),
             ):

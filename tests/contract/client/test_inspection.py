@@ -13,7 +13,7 @@ from dray.cli import settings
 from dray.cli.app import main
 from dray.cli.commands import version
 from dray.cli.exit_status import ExitCode
-from dray.compose.export import HIDDEN
+from dray.compose.export import HIDDEN_VALUE_PLACEHOLDER
 from dray.model import (
     ContainerSpec,
     EnvVar,
@@ -114,7 +114,7 @@ async def test_the_deployed_config_hides_values() -> None:
     async with cluster() as made, made.client() as client:
         await client.apply_project(shop())
         await client.scale_services("shop", {"web": 3})
-        for flags, token in (((), HIDDEN), (("--show-values",), "pa$$$$")):
+        for flags, token in (((), HIDDEN_VALUE_PLACEHOLDER), (("--show-values",), "pa$$$$")):
             status, out, err = await typed(made, "config", "--deployed", "shop", *flags)
             web = yaml.safe_load(out)["services"]["web"]
             assert (status, web["deploy"]["replicas"]) == (0, 3)

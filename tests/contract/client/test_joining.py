@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from dray.access.authority import Authority
+from dray.access.authority import CertificateAuthority
 from dray.client.joining import join_with_token
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition
-from dray.host.layout import Layout
+from dray.host.layout import HostLayout
 from dray.host.steps import SetupSteps
-from dray.host.supervision.services import ForegroundServices
+from dray.host.supervision.services import ForegroundServiceManager
 from dray.views import TokenKind
 from tests.builders import CLUSTER_ID, an_id, node_id
 from tests.contract.client.rig import cluster, with_nodes
@@ -21,7 +21,7 @@ from tests.contract.client.test_access import token_for, user
 
 async def test_a_machine_whose_clock_is_off_is_told() -> None:
     """Its certificate and its logs would mislead; it joins with the same token once it is set."""
-    authority = Authority.new(SystemClock().unix_s())
+    authority = CertificateAuthority.new(SystemClock().unix_s())
     async with cluster(authority=authority) as made:
         async with made.client(tls=user(authority, "root")) as root:
             token = await token_for(root, authority, TokenKind.WORKER)
@@ -39,7 +39,7 @@ async def test_a_machine_whose_clock_is_off_is_told() -> None:
 
 async def test_a_machine_of_another_cluster_is_not_let_in() -> None:
     """It says to which one it belongs, and leaves no entry in this one."""
-    authority = Authority.new(SystemClock().unix_s())
+    authority = CertificateAuthority.new(SystemClock().unix_s())
     async with (
         cluster(authority=authority) as made,
         made.client(tls=user(authority, "root")) as root,
@@ -55,17 +55,19 @@ async def test_a_machine_of_another_cluster_is_not_let_in() -> None:
 
 async def test_a_new_machine_takes_a_restored_cluster_over(tmp_path: Path) -> None:
     """Its registry has the old machines, so the first manager's node joins like any other."""
-    authority = Authority.new(SystemClock().unix_s())
-    steps = SetupSteps(Layout(tmp_path), ForegroundServices(Layout(tmp_path)), pytest.fail)
+    authority = CertificateAuthority.new(SystemClock().unix_s())
+    steps = SetupSteps(
+        HostLayout(tmp_path), ForegroundServiceManager(HostLayout(tmp_path)), pytest.fail
+    )
     async with cluster(authority=authority) as made:
         admin = user(authority, "root")
         given = (made.first.address, "new", node_id(9), authority, admin)
-        await steps.first_identity(*given)
+        await steps.issue_first_node_certificate(*given)
         async with made.client(tls=admin) as root:
             assert (await root.list_nodes()).nodes == (), "it registers by itself"
             await with_nodes(made, 2)
             for _ in range(2):  # the second time it is known
-                tls = await steps.first_identity(*given)
+                tls = await steps.issue_first_node_certificate(*given)
                 names = {each.record.name for each in (await root.list_nodes()).nodes}
                 assert names == {"n1", "n2", "new"}
         async with made.client(tls=tls) as own:

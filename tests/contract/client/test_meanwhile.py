@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
-from dray.cli.wait.overwritten import warn_about_overwritten, was_replaced
+from dray.cli.wait.overwritten import warn_about_overwritten_changes, warn_if_changed_by_others
 from dray.client import Client
 from dray.model import ProjectSpec
 from dray.scheduler.store.interface import Store
@@ -28,14 +28,14 @@ def a_file(image: str) -> ProjectSpec:
 async def told(client: Client, reply: ApplyProjectResponse, read_ago_s: float) -> str:
     """Return what is said right after a write."""
     context = Context(CliSettings.load({}, {}), io.StringIO(), err := io.StringIO())
-    await warn_about_overwritten(client, context, "shop", reply.services, read_ago_s)
+    await warn_about_overwritten_changes(client, context, "shop", reply.services, read_ago_s)
     return err.getvalue()
 
 
 async def told_later(client: Client, reply: ApplyProjectResponse) -> tuple[bool, str]:
     """Return whether a write was replaced, and what is said when the wait for it is over."""
     context = Context(CliSettings.load({}, {}), io.StringIO(), err := io.StringIO())
-    return await was_replaced(client, context, "shop", reply.services), err.getvalue()
+    return await warn_if_changed_by_others(client, context, "shop", reply.services), err.getvalue()
 
 
 async def test_the_second_is_told_what_it_replaces_and_the_first_that_it_was(

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from dray.access.authority import Authority
+from dray.access.authority import CertificateAuthority
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition
 from dray.model import StoreRevision
@@ -29,9 +29,11 @@ def _authority(monkeypatch):
     async def remove_member(name):
         pytest.fail(f"{name} is removed")
 
-    own = partial(ApiEnvironment, remove_member=remove_member, current_status=current_status)
+    own = partial(
+        ApiEnvironment, remove_etcd_member=remove_member, etcd_members_status=current_status
+    )
     monkeypatch.setattr(rig, "ApiEnvironment", own)
-    return Authority.new(SystemClock().unix_s())
+    return CertificateAuthority.new(SystemClock().unix_s())
 
 
 async def test_the_old_key_of_the_secrets_stays(authority):

@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from dray.access.authority import Authority, key_pem, new_key
-from dray.access.identity import SERVER_NAME, Identity, IdentityKind
+from dray.access.authority import CertificateAuthority, generate_private_key, private_key_to_pem
+from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
 from dray.access.token import Token
-from dray.cli.access.contexts import Contexts
-from dray.cli.access.saving import save_access
+from dray.cli.access.contexts import ContextStore
+from dray.cli.access.saving import save_login_context
 from dray.clock import SystemClock
 from dray.tls import Tls
 from dray.views import Role, User
@@ -38,17 +38,17 @@ class Person:
     def __init__(self, home: Path) -> None:
         home.mkdir()
         self.home = home
-        self.contexts = Contexts(home / ".config/dray")
+        self.contexts = ContextStore(home / ".config/dray")
 
     async def saved(self):
         """Return the context in use."""
-        return await asyncio.to_thread(lambda: self.contexts.read(self.contexts.in_use()))
+        return await asyncio.to_thread(lambda: self.contexts.read(self.contexts.current_name()))
 
     async def change(self, **changes: object) -> None:
         """Change what the context in use says."""
         saved = await self.saved()
         await asyncio.to_thread(
-            lambda: self.contexts.renewed(
+            lambda: self.contexts.save_renewed_certificate(
                 dataclasses.replace(saved, **changes),
                 certificate=saved.cert.read_bytes(),
                 authorities=saved.ca.read_bytes(),
@@ -76,7 +76,7 @@ class Person:
 
 @pytest.fixture(name="authority", scope="module")
 def _authority():
-    return Authority.new(NOW_S)
+    return CertificateAuthority.new(NOW_S)
 
 
 @pytest.fixture(name="admin")
@@ -94,14 +94,14 @@ async def administered(authority, admin):
     """Serve a cluster whose admin has a context for it, as after `dray init`."""
     async with cluster(authority=authority) as made:
         made.lead()
-        key = new_key()
+        key = generate_private_key()
         identity = Identity(IdentityKind.USER, "root")
-        certificate = authority.certify(key.public_key(), identity, NOW_S)
+        certificate = authority.issue_certificate(key.public_key(), identity, NOW_S)
         await asyncio.to_thread(
-            save_access,
+            save_login_context,
             admin.contexts,
             [made.first.address],
-            Tls(certificate, key_pem(key), authority.pem, SERVER_NAME),
+            Tls(certificate, private_key_to_pem(key), authority.pem, SCHEDULER_TLS_SERVER_NAME),
             user="root",
             known=User("root", Role.ADMIN),
             cluster_id=CLUSTER_ID,
@@ -224,7 +224,7 @@ async def test_what_is_wrong_with_a_login_is_said(authority, eve):
         address = made.first.address
         assert "incomplete or was changed" in await refused(eve, address, token[:-4])
         assert "does not accept this token" in await refused(eve, address, token)
-        other = Token.new(Authority.new(NOW_S).key.public_key()).text
+        other = Token.new(CertificateAuthority.new(NOW_S).key.public_key()).text
         assert "belongs to another cluster" in await refused(eve, address, other)
     assert "refuses connections" in await refused(eve, address, token)
     async with cluster() as made:
@@ -235,10 +235,10 @@ async def test_what_is_wrong_with_a_login_is_said(authority, eve):
 def _other_servers(authority, tmp_path):
     """What other servers show, and what is said of them."""
     web = OtherAuthority(tmp_path / "web").issue("web")
-    key, pair = new_key(), tmp_path / "pair.pem"
+    key, pair = generate_private_key(), tmp_path / "pair.pem"
     identity = Identity(IdentityKind.SCHEDULER, "a")
-    later = authority.certify(key.public_key(), identity, NOW_S + 40 * DAY_S)
-    pair.write_bytes(later + key_pem(key))
+    later = authority.issue_certificate(key.public_key(), identity, NOW_S + 40 * DAY_S)
+    pair.write_bytes(later + private_key_to_pem(key))
     found = []
     for files in ((web.cert, web.key), (pair,)):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -276,7 +276,7 @@ async def test_an_access_that_is_over(authority, admin):
         assert status == 1
         assert f"`dray login {made.first.address} --name 127.0.0.1`" in err
         assert "`dray token --user root`" in err
-    async with cluster(authority=Authority.new(NOW_S)) as made:
+    async with cluster(authority=CertificateAuthority.new(NOW_S)) as made:
         await admin.change(ends_unix_s=NOW_S + 80 * DAY_S, hosts=(made.first.address,))
         status, _, err = await admin.run("ls")
         assert status == 1

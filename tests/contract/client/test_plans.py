@@ -103,7 +103,7 @@ async def test_what_cannot_leave_a_drained_node_is_told() -> None:
         await made.assign({1: [a_task(1), a_task(2, a_slot(2))]})
         made.report(running(a_task(1)), running(a_task(2, a_slot(2))))
         made.lead()
-        assert (await predict_drain_problems(client, "n1")).staying == (
+        assert (await predict_drain_problems(client, "n1")).unmovable_tasks_warning == (
             "2 tasks stay until another node can take them (shop/web); "
             "`dray explain shop/web` says why"
         )
@@ -164,7 +164,7 @@ async def test_a_drain_warns_of_anonymous_volumes_that_stay_behind(monkeypatch) 
             return StorageAnswer(volumes=volumes)
 
         monkeypatch.setattr(Client, "list_storage", list_storage)
-        assert (await predict_drain_problems(client, "n1")).data_left_behind == (
+        assert (await predict_drain_problems(client, "n1")).data_left_behind_warning == (
             "shop/web.1 will start on another node without the data of its anonymous volumes, "
             "which stays here (`dray volume ls`)"
         )
@@ -299,7 +299,7 @@ async def test_old_revisions_are_dropped_but_those_in_use_stay() -> None:
     async with cluster() as made, made.client() as client:
         limits = replace(made.first.mirror.snapshot.cluster.limits, revisions_max=3)
         record = replace(made.first.mirror.snapshot.cluster, limits=limits)
-        await made.write(Put(keys.CLUSTER, encode(record)))
+        await made.write(Put(keys.CLUSTER_KEY, encode(record)))
         await with_nodes(made, 1)
         await client.apply_project(project_of(a_service("web")))
         await made.assign({1: [a_task(1)]})
@@ -308,7 +308,7 @@ async def test_old_revisions_are_dropped_but_those_in_use_stay() -> None:
         history = await client.list_revisions("shop", "web")
         assert [each.revision for each in history.revisions] == [6, 5, 4, 1]
         await made.write(
-            Put(keys.CLUSTER, encode(replace(record, limits=replace(limits, revisions_max=8))))
+            Put(keys.CLUSTER_KEY, encode(replace(record, limits=replace(limits, revisions_max=8))))
         )
         for number in range(7, 10):
             await client.scale_services("shop", {"web": number})
@@ -352,7 +352,9 @@ async def test_moves_are_asked_for_once_and_can_be_stopped() -> None:
         await with_nodes(made, 2)
         move = TaskMove(a_slot(), task_id(1), node_id(1), node_id(2), 5.0)
         run = MovesRun(RequestId(an_id(5)), RebalanceGoal.EVEN, moved=1, moves=(move,))
-        await made.write(Put(keys.MOVES, encode(MovesRecord(run, RequestId(an_id(5))))))
+        await made.write(
+            Put(keys.REBALANCING_STATUS_KEY, encode(MovesRecord(run, RequestId(an_id(5)))))
+        )
         shown = (await client.get_rebalancing()).run
         assert shown is not None
         (action,) = shown.moves

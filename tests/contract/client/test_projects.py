@@ -344,7 +344,7 @@ async def test_a_part_of_a_project_is_changed(new_store: NewStore) -> None:
 
 async def _contents(store: Store) -> AsyncIterator[tuple[str, bytes]]:
     """Yield what is stored of configs and secrets."""
-    for item in (await store.list(keys.prefix_of(keys.Kind.CONTENT, "shop"))).items:
+    for item in (await store.list(keys.prefix_of(keys.KeyKind.CONTENT, "shop"))).items:
         yield item.key, item.value
 
 
@@ -371,7 +371,7 @@ async def test_contents_replace_the_tasks_that_use_them(new_store: NewStore) -> 
             kinds = {each.service: each.kind for each in reply.services}
             assert kinds == {"db": ChangeKind.UNCHANGED, "web": ChangeKind.REPLACED}
             assert "hunter2" not in repr(reply)
-        stored = (await made.writer.list(keys.ROOT)).items
+        stored = (await made.writer.list(keys.KEY_ROOT)).items
         assert not [item.key for item in stored if b"hunter2" in item.value], "not sealed"
         asked = (await client.get_project("shop")).spec
         assert asked is not None
@@ -630,7 +630,7 @@ async def test_projects_that_race_share_no_address(new_store: NewStore) -> None:
     async with cluster(2, new_store=new_store) as made:
         one, two = made.schedulers
         small = replace(made.first.mirror.snapshot.cluster, vip_range_cidr="10.224.0.0/29")
-        await made.write(Put(keys.CLUSTER, encode(small)))
+        await made.write(Put(keys.CLUSTER_KEY, encode(small)))
         async with made.client(one) as first, made.client(two) as second:
             await asyncio.gather(
                 *(

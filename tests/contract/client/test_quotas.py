@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from dray.access.authority import Authority
+from dray.access.authority import CertificateAuthority
 from dray.client import Write
 from dray.clock import SystemClock
 from dray.errors import ResourceExhausted
@@ -18,7 +18,7 @@ from tests.contract.client.test_access import user
 
 async def test_a_quota_holds_for_all_writes(new_store):
     """Applying, scaling and reverting are refused whole; giving up and staying are not."""
-    authority = Authority.new(SystemClock().unix_s())
+    authority = CertificateAuthority.new(SystemClock().unix_s())
     async with cluster(2, new_store=new_store, authority=authority) as made:
         await with_nodes(made, 1)
         first, second = made.schedulers
@@ -63,7 +63,7 @@ async def test_a_quota_holds_for_all_writes(new_store):
 
 async def test_a_quota_holds_for_a_large_project(new_store):
     """It takes effect in one transaction of several, which has room for the guard."""
-    authority = Authority.new(SystemClock().unix_s())
+    authority = CertificateAuthority.new(SystemClock().unix_s())
     async with cluster(new_store=new_store, authority=authority) as made:
         async with made.client(tls=user(authority, "root")) as root:
             quota = Quota(replicas=200)

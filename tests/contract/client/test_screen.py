@@ -7,19 +7,19 @@ from collections.abc import Callable
 
 import pytest
 
-from dray.access.authority import Authority
-from dray.cli.storage.core import PlacedVolume
+from dray.access.authority import CertificateAuthority
+from dray.cli.storage.core import NodeVolume
 from dray.cli.ui.apply_changes import preview_change
 from dray.cli.ui.core.changes import (
-    Remove,
     RemoveImages,
+    RemoveServices,
     RemoveVolumes,
-    Restart,
-    Revert,
+    RestartServices,
+    RevertService,
     RunJob,
-    Scale,
+    ScaleServices,
     SetAvailability,
-    Start,
+    StartServices,
 )
 from dray.cli.ui.core.session import Session
 from dray.cli.ui.following import follow_cluster
@@ -44,7 +44,7 @@ async def test_without_a_leader_the_last_states_stay_on_the_screen() -> None:
         return session.cluster.staleness_warning(SystemClock().unix_s())
 
     def conditions() -> list[NodeCondition]:
-        return [node.condition for node in session.cluster.shown.nodes.values()]
+        return [node.condition for node in session.cluster.displayed.nodes.values()]
 
     session = Session()
     async with cluster() as made, made.client() as client:
@@ -64,19 +64,19 @@ async def test_without_a_leader_the_last_states_stay_on_the_screen() -> None:
 
 async def test_who_may_only_look_is_told_so_instead_of_asked() -> None:
     """The cluster says it of every change, before anybody has answered a question."""
-    authority = Authority.new(SystemClock().unix_s())
+    authority = CertificateAuthority.new(SystemClock().unix_s())
     volume, web = StoredVolume("data"), ServiceKey("shop", "web")
     changes = (
-        Scale("shop", ("web",), 3),
-        Restart((web,)),
-        Revert(web, 1),
+        ScaleServices("shop", ("web",), 3),
+        RestartServices((web,)),
+        RevertService(web, 1),
         SetAvailability(("n1",), Availability.DRAIN),
-        Start("shop", ("web",)),
+        StartServices("shop", ("web",)),
         RunJob(web),
-        Remove("shop"),
-        Remove("shop", ("web",)),
+        RemoveServices("shop"),
+        RemoveServices("shop", ("web",)),
         RemoveImages(),
-        RemoveVolumes((PlacedVolume("n1", volume),)),
+        RemoveVolumes((NodeVolume("n1", volume),)),
     )
     async with cluster(authority=authority) as made:
         await with_nodes(made, 1)

@@ -8,14 +8,14 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from dray.access.authority import Authority
+from dray.access.authority import CertificateAuthority
 from dray.clock import SystemClock
 from dray.daemon.log import get_logger
 from dray.errors import FailedPrecondition
 from dray.model import ProjectSpec, SecretSpec, StoreRevision
 from dray.names import SchedulerId
 from dray.scheduler.access.certificates import decrypt_ca
-from dray.scheduler.access.secrets_keys import SecretsKeys
+from dray.scheduler.access.secrets_keys import SecretsKeySync
 from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer
 from dray.scheduler.leader.reencryption import reencrypt_secrets
 from dray.scheduler.store.core import keys
@@ -32,7 +32,7 @@ PROJECTS = 5
 
 @pytest.fixture(name="authority", scope="module")
 def _authority():
-    return Authority.new(SystemClock().unix_s())
+    return CertificateAuthority.new(SystemClock().unix_s())
 
 
 @asynccontextmanager
@@ -45,10 +45,10 @@ async def following(made, folder):
         await made.write(Put(keys.scheduler_key(each.scheduler_id), encode(record)))
         files[each] = folder / str(number)
         log = get_logger("keys")
-        own = SecretsKeys(each.sealer, files[each], each.scheduler_id, each.store, log)
+        own = SecretsKeySync(each.sealer, files[each], each.scheduler_id, each.store, log)
         loops.append(own.run(each.mirror, SystemClock()))
     first = made.first
-    fence = Compare(keys.LEADER, CompareField.MOD_REVISION, StoreRevision(0))
+    fence = Compare(keys.LEADER_KEY, CompareField.MOD_REVISION, StoreRevision(0))
     loops.append(
         reencrypt_secrets(
             first.store, first.mirror, first.sealer, fence, SystemClock(), get_logger("keys")
@@ -75,7 +75,7 @@ async def sealed_anew(client):
 
 async def secrets_of(made, sealer):
     """Return all secrets in the store, opened."""
-    found = (await made.writer.list(keys.prefix_of(keys.Kind.CONTENT))).items
+    found = (await made.writer.list(keys.prefix_of(keys.KeyKind.CONTENT))).items
     return {sealer.open(decode_as(item, ContentRecord)).content for item in found}
 
 
@@ -99,16 +99,16 @@ async def test_everything_is_sealed_anew(authority, tmp_path):
             new = await sealed_anew(client)
             await apply(range(4, PROJECTS))
             for each in made.schedulers:
-                assert each.sealer.number == new
+                assert each.sealer.active_key_number == new
                 assert await secrets_of(made, each.sealer) == wanted
-            away = SecretsKeys(
+            away = SecretsKeySync(
                 late := Sealer(FIRST, secrets.token_bytes),
                 tmp_path / "away",
                 SchedulerId(an_id(99)),
                 made.writer,
                 get_logger("keys"),
             )
-            await away.learn()
+            await away.load_from_store()
             assert await secrets_of(made, late) == wanted
             assert len((await client.retire_secrets_keys()).keys) == 1
             async with asyncio.timeout(DEADLINE_S):

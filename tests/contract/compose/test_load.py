@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from dray.compose import FileSystem, Loaded, LoadRequest, Position, Problem, Rejected, load
-from dray.compose.parse.tree import plain
+from dray.compose.parse.tree import strip_marks
 from dray.errors import DrayError
 from dray.files import DiskFiles
 from tests.compose_cases.files import MemoryFiles
@@ -39,7 +39,7 @@ def test_a_project_is_taken(kind: str, tmp_path: Path) -> None:
     assert isinstance(result, Loaded)
     assert result.project.name == "shop"
     assert [service.name for service in result.project.services] == ["web"]
-    assert json.loads(json.dumps(result.config)) == plain(result.config)
+    assert json.loads(json.dumps(result.config)) == strip_marks(result.config)
     assert result.used_files == (path,)
 
 

@@ -13,8 +13,8 @@ from dray.cli.connector import ContextConnector
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
 from dray.clock import SystemClock
-from dray.docker_api.cluster import Cluster
-from dray.docker_api.engine import Engine
+from dray.docker_api.cluster import CachedCluster
+from dray.docker_api.engine import EngineProxy
 from dray.docker_api.serving import DockerApi
 from tests.engine_double import EngineDouble
 
@@ -36,8 +36,10 @@ async def serving(
     """
     settings = settings or CliSettings(hosts=tuple(hosts))
     clock = SystemClock()
-    cluster = Cluster(ContextConnector(Context(settings, io.StringIO(), io.StringIO())), clock)
-    api = DockerApi(cluster, Engine(str(engine.path)), clock, is_read_only=is_read_only)
+    cluster = CachedCluster(
+        ContextConnector(Context(settings, io.StringIO(), io.StringIO())), clock
+    )
+    api = DockerApi(cluster, EngineProxy(str(engine.path)), clock, is_read_only=is_read_only)
     async with engine.serving():
         running = asyncio.create_task(api.serve(listener))
         try:

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from dray.access.authority import Authority, key_pem, new_key
+from dray.access.authority import CertificateAuthority, generate_private_key, private_key_to_pem
 from dray.access.files import write_certificate
-from dray.access.identity import SERVER_NAME, Identity, IdentityKind
+from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
 from dray.clock import SystemClock
 from dray.docker_api.listening import listen_on_unix_socket
 from dray.tls import Tls, TlsFiles
@@ -28,13 +28,15 @@ from tests.engine_double import EngineDouble
 SERVICES = ("service", "ls", "--format", "{{.Name}}")
 
 
-def as_a_node(made: Cluster, authority: Authority, engine: Path, folder: Path) -> Path:
+def as_a_node(made: Cluster, authority: CertificateAuthority, engine: Path, folder: Path) -> Path:
     """Write the settings and the certificate of a node; return the file of the first."""
-    key = new_key()
+    key = generate_private_key()
     identity = Identity(IdentityKind.NODE, node_id(1))
-    certificate = authority.certify(key.public_key(), identity, SystemClock().unix_s())
+    certificate = authority.issue_certificate(key.public_key(), identity, SystemClock().unix_s())
     files = TlsFiles(*(folder / name for name in ("cert.pem", "key.pem", "ca.pem")))
-    write_certificate(files, Tls(certificate, key_pem(key), authority.pem, SERVER_NAME))
+    write_certificate(
+        files, Tls(certificate, private_key_to_pem(key), authority.pem, SCHEDULER_TLS_SERVER_NAME)
+    )
     settings = {
         "scheduler": [str(made.first.address)],
         "name": "n1",
@@ -82,7 +84,7 @@ async def test_root_is_who_root_has_logged_in_as(
     listeners: list[socket.socket], engine: EngineDouble, tmp_path: Path
 ) -> None:
     """Nobody at first: the machine's certificate opens nothing. Its containers are there anyway."""
-    authority = Authority.new(SystemClock().unix_s())
+    authority = CertificateAuthority.new(SystemClock().unix_s())
     every, asking = (each.getsockname() for each in listeners)
     async with cluster(authority=authority) as made, engine.serving():
         made.lead()

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from dray.access.authority import Authority, key_pem, new_key
-from dray.access.identity import SERVER_NAME, Identity, IdentityKind
-from dray.cli.access.contexts import Contexts
-from dray.cli.access.saving import save_access
+from dray.access.authority import CertificateAuthority, generate_private_key, private_key_to_pem
+from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
+from dray.cli.access.contexts import ContextStore
+from dray.cli.access.saving import save_login_context
 from dray.cli.settings import CliSettings
 from dray.client import Client
 from dray.clock import SystemClock
@@ -31,18 +31,18 @@ from tests.engine_double import EngineDouble
 
 
 async def logged_in(
-    made: Cluster, authority: Authority, user: User, home: Path
+    made: Cluster, authority: CertificateAuthority, user: User, home: Path
 ) -> tuple[CliSettings, Tls]:
     """Let somebody log in on a machine of their own; return the settings that a command has."""
-    key = new_key()
+    key = generate_private_key()
     identity = Identity(IdentityKind.USER, user.name)
-    certificate = authority.certify(key.public_key(), identity, SystemClock().unix_s())
-    tls = Tls(certificate, key_pem(key), authority.pem, SERVER_NAME)
+    certificate = authority.issue_certificate(key.public_key(), identity, SystemClock().unix_s())
+    tls = Tls(certificate, private_key_to_pem(key), authority.pem, SCHEDULER_TLS_SERVER_NAME)
 
     def save() -> CliSettings:
-        contexts = Contexts(home / ".config/dray")
+        contexts = ContextStore(home / ".config/dray")
         hosts = [made.first.address]
-        save_access(contexts, hosts, tls, user=user.name, known=user, cluster_id=CLUSTER_ID)
+        save_login_context(contexts, hosts, tls, user=user.name, known=user, cluster_id=CLUSTER_ID)
         return CliSettings.load({}, {"HOME": str(home)})
 
     return await asyncio.to_thread(save), tls
@@ -53,7 +53,7 @@ async def cluster_with(
     user: User, project: ProjectSpec, folder: Path
 ) -> AsyncIterator[tuple[Client, CliSettings]]:
     """Give an admin's client of a cluster with a user and a project, and the user's settings."""
-    authority = Authority.new(SystemClock().unix_s())
+    authority = CertificateAuthority.new(SystemClock().unix_s())
     async with cluster(authority=authority) as made:
         made.lead()
         _, tls = await logged_in(made, authority, User("root", Role.ADMIN), folder / "root")

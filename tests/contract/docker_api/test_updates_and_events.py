@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from dray.client import Client
-from dray.docker_api.core.names import service_id
+from dray.docker_api.core.names import swarm_service_id
 from dray.docker_api.reads import ReadHandlers
 from dray.model import (
     Event,
@@ -25,7 +25,7 @@ from dray.model import (
     ServiceModeKind,
     UpdatePolicy,
 )
-from dray.templates.swarm import Placeholders, fill
+from dray.templates.swarm import PlaceholderValues, expand_placeholders
 from dray.views import Service
 from tests.builders import a_service
 from tests.contract.client.rig import cluster, events, project_of
@@ -169,5 +169,7 @@ _OF_ANOTHER = (EventKind.SERVICE, EventLevel.INFO, "shop/api", "", "service crea
 
 def test_a_service_has_one_id() -> None:
     """What a container finds in `{{.Service.ID}}` is what the API calls its service."""
-    text = fill("{{.Service.ID}}", Placeholders("shop", "web", slot=1).given)
-    assert text == service_id("shop", "web")
+    text = expand_placeholders(
+        "{{.Service.ID}}", PlaceholderValues("shop", "web", slot=1).root_value
+    )
+    assert text == swarm_service_id("shop", "web")

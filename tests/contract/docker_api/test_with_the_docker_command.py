@@ -17,7 +17,7 @@ from dray.cli.connector import ContextConnector
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
 from dray.clock import SystemClock
-from dray.docker_api.cluster import Cluster as ClusterReader
+from dray.docker_api.cluster import CachedCluster as ClusterReader
 from dray.errors import Unavailable
 from dray.model import Event, EventKind, EventLevel
 from dray.views import LogLine, LogLines, LogStream

@@ -20,7 +20,7 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import NodeId, TaskId, id_text
-from dray.node.gossip.core.facts.packing import pack_service, service_fact_name
+from dray.node.gossip.core.facts.packing import encode_service_facts, service_fact_name
 
 __all__ = ["WEB", "endpoint", "fact", "member", "node_id", "service_fact", "task_id"]
 
@@ -74,7 +74,7 @@ def service_fact(
 ) -> Fact:
     """Return the fact by which a node publishes these slots of a service; without: withdraws."""
     endpoints = tuple(endpoint(slot, service) for slot in slots)
-    value = pack_service(ServiceFacts(ServiceRevision(revision), vip, endpoints=endpoints))
+    value = encode_service_facts(ServiceFacts(ServiceRevision(revision), vip, endpoints=endpoints))
     assert isinstance(value, bytes)
     name = service_fact_name(service)
     return fact(node, name, value if slots else None, version=version, life=life)

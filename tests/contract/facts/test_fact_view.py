@@ -18,7 +18,7 @@ from dray.model import (
     ServiceKey,
     ServiceRevision,
 )
-from dray.node.gossip.core.facts.packing import pack_service, service_fact_name
+from dray.node.gossip.core.facts.packing import encode_service_facts, service_fact_name
 from dray.node.gossip.core.facts.store import FactStore
 from tests.contract.facts.builders import WEB, endpoint, fact, member, node_id, service_fact
 
@@ -130,7 +130,7 @@ def test_a_service_is_what_its_newest_usable_revision_says() -> None:
 
 def test_a_service_may_have_no_endpoints() -> None:
     """A node that only knows of a service makes its address known."""
-    value = pack_service(ServiceFacts(ServiceRevision(4), "10.224.0.9", affinity=True))
+    value = encode_service_facts(ServiceFacts(ServiceRevision(4), "10.224.0.9", affinity=True))
     assert isinstance(value, bytes)
     view = make([member("a"), fact("a", "service:shop/web", value)])[-1]
     assert list(view.services()) == [WEB]
@@ -233,7 +233,7 @@ def test_what_is_not_ready_may_change_while_something_is() -> None:
 
     def of_health(health: Health, version: int) -> Fact:
         found = dataclasses.replace(endpoint(2), health=health)
-        value = pack_service(ServiceFacts(ServiceRevision(1), "", endpoints=(found,)))
+        value = encode_service_facts(ServiceFacts(ServiceRevision(1), "", endpoints=(found,)))
         assert isinstance(value, bytes)
         return fact("a", service_fact_name(WEB), value, version=version)
 

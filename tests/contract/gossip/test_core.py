@@ -1,4 +1,4 @@
-"""Every gossip `Core` keeps what `dray.node.gossip.core.interface` promises its driver."""
+"""Every gossip `GossipCore` keeps what `dray.node.gossip.core.interface` promises its driver."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dray.model import FACTS_BYTES_MAX, FactKey, MemberState, ReachKind
-from dray.node.gossip.core.config import Identity, Parameters
+from dray.node.gossip.core.config import NodeIdentity, SwimParameters
 from dray.node.gossip.core.interface import (
     DATAGRAM_BYTES_MAX,
-    Address,
     ArmTimer,
-    Core,
     DatagramReceived,
     Effect,
     FactRefused,
-    Join,
-    Leave,
+    GossipAddress,
+    GossipCore,
+    JoinCluster,
+    LeaveCluster,
     MemberChanged,
     PublishFact,
     SendDatagram,
@@ -36,14 +36,14 @@ from tests.simulation.gossip.cluster import CLUSTER_ID, PORT, GossipCluster, nod
 from tests.simulation.gossip.faults import BadLinks, schedule
 from tests.simulation.gossip.world import LinkQuality
 
-SOURCE = Address("127.1.0.99", PORT)
+SOURCE = GossipAddress("127.1.0.99", PORT)
 
 
-def new_core(name: str = "x") -> Core:
+def new_core(name: str = "x") -> GossipCore:
     """Return a core that has not started."""
-    address = Address("127.1.0.90", PORT)
-    identity = Identity(CLUSTER_ID, node_id_of(name), name, address, 5)
-    return SwimCore(identity, Parameters(), random.Random(1))
+    address = GossipAddress("127.1.0.90", PORT)
+    identity = NodeIdentity(CLUSTER_ID, node_id_of(name), name, address, 5)
+    return SwimCore(identity, SwimParameters(), random.Random(1))
 
 
 def whole_cluster(names: str = "abcd", seed: int = 1) -> GossipCluster:
@@ -98,7 +98,7 @@ def test_old_generations_are_ignored() -> None:
     """A timer that fires with another generation than the newest of its key does nothing."""
     core = new_core()
     armed: dict[TimerKey, ArmTimer] = {}
-    for effect in core.start(0.0) + core.handle(Join((SOURCE,)), 0.0):
+    for effect in core.start(0.0) + core.handle(JoinCluster((SOURCE,)), 0.0):
         if isinstance(effect, ArmTimer):
             armed[effect.key] = effect
     assert armed, "a core that waits for nothing does nothing"
@@ -114,7 +114,7 @@ def test_timers_are_not_in_the_past() -> None:
     """Every timer is due at or after the moment at which it is armed."""
     cluster = whole_cluster()
     core = cluster.core("a")
-    for effect in core.handle(Join((SOURCE,)), cluster.world.now_s):
+    for effect in core.handle(JoinCluster((SOURCE,)), cluster.world.now_s):
         assert not isinstance(effect, ArmTimer) or effect.at_s >= cluster.world.now_s
 
 
@@ -148,7 +148,7 @@ def test_a_view_costs_the_same_at_any_size() -> None:
     assert counts[0] == counts[1]
 
 
-def _calls(core: Core) -> int:
+def _calls(core: GossipCore) -> int:
     """Return how many calls one `view` makes."""
     calls = 0
 
@@ -214,7 +214,7 @@ def test_damaged_datagrams_raise_nothing(data: st.DataObject) -> None:
 
 
 @functools.cache
-def _fuzzed() -> tuple[Core, list[bytes]]:
+def _fuzzed() -> tuple[GossipCore, list[bytes]]:
     core = new_core()
     core.start(0.0)
     datagrams = datagrams_of(whole_cluster())
@@ -272,7 +272,7 @@ def test_the_dead_are_found_and_come_back() -> None:
 def test_leaving_is_not_dying() -> None:
     """A node that leaves is LEFT to all at once, and stays so when it is gone."""
     cluster = whole_cluster()
-    cluster.command("b", Leave())
+    cluster.command("b", LeaveCluster())
     cluster.world.run_for(2.0)
     cluster.world.crash(cluster.host("b"))
     assert {state_of(cluster, name, "b") for name in "acd"} == {MemberState.LEFT}

@@ -31,7 +31,7 @@ from dray.scheduler.planning.placement import (
     PlacementResult,
     RefusalReason,
     TaskGroup,
-    Unplaced,
+    UnplacedSlots,
 )
 
 __all__ = ["check"]
@@ -91,17 +91,25 @@ def check(
     where = {placed.slot: placed for placed in result.placed}
     refused = {slot: unplaced for unplaced in result.unplaced for slot in unplaced.slots}
     _check_answers(groups, result)
-    assert sorted(result.turns) == list(range(len(groups))), "a turn is missing or there twice"
-    free = [groups[turn] for turn in result.turns]
-    alone = [each.spec.dray.priority for each in free if not each.gang and each.household is None]
+    assert sorted(result.group_order) == list(range(len(groups))), (
+        "a turn is missing or there twice"
+    )
+    free = [groups[turn] for turn in result.group_order]
+    alone = [
+        each.spec.dray.priority
+        for each in free
+        if not each.gang_name and each.colocation_group is None
+    ]
     assert alone == sorted(alone, reverse=True), "a lower priority came first"
     _check_evictions(world, groups, result)
     given_up = {
-        group.gang for group in groups if group.gang and any(s in refused for s in group.slots)
+        group.gang_name
+        for group in groups
+        if group.gang_name and any(s in refused for s in group.slots)
     }
-    for turn in result.turns:
+    for turn in result.group_order:
         group = groups[turn]
-        is_given_up = group.gang in given_up
+        is_given_up = group.gang_name in given_up
         for slot in group.slots:
             if slot in where:
                 assert not is_given_up, f"{slot} was placed although its gang was not"
@@ -122,7 +130,7 @@ def _check_evictions(world: _World, groups: tuple[TaskGroup, ...], result: Place
         ended[each.node_id, each.service] += each.count
         shares = [
             share
-            for share in world.rooms[each.node_id].node.running
+            for share in world.rooms[each.node_id].node.running_tasks
             if share.service == each.service and share.spec is not None
         ]
         lower = [s for s in shares if s.spec and s.spec.dray.priority < asking[each.slot].priority]
@@ -143,17 +151,17 @@ def _check_refused(
     world: _World,
     group: TaskGroup,
     slot: SlotKey,
-    unplaced: Unplaced,
+    unplaced: UnplacedSlots,
     is_given_up: bool,
 ) -> None:
     counts = [count.nodes for count in unplaced.refusals]
     assert counts == sorted(counts, reverse=True), "the most frequent reason is not first"
     assert sum(counts) == len(world.rooms), "the reasons do not count every node once"
-    assert unplaced.advice, "there is no word of advice"
-    assert (unplaced.nearest is None) == (not world.rooms)
-    if unplaced.nearest is not None:
-        assert unplaced.nearest.node_id in world.rooms
-    if is_given_up or group.household is not None:
+    assert unplaced.explanation, "there is no word of advice"
+    assert (unplaced.closest_node is None) == (not world.rooms)
+    if unplaced.closest_node is not None:
+        assert unplaced.closest_node.node_id in world.rooms
+    if is_given_up or group.colocation_group is not None:
         return  # what it met before it was taken back is not known here
     reasons = Counter(_refusal(world, room, group) for room in world.rooms.values())
     assert None not in reasons, f"{slot} was refused although a node will do"
@@ -169,7 +177,7 @@ def _check_placed(
     reason = _refusal(world, room, group)
     assert reason is None, f"placed on {room.node.name} against: {reason}"
     others = [each for each in rooms.values() if _refusal(world, each, group) is None]
-    if group.household is not None:  # it may only go where the others of its household fit
+    if group.colocation_group is not None:  # it may only go where the others of its household fit
         others = [room]
     mine = _crowding(rooms, room, group)
     least = min(_crowding(rooms, each, group) for each in others)
@@ -258,7 +266,9 @@ def _branch_counts(rooms: dict[NodeId, _Room], room: _Room, group: TaskGroup) ->
 def _world(nodes: Sequence[PlacementNode]) -> _World:
     """Return the nodes, in order; of several specifications of a service the last one counts."""
     world = _World({node.node_id: _room(node) for node in nodes})
-    for share in (share for node in nodes for share in node.running if share.spec is not None):
+    for share in (
+        share for node in nodes for share in node.running_tasks if share.spec is not None
+    ):
         assert share.spec is not None
         world.specs[share.service] = share.spec
     world.repellers = {key: spec for key, spec in world.specs.items() if _repels(spec)}
@@ -274,7 +284,7 @@ def _room(node: PlacementNode) -> _Room:
     free = {
         RefusalReason.CPU: capacity.cpu_millis,
         RefusalReason.MEMORY: capacity.memory_bytes,
-        RefusalReason.TASKS: capacity.tasks_max,
+        RefusalReason.NO_FREE_ADDRESS: capacity.tasks_max,
     }
     if capacity.disk_bytes:
         free[RefusalReason.DISK] = capacity.disk_bytes
@@ -283,7 +293,7 @@ def _room(node: PlacementNode) -> _Room:
     room = _Room(node, free)
     room.generic.update({each.kind: each.quantity for each in capacity.generic})
     room.devices = {gpu.id: _WHOLE for gpu in capacity.gpus}
-    for share in node.running:
+    for share in node.running_tasks:
         for number in range(share.count):
             gpu_ids = share.gpu_ids[number] if share.gpu_ids else ()
             room.take(share.service, share.reservations, gpu_ids)
@@ -298,7 +308,7 @@ def _asked(reservations: ResourceReservations) -> dict[RefusalReason, int]:
         RefusalReason.MEMORY: reservations.memory_bytes,
         RefusalReason.DISK: reservations.disk_bytes,
         RefusalReason.PIDS: reservations.pids,
-        RefusalReason.TASKS: 1,
+        RefusalReason.NO_FREE_ADDRESS: 1,
     }
 
 
@@ -313,7 +323,7 @@ def _refusal(world: _World, room: _Room, group: TaskGroup) -> RefusalReason | No
     found |= {reason for reason, free in room.free.items() if 0 < asked[reason] > free}
     for each in spec.task.reservations.generic:
         if room.generic[each.kind] < each.quantity:
-            found.add(RefusalReason.GENERIC)
+            found.add(RefusalReason.GENERIC_RESOURCE)
     if not _devices_do(room, group):
         found.add(RefusalReason.GPU)
     if not _near_enough(world, room, group):
@@ -444,9 +454,9 @@ def _same_domain(node: PlacementNode, other: PlacementNode, topology: str) -> bo
 def _fixed_refusals(node: PlacementNode, group: TaskGroup) -> set[RefusalReason]:
     spec = group.spec
     found = set()
-    if not node.accepts_new:
+    if not node.is_schedulable:
         found.add(RefusalReason.NOT_READY)
-    if group.among is not None and node.node_id not in group.among:
+    if group.allowed_nodes is not None and node.node_id not in group.allowed_nodes:
         found.add(RefusalReason.PINNED_ELSEWHERE)
     if group.pinned_to is not None and group.pinned_to != node.node_id:
         found.add(RefusalReason.PINNED_ELSEWHERE)
@@ -456,10 +466,10 @@ def _fixed_refusals(node: PlacementNode, group: TaskGroup) -> set[RefusalReason]
     for wanted in (set(spec.placement.platforms), {image_platform} - {""}):
         if wanted and not any(_runs(node.platform, *each.split("/")) for each in wanted):
             found.add(RefusalReason.PLATFORM)
-    if spec.task.container.placeholders and not node.knows_placeholders:
-        found.add(RefusalReason.RELEASE)
-    if spec.dray.singleton and not node.guards_singletons:
-        found.add(RefusalReason.RELEASE)
+    if spec.task.container.placeholders and not node.supports_placeholders:
+        found.add(RefusalReason.OUTDATED_NODE_VERSION)
+    if spec.dray.singleton and not node.supports_singletons:
+        found.add(RefusalReason.OUTDATED_NODE_VERSION)
     for taint in node.taints:
         tolerated = any(
             each.key == taint.key

@@ -30,7 +30,7 @@ from dray.scheduler.planning.placement import (
     PlacementResult,
     RefusalReason,
     TaskGroup,
-    cluster_view,
+    build_cluster_view,
     place,
 )
 from tests.builders import (
@@ -50,7 +50,7 @@ HUGE = 2**63 - 1  # the largest amount that the file format takes
 
 def placed_by(nodes: list[PlacementNode], *groups: TaskGroup) -> tuple[list[str], PlacementResult]:
     """Return the names of the chosen nodes in order, and the result, after the oracle saw it."""
-    result = place(cluster_view(nodes), groups)
+    result = place(build_cluster_view(nodes), groups)
     oracle.check(nodes, groups, result)
     names = {node.node_id: node.name for node in nodes}
     return [names[placed.node_id] for placed in result.placed], result
@@ -65,20 +65,20 @@ def with_service(**changes: object) -> ServiceSpec:
 def test_nothing_asked_is_nothing_answered() -> None:
     """No groups, and a group without slots, give an empty result."""
     nodes = [a_placement_node()]
-    assert place(cluster_view(nodes), ()) == PlacementResult()
-    nothing = place(cluster_view(nodes), (a_group(slots=0),))
+    assert place(build_cluster_view(nodes), ()) == PlacementResult()
+    nothing = place(build_cluster_view(nodes), (a_group(slots=0),))
     assert (nothing.placed, nothing.unplaced) == ((), ())
 
 
 def test_a_cluster_without_nodes_refuses_everything() -> None:
     """With no nodes every slot is unplaced, and no node is counted."""
-    result = place(cluster_view([]), (a_group(slots=2), a_group(a_service("db"))))
+    result = place(build_cluster_view([]), (a_group(slots=2), a_group(a_service("db"))))
     assert result.placed == ()
     assert [each.slots for each in result.unplaced] == [
         (a_slot(1), a_slot(2)),
         (a_slot(1, "db"),),
     ]
-    assert all(each.refusals == () and each.nearest is None for each in result.unplaced)
+    assert all(each.refusals == () and each.closest_node is None for each in result.unplaced)
 
 
 def test_a_used_node_comes_before_an_unused_one() -> None:
@@ -107,7 +107,9 @@ def test_equal_nodes_are_taken_by_id_whatever_their_order() -> None:
     nodes = [a_placement_node(number) for number in (3, 1, 2)]
     assert placed_by(nodes, a_group())[0] == ["n1"]
     groups = (a_group(slots=4), a_group(a_service("db"), slots=2))
-    assert place(cluster_view(nodes), groups) == place(cluster_view(nodes[::-1]), groups)
+    assert place(build_cluster_view(nodes), groups) == place(
+        build_cluster_view(nodes[::-1]), groups
+    )
 
 
 @pytest.mark.parametrize("replicas", [2, 3, 5])
@@ -203,7 +205,11 @@ def test_all_replicas_share_a_node_when_no_other_will_do() -> None:
             RefusalReason.DISK,
         ),
         (NodeCapacity(1000, GIB, pids=100), ResourceReservations(pids=40), RefusalReason.PIDS),
-        (NodeCapacity(1000, GIB, tasks_max=2), ResourceReservations(), RefusalReason.TASKS),
+        (
+            NodeCapacity(1000, GIB, tasks_max=2),
+            ResourceReservations(),
+            RefusalReason.NO_FREE_ADDRESS,
+        ),
     ],
     ids=["cpu", "memory", "disk", "pids", "tasks"],
 )
@@ -333,14 +339,16 @@ def test_platforms_are_kept(allowed: tuple[str, ...], image: str, expected: set[
 
 def test_nodes_of_older_releases_get_no_placeholders() -> None:
     """They would pass them on as they are."""
-    nodes = [replace(a_placement_node(1), knows_placeholders=False), a_placement_node(2)]
+    nodes = [replace(a_placement_node(1), supports_placeholders=False), a_placement_node(2)]
     spec = a_service(placement=Placement(replicas_per_node_max=1))
     assert placed_by(nodes, a_group(spec, slots=2))[0] == ["n1", "n2"]
     container = replace(spec.task.container, placeholders=True)
     spec = replace(spec, task=replace(spec.task, container=container))
     names, result = placed_by(nodes, a_group(spec, slots=2))
     assert names == ["n2"]
-    assert RefusalReason.RELEASE in {count.reason for count in result.unplaced[0].refusals}
+    assert RefusalReason.OUTDATED_NODE_VERSION in {
+        count.reason for count in result.unplaced[0].refusals
+    }
 
 
 def test_taints_and_pins_and_readiness_are_kept() -> None:
@@ -402,7 +410,7 @@ UNKNOWN = {
             DeviceRequest(device_ids=("0",), capabilities=("gpu",)),
         )
     ],
-    RefusalReason.GENERIC: [
+    RefusalReason.GENERIC_RESOURCE: [
         with_service(reservations=ResourceReservations(generic=(GenericResource("ssd", 1),)))
     ],
     RefusalReason.AFFINITY: [
@@ -461,11 +469,11 @@ def test_reasons_come_most_frequent_first() -> None:
 
 def test_the_cluster_is_not_changed() -> None:
     """Placing leaves every column of the view as it was, so that a result can be thrown away."""
-    view = cluster_view([a_placement_node(1, running=(a_share(),)), a_placement_node(2)])
-    before = cluster_view(view.nodes)
+    view = build_cluster_view([a_placement_node(1, running=(a_share(),)), a_placement_node(2)])
+    before = build_cluster_view(view.nodes)
     place(view, (a_group(slots=3), a_group(a_service("db"), slots=2)))
     assert view.nodes == before.nodes
-    assert view.replicas == before.replicas
+    assert view.replica_counts == before.replica_counts
     columns = [(view.capacity, before.capacity), (view.free, before.free)]
     assert all(np.array_equal(left, right) for left, right in columns)
     assert np.array_equal(view.accepts_new, before.accepts_new)

@@ -19,7 +19,7 @@ from dray.scheduler.planning.reconcile import (
     CreateTask,
     ForgetTask,
     MoveTask,
-    Observed,
+    ObservedState,
     Plan,
     StopTask,
 )
@@ -33,7 +33,7 @@ Held = dict[tuple[NodeId, TaskId], TaskAssignment]
 
 
 def check_plan(
-    snapshot: Snapshot, observed: Observed, plan: Plan, ids_given: Sequence[str]
+    snapshot: Snapshot, observed: ObservedState, plan: Plan, ids_given: Sequence[str]
 ) -> None:
     """Assert every safety guarantee of `reconcile` on one plan.
 
@@ -57,7 +57,7 @@ def check_plan(
     _check_singletons(snapshot, held, observed, plan)
 
 
-def _check_singletons(snapshot: Snapshot, held: Held, observed: Observed, plan: Plan) -> None:
+def _check_singletons(snapshot: Snapshot, held: Held, observed: ObservedState, plan: Plan) -> None:
     """A singleton's next task is made only when nothing of its slot can run."""
     for action in plan.actions:
         record = snapshot.services.get(action.slot.service_key)
@@ -67,7 +67,7 @@ def _check_singletons(snapshot: Snapshot, held: Held, observed: Observed, plan: 
             assert all(
                 _has_ended(observed, node_id, task)
                 or node_id not in snapshot.nodes
-                or observed.nodes[node_id].has_lapsed
+                or observed.nodes[node_id].has_singleton_lease_expired
                 for (node_id, _), task in held.items()
                 if task.slot == action.slot
             ), f"{action}: a task of the slot may run"
@@ -92,7 +92,7 @@ def _check_ids(held: Held, plan: Plan, ids_given: Sequence[str]) -> None:
     assert not set(new) & {task_id for _, task_id in held}, "a new task has the id of an old one"
 
 
-def _check_endings(snapshot: Snapshot, held: Held, observed: Observed, plan: Plan) -> None:
+def _check_endings(snapshot: Snapshot, held: Held, observed: ObservedState, plan: Plan) -> None:
     ended: Counter[tuple[NodeId, TaskId]] = Counter()
     for action in plan.actions:
         if isinstance(action, CreateTask):
@@ -114,7 +114,7 @@ def _check_endings(snapshot: Snapshot, held: Held, observed: Observed, plan: Pla
     assert not ended or max(ended.values()) == 1, "a task is ended twice"
 
 
-def _check_beginnings(snapshot: Snapshot, held: Held, observed: Observed, plan: Plan) -> None:
+def _check_beginnings(snapshot: Snapshot, held: Held, observed: ObservedState, plan: Plan) -> None:
     begun: Counter[SlotKey] = Counter()
     for action in plan.actions:
         if isinstance(action, StopTask | ForgetTask):
@@ -149,7 +149,7 @@ def _check_beginnings(snapshot: Snapshot, held: Held, observed: Observed, plan: 
 
 
 def _check_slots_keep_a_task(
-    snapshot: Snapshot, held: Held, observed: Observed, plan: Plan
+    snapshot: Snapshot, held: Held, observed: ObservedState, plan: Plan
 ) -> None:
     """A slot that is asked for never loses its last live task but to one that is as it should be.
 
@@ -186,12 +186,12 @@ def _check_slots_keep_a_task(
         assert slot in keeping or succeeds, f"{slot} loses its last task"
 
 
-def _is_down(observed: Observed, node_id: NodeId) -> bool:
+def _is_down(observed: ObservedState, node_id: NodeId) -> bool:
     node = observed.nodes.get(node_id)
     return node is not None and node.condition is NodeCondition.DOWN
 
 
-def _has_ended(observed: Observed, node_id: NodeId, task: TaskAssignment) -> bool:
+def _has_ended(observed: ObservedState, node_id: NodeId, task: TaskAssignment) -> bool:
     attempt = observed.attempts.get(task.task_id)
     reported = attempt is not None and attempt.state in TERMINAL_ATTEMPT_STATES
     restarts = attempt is not None and attempt.next_attempt_unix_s > 0

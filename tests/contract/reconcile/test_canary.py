@@ -358,7 +358,7 @@ def test_a_drained_node_is_left_by_both() -> None:
 
 def test_old_tasks_make_room_only_where_they_can() -> None:
     """Of ten, one may; of two, none may, whose last one would get all the traffic."""
-    for replicas, reason in ((10, ActionReason.NEW_REVISION), (2, ActionReason.BESIDE)):
+    for replicas, reason in ((10, ActionReason.NEW_REVISION), (2, ActionReason.CANARY_STARTED)):
         (move,) = an_update(STEPS, replicas).plan().actions
         assert isinstance(move, MoveTask)
         assert move.reason is reason

@@ -8,9 +8,9 @@ import pytest
 
 from dray.model import StoreRevision
 from dray.names import SchedulerId
-from dray.scheduler.api.core.state import State
-from dray.scheduler.api.reads.jobs import job_of
-from dray.scheduler.planning.reconcile import Observed, TaskIndex
+from dray.scheduler.api.core.state import ClusterState
+from dray.scheduler.api.reads.jobs import job_view
+from dray.scheduler.planning.reconcile import ObservedState, TaskIndex
 from dray.scheduler.store.core.records import LeaderRecord
 from dray.scheduler.store.core.snapshot import Leader, Snapshot
 from tests.builders import CLUSTER_ID, a_key, an_id
@@ -28,7 +28,7 @@ class Corrected(World):
         record = LeaderRecord(SchedulerId(an_id(1)), CLUSTER_ID, 1, "", since_unix_s=1_000.0)
         return replace(super().snapshot(), leader=Leader(record, StoreRevision(1)))
 
-    def observed(self) -> Observed:
+    def observed(self) -> ObservedState:
         """Return the reports, and whether the clock was set back."""
         return replace(super().observed(), is_clock_set_back=self.is_set_back)
 
@@ -53,7 +53,9 @@ def test_a_job_runs_at_its_next_tick_after_the_correction(error_s: float) -> Non
     go_on(world)
     assert runs(world) == ["dump-run-2"]
     end_all(world)
-    job = job_of(State(world.snapshot(), TaskIndex(), None, world.now_unix_s), a_key("dump"))
+    job = job_view(
+        ClusterState(world.snapshot(), TaskIndex(), None, world.now_unix_s), a_key("dump")
+    )
     assert [run.number for run in job.runs] == [2, 1], "the last run is listed first"
 
 

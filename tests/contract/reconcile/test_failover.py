@@ -22,7 +22,7 @@ from dray.model import (
 )
 from dray.scheduler.planning.reconcile import ActionReason, MoveTask, StopTask, reconcile
 from dray.scheduler.planning.reconcile.global_slots import NODE_RETURN_TIMEOUT_S
-from dray.scheduler.planning.reconcile.inputs.planning_context import ENGINE_GRACE_S
+from dray.scheduler.planning.reconcile.inputs.planning_context import ENGINE_UNRESPONSIVE_GRACE_S
 from tests.builders import a_container, a_key, a_record, a_service, node_id
 from tests.contract.reconcile.world import World
 
@@ -62,7 +62,7 @@ def plan_with(world, number, **observed):
     return reconcile(world.snapshot(), replace(seen, nodes=nodes), world.now_unix_s, world.ids)
 
 
-def plan_without_engine(world, number, away_s=ENGINE_GRACE_S):
+def plan_without_engine(world, number, away_s=ENGINE_UNRESPONSIVE_GRACE_S):
     """Return the plan when a node's engine has not responded for some time."""
     return plan_with(world, number, engine_away_since_unix_s=world.now_unix_s - away_s)
 
@@ -70,11 +70,11 @@ def plan_without_engine(world, number, away_s=ENGINE_GRACE_S):
 def test_a_returning_node_keeps_its_task_and_the_replacement_is_cancelled():
     """Nothing ends while the node is on its way back, or before it has reported again."""
     world, number, old = settled()
-    world.conditions[number] = NodeCondition.DOWN
+    world.count_nodes_by_condition[number] = NodeCondition.DOWN
     new = start_successor(world, old)
-    world.conditions[number] = NodeCondition.UNREACHABLE
+    world.count_nodes_by_condition[number] = NodeCondition.UNREACHABLE
     assert world.plan().actions == ()
-    world.conditions[number] = NodeCondition.READY
+    world.count_nodes_by_condition[number] = NodeCondition.READY
     assert plan_with(world, number, is_catching_up=True).actions == ()
     assert stops(world.plan()) == [(new.task_id, ActionReason.NOT_NEEDED)]
 
@@ -82,9 +82,9 @@ def test_a_returning_node_keeps_its_task_and_the_replacement_is_cancelled():
 def test_after_a_reboot_the_first_task_that_serves_is_kept():
     """Both start; the replacement is ready first."""
     world, number, old = settled()
-    world.conditions[number] = NodeCondition.DOWN
+    world.count_nodes_by_condition[number] = NodeCondition.DOWN
     new = start_successor(world, old)
-    world.conditions[number] = NodeCondition.READY
+    world.count_nodes_by_condition[number] = NodeCondition.READY
     report(world, old, AttemptState.PULLING)
     assert world.plan().actions == ()
     report(world, new, health=Health.HEALTHY)
@@ -104,7 +104,7 @@ def test_activating_a_drained_node_keeps_the_healthy_task(state):
 def test_a_global_task_waits_for_its_node_for_a_while():
     """No other node could replace it; after minutes it is forgotten."""
     world, number, task = settled(a_service(mode=ServiceMode(ServiceModeKind.GLOBAL, 0)))
-    world.conditions[number] = NodeCondition.DOWN
+    world.count_nodes_by_condition[number] = NodeCondition.DOWN
     since_unix_s = world.now_unix_s
     plan = plan_with(world, number, since_unix_s=since_unix_s)
     assert (plan.actions, plan.wake_at_unix_s) == ((), since_unix_s + NODE_RETURN_TIMEOUT_S)
@@ -117,7 +117,7 @@ def test_a_global_task_waits_for_its_node_for_a_while():
 def test_the_failover_delay_of_a_service_overrides_the_clusters(own_s, delay_s):
     """The plan names the time, and says why it waits."""
     world, number, _ = settled(a_service(dray=ServiceExtensions(failover_delay_s=own_s)))
-    world.conditions[number] = NodeCondition.DOWN
+    world.count_nodes_by_condition[number] = NodeCondition.DOWN
     seen, since_unix_s = world.observed(), world.now_unix_s
     down = replace(seen.nodes[node_id(number)], since_unix_s=since_unix_s)
     seen = replace(seen, nodes={**seen.nodes, node_id(number): down})
@@ -148,7 +148,7 @@ def test_dead_and_unstarted_tasks_leave_a_node_without_an_engine(state, health):
     """They move once the engine has been away for longer than its restart takes."""
     world, number, task = settled()
     report(world, task, state, health)
-    assert plan_without_engine(world, number, ENGINE_GRACE_S - 1.0).actions == ()
+    assert plan_without_engine(world, number, ENGINE_UNRESPONSIVE_GRACE_S - 1.0).actions == ()
     (move,) = plan_without_engine(world, number).actions
     assert (move.reason, move.order) == (ActionReason.ENGINE_UNAVAILABLE, UpdateOrder.START_FIRST)
 
@@ -205,9 +205,9 @@ def test_a_link_loss_during_an_update_keeps_the_healthy_task_of_two():
     change_service(world, a_service(image="web:2", update=update))
     new = start_successor(world, old)
     world.tasks = {node: [old, new] if node == number else [] for node in world.tasks}
-    world.conditions[number] = NodeCondition.DOWN
+    world.count_nodes_by_condition[number] = NodeCondition.DOWN
     world.carry_out(world.plan())
-    world.conditions[number] = NodeCondition.READY
+    world.count_nodes_by_condition[number] = NodeCondition.READY
     world.carry_out(world.plan())
     assert world.tasks[number] == [old]
 
@@ -234,5 +234,5 @@ def test_a_job_that_is_reverted_while_it_runs_runs_again():
         world.carry_out(world.plan())
     for image in ("web:2", "web:1"):
         change_service(world, a_service(mode=mode, image=image))
-        world.settle()
+        world.prune_rejected()
     assert [task.service_revision for task in world.all_tasks()] == [3]

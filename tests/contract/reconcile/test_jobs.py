@@ -20,7 +20,7 @@ from dray.model import (
 )
 from dray.names import SchedulerId
 from dray.scheduler.planning.jobs.runs import apply_run_options, build_run_service
-from dray.scheduler.planning.reconcile.jobs import RUNS_KEPT
+from dray.scheduler.planning.reconcile.jobs import RUN_HISTORY_MAX
 from dray.scheduler.store.core.keys import cron_key
 from dray.scheduler.store.core.records import CronVerdict, LeaderRecord, RunVerdict
 from dray.scheduler.store.core.snapshot import Leader, Snapshot
@@ -250,12 +250,12 @@ def test_a_machine_that_boots_with_an_old_time_runs_nothing_again() -> None:
 def test_a_failure_is_kept_and_old_runs_are_forgotten() -> None:
     """Its exit code stays; of each job the last runs are known."""
     world = world_of(a_job())
-    for number in range(RUNS_KEPT + 3):
+    for number in range(RUN_HISTORY_MAX + 3):
         world.now_unix_s += MINUTE_S
         go_on(world)
-        end_all(world, exit_code=3 if number > RUNS_KEPT else 0)
+        end_all(world, exit_code=3 if number > RUN_HISTORY_MAX else 0)
     found = ended(world)
-    assert [each.run.number for each in found] == list(range(4, RUNS_KEPT + 4))
+    assert [each.run.number for each in found] == list(range(4, RUN_HISTORY_MAX + 4))
     assert [each.exit_code for each in found][-3:] == [0, 3, 3]
 
 

@@ -35,7 +35,7 @@ from dray.scheduler.planning.reconcile import (
     MoveTask,
     Plan,
     StopTask,
-    VerdictPut,
+    StoreVerdict,
 )
 from dray.scheduler.store.core.records import JobVerdict, VolumePin
 from tests.builders import a_key, a_record, a_service, a_slot, node_id
@@ -144,7 +144,7 @@ def test_a_job_runs_to_its_completions_and_then_rests() -> None:
     plan = world.plan()
     assert plan.actions == ()
     (put,) = plan.verdicts
-    assert isinstance(put, VerdictPut)
+    assert isinstance(put, StoreVerdict)
     (home,) = [number for number, slots in homes(world).items() if 1 in slots]
     assert put.verdict == JobVerdict(a_slot(1), a_record().revision, 0, node_id=node_id(home))
     world.carry_out(plan)
@@ -195,7 +195,7 @@ def test_a_job_is_not_completed_because_its_node_is_lost() -> None:
     plan = world.plan()
     moved = {action.slot.slot for action in plan.actions if isinstance(action, MoveTask)}
     assert moved == {2} & set(homes(world)[lost])
-    assert any(isinstance(change, VerdictPut) for change in plan.verdicts)
+    assert any(isinstance(change, StoreVerdict) for change in plan.verdicts)
 
 
 def test_a_new_revision_of_a_job_runs_it_again() -> None:
@@ -533,7 +533,7 @@ def test_a_pin_that_was_not_written_is_made_up_for() -> None:
     (home,) = homes(world)
     world.stored.clear()
     (put,) = world.plan().verdicts
-    assert isinstance(put, VerdictPut)
+    assert isinstance(put, StoreVerdict)
     assert isinstance(put.verdict, VolumePin)
     assert put.verdict.node_id == node_id(home)
 

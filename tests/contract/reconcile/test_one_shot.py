@@ -19,7 +19,7 @@ def compose_world(**services: dict[str, object]) -> World:
     """Return a world that is asked for the services of a Compose file."""
     config = {name: {"image": "app", **keys} for name, keys in services.items()}
     result = project_of({"name": "shop", "services": config})
-    assert (result.faults, result.refusals) == ((), ())
+    assert (result.deploy_errors, result.unsupported_keys) == ((), ())
     return World.of(*(a_record(spec) for spec in result.project.services))
 
 

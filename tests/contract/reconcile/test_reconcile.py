@@ -20,7 +20,7 @@ from dray.scheduler.planning.reconcile import (
     ForgetTask,
     MoveTask,
     NodeObservation,
-    Observed,
+    ObservedState,
     Plan,
     StopTask,
     reconcile,
@@ -40,7 +40,7 @@ from tests.builders import (
 from tests.contract.reconcile.world import Moves, World
 
 START_FIRST = UpdatePolicy(order=UpdateOrder.START_FIRST)
-NOTHING_KNOWN = Observed()
+NOTHING_KNOWN = ObservedState()
 
 
 def kinds(plan: Plan) -> list[tuple[str, int]]:
@@ -86,7 +86,7 @@ def test_nothing_comes_of_what_is_not_known(condition: NodeCondition) -> None:
     """A node of which nothing is concluded keeps its tasks, even those that should end."""
     held = {1: [a_task(1), a_task(2, a_slot(2), stop=True)], 2: [a_task(3, a_slot(3))]}
     snapshot = a_snapshot([a_record(a_service(replicas=3))], held)
-    observed = Observed({node_id(1): NodeObservation(condition, 0.0)})
+    observed = ObservedState({node_id(1): NodeObservation(condition, 0.0)})
     assert reconcile(snapshot, NOTHING_KNOWN, 0.0, CountingIds()).actions == ()
     if condition is not NodeCondition.ISOLATED:  # of which later versions move tasks
         assert reconcile(snapshot, observed, 0.0, CountingIds()).actions == ()

@@ -22,8 +22,11 @@ from dray.names import RequestId
 from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.api.writes.core.volume_recovery import recover_volume
 from dray.scheduler.planning.reconcile import StopTask, reconcile
-from dray.scheduler.planning.reconcile.data.copies import with_generation, without_copy
-from dray.scheduler.planning.reconcile.data.volumes import LOSS_GRACE_S
+from dray.scheduler.planning.reconcile.data.copies import (
+    pin_after_copy_removed,
+    with_copy_generation,
+)
+from dray.scheduler.planning.reconcile.data.volumes import VOLUME_LOSS_GRACE_S
 from dray.scheduler.planning.round.volume_events import volume_events
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import NodeVerdict, VolumePin
@@ -98,7 +101,7 @@ def recover(world: World, volume: str = "data", node: str = "") -> None:
     """Do what `dray volume recover` does."""
     call = WriteContext(RequestId("a" * 26), world.now_unix_s)
     draft = recover_volume(world.snapshot(), world.observed().nodes, "shop", volume, node, call)
-    for key, pin in draft.after.volume_pins.items():
+    for key, pin in draft.snapshot_after.volume_pins.items():
         world.stored[volume_key(key.project, key.volume)] = pin
 
 
@@ -133,7 +136,9 @@ def test_a_second_failover_starts_empty_on_a_third_node_with_a_warning() -> None
     (third,) = nodes_of(world)
     assert third not in (old, second)
     listed = StoredVolume("shop_data", project="shop")
-    copies = [with_generation(world.snapshot(), node_id(n), listed) for n in (old, second, third)]
+    copies = [
+        with_copy_generation(world.snapshot(), node_id(n), listed) for n in (old, second, third)
+    ]
     assert [(c.generation, c.is_stale) for c in copies] == [(1, True), (2, True), (3, False)]
     pin = replace(world.snapshot().volume_pins[DATA], is_made=False)  # as it was first stored
     (event,) = volume_events(before, replace(world.snapshot(), volume_pins={DATA: pin}))
@@ -187,12 +192,14 @@ def test_a_short_outage_loses_no_data() -> None:
     world = running(service())
     (home,) = nodes_of(world)
     observed = world.observed()
-    down = replace(observed.nodes[node_id(home)], condition=DOWN, since_unix_s=world.now_unix_s)
+    down = replace(
+        observed.nodes[node_id(home)], condition=DOWN, condition_since_unix_s=world.now_unix_s
+    )
     observed = replace(observed, nodes={**observed.nodes, node_id(home): down})
     early = reconcile(world.snapshot(), observed, world.now_unix_s + 20, world.ids)
     assert early.actions == ()
     assert all(isinstance(change.verdict, NodeVerdict) for change in early.verdicts)
-    assert early.wake_at_unix_s == world.now_unix_s + LOSS_GRACE_S
+    assert early.wake_at_unix_s == world.now_unix_s + VOLUME_LOSS_GRACE_S
     assert reconcile(world.snapshot(), observed, early.wake_at_unix_s, world.ids).actions
 
 
@@ -300,7 +307,9 @@ def test_removing_the_current_copy_does_not_promote_a_stale_one() -> None:
     (new,) = nodes_of(world)
     update(world, service(replicas=0))
     snapshot = world.snapshot()
-    pin = without_copy(snapshot, world.observed().nodes, snapshot.volume_pins[DATA], node_id(new))
+    pin = pin_after_copy_removed(
+        snapshot, world.observed().nodes, snapshot.volume_pins[DATA], node_id(new)
+    )
     assert isinstance(pin, VolumePin)
     world.stored[volume_key("shop", "shop_data")], world.volumes[new] = pin, set()
     update(world, service())

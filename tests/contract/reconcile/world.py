@@ -35,29 +35,29 @@ from dray.scheduler.planning.placement import (
     PlacementNode,
     RunningTasks,
     TaskGroup,
-    cluster_view,
+    build_cluster_view,
     place,
 )
 from dray.scheduler.planning.reconcile import (
     ActionReason,
-    AssignmentDrop,
     CreateTask,
+    DeleteAssignment,
+    DeleteJobRun,
+    DeleteVerdict,
     ForgetTask,
     MoveTask,
     NodeObservation,
-    Observed,
+    ObservedState,
     Plan,
-    RunDrop,
-    RunPut,
     StopTask,
+    StoreJobRun,
+    StoreVerdict,
     Verdict,
     VerdictChange,
-    VerdictDrop,
-    VerdictPut,
     reconcile,
 )
-from dray.scheduler.planning.reconcile.data.copies import next_pin
-from dray.scheduler.planning.reconcile.verdicts import verdict_key
+from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
+from dray.scheduler.planning.reconcile.verdicts import store_key_of_change
 from dray.scheduler.store.core.records import (
     CronVerdict,
     JobVerdict,
@@ -200,7 +200,7 @@ class World:
             },
         )
 
-    def observed(self) -> Observed:
+    def observed(self) -> ObservedState:
         """Return what is known of the nodes."""
         nodes = {
             node_id(number): NodeObservation(
@@ -208,16 +208,16 @@ class World:
                 0.0,
                 self._info(number),
                 volumes=frozenset(self.volumes.get(number) or ()),
-                has_all_volumes=self.volumes.get(number, ()) is not None,
-                lapses_unix_s=self.lapses.get(number, 0.0),
-                has_lapsed=0.0 < self.lapses.get(number, 0.0) <= self.now_unix_s,
+                has_reported_all_volumes=self.volumes.get(number, ()) is not None,
+                singleton_lease_expiry_unix_s=self.lapses.get(number, 0.0),
+                has_singleton_lease_expired=0.0 < self.lapses.get(number, 0.0) <= self.now_unix_s,
                 is_catching_up=number in self.catching_up,
-                engine_away_since_unix_s=self.hung_since.get(number, 0.0),
+                engine_unresponsive_since_unix_s=self.hung_since.get(number, 0.0),
             )
             for number, condition in self.conditions.items()
             if number not in self.removed
         }
-        return Observed(nodes, dict(self.attempts), dict(self.requests))
+        return ObservedState(nodes, dict(self.attempts), dict(self.requests))
 
     def _info(self, number: int) -> NodeInfo:
         info, mounts = an_info(number), self.mounts.get(number, ())
@@ -260,8 +260,8 @@ class World:
                 continue
             for key in set(action.pins) - pinned.keys():
                 pinned[key] = number
-                pin = next_pin(self.snapshot(), key, node_id(number), self.now_unix_s)
-                self._conclude(VerdictPut(pin, "its task goes there"))
+                pin = pin_volume_to_node(self.snapshot(), key, node_id(number), self.now_unix_s)
+                self._conclude(StoreVerdict(pin, "its task goes there"))
             self._begin(action, number)
         return [action.slot for action in needing if action.slot not in where]
 
@@ -314,7 +314,7 @@ class World:
 
         Worlds start within their capacity.
         """
-        view = cluster_view([self._placement_node(number) for number in self.capacities])
+        view = build_cluster_view([self._placement_node(number) for number in self.capacities])
         assert (view.free >= 0).all(), f"over-committed: {view.free.tolist()}"
 
     def _state(self) -> object:
@@ -340,17 +340,17 @@ class World:
 
     def _conclude(self, change: VerdictChange) -> None:
         """Store or remove one verdict; of removed nodes the empty assignment is forgotten."""
-        key = verdict_key(change)
+        key = store_key_of_change(change)
         match change:
-            case VerdictPut(verdict):
+            case StoreVerdict(verdict):
                 self.stored[key] = verdict
-            case VerdictDrop():
+            case DeleteVerdict():
                 self.stored.pop(key, None)
-            case RunPut(record):
+            case StoreJobRun(record):
                 self.services[ServiceKey(record.project, record.spec.name)] = record
-            case RunDrop(record):
+            case DeleteJobRun(record):
                 del self.services[ServiceKey(record.project, record.spec.name)]
-            case AssignmentDrop(gone):
+            case DeleteAssignment(gone):
                 assert self.tasks.pop(self._number(gone)) == []
 
     def _place(self, actions: list[CreateTask | MoveTask]) -> dict[SlotKey, int]:
@@ -365,13 +365,13 @@ class World:
                 tuple(action.slot for action in (first, *others)),
                 self.services[key].spec.mode.replicas,
                 first.pinned_to,
-                household=first.household,
-                among=first.among,
+                colocation_group=first.household,
+                allowed_nodes=first.among,
             )
             for first, *others in alike.values()
         )
         nodes = [self._placement_node(number) for number in self.capacities]
-        result = place(cluster_view(nodes), groups)
+        result = place(build_cluster_view(nodes), groups)
         oracle.check(nodes, groups, result)
         return {placed.slot: self._number(placed.node_id) for placed in result.placed}
 
@@ -386,8 +386,8 @@ class World:
         )
         return replace(
             self.capacities[number],
-            accepts_new=is_ready,
-            running=shares,
+            is_schedulable=is_ready,
+            running_tasks=shares,
             labels=string_map(self.labels.get(number, {})),
             taints=self.taints.get(number, ()),
         )

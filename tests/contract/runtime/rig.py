@@ -23,11 +23,11 @@ from dray.node.runtime.interface import (
     ContainerIdentity,
     ContainerNetwork,
     ContainerRequest,
-    Created,
+    CreateResult,
     LogStream,
-    Refusal,
+    RefusalKind,
     Runtime,
-    Started,
+    StartResult,
 )
 from tests.fakes.engine import FakeEngine, FakeProgram
 from tests.fakes.runtime import FakeRuntime
@@ -70,8 +70,8 @@ LINGERS = Program(
     ("sh", "-c", "echo first; sleep 0.4; exit 0"),
     FakeProgram(exit_code=0, runs_s=0.4, output=((OUT, b"first"),)),
 )
-ABSENT = Program(("/absent",), FakeProgram(refusal=Refusal.COMMAND_NOT_FOUND))
-UNFIT = Program(("/etc/passwd",), FakeProgram(refusal=Refusal.COMMAND_NOT_EXECUTABLE))
+ABSENT = Program(("/absent",), FakeProgram(refusal=RefusalKind.COMMAND_NOT_FOUND))
+UNFIT = Program(("/etc/passwd",), FakeProgram(refusal=RefusalKind.COMMAND_NOT_EXECUTABLE))
 COPIES = Program(("cat",), FakeProgram(exit_code=0, copies_input=True))
 # An engine older than 23 sets the size a moment after the start.
 SHOWS_SIZE = Program(
@@ -249,7 +249,7 @@ def docker_rig(host: Host, registry: Registry) -> Iterator[DockerRig]:
 async def created(runtime: Runtime, request: ContainerRequest) -> str:
     """Make a container; return its id."""
     made = await runtime.create(request)
-    assert isinstance(made, Created), made
+    assert isinstance(made, CreateResult), made
     return made.container_id
 
 
@@ -257,7 +257,7 @@ async def running(runtime: Runtime, request: ContainerRequest) -> str:
     """Make and start a container; return its id."""
     container_id = await created(runtime, request)
     done = await runtime.start(container_id)
-    assert isinstance(done, Started), done
+    assert isinstance(done, StartResult), done
     return container_id
 
 

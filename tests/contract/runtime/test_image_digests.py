@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from dray.images import copy_reference, is_digest
+from dray.images import is_digest, reference_for_copied_image
 from dray.model import ImageOptions, PullPolicy
-from dray.node.runtime.interface import Pulled, Refusal, Refused
+from dray.node.runtime.interface import PullResult, RefusalKind, Refused
 from dray.views import ImageInfo, ImageLookup
 from tests.contract.runtime.rig import Rig, created
 
@@ -20,11 +20,11 @@ async def test_an_image_is_pinned_and_its_copy_runs(rig: Rig) -> None:
         assert await runtime.resolve_image(pinned, None) == digest
         absent = await runtime.resolve_image(tagged.removesuffix(":1") + ":absent", None)
         assert isinstance(absent, Refused)
-        assert absent.refusal is Refusal.IMAGE_NOT_FOUND
+        assert absent.kind is RefusalKind.IMAGE_NOT_FOUND
         assert await runtime.inspect_image(ImageLookup(pinned)) == ImageInfo()
 
         pulled = await runtime.pull(ImageOptions(pinned))
-        assert isinstance(pulled, Pulled)
+        assert isinstance(pulled, PullResult)
         found = ImageInfo(image_id=pulled.image_digest, digests=(digest,))
         assert await runtime.inspect_image(ImageLookup(pinned)) == found
         assert await runtime.inspect_image(ImageLookup(tagged, found.image_id)) == found
@@ -40,7 +40,7 @@ async def test_an_image_is_pinned_and_its_copy_runs(rig: Rig) -> None:
             for piece in archive:
                 yield piece
 
-        copy = ImageOptions(copy_reference(pinned), pull_policy=PullPolicy.NEVER)
+        copy = ImageOptions(reference_for_copied_image(pinned), pull_policy=PullPolicy.NEVER)
         await runtime.import_image(copy.reference, chunks())
-        assert isinstance(await runtime.pull(copy), Pulled)
+        assert isinstance(await runtime.pull(copy), PullResult)
         await created(runtime, rig.request(image=copy))

@@ -8,7 +8,13 @@ from dataclasses import replace
 import pytest
 
 from dray.model import ImageOptions, Mount, MountKind, PullPolicy
-from dray.node.runtime.interface import Pulled, PullProgress, Refusal, Refused, VolumeRequest
+from dray.node.runtime.interface import (
+    PullProgress,
+    PullResult,
+    RefusalKind,
+    Refused,
+    VolumeRequest,
+)
 from tests.contract.runtime import rig as rigs
 from tests.contract.runtime.rig import Rig, created, running
 
@@ -18,10 +24,10 @@ async def test_missing_fetches_only_what_is_not_here(rig: Rig) -> None:
     async with rig.runtime() as runtime:
         image = ImageOptions(await rig.offer_image())
         first = await runtime.pull(image)
-        assert isinstance(first, Pulled)
-        assert first.fetched
+        assert isinstance(first, PullResult)
+        assert first.was_downloaded
         assert first.platform.startswith("linux/")
-        assert await runtime.pull(image) == replace(first, fetched=False)
+        assert await runtime.pull(image) == replace(first, was_downloaded=False)
         found = await runtime.inspect(await created(runtime, rig.request(image=image)))
         assert found is not None
         assert found.image_digest == first.image_digest
@@ -32,12 +38,12 @@ async def test_never_takes_what_is_here_and_refuses_the_rest(rig: Rig) -> None:
     async with rig.runtime() as runtime:
         here = ImageOptions(rigs.IMAGE, pull_policy=PullPolicy.NEVER)
         pulled = await runtime.pull(here)
-        assert isinstance(pulled, Pulled)
-        assert not pulled.fetched
+        assert isinstance(pulled, PullResult)
+        assert not pulled.was_downloaded
         absent = ImageOptions(await rig.offer_image(), pull_policy=PullPolicy.NEVER)
         refused = await runtime.pull(absent)
         assert isinstance(refused, Refused)
-        assert refused.refusal is Refusal.IMAGE_NOT_FOUND
+        assert refused.kind is RefusalKind.IMAGE_NOT_FOUND
 
 
 async def test_always_asks_the_registry(rig: Rig) -> None:
@@ -45,9 +51,9 @@ async def test_always_asks_the_registry(rig: Rig) -> None:
     async with rig.runtime() as runtime:
         image = ImageOptions(await rig.offer_image(), pull_policy=PullPolicy.ALWAYS)
         first, second = await runtime.pull(image), await runtime.pull(image)
-        assert isinstance(first, Pulled)
-        assert first.fetched
-        assert second == replace(first, fetched=False)
+        assert isinstance(first, PullResult)
+        assert first.was_downloaded
+        assert second == replace(first, was_downloaded=False)
 
 
 async def test_an_image_that_no_registry_has_is_refused(rig: Rig) -> None:
@@ -56,7 +62,7 @@ async def test_an_image_that_no_registry_has_is_refused(rig: Rig) -> None:
         offered = await rig.offer_image()
         refused = await runtime.pull(ImageOptions(offered.removesuffix(":1") + ":absent"))
         assert isinstance(refused, Refused)
-        assert (refused.refusal, refused.retryable) == (Refusal.IMAGE_NOT_FOUND, False)
+        assert (refused.kind, refused.retryable) == (RefusalKind.IMAGE_NOT_FOUND, False)
 
 
 async def test_another_platform_is_refused(rig: Rig) -> None:
@@ -65,7 +71,7 @@ async def test_another_platform_is_refused(rig: Rig) -> None:
         wrong = ImageOptions(rigs.IMAGE, "linux/s390x", PullPolicy.NEVER)
         refused = await runtime.pull(wrong)
         assert isinstance(refused, Refused)
-        assert refused.refusal is Refusal.WRONG_PLATFORM
+        assert refused.kind is RefusalKind.WRONG_PLATFORM
 
 
 async def test_equal_pulls_are_one_and_everybody_hears_of_progress(rig: Rig) -> None:
@@ -93,7 +99,7 @@ async def test_a_cancelled_pull_does_not_end_that_of_others(rig: Rig) -> None:
         await asyncio.sleep(0)
         given_up.cancel()
         pulled = await kept
-        assert isinstance(pulled, Pulled)
+        assert isinstance(pulled, PullResult)
         with pytest.raises(asyncio.CancelledError):
             await given_up
 
@@ -108,7 +114,7 @@ async def test_a_volume_is_made_once_and_never_of_another_driver(rig: Rig) -> No
         assert await runtime.volume_exists(name)
         refused = await runtime.ensure_volume(VolumeRequest(name, driver="other"))
         assert isinstance(refused, Refused)
-        assert refused.refusal is Refusal.NAME_TAKEN
+        assert refused.kind is RefusalKind.NAME_TAKEN
 
 
 MEMORY = (("device", "tmpfs"), ("o", "size=1m"), ("type", "tmpfs"))
@@ -124,7 +130,7 @@ async def test_a_volume_without_data_follows_its_options(rig: Rig) -> None:
         larger = replace(memory, driver_opts=LARGER)
         for request in (memory, memory, larger):
             assert await runtime.ensure_volume(request) is None
-            (found,) = await runtime.volumes(labels[0])
+            (found,) = await runtime.list_volumes(labels[0])
             assert found.options == request.driver_opts
         mounting = rig.request(mounts=(Mount(MountKind.VOLUME, name, "/data"),))
         container_id = await running(runtime, mounting)
@@ -134,7 +140,7 @@ async def test_a_volume_without_data_follows_its_options(rig: Rig) -> None:
         await runtime.remove(container_id)
         told = await asyncio.gather(*(runtime.ensure_volume(memory) for _ in range(3)))
         assert told == [None] * 3
-        (found,) = await runtime.volumes(labels[0])
+        (found,) = await runtime.list_volumes(labels[0])
         assert found.options == MEMORY
 
 
@@ -147,10 +153,10 @@ async def test_a_volume_with_data_is_not_taken_for_another_one(rig: Rig) -> None
             assert await runtime.ensure_volume(VolumeRequest(name, labels=given)) is None
         refused = await runtime.ensure_volume(VolumeRequest(ours, "local", MEMORY, labels))
         assert isinstance(refused, Refused)
-        assert (refused.refusal, refused.retryable) == (Refusal.NAME_TAKEN, False)
+        assert (refused.kind, refused.retryable) == (RefusalKind.NAME_TAKEN, False)
         assert f"docker volume rm {ours}" in refused.message
         assert await runtime.ensure_volume(VolumeRequest(theirs, "local", MEMORY, labels)) is None
-        (found,) = await runtime.volumes(labels[0])
+        (found,) = await runtime.list_volumes(labels[0])
         assert (found.name, found.options) == (ours, ())
 
 
@@ -161,7 +167,7 @@ async def test_no_container_starts_on_a_volume_that_is_not_there(rig: Rig) -> No
         request = rig.request(mounts=(Mount(MountKind.VOLUME, name, "/data"),))
         refused = await runtime.create(request)
         assert isinstance(refused, Refused)
-        assert refused.refusal is Refusal.VOLUME_MISSING
+        assert refused.kind is RefusalKind.VOLUME_MISSING
         assert name in refused.message
         assert not await runtime.volume_exists(name)
         assert await runtime.ensure_volume(VolumeRequest(name)) is None
@@ -188,7 +194,7 @@ async def test_volumes_are_found_by_their_label(rig: Rig) -> None:
             assert await runtime.ensure_volume(VolumeRequest(name, labels=labels)) is None
         for name, given in ((other, (("dray.cluster-id", "other"),)), (bare, ())):
             assert await runtime.ensure_volume(VolumeRequest(name, labels=given)) is None
-        found = await runtime.volumes(("dray.cluster-id", rig.cluster_id))
+        found = await runtime.list_volumes(("dray.cluster-id", rig.cluster_id))
         assert [volume.name for volume in found] == sorted([first, second])
         assert {(volume.driver, volume.labels) for volume in found} == {("local", labels)}
         assert all(volume.created_unix_s > 0 for volume in found)
@@ -217,22 +223,22 @@ async def test_what_is_stored_is_told_with_who_uses_it(rig: Rig) -> None:
         name, spare = rig.name(), await rig.offer_image()
         labels = (("dray.project", "shop"), ("dray.volume", "data"))
         assert await runtime.ensure_volume(VolumeRequest(name, labels=labels)) is None
-        assert isinstance(await runtime.pull(ImageOptions(spare)), Pulled)
+        assert isinstance(await runtime.pull(ImageOptions(spare)), PullResult)
         mounts = (Mount(MountKind.VOLUME, name, "/data"),)
         container_id = await running(runtime, rig.request(mounts=mounts))
 
-        found = await runtime.storage(with_sizes=True)
+        found = await runtime.list_storage(with_sizes=True)
         (volume,) = [each for each in found.volumes if each.name == name]
         assert (volume.project, volume.key, volume.users) == ("shop", "data", ("shop/web.3",))
         assert volume.size_bytes == 0
         images = {tag: each for each in found.images for tag in each.tags}
         assert images[rigs.IMAGE].containers >= 1
         assert images[spare].containers == 0
-        assert (await runtime.storage(with_sizes=False)).build_cache_bytes is None
+        assert (await runtime.list_storage(with_sizes=False)).build_cache_bytes is None
 
         assert isinstance(await runtime.remove_volume(name), Refused)
         assert isinstance(await runtime.remove_image(images[rigs.IMAGE].image_id), Refused)
         assert await runtime.remove_image(spare) is None
-        found = await runtime.storage(with_sizes=False)
+        found = await runtime.list_storage(with_sizes=False)
         assert spare not in {tag for each in found.images for tag in each.tags}
         await runtime.remove(container_id)

@@ -13,12 +13,12 @@ from dray.node.runtime.interface import (
     ContainerIdentity,
     ContainerNetwork,
     ContainerState,
-    HostPort,
+    HostPortBinding,
     LogQuery,
-    Refusal,
+    RefusalKind,
     Refused,
     Runtime,
-    Started,
+    StartResult,
 )
 from tests.contract.runtime import rig as rigs
 from tests.contract.runtime.rig import Program, Rig, created, ended, running
@@ -37,7 +37,7 @@ async def test_a_container_goes_from_created_to_running_to_ended(rig: Rig) -> No
         assert await runtime.inspect(request.name) == made
         assert made.image_digest.startswith("sha256:")
 
-        assert await runtime.start(container_id) == Started(container_id)
+        assert await runtime.start(container_id) == StartResult(container_id)
         alive = await runtime.inspect(container_id)
         assert alive is not None
         assert alive.state is ContainerState.RUNNING
@@ -72,8 +72,8 @@ async def test_who_ended_otherwise_was_not_killed_for_memory(rig: Rig) -> None:
     """Nor was one that does not exist."""
     async with rig.runtime() as runtime:
         found = await ended(runtime, rig.request(rigs.FAILS))
-        assert not await runtime.was_oom(found.container_id)
-        assert not await runtime.was_oom("0" * 64)
+        assert not await runtime.was_oom_killed(found.container_id)
+        assert not await runtime.was_oom_killed("0" * 64)
 
 
 async def test_wait_gives_none_for_what_is_removed_meanwhile(rig: Rig) -> None:
@@ -95,7 +95,7 @@ async def test_what_does_not_exist_is_none_or_fine(rig: Rig) -> None:
         assert await runtime.wait(gone) is None
         refused = await runtime.start(gone)
         assert isinstance(refused, Refused)
-        assert refused.refusal is Refusal.NOT_FOUND
+        assert refused.kind is RefusalKind.NOT_FOUND
         await runtime.stop(gone, signal="", grace_s=1)
         await runtime.remove(gone)
 
@@ -105,7 +105,7 @@ async def test_calls_may_be_repeated(rig: Rig) -> None:
     async with rig.runtime() as runtime:
         container_id = await running(runtime, rig.request())
         before = await runtime.inspect(container_id)
-        assert await runtime.start(container_id) == Started(container_id)
+        assert await runtime.start(container_id) == StartResult(container_id)
         assert await runtime.inspect(container_id) == before
         for _ in range(2):
             await runtime.stop(container_id, signal="SIGKILL", grace_s=5)
@@ -118,7 +118,7 @@ async def test_no_container_runs_twice(rig: Rig) -> None:
     """Starting one that has ended leaves it as it is."""
     async with rig.runtime() as runtime:
         found = await ended(runtime, rig.request(rigs.PRINTS))
-        assert await runtime.start(found.container_id) == Started(found.container_id)
+        assert await runtime.start(found.container_id) == StartResult(found.container_id)
         assert await runtime.inspect(found.container_id) == found
 
 
@@ -192,7 +192,7 @@ async def test_containers_are_adopted_by_their_labels(rig: Rig) -> None:
         second = await running(runtime, rig.request(name=f"{rig.name()}-a"))
         third = (await ended(runtime, rig.request(rigs.ENDS))).container_id
     async with rig.runtime() as again:
-        found = await again.containers(rig.cluster_id)
+        found = await again.list_containers(rig.cluster_id)
         assert {container.container_id for container in found} == {first, second, third}
         assert [c.name for c in found] == sorted(c.name for c in found)
         by_id = {container.container_id: container for container in found}
@@ -202,10 +202,10 @@ async def test_containers_are_adopted_by_their_labels(rig: Rig) -> None:
         assert by_id[second].state is ContainerState.RUNNING
         assert by_id[third].exit_code == 0
         assert by_id[second] == await again.inspect(second)
-        assert await again.containers(rig.cluster_id, but={first, third}) == (by_id[second],)
-        assert await again.containers(ClusterId(id_text(b"x" * 16))) == ()
-        assert await again.running(rig.cluster_id) == {second: Health.NONE}
-        assert await again.running(ClusterId(id_text(b"x" * 16))) == {}
+        assert await again.list_containers(rig.cluster_id, but={first, third}) == (by_id[second],)
+        assert await again.list_containers(ClusterId(id_text(b"x" * 16))) == ()
+        assert await again.list_running_health(rig.cluster_id) == {second: Health.NONE}
+        assert await again.list_running_health(ClusterId(id_text(b"x" * 16))) == {}
 
 
 async def test_a_taken_name_is_refused_and_can_be_tried_again(rig: Rig) -> None:
@@ -215,7 +215,7 @@ async def test_a_taken_name_is_refused_and_can_be_tried_again(rig: Rig) -> None:
         container_id = await created(runtime, request)
         refused = await runtime.create(request)
         assert isinstance(refused, Refused)
-        assert (refused.refusal, refused.retryable) == (Refusal.NAME_TAKEN, True)
+        assert (refused.kind, refused.retryable) == (RefusalKind.NAME_TAKEN, True)
         await runtime.remove(container_id)
         await created(runtime, request)
 
@@ -226,8 +226,8 @@ async def test_a_missing_image_is_refused_and_not_fetched(rig: Rig) -> None:
         request = rig.request(image=ImageOptions(await rig.offer_image()))
         refused = await runtime.create(request)
         assert isinstance(refused, Refused)
-        assert (refused.refusal, refused.retryable) == (Refusal.IMAGE_NOT_FOUND, False)
-        assert await runtime.containers(rig.cluster_id) == ()
+        assert (refused.kind, refused.retryable) == (RefusalKind.IMAGE_NOT_FOUND, False)
+        assert await runtime.list_containers(rig.cluster_id) == ()
 
 
 async def test_an_image_of_another_platform_is_refused(rig: Rig) -> None:
@@ -236,22 +236,25 @@ async def test_an_image_of_another_platform_is_refused(rig: Rig) -> None:
         image = ImageOptions(rigs.IMAGE, platform="linux/s390x")
         refused = await runtime.create(rig.request(image=image))
         assert isinstance(refused, Refused)
-        assert refused.refusal is Refusal.WRONG_PLATFORM
+        assert refused.kind is RefusalKind.WRONG_PLATFORM
 
 
 @pytest.mark.parametrize(
     ("program", "refusal"),
-    [(rigs.ABSENT, Refusal.COMMAND_NOT_FOUND), (rigs.UNFIT, Refusal.COMMAND_NOT_EXECUTABLE)],
+    [
+        (rigs.ABSENT, RefusalKind.COMMAND_NOT_FOUND),
+        (rigs.UNFIT, RefusalKind.COMMAND_NOT_EXECUTABLE),
+    ],
 )
 async def test_a_command_that_cannot_run_is_refused_at_start(
-    rig: Rig, program: Program, refusal: Refusal
+    rig: Rig, program: Program, refusal: RefusalKind
 ) -> None:
     """The start is refused, and the container stays created and says why."""
     async with rig.runtime() as runtime:
         container_id = await created(runtime, rig.request(program))
         refused = await runtime.start(container_id)
         assert isinstance(refused, Refused)
-        assert (refused.refusal, refused.retryable) == (refusal, False)
+        assert (refused.kind, refused.retryable) == (refusal, False)
         assert "\n" not in refused.message
         found = await runtime.inspect(container_id)
         assert found is not None
@@ -266,7 +269,7 @@ async def test_a_missing_mount_source_is_refused(rig: Rig) -> None:
         mount = Mount(MountKind.BIND, "/absent/source", "/data", bind=bind)
         refused = await runtime.create(rig.request(mounts=(mount,)))
         assert isinstance(refused, Refused)
-        assert refused.refusal is Refusal.MOUNT_MISSING
+        assert refused.kind is RefusalKind.MOUNT_MISSING
         assert "/absent/source" in refused.message
 
 
@@ -276,30 +279,32 @@ async def test_a_missing_network_is_refused_at_start(rig: Rig) -> None:
         request = rig.request(network=ContainerNetwork("absent-network"))
         refused = await runtime.start(await created(runtime, request))
         assert isinstance(refused, Refused)
-        assert refused.refusal is Refusal.NETWORK_MISSING
+        assert refused.kind is RefusalKind.NETWORK_MISSING
 
 
 async def test_a_taken_port_is_refused_and_can_be_tried_again(rig: Rig) -> None:
     """A port of the node serves one container; it is free again when that one is gone."""
     async with rig.runtime() as runtime:
-        network = ContainerNetwork("bridge", ports=(HostPort(80, 18080, host_ip="127.0.0.1"),))
+        network = ContainerNetwork(
+            "bridge", ports=(HostPortBinding(80, 18080, host_ip="127.0.0.1"),)
+        )
         first = await running(runtime, rig.request(network=network))
         second = await created(runtime, rig.request(network=network))
         refused = await runtime.start(second)
         assert isinstance(refused, Refused)
-        assert (refused.refusal, refused.retryable) == (Refusal.PORT_TAKEN, True)
+        assert (refused.kind, refused.retryable) == (RefusalKind.PORT_TAKEN, True)
         await runtime.remove(first)
-        assert await runtime.start(second) == Started(second)
+        assert await runtime.start(second) == StartResult(second)
 
 
 async def test_what_the_engine_cannot_be_told_is_refused(rig: Rig) -> None:
     """A request that the engine would misread is refused before anything is made."""
     async with rig.runtime() as runtime:
-        network = ContainerNetwork("host", ports=(HostPort(80, 18081),))
+        network = ContainerNetwork("host", ports=(HostPortBinding(80, 18081),))
         refused = await runtime.create(rig.request(network=network))
         assert isinstance(refused, Refused)
-        assert refused.refusal is Refusal.INVALID
-        assert await runtime.containers(rig.cluster_id) == ()
+        assert refused.kind is RefusalKind.INVALID
+        assert await runtime.list_containers(rig.cluster_id) == ()
 
 
 async def test_twenty_containers_start_and_end_at_once(rig: Rig) -> None:

@@ -15,12 +15,12 @@ import pytest
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import ImageOptions
 from dray.node.runtime.interface import (
-    VOLUME_PATH,
+    HELPER_VOLUME_PATH,
     ExecRequest,
     LogChunk,
     LogQuery,
     LogStream,
-    Pulled,
+    PullResult,
     Runtime,
     VolumeRequest,
 )
@@ -312,8 +312,8 @@ async def test_an_image_comes_as_an_archive(rig: Rig) -> None:
             await runtime.load_image(reference, image_id, unread())
             assert not asked, "the engine has it already"
         pulled = await runtime.pull(ImageOptions(reference))
-        assert isinstance(pulled, Pulled)
-        assert not pulled.fetched
+        assert isinstance(pulled, PullResult)
+        assert not pulled.was_downloaded
 
 
 async def test_an_archive_without_the_image_is_refused(rig: Rig) -> None:
@@ -345,9 +345,11 @@ async def test_files_of_a_volume_are_copied_without_its_service(rig: Rig) -> Non
                 pass
         assert await runtime.ensure_volume(VolumeRequest(name)) is None
         async with runtime.open_volume(name) as container_id:
-            await runtime.write_archive(container_id, VOLUME_PATH, _chunks(_tar("word", b"kept")))
+            await runtime.write_archive(
+                container_id, HELPER_VOLUME_PATH, _chunks(_tar("word", b"kept"))
+            )
         async with runtime.open_volume(name) as container_id:
-            path = f"{VOLUME_PATH}/word"
+            path = f"{HELPER_VOLUME_PATH}/word"
             async with runtime.read_archive(container_id, path) as chunks:
                 data = b"".join([chunk async for chunk in chunks])
         with tarfile.open(fileobj=io.BytesIO(data)) as archive:

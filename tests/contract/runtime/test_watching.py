@@ -100,7 +100,7 @@ async def test_usage_is_told_for_what_runs(rig: Rig) -> None:
     async with rig.runtime() as runtime:
         alive = await running(runtime, rig.request())
         over = (await ended(runtime, rig.request(rigs.ENDS))).container_id
-        used = await runtime.usage((alive, over, "0" * 64))
+        used = await runtime.read_usage((alive, over, "0" * 64))
         assert [usage.container_id for usage in used] == [alive]
         assert used[0].cpu_total_ns > 0
         assert used[0].memory_bytes > 0
@@ -118,7 +118,7 @@ async def test_an_engine_that_is_away_raises_unavailable(rig: Rig) -> None:
             runtime.inspect(container_id),
             runtime.wait(container_id),
             runtime.stop(container_id, signal="", grace_s=0),
-            runtime.containers(rig.cluster_id),
+            runtime.list_containers(rig.cluster_id),
             runtime.create(rig.request()),
             runtime.start(container_id),
             _first_line(runtime, container_id),

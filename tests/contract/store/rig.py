@@ -13,7 +13,6 @@ from dray.clock import ManualClock
 from dray.model import StoreRevision
 from dray.scheduler.store.etcd import EtcdStore, EtcdTimeouts
 from dray.scheduler.store.interface import (
-    Changes,
     Committed,
     Compare,
     CompareField,
@@ -22,6 +21,7 @@ from dray.scheduler.store.interface import (
     Item,
     Operation,
     Put,
+    RevisionChanges,
     Store,
     Txn,
 )
@@ -120,15 +120,17 @@ async def compare_and_set(store: Store, item: Item | None, put: Put) -> Committe
     return await store.commit(Txn((compare,), (put,)))
 
 
-async def following(watch: AsyncIterator[Changes]) -> Changes:
+async def following(watch: AsyncIterator[RevisionChanges]) -> RevisionChanges:
     """Return the next changes of a watch, within the deadline."""
     async with asyncio.timeout(DEADLINE_S):
         return await anext(watch)
 
 
-async def until(watch: AsyncIterator[Changes], last: StoreRevision) -> list[Changes]:
+async def until(
+    watch: AsyncIterator[RevisionChanges], last: StoreRevision
+) -> list[RevisionChanges]:
     """Return what a watch brings up to and including a revision."""
-    got: list[Changes] = []
+    got: list[RevisionChanges] = []
     while not got or got[-1].revision < last:
         got.append(await following(watch))
     return got

@@ -58,7 +58,7 @@ async def test_create_if_absent(rig: Rig) -> None:
         second = await store.commit(txn)
         assert isinstance(second, Conflict)
         assert second.revision == first.revision
-        (item,) = second.current
+        (item,) = second.current_items
         assert (item.key, item.value, item.mod_revision) == (rig.key("a"), b"1", first.revision)
 
 
@@ -90,8 +90,8 @@ async def test_one_compare_that_fails_stops_all(rig: Rig) -> None:
         outcome = await store.commit(Txn(compares, (rig.put("new"), rig.delete("c"))))
         assert isinstance(outcome, Conflict)
         assert outcome.revision == revision
-        assert rig.names(outcome.current) == ["a", "b"]
-        assert [item.value for item in outcome.current] == [b"A", b"B"]
+        assert rig.names(outcome.current_items) == ["a", "b"]
+        assert [item.value for item in outcome.current_items] == [b"A", b"B"]
         assert rig.names((await store.list(rig.prefix)).items) == ["a", "b", "c"]
 
 
@@ -127,8 +127,8 @@ async def test_largest_transaction_is_accepted(rig: Rig) -> None:
         assert isinstance(await store.commit(txn), Committed)
         outcome = await store.commit(txn)
         assert isinstance(outcome, Conflict)
-        assert rig.names(outcome.current) == names
-        assert {len(item.value) for item in outcome.current} == {len(value)}
+        assert rig.names(outcome.current_items) == names
+        assert {len(item.value) for item in outcome.current_items} == {len(value)}
 
 
 def test_transaction_above_a_limit_is_a_bug() -> None:
@@ -177,7 +177,7 @@ async def test_concurrent_writers_lose_no_update(rig: Rig) -> None:
             if isinstance(outcome, Committed):
                 won.append(outcome.revision)
             else:
-                assert outcome.current[0].mod_revision <= outcome.revision
+                assert outcome.current_items[0].mod_revision <= outcome.revision
         return won
 
     async with rig.store() as one, rig.store() as other:

@@ -7,7 +7,7 @@ import threading
 
 from dray.addresses import HostPort, parse_host_port
 from dray.scheduler.store.etcd import EtcdStore
-from dray.scheduler.store.etcd.member_sync import addresses_of
+from dray.scheduler.store.etcd.member_sync import voting_member_addresses
 from dray.scheduler.store.etcd.members import EtcdMember
 from dray.scheduler.store.interface import Put, Txn
 from tests.lab.etcd import EtcdCluster
@@ -22,7 +22,7 @@ def test_servers_with_a_vote_are_known_this_machines_first():
         EtcdMember(4, "", ("https://10.0.0.4:7405",)),
     )
     first = HostPort("10.0.0.2", 7404)
-    assert addresses_of(members, first) == (first, HostPort("10.0.0.1", 7404))
+    assert voting_member_addresses(members, first) == (first, HostPort("10.0.0.1", 7404))
 
 
 async def test_a_client_goes_on_with_other_servers(etcd3: EtcdCluster):
@@ -32,7 +32,7 @@ async def test_a_client_goes_on_with_other_servers(etcd3: EtcdCluster):
     try:
         begun = await store.commit(Txn((), (Put("/follow/a", b"1"),)))
         async with store.watch("/follow/", after=begun.revision) as watch:
-            await store.know(others)
+            await store.set_addresses(others)
             assert store.addresses == tuple(others)
             await store.commit(Txn((), (Put("/follow/b", b"2"),)))
             async for changes in watch:
@@ -57,11 +57,11 @@ async def test_a_client_of_another_thread_goes_on_with_other_servers(etcd3: Etcd
 
     try:
         store = await there(made())
-        await store.know(others)
+        await store.set_addresses(others)
         assert (await there(store.get("/follow/none"))).item is None
         await there(store.close())
     finally:
         loop.call_soon_threadsafe(loop.stop)
         await asyncio.to_thread(thread.join)
         loop.close()
-    await store.know([first])  # nobody uses it any more
+    await store.set_addresses([first])  # nobody uses it any more

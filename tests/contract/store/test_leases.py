@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from dray.scheduler.store.interface import Change, Changes, LeaseId, LeaseLost, Put
+from dray.scheduler.store.interface import Change, LeaseId, LeaseLost, Put, RevisionChanges
 from tests.contract.store.rig import DEADLINE_S, Rig, commit, following
 
 TTL_S = 2  # etcd's smallest
@@ -88,7 +88,7 @@ async def test_lease_that_is_not_renewed_ends(rig: Rig) -> None:
             async with asyncio.timeout(DEADLINE_S):
                 changes = await waiting
         deleted = tuple(Change(rig.key(name), None) for name in ("a", "b"))
-        assert changes == Changes(changes.revision, deleted)
+        assert changes == RevisionChanges(changes.revision, deleted)
         assert (await store.list(rig.prefix)).items == ()
         with pytest.raises(LeaseLost):
             await store.renew_lease(lease)

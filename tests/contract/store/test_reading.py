@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from dray.errors import Unavailable
-from dray.scheduler.store.interface import Compacted, Item, LeaseId, Listing, Put, Txn
+from dray.scheduler.store.interface import Compacted, Item, LeaseId, ListResult, Put, Txn
 from tests.contract.store.rig import Rig, commit
 
 BATCH = 125  # keys in one transaction
@@ -55,7 +55,7 @@ async def test_list_has_all_keys_of_the_prefix_sorted_and_no_other(rig: Rig) -> 
         listing = await store.list(rig.key("b/"))
         assert rig.names(listing.items) == ["b/", "b/10", "b/2", "b/\u00fc"]
         assert listing.revision == revision
-        assert await store.list(rig.key("nothing")) == Listing((), revision)
+        assert await store.list(rig.key("nothing")) == ListResult((), revision)
 
 
 async def test_list_of_everything(rig: Rig) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from dray.errors import InvalidRequest
 from dray.model import StoreRevision
-from dray.scheduler.store.interface import Change, Changes, Compacted, Item, LeaseId, Store
+from dray.scheduler.store.interface import Change, Compacted, Item, LeaseId, RevisionChanges, Store
 from tests.contract.store.rig import DEADLINE_S, Rig, commit, following, until
 
 
@@ -23,9 +23,9 @@ async def test_put_and_delete_are_seen(rig: Rig) -> None:
             third = await commit(store, rig.delete("a"))
             key = rig.key("a")
             assert await until(watch, third) == [
-                Changes(first, (Change(key, Item(key, b"1", first, first, LeaseId(0))),)),
-                Changes(second, (Change(key, Item(key, b"2", first, second, LeaseId(0))),)),
-                Changes(third, (Change(key, None),)),
+                RevisionChanges(first, (Change(key, Item(key, b"1", first, first, LeaseId(0))),)),
+                RevisionChanges(second, (Change(key, Item(key, b"2", first, second, LeaseId(0))),)),
+                RevisionChanges(third, (Change(key, None),)),
             ]
 
 
@@ -251,5 +251,5 @@ async def test_close_ends_watches(rig: Rig) -> None:
         assert await _rest(watch) == []
 
 
-async def _rest(watch: AsyncIterator[Changes]) -> list[Changes]:
+async def _rest(watch: AsyncIterator[RevisionChanges]) -> list[RevisionChanges]:
     return [changes async for changes in watch]

@@ -15,7 +15,7 @@ from typing import Final
 
 import pytest
 
-from dray.daemon.tasks import STOP_GRACE_S
+from dray.daemon.tasks import SHUTDOWN_GRACE_PERIOD_S
 from tests.e2e.cluster import Cluster, cluster_on
 from tests.lab import Host
 from tests.lab.etcd import EtcdCluster
@@ -164,7 +164,7 @@ def _stopped(cluster: Cluster, host: Host) -> None:
     """Tell a daemon to stop, and wait until it has."""
     node = cluster.nodes[host.index]
     os.kill(node.pid, signal.SIGTERM)
-    assert node.wait(DRAIN_S + STOP_GRACE_S) == 0
+    assert node.wait(DRAIN_S + SHUTDOWN_GRACE_PERIOD_S) == 0
 
 
 def _places(cluster: Cluster) -> dict[str, str]:

@@ -111,15 +111,17 @@ def test_a_manager_that_is_lost_is_replaced(lab_factory: LabFactory) -> None:
 def _comes_back_from_its_own_backup(made: Machines, manager: Host) -> None:
     """Save the cluster as a scheduler does every day, lose a project, and restore it."""
     data = "/var/lib/dray/manager"
-    plan = BackupConfig(Path(data, "backups"), hour=2, keep=7, key=Path(data, "secrets.key"))
-    manager.exec(["mkdir", str(plan.folder)])
+    plan = BackupConfig(
+        Path(data, "backups"), hour_utc=2, keep_count=7, key_file=Path(data, "secrets.key")
+    )
+    manager.exec(["mkdir", str(plan.directory)])
     manager.exec(backup_command(plan), environment={"HOME": "/run"})
-    [backup] = manager.outside_path(plan.folder).iterdir()
+    [backup] = manager.outside_path(plan.directory).iterdir()
     assert SECRET.encode() not in backup.read_bytes()
     made.dray(manager, "down", "-p", "shop")
     made.end()
     # Nobody is there to type a passphrase.
-    made.dray(manager, "restore", str(plan.folder / backup.name))
+    made.dray(manager, "restore", str(plan.directory / backup.name))
     made.run(manager)
     wait_for(
         lambda: [each["name"] for each in made.json(manager, "ls")] == ["shop"],
@@ -127,7 +129,7 @@ def _comes_back_from_its_own_backup(made: Machines, manager: Host) -> None:
         deadline_s=90.0,
         ignore=(Failed,),
     )
-    assert [path.name for path in manager.outside_path(plan.folder).iterdir()] == [backup.name]
+    assert [path.name for path in manager.outside_path(plan.directory).iterdir()] == [backup.name]
 
 
 def _nothing_answers_strangers(lab: Lab) -> None:

@@ -9,7 +9,7 @@ from typing import Final
 
 import pytest
 
-from dray.daemon.tasks import STOP_GRACE_S
+from dray.daemon.tasks import SHUTDOWN_GRACE_PERIOD_S
 from tests.e2e.cluster import Cluster
 from tests.lab import Host
 
@@ -66,7 +66,7 @@ def test_names_while_the_daemon_is_away(cluster: Cluster) -> None:
     for end in (signal.SIGKILL, signal.SIGTERM):
         node = cluster.nodes[second.index]
         os.kill(node.pid, end)
-        node.wait(STOP_GRACE_S)
+        node.wait(SHUTDOWN_GRACE_PERIOD_S)
         _more(cluster, second)
         count = _servers(cluster, second)
         cluster.start_node(second)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.node.host_shutdown import HostShutdown, detect_host_shutdown, extend_stop_timeout
+from dray.node.host_shutdown import HostShutdownKind, detect_host_shutdown, extend_stop_timeout
 
 
 @pytest.fixture
@@ -25,11 +25,11 @@ def systemctl(
 @pytest.mark.usefixtures("systemctl")
 @pytest.mark.parametrize(
     ("systemctl", "stop"),
-    [("echo 12 reboot.target start waiting", HostShutdown.RESTART), ("exit 1", None)],
+    [("echo 12 reboot.target start waiting", HostShutdownKind.RESTART), ("exit 1", None)],
     ids=["reboot", "no systemd runs"],
     indirect=["systemctl"],
 )
-async def test_systemctl_tells(stop: HostShutdown | None) -> None:
+async def test_systemctl_tells(stop: HostShutdownKind | None) -> None:
     """What `systemctl` prints counts; one that fails means that nothing is known."""
     assert await detect_host_shutdown() is stop
 

@@ -8,8 +8,8 @@ from typing import Final
 
 import pytest
 
-from dray.machine.core.packages import PACKAGES
-from dray.node.runtime.docker.core.create_request import API_OLDEST
+from dray.machine.core.packages import DEBIAN_PACKAGES_BY_PROGRAM
+from dray.node.runtime.docker.core.create_request import API_VERSION_MIN
 from tests.lab import LabUnavailable, debian, releases
 
 PAGE: Final = releases.CHECKOUT / "docs/reference/requirements.md"
@@ -45,7 +45,7 @@ def test_the_page_asks_for_what_the_code_asks_for() -> None:
     needed = rows("Requirements")
     project = tomllib.loads((releases.CHECKOUT / "pyproject.toml").read_text())["project"]
     assert needed["Python"][0] == project["requires-python"].removeprefix(">=")
-    assert needed["Docker Engine"][0] == ENGINES[API_OLDEST]
+    assert needed["Docker Engine"][0] == ENGINES[API_VERSION_MIN]
     oldest = next(iter(rows("Tested versions").values()))
     assert [needed["Docker Engine"][0], needed["etcd"][0]] == oldest[:2]
     listed = {
@@ -53,7 +53,7 @@ def test_the_page_asks_for_what_the_code_asks_for() -> None:
         for names, [package] in rows("Programs").items()
         for program in re.findall(r"`(\w+)`", names)
     }
-    assert listed == PACKAGES
+    assert listed == DEBIAN_PACKAGES_BY_PROGRAM
 
 
 @pytest.mark.timeout(600)  # the first run on a machine makes the roots

@@ -14,11 +14,15 @@ from pathlib import Path
 
 import pytest
 
-from dray.host.layout import Layout
+from dray.host.layout import HostLayout
 from dray.host.processes import DRAY
-from dray.host.supervision.control import ask, listening, serve
-from dray.host.supervision.daemons import STOP_ORDER, Daemon
-from dray.host.supervision.services import ForegroundServices, control_socket
+from dray.host.supervision.control import (
+    open_control_socket,
+    send_control_request,
+    serve_control_requests,
+)
+from dray.host.supervision.daemons import DAEMON_STOP_ORDER, Daemon
+from dray.host.supervision.services import ForegroundServiceManager, control_socket_path
 from dray.host.supervision.supervisor import ProcessSupervisor
 from dray.retry import Backoff
 
@@ -44,20 +48,20 @@ class Machine:
     """A machine with an etcd that does nothing, on which `dray run` runs."""
 
     def __init__(self, root: Path) -> None:
-        self.layout = Layout(root)
-        self.services = ForegroundServices(self.layout)
+        self.layout = HostLayout(root)
+        self.services = ForegroundServiceManager(self.layout)
         self.told = root / "told"
         self.said = root / "said"
         (root / "run").mkdir()
         (root / "bin").mkdir()
-        self.layout.settings.mkdir(parents=True)
+        self.layout.settings_directory.mkdir(parents=True)
         program = root / "bin/etcd"
         program.write_text(WAITS.format(python=sys.executable, told=str(self.told)))
         program.chmod(0o755)
 
     async def get_etcd(self) -> None:
         """Write the settings that etcd has on a manager."""
-        await asyncio.to_thread(self.layout.store_settings.touch)
+        await asyncio.to_thread(self.layout.etcd_settings_file.touch)
 
     @contextlib.asynccontextmanager
     async def run(self) -> AsyncIterator[asyncio.subprocess.Process]:
@@ -113,7 +117,7 @@ async def test_a_daemon_starts_after_the_data_directory_was_removed(machine: Mac
     """`dray join` after `dray leave`, which removes the logs too, under the same `dray run`."""
     async with machine.run():
         await lines(machine.said, 1)
-        await asyncio.to_thread(shutil.rmtree, machine.layout.data)
+        await asyncio.to_thread(shutil.rmtree, machine.layout.data_directory)
         await machine.get_etcd()
         assert await machine.events(1) == ["start"]
 
@@ -136,12 +140,12 @@ async def test_other_commands_start_and_stop_daemons(machine: Machine) -> None:
     async with machine.run():
         assert await machine.events(1) == ["start"]
         assert await machine.services.is_supervisor_running()
-        assert await machine.services.failure("etcd") == ""
+        assert await machine.services.describe_failure("etcd") == ""
         await machine.services.restart("etcd")
         assert await machine.events(3) == ["start", "end", "start"]
         await machine.services.stop("etcd")
         assert await machine.events(4) == ["start", "end", "start", "end"]
-        assert await machine.services.failure("etcd")
+        assert await machine.services.describe_failure("etcd")
         await machine.services.stop("node")  # which this machine never had
         await machine.services.start("etcd")
         assert (await machine.events(5))[4:] == ["start"]
@@ -155,9 +159,9 @@ async def test_a_daemon_of_another_release_ends_nothing(machine: Machine) -> Non
         asked.append(question)
         return ""  # as to every word that an old one does not know
 
-    path = control_socket(machine.layout)
-    async with listening(path) as server:
-        former = asyncio.create_task(serve(server, answer))
+    path = control_socket_path(machine.layout)
+    async with open_control_socket(path) as server:
+        former = asyncio.create_task(serve_control_requests(server, answer))
         for act in (machine.services.start, machine.services.restart):
             await act("docker-api")
         former.cancel()
@@ -166,7 +170,7 @@ async def test_a_daemon_of_another_release_ends_nothing(machine: Machine) -> Non
 
     async with machine.run():
         await lines(machine.said, 1)
-        assert await ask(path, "restart of-tomorrow") == ""
+        assert await send_control_request(path, "restart of-tomorrow") == ""
         await machine.services.restart("docker-api")
         async with asyncio.timeout(LIMIT_S):
             while not await asyncio.to_thread(
@@ -181,7 +185,7 @@ async def test_without_it_nothing_runs(machine: Machine) -> None:
     assert not await services.is_supervisor_running()
     for act in (services.start, services.restart, services.stop):
         await act("node")
-    assert "run `dray daemon`" in await services.failure("node")
+    assert "run `dray daemon`" in await services.describe_failure("node")
 
 
 async def test_a_machine_has_one(machine: Machine) -> None:
@@ -209,7 +213,7 @@ async def test_daemons_end_in_order(machine: Machine) -> None:
     await machine.get_etcd()
     root = machine.layout.root
     daemons = [
-        Daemon(name, (str(root / "bin/etcd"),), machine.layout.store_settings)
+        Daemon(name, (str(root / "bin/etcd"),), machine.layout.etcd_settings_file)
         for name in ("etcd", "scheduler", "node")
     ]
     said: list[str] = []
@@ -218,8 +222,8 @@ async def test_daemons_end_in_order(machine: Machine) -> None:
     assert await machine.events(3) == ["start"] * 3
     following.cancel()
     await asyncio.wait({following})
-    await supervisor.stop_all(first=STOP_ORDER)
-    ends = [name for name in STOP_ORDER if name != "docker-api"]
+    await supervisor.stop_all(first=DAEMON_STOP_ORDER)
+    ends = [name for name in DAEMON_STOP_ORDER if name != "docker-api"]
     assert [line.split()[0] for line in said] == ["etcd", "scheduler", "node", *ends]
 
 
@@ -281,4 +285,4 @@ async def test_a_daemon_without_its_program_says_so(tmp_path: Path) -> None:
     assert "no-such-etcd" in await supervisor.describe_failure("etcd")
     following.cancel()
     await asyncio.wait({following})
-    await supervisor.stop_all(first=STOP_ORDER)
+    await supervisor.stop_all(first=DAEMON_STOP_ORDER)

@@ -10,10 +10,10 @@ from collections.abc import Iterator
 import pytest
 
 from dray.addresses import HostPort
-from dray.node.dns.batch import DATAGRAMS_MAX, QUERY_BYTES_MAX, DatagramBatch
+from dray.node.dns.batch import BATCH_DATAGRAMS_MAX, QUERY_BYTES_MAX, DatagramBatch
 from dray.node.dns.core.cache import ResponseTable
 from dray.node.dns.core.config import ServerCounts
-from dray.node.dns.sockets import udp_sockets
+from dray.node.dns.sockets import bind_udp_sockets
 
 HOST = "127.0.83.41"
 KNOWN = "127.0.83.42"
@@ -54,15 +54,15 @@ class Rig:
             self.missed.append((data, source))
             bound.sendto(data[:2] + b"missed", source)
 
-        return self.batch.drain(self.bound, self.tables, miss, self.counts)
+        return self.batch.answer_pending_queries(self.bound, self.tables, miss, self.counts)
 
 
 @pytest.fixture
 def rig() -> Iterator[Rig]:
     """Give a rig with a socket of its own."""
-    batch = DatagramBatch.make()
+    batch = DatagramBatch.create_if_supported()
     assert batch is not None, "libc of the machines that tests run on has the calls"
-    (bound,) = udp_sockets(HostPort(HOST, 0), 1)
+    (bound,) = bind_udp_sockets(HostPort(HOST, 0), 1)
     with bound:
         yield Rig(batch, bound)
 
@@ -99,14 +99,14 @@ def test_what_is_missed_is_handed_on_in_between(rig: Rig) -> None:
 
 
 def test_more_than_at_once(rig: Rig) -> None:
-    """A turn ends after `DATAGRAMS_MAX`; what is left is there for the next one, whole."""
-    queries = [b"a query, number %d" % number for number in range(DATAGRAMS_MAX + 3)]
+    """A turn ends after `BATCH_DATAGRAMS_MAX`; what is left is there for the next one, whole."""
+    queries = [b"a query, number %d" % number for number in range(BATCH_DATAGRAMS_MAX + 3)]
     for query in queries:
         rig.ready(KNOWN, query, query * 8)
     with rig.client(KNOWN) as known:
         for number, query in enumerate(queries):
             known.send(number.to_bytes(2) + query)
-        assert rig.drain() == DATAGRAMS_MAX
+        assert rig.drain() == BATCH_DATAGRAMS_MAX
         assert rig.drain() == 3
         assert [known.recv(999) for _ in queries] == [
             number.to_bytes(2) + query * 8 for number, query in enumerate(queries)
@@ -142,7 +142,7 @@ def test_what_the_kernel_does_not_take_is_counted(rig: Rig) -> None:
 
 def test_nothing_there(rig: Rig) -> None:
     """A look that finds nothing does nothing."""
-    assert rig.batch.drain(rig.bound, rig.tables, _never, rig.counts) == 0
+    assert rig.batch.answer_pending_queries(rig.bound, rig.tables, _never, rig.counts) == 0
     assert rig.counts == ServerCounts()
 
 

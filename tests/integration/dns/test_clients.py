@@ -16,7 +16,7 @@ import pytest
 from dray.addresses import HostPort
 from dray.clock import SystemClock
 from dray.node.dns.core.config import ServerConfig
-from dray.node.dns.core.resolv_conf import container_resolv_conf
+from dray.node.dns.core.resolv_conf import render_container_resolv_conf
 from dray.node.dns.core.zone import DnsClient, ZoneConfig
 from dray.node.dns.nameserver import DnsServer
 from tests.dns_upstream import Upstream, an_upstream
@@ -49,7 +49,7 @@ def conf(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
     """Return the resolv.conf of a container of shop; the parameter is a server of its own."""
     own = (request.param,) if hasattr(request, "param") else ()
     path = tmp_path / "resolv.conf"
-    path.write_text(container_resolv_conf((HOST,), "shop", dns=own))
+    path.write_text(render_container_resolv_conf((HOST,), "shop", dns=own))
     return path
 
 

@@ -41,7 +41,7 @@ sys.path.insert(0, sys.argv[1])
 from dray.addresses import HostPort
 from dray.clock import SystemClock
 from dray.node.dns.core.config import ServerConfig
-from dray.node.dns.service import NodeDns, Staying
+from dray.node.dns.service import NodeDns, HandoverPaths
 from dray.node.dns.core.zone import ZoneConfig
 from tests.dns_world import HOME, RANGES, World, an_asker, node_id
 from tests.integration.dns.test_service import Source
@@ -51,7 +51,7 @@ async def main(folder, host, port, client, slot, learns_after_s):
     world = World()
     source = Source(world)
     config = ServerConfig(ZoneConfig(node_id(HOME), RANGES), (HostPort(host, int(port)),))
-    staying = Staying(Path(folder, "run", "names"), Path(folder, "clients"))
+    staying = HandoverPaths(Path(folder, "run", "names"), Path(folder, "clients"))
     service = NodeDns(config, source, clock=SystemClock(), log=structlog.get_logger(),
                       resolv_conf=Path("/nowhere"), staying=staying)
     running = asyncio.create_task(service.run())
@@ -213,7 +213,7 @@ async def test_waiting_for_the_handover_ends_when_the_new_server_answers(folder,
         clock=SystemClock(),
         log=get_logger("dns"),
         resolv_conf=Path("/nowhere"),
-        staying=dns_service.Staying(folder / "run" / "names", folder / "clients"),
+        staying=dns_service.HandoverPaths(folder / "run" / "names", folder / "clients"),
     )
     service.set_clients({"127.0.86.12": an_asker("shop")})
     running = asyncio.create_task(service.run())

@@ -20,11 +20,11 @@ from dray.clock import SystemClock
 from dray.errors import Unavailable
 from dray.model import EndpointPort, ServiceKey
 from dray.node.dns.core.config import UPSTREAM_TIMEOUT_S, ServerConfig
-from dray.node.dns.core.rate_limit import BURST, RATE_PER_S
+from dray.node.dns.core.rate_limit import BURST_QUERIES, QUERIES_PER_S
 from dray.node.dns.core.zone import HOST_CLIENT, ZoneConfig
-from dray.node.dns.forward import CLIENT_WAITS_MAX
-from dray.node.dns.nameserver import DnsServer, pause
-from dray.node.dns.sockets import udp_sockets
+from dray.node.dns.forward import PENDING_PER_CLIENT_MAX
+from dray.node.dns.nameserver import DnsServer, yield_to_queries
+from dray.node.dns.sockets import bind_udp_sockets
 from tests.dns_upstream import Manner, Upstream, an_upstream
 from tests.dns_world import (
     HOME,
@@ -58,7 +58,7 @@ class Rig:
     @property
     def where(self) -> HostPort:
         """Return where the server listens."""
-        return self.server.addresses()[0]
+        return self.server.listen_addresses()[0]
 
     def update(self) -> None:
         """Let the server see the world of now."""
@@ -89,7 +89,7 @@ class Rig:
 async def a_server(
     *upstreams: Upstream | HostPort,
     deadline_s: float = UPSTREAM_TIMEOUT_S,
-    rates: tuple[float, float] = (RATE_PER_S, BURST),
+    rates: tuple[float, float] = (QUERIES_PER_S, BURST_QUERIES),
 ) -> AsyncIterator[Rig]:
     """Give a server with three slots of shop/web, and these upstreams."""
     world = World()
@@ -168,13 +168,13 @@ async def test_queries_come_between_two_pieces_of_work(monkeypatch: pytest.Monke
     async with a_server() as rig:
         assert await rig.addresses("web")
         received: list[int] = []
-        make_anew = rig.server._answer_ahead
+        make_anew = rig.server._prefetch_next_response
 
         def noted() -> None:
             received.append(rig.server.counts.received)
             make_anew()
 
-        monkeypatch.setattr(rig.server, "_answer_ahead", noted)
+        monkeypatch.setattr(rig.server, "_prefetch_next_response", noted)
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
             client.setblocking(False)
             client.bind((SHOP_CLIENT, 0))
@@ -184,7 +184,7 @@ async def test_queries_come_between_two_pieces_of_work(monkeypatch: pytest.Monke
                 select.select(rig.server._sockets.udp, [], [], LIMIT_S)
 
             send()
-            await pause()
+            await yield_to_queries()
             assert rig.server.counts.received == 2
             send()
             rig.world.web(2)
@@ -200,13 +200,13 @@ async def test_what_was_asked_for_is_made_anew_before_it_is_asked_for_again() ->
         await rig.addresses("web")
         rig.world.web(2)
         rig.update()
-        await pause()  # meanwhile it is made
+        await yield_to_queries()  # meanwhile it is made
         assert await rig.addresses("web") == ["10.192.0.2"]
         assert (counts.resolved, counts.ready) == (1, 1)
         for slot in (3, 4):
             rig.world.web(slot)
             rig.update()
-            await pause()
+            await yield_to_queries()
         assert await rig.addresses("web") == ["10.192.0.4"]
         assert (counts.resolved, counts.ready) == (2, 1)
 
@@ -377,8 +377,8 @@ async def test_a_loop_is_found() -> None:
         rig.server.set_upstreams((loop, good.where))
         forwarder = rig.server.forwarder
         assert forwarder is not None
-        await until(lambda: forwarder.loops() == (loop,))
-        assert forwarder.servers() == (good.where,)
+        await until(lambda: forwarder.looping_servers() == (loop,))
+        assert forwarder.usable_servers() == (good.where,)
         assert await rig.addresses("www.example") == ["192.0.2.200"]
 
 
@@ -394,7 +394,7 @@ async def test_waits_are_shared_and_bounded() -> None:
         assert rig.server.forwarder.counts.asked == 1
         flood = [
             asyncio.create_task(rig.ask(f"n{number}.example", client=BLOG_CLIENT, limit_s=LONG_S))
-            for number in range(CLIENT_WAITS_MAX + 10)
+            for number in range(PENDING_PER_CLIENT_MAX + 10)
         ]
         await until(lambda: sum(task.done() for task in flood) == 10)
         await upstream.release()
@@ -410,7 +410,7 @@ def test_clients_have_their_sockets(host: str) -> None:
     """All that one client sends arrives at one socket, whatever its port; clients are spread."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     clients = [host] if ":" in host else [f"127.0.83.{number}" for number in range(20, 60)]
-    sockets = udp_sockets(HostPort(host, 0))
+    sockets = bind_udp_sockets(HostPort(host, 0))
     where = sockets[0].getsockname()
     for client in clients * 4:
         with socket.socket(family, socket.SOCK_DGRAM) as out:

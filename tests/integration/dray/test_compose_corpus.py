@@ -14,7 +14,7 @@ import pytest
 
 from dray.compose import LoadRequest, Rejected
 from dray.compose.canonical.shape import json_view
-from dray.compose.parse.tree import plain
+from dray.compose.parse.tree import strip_marks
 from dray.files import DiskFiles
 from tests.compose_cases.files import canonicalise
 
@@ -51,7 +51,7 @@ def _load(file: str, **options: Any) -> Any:
 
 
 def _with_root(value: Any) -> Any:
-    text = json.dumps(plain(value), ensure_ascii=False)
+    text = json.dumps(strip_marks(value), ensure_ascii=False)
     return json.loads(text.replace(str(_CORPUS / "cases"), "${ROOT}"))
 
 

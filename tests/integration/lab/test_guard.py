@@ -41,4 +41,4 @@ def test_a_container_ends_when_its_grant_does(host: Host, tmp_path: Path) -> Non
         guard.write(())
         for each in containers:
             each.remove(force=True)
-        wait_for(lambda: not guard.is_there(), "the guard has ended", deadline_s=5.0)
+        wait_for(lambda: not guard.is_running(), "the guard has ended", deadline_s=5.0)

@@ -28,11 +28,11 @@ from dray.node.dns.core.resolv_conf import DNS_PORT
 from dray.node.dns.core.zone import ZoneConfig
 from dray.node.dns.nameserver import ServerConfig
 from dray.node.dns.service import NodeDns
-from dray.node.doctor import check_host, report
+from dray.node.doctor import check_host, print_problems
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.interfaces import NetworkConfig
-from dray.node.network.core.ipam import gateway
-from dray.node.network.docker_network import EngineNetworks
+from dray.node.network.core.ipam import gateway_address_of
+from dray.node.network.docker_network import DockerNetworkClient
 from dray.node.network.network import OverlayNetwork
 
 HANDOVER_MAX_S = 600.0  # so that it ends when the test says what there is, and never before
@@ -104,7 +104,7 @@ class Driver:
     def __init__(self, folder: Path) -> None:
         self.network = OverlayNetwork(
             folder,
-            EngineNetworks(DOCKER_SOCKET),
+            DockerNetworkClient(DOCKER_SOCKET),
             clock=SystemClock(),
             log=get_logger("network"),
             resolv_conf=_resolv_conf,
@@ -118,7 +118,7 @@ class Driver:
         server = NodeDns(
             ServerConfig(
                 ZoneConfig(config.node_id, (config.range_cidr, config.vip_range_cidr)),
-                (HostPort(gateway(config.subnet), DNS_PORT),),
+                (HostPort(gateway_address_of(config.subnet), DNS_PORT),),
                 (config.subnet,),
             ),
             ReadFacts(self.facts),
@@ -129,9 +129,9 @@ class Driver:
 
     async def doctor(self, config: NetworkConfig) -> list[str]:
         """Return what `dray node doctor` prints about the host."""
-        engine, out = EngineNetworks(DOCKER_SOCKET), io.StringIO()
+        engine, out = DockerNetworkClient(DOCKER_SOCKET), io.StringIO()
         try:
-            report(await check_host(config, engine), out)
+            print_problems(await check_host(config, engine), out)
         finally:
             await engine.close()
         return out.getvalue().splitlines()
@@ -142,7 +142,7 @@ class Driver:
 
     async def problems(self) -> list[str]:
         """Return the sentences of the node's faults."""
-        return [fault.message for fault in self.network.problems()]
+        return [fault.message for fault in self.network.list_faults()]
 
     async def answer(self, name: str, arguments: tuple[Any, ...]) -> object:
         """Carry out one request."""

@@ -42,9 +42,9 @@ from dray.model import (
     TaskTemplate,
 )
 from dray.names import NodeId, TaskId, id_text
-from dray.node.gossip.core.facts.packing import pack_service, service_fact_name
-from dray.node.interfaces import Attached, AttachRefused, NetworkConfig, NetworkPeer
-from dray.node.network.core.ipam import gateway
+from dray.node.gossip.core.facts.packing import encode_service_facts, service_fact_name
+from dray.node.interfaces import AttachRefused, NetworkConfig, NetworkPeer, TaskNetworkAttachment
+from dray.node.network.core.ipam import gateway_address_of
 from tests import guard, machine
 from tests.integration.network.driver import packed, unpacked
 from tests.lab import BUSYBOX, Host, Lab, Process, wait_for
@@ -247,7 +247,13 @@ class Box:
 
     def reach(self, tries: Iterable[Try], timeout_s: float = 5.0) -> list[Outcome]:
         """Return what came of trying to reach some addresses from inside, all at once."""
-        words = (sys.executable, "-c", CLIENT, str(timeout_s), gateway(self.node.config.subnet))
+        words = (
+            sys.executable,
+            "-c",
+            CLIENT,
+            str(timeout_s),
+            gateway_address_of(self.node.config.subnet),
+        )
         done = self.run(*words, stdin=json.dumps([*tries]))
         return cast("list[Outcome]", json.loads(done))
 
@@ -281,14 +287,14 @@ class Cluster:
         slot: int,
         networks: tuple[str, ...] = ("default",),
         ports: tuple[PublishedPort, ...] = (),
-    ) -> Attached | AttachRefused:
+    ) -> TaskNetworkAttachment | AttachRefused:
         """Ask a node's network for the addresses of a task."""
         template = TaskTemplate(
             ContainerSpec(ImageOptions(BUSYBOX.reference)),
             networks=tuple(NetworkAttachment(name) for name in networks),
         )
         outcome = node.ask("attach", self.task(service, slot), template, self.parts(), ports)
-        assert isinstance(outcome, Attached | AttachRefused)
+        assert isinstance(outcome, TaskNetworkAttachment | AttachRefused)
         return outcome
 
     def start(
@@ -301,7 +307,7 @@ class Cluster:
     ) -> Box:
         """Run a container of a service with a server in it; `tell` makes it known."""
         attached = self.attach(node, service, slot, networks, ports)
-        assert isinstance(attached, Attached), attached
+        assert isinstance(attached, TaskNetworkAttachment), attached
         api = node.host.docker.api
         # Old engines read the hardware address of the container, new ones that of the endpoint.
         hardware = attached.network.mac_address
@@ -427,7 +433,7 @@ class Cluster:
                     for box in self.boxes.values()
                     if box.node is node and box.slot.service == name
                 )
-                value = pack_service(replace(facts, endpoints=mine))
+                value = encode_service_facts(replace(facts, endpoints=mine))
                 assert isinstance(value, bytes)
                 version = FactVersion(1, self.version)
                 yield Fact(FactKey(node.node_id, service_fact_name(key)), version, value)

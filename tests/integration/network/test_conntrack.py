@@ -11,7 +11,7 @@ import pytest
 
 from dray.errors import Unavailable
 from dray.machine.tools import run_tool
-from dray.node.network.core.tracked_flows import FlowFilter
+from dray.node.network.core.tracked_flows import ConntrackFilter
 from dray.node.network.linux import conntrack
 from dray.node.network.linux.conntrack import delete_flows
 from tests.lab.inside import CLONE_NEWNET, unshare
@@ -58,9 +58,9 @@ def test_connections_from_and_to_an_address_go(inside: Inside) -> None:
         send("127.0.0.1", "127.0.0.3", 80)
         send("127.0.0.1", "127.0.0.9", 81)
         send("127.0.0.1", "127.0.0.2", 80)
-        assert delete_flows(FlowFilter(["127.0.0.4", "127.0.0.9"])) == 0
-        assert delete_flows(FlowFilter()) == 0
-        assert delete_flows(FlowFilter(["127.0.0.3"])) == 4
+        assert delete_flows(ConntrackFilter(["127.0.0.4", "127.0.0.9"])) == 0
+        assert delete_flows(ConntrackFilter()) == 0
+        assert delete_flows(ConntrackFilter(["127.0.0.3"])) == 4
         assert tracked() == [("udp", "127.0.0.1", "127.0.0.2", "80")]
 
     inside(do)
@@ -72,7 +72,7 @@ def test_only_udp_flows_to_a_port_go(inside: Inside) -> None:
     def do() -> None:
         with socket.create_server(("127.0.0.1", 53)), socket.create_connection(("127.0.0.1", 53)):
             send("127.0.0.1", "127.0.0.2", 53, 54)
-            assert delete_flows(FlowFilter(udp_ports=[53])) == 1
+            assert delete_flows(ConntrackFilter(udp_ports=[53])) == 1
             assert [(each[0], each[3]) for each in tracked()] == [("tcp", "53"), ("udp", "54")]
 
     inside(do)
@@ -82,13 +82,15 @@ def test_thousands_go_also_if_they_end_meanwhile(
     inside: Inside, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The dump has many parts, and the kernel refuses each second deletion of a connection."""
-    deletions = FlowFilter.deletions
-    monkeypatch.setattr(FlowFilter, "deletions", lambda *given: deletions(*given) * 2)
+    deletions = ConntrackFilter.build_delete_requests
+    monkeypatch.setattr(
+        ConntrackFilter, "build_delete_requests", lambda *given: deletions(*given) * 2
+    )
 
     def do() -> None:
         send("127.0.0.2", "127.0.0.1", *range(1_000, 4_000))
         send("127.0.0.4", "127.0.0.1", *range(1_000, 2_000))
-        assert delete_flows(FlowFilter(["127.0.0.2"])) == 6_000
+        assert delete_flows(ConntrackFilter(["127.0.0.2"])) == 6_000
         assert [each[1] for each in tracked()] == ["127.0.0.4"] * 1_000
 
     inside(do)
@@ -96,10 +98,10 @@ def test_thousands_go_also_if_they_end_meanwhile(
 
 def test_a_kernel_that_refuses(inside: Inside, monkeypatch: pytest.MonkeyPatch) -> None:
     """It answers so without the module."""
-    monkeypatch.setattr(conntrack, "DUMP", 0x1FF)
+    monkeypatch.setattr(conntrack, "CT_DUMP_MESSAGE", 0x1FF)
 
     def do() -> None:
         with pytest.raises(Unavailable, match="nf_conntrack_netlink"):
-            delete_flows(FlowFilter(["127.0.0.2"]))
+            delete_flows(ConntrackFilter(["127.0.0.2"]))
 
     inside(do)

@@ -19,7 +19,7 @@ from dray.model import (
     TaskTemplate,
 )
 from dray.node.interfaces import AttachRefused
-from dray.node.network.core.ipam import gateway
+from dray.node.network.core.ipam import gateway_address_of
 from tests.integration.network.rig import (
     CLIENT,
     PORT,
@@ -239,7 +239,7 @@ def test_containers_are_kept_off_a_control_plane_without_tls(cluster: Cluster) -
     tries: list[Try] = [
         ("tcp", address, port, 0)
         for node in cluster.nodes
-        for address in (node.config.address, gateway(node.config.subnet))
+        for address in (node.config.address, gateway_address_of(node.config.subnet))
         for port in (7098, 7099)
     ]
     listening = [
@@ -284,7 +284,7 @@ def test_an_address_that_a_file_names_leads_to_its_service(cluster: Cluster) -> 
         cluster.tell()
         for friend in friends:
             assert friend.reach(asked) == [[box.name, friend.address]] * 2
-        assert box.reach(asked) == [[box.name, gateway(node.config.subnet)]] * 2
+        assert box.reach(asked) == [[box.name, gateway_address_of(node.config.subnet)]] * 2
         for stranger in strangers:
             assert stranger.reach(asked[:1]) == ["ConnectionRefusedError"]
         cluster.remove(box)

@@ -11,7 +11,7 @@ def ip(command):
     subprocess.run(["ip", *command.split()], check=True)
 """
 LOOSE = """
-from dray.node.network.linux.kernel import are_still_unbridged
+from dray.node.network.linux.kernel import is_any_still_unbridged
 from dray.node.network.core.observed import Link
 
 def number():
@@ -20,20 +20,20 @@ def number():
 ip("link add veth1 type veth peer name inside")
 ip("link add bridge1 type bridge")
 seen = Link("veth1", kind="veth", index=number())
-print(are_still_unbridged([seen]))
+print(is_any_still_unbridged([seen]))
 ip("link set veth1 master bridge1")
-print(are_still_unbridged([seen]))
+print(is_any_still_unbridged([seen]))
 ip("link set veth1 nomaster")
-print(are_still_unbridged([Link("veth0", kind="veth", index=seen.index), seen]))
+print(is_any_still_unbridged([Link("veth0", kind="veth", index=seen.index), seen]))
 ip("link delete veth1")
-print(are_still_unbridged([seen]))
+print(is_any_still_unbridged([seen]))
 ip("link add veth1 type veth peer name inside")
 assert number() != seen.index
-print(are_still_unbridged([seen]), are_still_unbridged([]))
+print(is_any_still_unbridged([seen]), is_any_still_unbridged([]))
 """
 
 HAIRPINS = """
-from dray.node.network.linux.hairpins import Hairpins
+from dray.node.network.linux.hairpins import HairpinModeTracker
 
 def add(name):
     ip(f"link add {name} type veth peer name {name}-end")
@@ -43,24 +43,24 @@ def modes():
     return "".join(open(f"/sys/class/net/{name}/brport/hairpin_mode").read(1) for name in ports)
 
 ports = ["veth1", "veth2"]
-hairpins = Hairpins()
-hairpins.allow()
+hairpins = HairpinModeTracker()
+hairpins.enable_on_new_ports()
 ip("link add dray0 type bridge")
 add("veth1")
 add("veth2")
 print(modes())
-hairpins.allow()
+hairpins.enable_on_new_ports()
 print(modes())
 ip("link delete veth1")
-hairpins.allow()
+hairpins.enable_on_new_ports()
 add("veth1")
-hairpins.allow()
+hairpins.enable_on_new_ports()
 print(modes())
 """
 
 # Filters as an earlier daemon attached them, by their priority, each beside one of somebody else's.
 FORMER_BPF = """
-from dray.node.network.linux.legacy_bpf import detach_former_bpf
+from dray.node.network.linux.legacy_bpf import detach_legacy_bpf
 
 LET_PASS = "1,6 0 0 4294967295,"
 
@@ -71,7 +71,7 @@ def filters():
     return [tc(f"filter show dev {name} ingress").count("handle") for name in names]
 
 names = ["dray-vx", "veth1", "veth2"]
-detach_former_bpf()
+detach_legacy_bpf()
 ip("link add dray-vx type vxlan id 7 dstport 7000 local 127.0.0.1")
 ip("link add dray0 type bridge")
 for name in names[1:]:
@@ -83,14 +83,15 @@ for name in names[:2]:
         place = f"dev {name} ingress pref {number} handle {number}"
         tc(f"filter add {place} bpf da bytecode", LET_PASS)
 print(*filters())
-detach_former_bpf()
+detach_legacy_bpf()
 print(*filters())
 """
 
 # A tool that does what firewalld's does for nftables, and says how it was called.
 FIREWALLD = """
 import os
-from dray.node.network.linux.firewalld import forget_tunnel, trust_tunnel
+from dray.node.network.linux.firewalld import add_tunnel_to_trusted_zone
+from dray.node.network.linux.firewalld import remove_tunnel_from_trusted_zone
 
 TOOL = '''#!/bin/sh
 echo "$@" >&2
@@ -102,36 +103,36 @@ def nft(command):
     subprocess.run(["nft", command], check=True)
 
 subprocess.run("mount -t tmpfs t /usr/local/sbin".split(), check=True)
-trust_tunnel()
+add_tunnel_to_trusted_zone()
 with open("/usr/local/sbin/firewall-cmd", "w") as tool:
     tool.write(TOOL)
 os.chmod("/usr/local/sbin/firewall-cmd", 0o755)
-trust_tunnel()
+add_tunnel_to_trusted_zone()
 nft("add table inet firewalld")
 nft("add chain inet firewalld zones")
-trust_tunnel()
-trust_tunnel()
+add_tunnel_to_trusted_zone()
+add_tunnel_to_trusted_zone()
 
 def count():
     shown = subprocess.run("nft list table inet firewalld".split(), stdout=-1, text=True).stdout
     return shown.count("dray-vx")
 
 print(count())
-forget_tunnel()
-forget_tunnel()
+remove_tunnel_from_trusted_zone()
+remove_tunnel_from_trusted_zone()
 print(count())
 """
 
 INSIDE = """
 import socket
-from dray.node.network.core.table.ruleset import Layout
+from dray.node.network.core.table.ruleset import AddressLayout
 from dray.node.network.doctor.container_probe import probe_as_container
 
 def look():
     found = probe_as_container(layout, ["10.192.2.1", "10.192.4.1"], 1450, ["10.192.3.254"])
-    print(found.names, *found.sizes.values())
+    print(found.dns_result, *found.path_mtus_by_gateway.values())
 
-layout = Layout("10.192.2.0/23", "10.192.0.0/11", "10.224.0.0/16")
+layout = AddressLayout("10.192.2.0/23", "10.192.0.0/11", "10.224.0.0/16")
 ip("link set lo up")
 ip("link add dray0 type bridge")
 ip("address add 10.192.2.1/23 dev dray0")

@@ -19,12 +19,12 @@ import pytest
 
 from dray.errors import DeadlineExceeded, FailedPrecondition
 from dray.machine.tools import CommandFailed
-from dray.node.network.core.table.state import Entry, TableState
+from dray.node.network.core.table.state import NftEntry, NftTableState
 from dray.node.network.core.unbridged_links import BRIDGE_JOIN_TIMEOUT_S
 from dray.node.network.linux import nft
 from dray.node.network.linux.firewall import Firewall
 from dray.node.network.linux.kernel_events import NetworkWatcher
-from dray.node.network.linux.nft import Nft
+from dray.node.network.linux.nft import NftClient
 from tests.lab.inside import CLONE_NEWNET, unshare
 from tests.lab.wait import wait_for
 from tests.unit.node.network.builders import LAYOUT
@@ -44,19 +44,19 @@ def test_a_transaction_that_fails_changes_nothing(inside: ThreadPoolExecutor) ->
     """What nftables says is told, and the connection goes on; a listing has elements or not."""
 
     def do() -> None:
-        kernel = Nft()
-        kernel.carry_out(TABLE)
-        kernel.carry_out("add element ip mine held { 192.0.2.1 }")
+        kernel = NftClient()
+        kernel.run_transaction(TABLE)
+        kernel.run_transaction("add element ip mine held { 192.0.2.1 }")
         with pytest.raises(CommandFailed, match="No such file or directory"):
-            kernel.carry_out(
+            kernel.run_transaction(
                 "add element ip mine held { 192.0.2.2 }\n"
                 "delete element ip mine held { 192.0.2.3 }\n"
             )
         with pytest.raises(CommandFailed, match="syntax error"):
-            kernel.carry_out("add nonsense")
-        assert "elements = { 192.0.2.1 }" in kernel.listed("list table ip mine")
-        assert "elements" not in kernel.listed("list ruleset ip", with_elements=False)
-        assert "set held" in kernel.listed("list ruleset ip", with_elements=False)
+            kernel.run_transaction("add nonsense")
+        assert "elements = { 192.0.2.1 }" in kernel.run_list_command("list table ip mine")
+        assert "elements" not in kernel.run_list_command("list ruleset ip", with_elements=False)
+        assert "set held" in kernel.run_list_command("list ruleset ip", with_elements=False)
 
     inside.submit(do).result()
 
@@ -65,15 +65,15 @@ def test_what_others_did_meanwhile_is_seen(inside: ThreadPoolExecutor) -> None:
     """Somebody else deletes the table and makes it again: nobody goes by what it was."""
 
     def do() -> None:
-        first, second = Nft(), Nft()
-        first.carry_out(TABLE)
-        first.carry_out("add element ip mine held { 192.0.2.1 }")
-        second.carry_out("delete table ip mine")
+        first, second = NftClient(), NftClient()
+        first.run_transaction(TABLE)
+        first.run_transaction("add element ip mine held { 192.0.2.1 }")
+        second.run_transaction("delete table ip mine")
         with pytest.raises(CommandFailed, match="No such file or directory"):
-            first.carry_out("add element ip mine held { 192.0.2.2 }")
-        second.carry_out(TABLE)
-        first.carry_out("add element ip mine held { 192.0.2.3 }")
-        assert "elements = { 192.0.2.3 }" in second.listed("list table ip mine")
+            first.run_transaction("add element ip mine held { 192.0.2.2 }")
+        second.run_transaction(TABLE)
+        first.run_transaction("add element ip mine held { 192.0.2.3 }")
+        assert "elements = { 192.0.2.3 }" in second.run_list_command("list table ip mine")
 
     inside.submit(do).result()
 
@@ -82,18 +82,20 @@ def test_a_table_is_written_changed_and_found_whole(inside: ThreadPoolExecutor) 
     """A changed element leaves it whole; without a chain's rules it is not; a new one is."""
 
     def do() -> None:
-        firewall, tables = Firewall(), TableState(LAYOUT)
-        assert not firewall.exists()
-        firewall.rebuild(tables)
-        tables.put("peers", {Entry("peers", "192.0.2.1"): "", Entry("known", "10.192.4.1"): ""})
-        firewall.update(tables)
-        assert firewall.is_whole()
+        firewall, tables = Firewall(), NftTableState(LAYOUT)
+        assert not firewall.table_exists()
+        firewall.rebuild_table(tables)
+        tables.set_owner_entries(
+            "peers", {NftEntry("peers", "192.0.2.1"): "", NftEntry("known", "10.192.4.1"): ""}
+        )
+        firewall.update_table(tables)
+        assert firewall.is_table_intact()
         assert firewall.list_tunnel_peers() == {"192.0.2.1"}
-        Nft().carry_out("flush chain ip dray forward")
-        assert not firewall.is_whole()
-        firewall.rebuild(tables)
-        assert firewall.is_whole()
-        assert "10.192.4.1" in firewall.listing()
+        NftClient().run_transaction("flush chain ip dray forward")
+        assert not firewall.is_table_intact()
+        firewall.rebuild_table(tables)
+        assert firewall.is_table_intact()
+        assert "10.192.4.1" in firewall.list_table()
 
     inside.submit(do).result()
 
@@ -104,27 +106,27 @@ def test_connections_to_what_sleeps_are_held_and_told(inside: ThreadPoolExecutor
     def do() -> None:
         for command in (
             "link add dray0 type bridge",
-            f"address add {LAYOUT.gateway_interface} dev dray0",
+            f"address add {LAYOUT.gateway_cidr} dev dray0",
             "link set dray0 up",
         ):
             subprocess.run(["ip", *command.split()], check=True)
         address = str(ipaddress.ip_address(LAYOUT.gateway) + 4)
-        firewall, tables = Firewall(), TableState(LAYOUT)
-        firewall.rebuild(tables)
+        firewall, tables = Firewall(), NftTableState(LAYOUT)
+        firewall.rebuild_table(tables)
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
             client.sendto(b"x", (address, 80))
-            assert firewall.arrivals() == frozenset()
-            watched = {Entry("watched", address): "", Entry("held", address): ""}
-            tables.put("watched", watched)
-            firewall.update(tables)
+            assert firewall.take_addresses_with_new_connections() == frozenset()
+            watched = {NftEntry("watched", address): "", NftEntry("held", address): ""}
+            tables.set_owner_entries("watched", watched)
+            firewall.update_table(tables)
             with pytest.raises(PermissionError):  # so the kernel says that it was dropped
                 client.sendto(b"x", (address, 81))
-            assert firewall.arrivals() == {address}
-            assert firewall.arrivals() == frozenset()
-            tables.put("watched", {Entry("watched", address): ""})
-            firewall.update(tables)
+            assert firewall.take_addresses_with_new_connections() == {address}
+            assert firewall.take_addresses_with_new_connections() == frozenset()
+            tables.set_owner_entries("watched", {NftEntry("watched", address): ""})
+            firewall.update_table(tables)
             client.sendto(b"x", (address, 82))
-            assert firewall.arrivals() == {address}
+            assert firewall.take_addresses_with_new_connections() == {address}
 
     inside.submit(do).result()
 
@@ -142,7 +144,7 @@ def test_a_neighbour_on_the_bridge_wakes_what_sleeps(inside: ThreadPoolExecutor)
             own, its = Path("/proc/thread-self/ns/net"), Path(f"/proc/{container.pid}/ns/net")
             wait_for(lambda: its.readlink() != own.readlink(), "the container has a network")
             ip("link", "add", "dray0", "type", "bridge")
-            ip("address", "add", LAYOUT.gateway_interface, "dev", "dray0")
+            ip("address", "add", LAYOUT.gateway_cidr, "dev", "dray0")
             ip("link", "set", "dray0", "up")
             ip("link", "add", "v0", "type", "veth", "peer", "eth0", "netns", str(container.pid))
             ip("link", "set", "v0", "master", "dray0", "up")
@@ -151,15 +153,20 @@ def test_a_neighbour_on_the_bridge_wakes_what_sleeps(inside: ThreadPoolExecutor)
             subprocess.run(
                 [*enter, f"{addressed} && ip route add default via {gateway}"], check=True
             )
-            firewall, tables = Firewall(), TableState(LAYOUT)
-            firewall.rebuild(tables)
-            tables.put("watched", {Entry("watched", sleeper): "", Entry("held", sleeper): ""})
-            firewall.update(tables)
+            firewall, tables = Firewall(), NftTableState(LAYOUT)
+            firewall.rebuild_table(tables)
+            tables.set_owner_entries(
+                "watched", {NftEntry("watched", sleeper): "", NftEntry("held", sleeper): ""}
+            )
+            firewall.update_table(tables)
             translate = f"type nat hook prerouting priority -105; ip daddr {vip} dnat to {sleeper}"
-            Nft().carry_out(f"table ip mine {{ chain translate {{ {translate}; }}; }}")
+            NftClient().run_transaction(f"table ip mine {{ chain translate {{ {translate}; }}; }}")
             said = f"echo x >/dev/udp/{vip}/80"
             subprocess.run([*enter[:2], "bash", "-c", said], check=True)
-            wait_for(lambda: firewall.arrivals() == {sleeper}, "the packet was seen")
+            wait_for(
+                lambda: firewall.take_addresses_with_new_connections() == {sleeper},
+                "the packet was seen",
+            )
 
     inside.submit(do).result()
 
@@ -167,9 +174,11 @@ def test_a_neighbour_on_the_bridge_wakes_what_sleeps(inside: ThreadPoolExecutor)
 def test_own_changes_wake_nobody(inside: ThreadPoolExecutor) -> None:
     """What this process does to nftables is nothing to look at; what another one does is."""
 
-    async def watch(kernel: Nft) -> None:
-        with NetworkWatcher(kernel.is_own) as changes:
-            await asyncio.to_thread(kernel.carry_out, "add element ip mine held { 192.0.2.1 }")
+    async def watch(kernel: NftClient) -> None:
+        with NetworkWatcher(kernel.is_own_netlink_port) as changes:
+            await asyncio.to_thread(
+                kernel.run_transaction, "add element ip mine held { 192.0.2.1 }"
+            )
             for _ in range(5):  # what was told is read in the next turn of the loop
                 await asyncio.sleep(0)
             assert not changes.has_changes
@@ -180,8 +189,8 @@ def test_own_changes_wake_nobody(inside: ThreadPoolExecutor) -> None:
                     await asyncio.sleep(0)
 
     def do() -> None:
-        kernel = Nft()
-        kernel.carry_out(TABLE)
+        kernel = NftClient()
+        kernel.run_transaction(TABLE)
         asyncio.run(watch(kernel))
 
     inside.submit(do).result()
@@ -198,7 +207,7 @@ def test_a_container_that_comes_and_goes_wakes_nobody(inside: ThreadPoolExecutor
     async def is_told(changes: NetworkWatcher, within_s: float) -> bool:
         loop = asyncio.get_running_loop()
         begin_s = loop.time()
-        await changes.wait(within_s)
+        await changes.wait_for_change(within_s)
         return loop.time() - begin_s < within_s
 
     def pair(name: str) -> tuple[str, ...]:
@@ -224,15 +233,15 @@ BIG = "".join(
 )
 
 
-def stopped(kernel: Nft) -> int:
+def stopped(kernel: NftClient) -> int:
     """Stop the process that has the library, so that it does nothing of what it is told."""
-    pid = kernel.process_id
+    pid = kernel.helper_pid
     assert pid is not None
     os.kill(pid, signal.SIGSTOP)
     return pid
 
 
-def told(thread: ThreadPoolExecutor, call: Callable[[], None], kernel: Nft) -> Future[None]:
+def told(thread: ThreadPoolExecutor, call: Callable[[], None], kernel: NftClient) -> Future[None]:
     """Call in a thread; return once the process that has the library has begun to be told."""
     telling = thread.submit(call)
     child = kernel._child
@@ -256,10 +265,10 @@ def test_the_end_of_its_process_in_the_middle_is_an_error(
     inside: ThreadPoolExecutor, number: signal.Signals
 ) -> None:
     """The daemon lives on, the error says what ended, and the next call has a new process."""
-    kernel = Nft()
-    inside.submit(kernel.carry_out, TABLE).result()
+    kernel = NftClient()
+    inside.submit(kernel.run_transaction, TABLE).result()
     pid = stopped(kernel)
-    telling = told(inside, lambda: kernel.carry_out(BIG), kernel)
+    telling = told(inside, lambda: kernel.run_transaction(BIG), kernel)
     os.kill(pid, number)
     os.kill(pid, signal.SIGCONT)
     with pytest.raises(
@@ -267,23 +276,23 @@ def test_the_end_of_its_process_in_the_middle_is_an_error(
     ) as refused:
         telling.result()
     assert refused.value.retryable
-    inside.submit(kernel.carry_out, BIG).result()
-    assert "10.39.248.1" in inside.submit(kernel.listed, "list table ip mine").result()
+    inside.submit(kernel.run_transaction, BIG).result()
+    assert "10.39.248.1" in inside.submit(kernel.run_list_command, "list table ip mine").result()
     kernel.close()
 
 
 def test_a_process_that_ended_meanwhile_is_replaced(inside: ThreadPoolExecutor) -> None:
     """Nobody notices but for the time, and what the new one changes is own as well."""
-    kernel = Nft()
-    inside.submit(kernel.carry_out, TABLE).result()
-    pid, before = kernel.process_id, kernel._ports
+    kernel = NftClient()
+    inside.submit(kernel.run_transaction, TABLE).result()
+    pid, before = kernel.helper_pid, kernel._netlink_ports
     assert pid is not None
     os.kill(pid, signal.SIGKILL)
     assert os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT) is not None
-    inside.submit(kernel.carry_out, "add element ip mine held { 192.0.2.1 }").result()
-    assert kernel.process_id != pid
-    assert kernel._ports
-    assert kernel._ports != before
+    inside.submit(kernel.run_transaction, "add element ip mine held { 192.0.2.1 }").result()
+    assert kernel.helper_pid != pid
+    assert kernel._netlink_ports
+    assert kernel._netlink_ports != before
     kernel.close()
 
 
@@ -291,39 +300,41 @@ def test_a_process_that_does_not_answer_is_ended(
     inside: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After the limit of the tools; what it was told may or may not have been done."""
-    kernel = Nft()
-    inside.submit(kernel.carry_out, TABLE).result()
+    kernel = NftClient()
+    inside.submit(kernel.run_transaction, TABLE).result()
     pid = stopped(kernel)
     monkeypatch.setattr(nft, "TOOL_TIMEOUT_S", 0.05)
     with pytest.raises(DeadlineExceeded, match=r"nft timed out after 0\.05 s"):
-        inside.submit(kernel.carry_out, BIG).result()
+        inside.submit(kernel.run_transaction, BIG).result()
     assert is_gone(pid)
     monkeypatch.undo()
-    assert "set held" in inside.submit(kernel.listed, "list table ip mine").result()
+    assert "set held" in inside.submit(kernel.run_list_command, "list table ip mine").result()
     kernel.close()
 
 
 def test_a_table_is_repaired_after_its_process_ended(inside: ThreadPoolExecutor) -> None:
     """A change that nobody knows the fate of is followed by the whole table."""
-    firewall, tables = Firewall(), TableState(LAYOUT)
-    inside.submit(firewall.rebuild, tables).result()
-    tables.put("peers", {Entry("peers", "192.0.2.1"): "", Entry("known", "10.192.4.1"): ""})
+    firewall, tables = Firewall(), NftTableState(LAYOUT)
+    inside.submit(firewall.rebuild_table, tables).result()
+    tables.set_owner_entries(
+        "peers", {NftEntry("peers", "192.0.2.1"): "", NftEntry("known", "10.192.4.1"): ""}
+    )
     pid = stopped(firewall._nft)
-    changing = told(inside, lambda: firewall.update(tables), firewall._nft)
+    changing = told(inside, lambda: firewall.update_table(tables), firewall._nft)
     os.kill(pid, signal.SIGKILL)
     changing.result()
     assert inside.submit(firewall.list_tunnel_peers).result() == {"192.0.2.1"}
-    assert inside.submit(firewall.is_whole).result()
-    assert tables.change_text() == ""
+    assert inside.submit(firewall.is_table_intact).result()
+    assert tables.render_update_transaction() == ""
     firewall.close()
 
 
 def test_a_call_that_is_under_way_ends_with_closing(inside: ThreadPoolExecutor) -> None:
     """A daemon that ends waits a second for a kernel that does not answer, not thirty."""
-    kernel = Nft()
-    inside.submit(kernel.carry_out, TABLE).result()
+    kernel = NftClient()
+    inside.submit(kernel.run_transaction, TABLE).result()
     pid = stopped(kernel)
-    telling = told(inside, lambda: kernel.carry_out(BIG), kernel)
+    telling = told(inside, lambda: kernel.run_transaction(BIG), kernel)
     kernel.close()
     with pytest.raises(CommandFailed):
         telling.result()
@@ -332,10 +343,10 @@ def test_a_call_that_is_under_way_ends_with_closing(inside: ThreadPoolExecutor) 
 
 DAEMON = """
 import time
-from dray.node.network.linux.nft import Nft
-kernel = Nft()
-kernel.listed("list tables")
-print(kernel.process_id, flush=True)
+from dray.node.network.linux.nft import NftClient
+kernel = NftClient()
+kernel.run_list_command("list tables")
+print(kernel.helper_pid, flush=True)
 time.sleep(600)
 """
 
@@ -360,8 +371,8 @@ def test_it_outlives_signals_that_end_a_daemon_but_no_daemon(inside: ThreadPoolE
 def test_a_machine_without_the_library(monkeypatch: pytest.MonkeyPatch) -> None:
     """The refusal names the package."""
     monkeypatch.setattr(nft, "_LIBRARY", "libnftables.so.none")
-    kernel = Nft()
+    kernel = NftClient()
     with pytest.raises(FailedPrecondition) as refused:
-        kernel.listed("list ruleset")
+        kernel.run_list_command("list ruleset")
     assert "nftables" in refused.value.hint
     kernel.close()

@@ -7,32 +7,32 @@ from collections.abc import Iterator
 
 import pytest
 
-from dray.node.network.linux.port_claims import Claim, Claims
+from dray.node.network.linux.port_claims import PortClaim, PortClaims
 from tests.lab.ports import free_port
 
 HOST = "127.0.0.1"
 
 
 @pytest.fixture
-def claims() -> Iterator[Claims]:
+def claims() -> Iterator[PortClaims]:
     """Give everything back after the test."""
-    made = Claims()
+    made = PortClaims()
     yield made
     made.close()
 
 
 @pytest.fixture
-def taken() -> Iterator[Claim]:
+def taken() -> Iterator[PortClaim]:
     """Listen on a port, as another program of the machine would."""
     with socket.create_server((HOST, 0)) as server:
-        yield Claim("tcp", HOST, server.getsockname()[1])
+        yield PortClaim("tcp", HOST, server.getsockname()[1])
 
 
-def test_a_taken_port_is_refused(claims: Claims, taken: Claim) -> None:
+def test_a_taken_port_is_refused(claims: PortClaims, taken: PortClaim) -> None:
     """The message names the port; on another address it may be free."""
-    said = f"port {HOST}:{taken.number}/tcp is used by another program on the host"
-    assert claims.take(taken, "shop/web") == said
-    assert claims.take(Claim("tcp", "127.0.0.2", taken.number), "shop/web") == ""
+    said = f"port {HOST}:{taken.port_number}/tcp is used by another program on the host"
+    assert claims.claim_port(taken, "shop/web") == said
+    assert claims.claim_port(PortClaim("tcp", "127.0.0.2", taken.port_number), "shop/web") == ""
 
 
 @pytest.mark.parametrize(
@@ -40,22 +40,22 @@ def test_a_taken_port_is_refused(claims: Claims, taken: Claim) -> None:
     ids=["tcp", "udp"],
 )  # fmt: skip
 def test_a_claimed_port_is_taken_for_all_others(
-    claims: Claims, protocol: str, kind: socket.SocketKind
+    claims: PortClaims, protocol: str, kind: socket.SocketKind
 ) -> None:
     """Other programs and other services cannot have it until it is given back."""
-    claim = Claim(protocol, HOST, free_port())
-    assert claims.take(claim, "shop/web") == ""
-    assert claims.take(claim, "shop/web") == ""
+    claim = PortClaim(protocol, HOST, free_port())
+    assert claims.claim_port(claim, "shop/web") == ""
+    assert claims.claim_port(claim, "shop/web") == ""
     refused = f"port {claim} is published by shop/web already"
-    assert claims.take(claim, "shop/api") == refused
+    assert claims.claim_port(claim, "shop/api") == refused
     with socket.socket(socket.AF_INET, kind) as program:
         with pytest.raises(OSError, match="in use"):
-            program.bind((HOST, claim.number))
-        claims.keep_only("shop/web", ())
-        program.bind((HOST, claim.number))
+            program.bind((HOST, claim.port_number))
+        claims.release_all_except("shop/web", ())
+        program.bind((HOST, claim.port_number))
 
 
-def test_connections_that_ended_are_not_in_the_way(claims: Claims) -> None:
+def test_connections_that_ended_are_not_in_the_way(claims: PortClaims) -> None:
     """A port whose last connections still time out can be claimed."""
     with socket.create_server((HOST, 0)) as server:
         port = server.getsockname()[1]
@@ -63,40 +63,40 @@ def test_connections_that_ended_are_not_in_the_way(claims: Claims) -> None:
             connection, _ = server.accept()
             connection.close()  # the side that closes first keeps the port for a minute
             assert client.recv(1) == b""
-    assert claims.take(Claim("tcp", HOST, port), "shop/web") == ""
+    assert claims.claim_port(PortClaim("tcp", HOST, port), "shop/web") == ""
 
 
-def test_an_address_that_the_machine_does_not_have(claims: Claims) -> None:
+def test_an_address_that_the_machine_does_not_have(claims: PortClaims) -> None:
     """It is named, so that the file's `host_ip` can be put right."""
-    said = claims.take(Claim("tcp", "192.0.2.1", 8080), "shop/web")
+    said = claims.claim_port(PortClaim("tcp", "192.0.2.1", 8080), "shop/web")
     assert said == "this node does not have the address 192.0.2.1"
 
 
-def test_the_first_free_one_of_a_range(claims: Claims, taken: Claim) -> None:
+def test_the_first_free_one_of_a_range(claims: PortClaims, taken: PortClaim) -> None:
     """Ports of programs and of other tasks are passed over; without a range any will do."""
     free = free_port()
-    found = claims.take_one_of("tcp", HOST, (taken.number, free), "shop/web")
+    found = claims.claim_first_free_port("tcp", HOST, (taken.port_number, free), "shop/web")
     assert found == free
-    assert claims.take_one_of("tcp", HOST, (taken.number, free), "shop/web") is None
-    assert claims.take_one_of("udp", HOST, (), "shop/web") is not None
+    assert claims.claim_first_free_port("tcp", HOST, (taken.port_number, free), "shop/web") is None
+    assert claims.claim_first_free_port("udp", HOST, (), "shop/web") is not None
 
 
 def test_a_port_is_taken_over_from_a_program_that_still_has_it(
-    claims: Claims, taken: Claim
+    claims: PortClaims, taken: PortClaim
 ) -> None:
     """The owner keeps it from then on, and holds it against others once the program has ended."""
-    assert claims.take(taken, "shop/web", takes_over=True) == ""
-    assert claims.take(taken, "shop/web") == ""
-    assert claims.holder(taken) == "shop/web"
-    claims.keep_only("shop/web", ())
-    assert claims.take(taken, "shop/web")
+    assert claims.claim_port(taken, "shop/web", takes_over=True) == ""
+    assert claims.claim_port(taken, "shop/web") == ""
+    assert claims.get_owner(taken) == "shop/web"
+    claims.release_all_except("shop/web", ())
+    assert claims.claim_port(taken, "shop/web")
 
 
-def test_a_port_that_was_taken_over_is_bound_when_it_is_free(claims: Claims) -> None:
+def test_a_port_that_was_taken_over_is_bound_when_it_is_free(claims: PortClaims) -> None:
     """So no other program gets it."""
     with socket.create_server((HOST, 0)) as server:
-        claim = Claim("tcp", HOST, server.getsockname()[1])
-        assert claims.take(claim, "shop/web", takes_over=True) == ""
-    claims.bind_freed()
+        claim = PortClaim("tcp", HOST, server.getsockname()[1])
+        assert claims.claim_port(claim, "shop/web", takes_over=True) == ""
+    claims.bind_freed_ports()
     with socket.socket() as program, pytest.raises(OSError, match="in use"):
-        program.bind((HOST, claim.number))
+        program.bind((HOST, claim.port_number))

@@ -15,12 +15,12 @@ from typing import Final
 import grpc
 import pytest
 
-from dray.access.authority import Authority
+from dray.access.authority import CertificateAuthority
 from dray.cluster.ingress import REQUESTS
 from dray.cluster.node_messages import IngressCertificate, IngressConfig, IngressTarget
 from dray.model import IngressRoute, IngressScheme, ServiceKey
 from dray.node.ingress.core import caddy
-from dray.node.ingress.core.caddy import caddy_config
+from dray.node.ingress.core.caddy import build_caddy_config
 from dray.node.ingress.core.requests import RequestCounter
 from dray.scheduler.ingress.pem import issue_local_certificate
 from tests.builders import task_id
@@ -67,7 +67,7 @@ async def _proxy(
 
     The service's name is answered with the addresses in `named`.
     """
-    authority = Authority.new(1_800_000_000.0)
+    authority = CertificateAuthority.new(1_800_000_000.0)
     service = ServiceKey("shop", "web")
     async with an_upstream(Manner.ANSWERS) as names:
         names.addresses = [*named]
@@ -81,7 +81,7 @@ async def _proxy(
             has_access_log=True,
         )
         ports = {"http": _free_port(), "https": _free_port()}
-        config = caddy_config(told, str(folder), str(names.where))
+        config = build_caddy_config(told, str(folder), str(names.where))
         for scheme, port in ports.items():
             config["apps"]["http"]["servers"][scheme]["listen"] = [f"127.0.0.1:{port}"]
         await asyncio.to_thread((folder / "caddy.json").write_text, json.dumps(config))
@@ -172,8 +172,10 @@ async def test_requests_are_treated_as_the_route_says(
     assert '"uri":"/x?y"' in await asyncio.to_thread((tmp_path / "access.log").read_text)
     counter = RequestCounter()
     log = await asyncio.to_thread((tmp_path / REQUESTS).read_bytes)
-    counter.take(log, lambda _, address: task_id(1) if address == "127.0.0.1" else None)
-    counted = {(each.url, each.task_id): each.requests for each in counter.entries()}
+    counter.consume_log_chunk(
+        log, lambda _, address: task_id(1) if address == "127.0.0.1" else None
+    )
+    counted = {(each.url, each.task_id): each.requests for each in counter.route_counts()}
     assert counted["https://a.test", task_id(1)] == 2
     assert counted["https://a.test/api", task_id(1)] == 1
 
@@ -232,8 +234,10 @@ async def test_failures_without_a_5xx_status_are_counted(tmp_path: Path) -> None
     finally:
         await backend.stop(0)
     counter = RequestCounter()
-    counter.take(await asyncio.to_thread((tmp_path / REQUESTS).read_bytes), lambda *_: task_id(1))
+    counter.consume_log_chunk(
+        await asyncio.to_thread((tmp_path / REQUESTS).read_bytes), lambda *_: task_id(1)
+    )
     assert {
         entry.url: (entry.requests, entry.errors, entry.silent_errors, entry.client_errors)
-        for entry in counter.entries()
+        for entry in counter.route_counts()
     } == {"https://a.test": (3, 0, 1, 0), "https://a.test/rpc": (4, 0, 2, 1)}

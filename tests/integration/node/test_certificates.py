@@ -14,9 +14,15 @@ from pathlib import Path
 import grpc
 import pytest
 
-from dray.access.authority import Authority, certificate_request, key_pem, new_key, signer_id
+from dray.access.authority import (
+    CertificateAuthority,
+    create_csr,
+    generate_private_key,
+    private_key_to_pem,
+    read_issuer_id,
+)
 from dray.access.files import write_certificate
-from dray.access.identity import SERVER_NAME, Identity, IdentityKind
+from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
 from dray.access.token import Token
 from dray.addresses import HostPort
 from dray.api.v1 import node_pb2, node_pb2_grpc
@@ -28,12 +34,12 @@ from dray.errors import PermissionDenied
 from dray.model import ClusterRecord, GossipKey, StoreRevision
 from dray.names import NodeId, RandomIds, SchedulerId, id_bytes, id_text
 from dray.node.agent.disk.disk_format import unpack_identity
-from dray.node.certificate.doctor import certificate_problems
-from dray.node.certificate.files import Certificate
-from dray.node.certificate.renewal import Renewal
+from dray.node.certificate.doctor import find_certificate_problems
+from dray.node.certificate.files import CertificateStore
+from dray.node.certificate.renewal import CertificateRenewer
 from dray.node.certificate.scheduler_client import SchedulerCertificateClient, probe_schedulers
-from dray.scheduler.access.callers import Callers
-from dray.scheduler.access.certificates import Certificates, encrypt_ca
+from dray.scheduler.access.callers import Authenticator
+from dray.scheduler.access.certificates import CertificateIssuer, encrypt_ca
 from dray.scheduler.api.context import ApiEnvironment
 from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer
 from dray.scheduler.api.service import ClusterService
@@ -83,15 +89,17 @@ class Secure:
     """A scheduler that leads and issues certificates, which hold for an hour."""
 
     cluster: Cluster
-    authority: Authority
+    authority: CertificateAuthority
     address: HostPort
     clock: Jumping
 
     def shown_by(self, kind: IdentityKind, name: str, *, age_s: float = 0.0) -> Tls:
         """Return the certificate of somebody, made some time ago for an hour."""
-        key, made_s = new_key(), self.clock.unix_s() - age_s
-        pem = self.authority.certify(key.public_key(), Identity(kind, name), made_s, valid_s=HOUR_S)
-        return Tls(pem, key_pem(key), self.authority.pem, SERVER_NAME)
+        key, made_s = generate_private_key(), self.clock.unix_s() - age_s
+        pem = self.authority.issue_certificate(
+            key.public_key(), Identity(kind, name), made_s, valid_s=HOUR_S
+        )
+        return Tls(pem, private_key_to_pem(key), self.authority.pem, SCHEDULER_TLS_SERVER_NAME)
 
     def root(self) -> Client:
         """Return the client of the administrator."""
@@ -99,13 +107,15 @@ class Secure:
 
     async def join(self, joining: NodeId, name: str) -> Tls:
         """Let a machine in by a token, as `dray join` does."""
-        token, key = Token.new(self.authority.key.public_key()), new_key()
+        token, key = Token.new(self.authority.key.public_key()), generate_private_key()
         now_s = SystemClock().unix_s()
         async with self.root() as root:
             await root.create_token(token.derive_ca(now_s).pem, TokenKind.WORKER)
-        async with Client([self.address], tls=token.tls(now_s)) as client:
-            reply = await client.join(certificate_request(key), node_id=joining, node_name=name)
-        return Tls(reply.certificate, key_pem(key), reply.authorities, SERVER_NAME)
+        async with Client([self.address], tls=token.create_tls_credentials(now_s)) as client:
+            reply = await client.join(create_csr(key), node_id=joining, node_name=name)
+        return Tls(
+            reply.certificate, private_key_to_pem(key), reply.authorities, SCHEDULER_TLS_SERVER_NAME
+        )
 
     @contextlib.asynccontextmanager
     async def node(self, tls: Tls, number: int) -> AsyncIterator[Node]:
@@ -118,19 +128,22 @@ class Secure:
 async def secure() -> AsyncIterator[Secure]:
     """Serve users and nodes with certificates, and lead."""
     cluster, clock = Cluster(), Jumping()
-    authority, sealer = Authority.new(clock.unix_s()), Sealer(b"s" * KEY_BYTES, secrets.token_bytes)
+    authority, sealer = (
+        CertificateAuthority.new(clock.unix_s()),
+        Sealer(b"s" * KEY_BYTES, secrets.token_bytes),
+    )
     own = (encrypt_ca(authority, sealer, clock.unix_s()),)
     record = AuthorityRecord(own, own)
     values = {
-        keys.CLUSTER: encode(ClusterRecord(CLUSTER_ID)),
-        keys.KEYRING: encode(KeyringRecord((GossipKey(0, b"k" * 32, primary=True),))),
-        keys.AUTHORITY: encode(record),
+        keys.CLUSTER_KEY: encode(ClusterRecord(CLUSTER_ID)),
+        keys.GOSSIP_KEYRING_KEY: encode(KeyringRecord((GossipKey(0, b"k" * 32, primary=True),))),
+        keys.CA_KEY: encode(record),
         keys.user_key("root"): encode(User("root", Role.ADMIN)),
     }
     await cluster.store.commit(Txn((), tuple(Put(*each) for each in values.items())))
     scheduler_id = SchedulerId(an_id(8))
-    certificates = Certificates(scheduler_id, sealer, clock.unix_s, record, HOUR_S)
-    callers = Callers(lambda: cluster.mirror.snapshot, has_authority=True)
+    certificates = CertificateIssuer(scheduler_id, sealer, clock.unix_s, record, HOUR_S)
+    callers = Authenticator(lambda: cluster.mirror.snapshot, has_authority=True)
     environment = ApiEnvironment(
         scheduler_id,
         "0.1.0",
@@ -143,10 +156,10 @@ async def secure() -> AsyncIterator[Secure]:
         RandomIds(secrets.randbits),
         secrets.token_bytes,
         sealer,
-        callers=callers,
+        authenticator=callers,
         certificates=certificates,
     )
-    bound = server(HostPort("127.0.0.1", 0), certificates.serving)
+    bound = server(HostPort("127.0.0.1", 0), certificates.server_tls)
     api = ClusterService(environment, lambda address: client_channel(address, None))
     api.add_to(bound.server)
     cluster.service.add_to(bound.server, callers)
@@ -154,12 +167,12 @@ async def secure() -> AsyncIterator[Secure]:
     tasks = [asyncio.create_task(each) for each in loops]
     await cluster.mirror.wait_revision(StoreRevision(2))
     await bound.server.start()
-    tasks.append(asyncio.create_task(cluster.service.run(cluster.service.begin(EPOCH))))
+    tasks.append(asyncio.create_task(cluster.service.run(cluster.service.begin_term(EPOCH))))
     try:
         yield Secure(cluster, authority, bound.address, clock)
     finally:
         tasks.pop().cancel()
-        cluster.service.end()
+        cluster.service.end_term()
         await bound.server.stop(None)
         await api.close()
         for task in tasks:
@@ -178,19 +191,21 @@ def _engine() -> FakeEngine:
     return FakeEngine(lambda: float(next(seconds)), images=["web:1"])
 
 
-async def held(files: TlsFiles, tls: Tls) -> Certificate:
+async def held(files: TlsFiles, tls: Tls) -> CertificateStore:
     """Return the certificate of a node, from its files."""
     await asyncio.to_thread(write_certificate, files, tls)
-    return await asyncio.to_thread(Certificate, files)
+    return await asyncio.to_thread(CertificateStore, files)
 
 
-def renewal_of(node: Daemon, certificate: Certificate, made: Secure) -> Renewal:
+def renewal_of(node: Daemon, certificate: CertificateStore, made: Secure) -> CertificateRenewer:
     """Return what looks after a node's certificate."""
-    return Renewal(
+    return CertificateRenewer(
         certificate,
-        SchedulerCertificateClient(certificate.files, node.session.addresses, random.Random(1)),
+        SchedulerCertificateClient(
+            certificate.files, node.session.list_scheduler_addresses, random.Random(1)
+        ),
         is_connected=lambda: node.session.connection is not None,
-        authorities=lambda: node.session.authorities,
+        authorities=lambda: node.session.trusted_ca_ids,
         reconnect=node.session.reconnect,
         faults=node.faults,
         clock=made.clock,
@@ -210,12 +225,12 @@ async def test_a_certificate_is_renewed_while_the_stream_stays(
             connection = node.session.connection
             renewal = renewal_of(node, certificate, made)
             running = asyncio.create_task(renewal.run())
-            shown = {(await certificate.current()).cert}
+            shown = {(await certificate.read_async()).cert}
             try:
                 for _ in range(RENEWALS):
                     made.clock.jump(0.7 * HOUR_S)
                     async with asyncio.timeout(10.0):
-                        while (current := (await certificate.current()).cert) in shown:
+                        while (current := (await certificate.read_async()).cert) in shown:
                             await asyncio.sleep(0.01)
                     shown.add(current)
                     fetched = OpenRelay(fetch_image=ImageFetch("web:1"))
@@ -225,7 +240,7 @@ async def test_a_certificate_is_renewed_while_the_stream_stays(
                 running.cancel()
                 await asyncio.wait({running})
             assert node.session.connection is connection
-            assert node.faults.all() == ()
+            assert node.faults.list_faults() == ()
             assert len(shown) == RENEWALS + 1
 
 
@@ -233,7 +248,7 @@ async def test_a_node_follows_another_authority(
     tmp_path: Path, files: TlsFiles, engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """By itself, and the leader sees that on a new stream: then the old one can go."""
-    monkeypatch.setattr("dray.scheduler.access.core.ca_rotation.SIGNS_AFTER_S", 0.0)
+    monkeypatch.setattr("dray.scheduler.access.core.ca_rotation.CA_ACTIVATION_DELAY_S", 0.0)
     async with secure() as made:
         certificate = await held(files, await made.join(THIS_NODE, "n1"))
         async with daemon(tmp_path / "n", engine, (made.address,), certificate=certificate) as node:
@@ -243,14 +258,14 @@ async def test_a_node_follows_another_authority(
             try:
                 async with made.root() as root:
                     new = (await root.replace_authority()).authorities[0].authority_id
-                    await until(lambda: node.session.authorities[:1] == (new,))
+                    await until(lambda: node.session.trusted_ca_ids[:1] == (new,))
                     async with asyncio.timeout(20.0):
                         while node.session.connection in (None, first):
                             made.clock.jump(1.0)
                             await asyncio.sleep(0.01)
-                    assert signer_id((await certificate.current()).cert) == new
+                    assert read_issuer_id((await certificate.read_async()).cert) == new
                     streams = made.cluster.streams
-                    info = streams.observations.info(THIS_NODE)
+                    info = streams.observations.node_info(THIS_NODE)
                     assert info is not None
                     assert info.authority_id == new
             finally:
@@ -283,7 +298,7 @@ async def test_a_node_speaks_for_itself_alone() -> None:
 
 async def test_a_removed_node_is_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its stream ends, it cannot return as a new one, and the others gossip with another key."""
-    monkeypatch.setattr("dray.scheduler.nodes.gossip_key_retirement.HELD_S", 0.0)
+    monkeypatch.setattr("dray.scheduler.nodes.gossip_key_retirement.RETIREMENT_DELAY_S", 0.0)
     async with secure() as made:
         first, second = await made.join(node_id(1), "n1"), await made.join(node_id(2), "n2")
         async with made.node(first, 1) as stays, made.node(second, 2) as goes:
@@ -305,14 +320,14 @@ async def test_a_removed_node_is_out(monkeypatch: pytest.MonkeyPatch) -> None:
             assert "dray join" in (await back.hello()).refused.message
         async with Client([made.address], tls=second) as client:
             with pytest.raises(PermissionDenied, match="removed"):
-                await client.renew_certificate(certificate_request(new_key()))
+                await client.renew_certificate(create_csr(generate_private_key()))
 
 
 async def test_a_removed_machine_joins_again_as_a_new_node(
     tmp_path: Path, files: TlsFiles, engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With a new token and another id, as gossip never takes back the old one."""
-    monkeypatch.setattr("dray.node.agent.session.stream.REMOVED_AGAIN_S", 0.1)
+    monkeypatch.setattr("dray.node.agent.session.stream.REMOVED_RETRY_DELAY_S", 0.1)
     folder = tmp_path / "n"
 
     def own_id() -> str:
@@ -341,19 +356,21 @@ async def test_a_node_finds_out_why_tls_refuses_it(files: TlsFiles) -> None:
 
         async def problems(tls: Tls, off_s: float = 0.0) -> str:
             await asyncio.to_thread(write_certificate, files, tls)
-            found = await asyncio.to_thread(certificate_problems, files, schedulers, now_s + off_s)
+            found = await asyncio.to_thread(
+                find_certificate_problems, files, schedulers, now_s + off_s
+            )
             return " ".join(itertools.chain(*found))
 
         good = made.shown_by(IdentityKind.NODE, node_id(1))
         assert await problems(good) == ""
         shown = await asyncio.to_thread(probe_schedulers, schedulers, files)
         assert shown is not None
-        assert shown.is_accepted
+        assert shown.is_client_cert_accepted
         ended = await problems(made.shown_by(IdentityKind.NODE, node_id(1), age_s=2 * HOUR_S))
         assert "certificate expired on" in ended
         assert f"dray join {made.address} --token" in ended
         assert "days slow" in await problems(good, -5 * 24 * HOUR_S)
         assert "days fast" in await problems(good, 100 * 24 * HOUR_S)
-        other = Authority.new(now_s)
-        foreign = Tls(good.cert, good.key, other.pem, SERVER_NAME)
+        other = CertificateAuthority.new(now_s)
+        foreign = Tls(good.cert, good.key, other.pem, SCHEDULER_TLS_SERVER_NAME)
         assert "another CA" in await problems(foreign)

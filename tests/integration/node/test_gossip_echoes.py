@@ -20,15 +20,15 @@ def test_a_reply_counts_once_and_for_who_asked() -> None:
         contextlib.closing(EchoSocket("127.0.0.1")) as other,
     ):
         for host in ("127.0.0.2", "127.0.0.3"):
-            one.ask(host)
-            wait_for(partial(one.has_answered, host), "the reply")
-            assert not one.has_answered(host)
-            assert not other.has_answered(host)
+            one.send_echo_request(host)
+            wait_for(partial(one.has_new_reply, host), "the reply")
+            assert not one.has_new_reply(host)
+            assert not other.has_new_reply(host)
 
 
 @pytest.mark.parametrize(("own", "other"), [("::1", "::1"), ("127.0.0.1", "::1")])
 def test_nobody_answers_by_ipv6(own: str, other: str) -> None:
     """Probes alone find the dead there."""
     with contextlib.closing(EchoSocket(own)) as echoes:
-        echoes.ask(other)
-        assert not echoes.has_answered(other)
+        echoes.send_echo_request(other)
+        assert not echoes.has_new_reply(other)

@@ -22,8 +22,8 @@ from dray.model import (
     ServiceKey,
     ServiceRevision,
 )
-from dray.node.gossip.core.config import Identity, Parameters
-from dray.node.gossip.core.interface import Address
+from dray.node.gossip.core.config import NodeIdentity, SwimParameters
+from dray.node.gossip.core.interface import GossipAddress
 from dray.node.gossip.io.service import GossipConfig, GossipService
 from dray.node.interfaces import Discovery
 from tests.contract.facts.builders import WEB, endpoint
@@ -34,7 +34,7 @@ from tests.simulation.gossip.cluster import CLUSTER_ID, node_id_of
 LIMIT_S = 20.0
 KEYS = (GossipKey(1, bytes(range(32)), primary=True),)
 NEW_KEY = GossipKey(2, bytes(32), primary=True)
-QUICK = Parameters(probe_period_s=0.2, suspicion_s=0.4)
+QUICK = SwimParameters(probe_period_s=0.2, suspicion_s=0.4)
 
 
 class Daemon:
@@ -44,8 +44,8 @@ class Daemon:
         self, name: str, path: Path | None = None, *, life: int = 1, port: int = 0
     ) -> None:
         self.port = port or free_port()
-        address = Address("127.0.0.1", self.port)
-        identity = Identity(CLUSTER_ID, node_id_of(name), name, address, life)
+        address = GossipAddress("127.0.0.1", self.port)
+        identity = NodeIdentity(CLUSTER_ID, node_id_of(name), name, address, life)
         config = GossipConfig(identity, QUICK, path)
         rng = random.Random(name)
         self.service = GossipService(config, rng=rng, log=get_logger("gossip"), keys=KEYS)
@@ -99,7 +99,7 @@ async def test_services_are_seen_everywhere_and_withdrawn() -> None:
         assert view.sequence > before
         a.discovery.publish_service(WEB, None)
         async with asyncio.timeout(3.0):
-            await a.discovery.withdrawn(WEB)
+            await a.discovery.wait_until_propagated(WEB)
         await until(lambda: b.discovery.view().service(WEB) is None)
 
 
@@ -107,7 +107,7 @@ async def test_withdrawn_without_peers_returns_at_once() -> None:
     """Nobody is there to be told, and gossip may not even run yet."""
     one = Daemon("a")
     async with asyncio.timeout(3.0):
-        await one.discovery.withdrawn(WEB)
+        await one.discovery.wait_until_propagated(WEB)
     one.discovery.publish_service(WEB, web(1))
     await until(lambda: one.discovery.view().service(WEB) is not None)
     await one.stop()
@@ -154,8 +154,8 @@ async def test_the_keyring_rotates_while_it_runs() -> None:
         for ring in ((KEYS[0], beside), (old, NEW_KEY), (NEW_KEY,)):
             for one in (a, b):
                 one.discovery.set_keyring(ring)
-            received = b.service.traffic.received
-            await until(lambda r=received: b.service.traffic.received > r + 4)  # type: ignore[misc]
+            received = b.service.traffic.datagrams_received
+            await until(lambda r=received: b.service.traffic.datagrams_received > r + 4)  # type: ignore[misc]
         assert a.holds("b") is b.holds("a") is MemberState.ALIVE
         assert a.service.counted()["suspicions"] == b.service.counted()["suspicions"] == 0
 
@@ -235,7 +235,7 @@ async def test_a_new_run_publishes_again() -> None:
 async def test_a_removed_node_is_gone_for_good() -> None:
     """What an operator removed is LEFT to everybody, though it still speaks."""
     async with daemons("a", "b", "c") as (a, b, _c):
-        a.discovery.remove([node_id_of("c")])
+        a.discovery.remove_nodes([node_id_of("c")])
         await until(lambda: {a.holds("c"), b.holds("c")} == {MemberState.LEFT})
 
 
@@ -252,7 +252,7 @@ async def test_what_cannot_be_packed_changes_nothing() -> None:
     async with daemons("a") as (a,):
         a.discovery.publish_service(WEB, web(1))
         a.discovery.publish_service(WEB, web(*range(1, 600)))
-        a.discovery.publish("node:other", b"x")
+        a.discovery.publish_fact("node:other", b"x")
         key = FactKey(node_id_of("a"), "node:other")
         await until(lambda: a.discovery.view().fact(key) is not None)
         assert a.discovery.view().service(WEB) == web(1)

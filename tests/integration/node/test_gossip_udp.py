@@ -14,20 +14,29 @@ import pytest
 
 from dray.errors import InvalidRequest, Unavailable
 from dray.model import FactKey, FactView, GossipKey, MemberState, ReachKind
-from dray.node.gossip.core.config import Identity, Parameters
-from dray.node.gossip.core.interface import Address, Effect, Join, Leave, MemberChanged, PublishFact
-from dray.node.gossip.core.members.echo_monitor import STEADY_ECHOES
+from dray.node.gossip.core.config import NodeIdentity, SwimParameters
+from dray.node.gossip.core.interface import (
+    Effect,
+    GossipAddress,
+    JoinCluster,
+    LeaveCluster,
+    MemberChanged,
+    PublishFact,
+)
+from dray.node.gossip.core.members.echo_monitor import STABLE_AFTER_REPLIES
 from dray.node.gossip.core.swim import SwimCore
-from dray.node.gossip.core.wire.sealing import Sealer
+from dray.node.gossip.core.wire.encryption import GossipCipher
 from dray.node.gossip.io import sockets
-from dray.node.gossip.io.driver import Driver
+from dray.node.gossip.io.driver import GossipIoDriver
 from dray.node.gossip.io.echoes import EchoSocket
 from tests.lab.ports import free_port
 from tests.lab.wait import until
 from tests.simulation.gossip.cluster import CLUSTER_ID, node_id_of
 
 LIMIT_S = 20.0
-QUICK = Parameters(probe_period_s=0.2, suspicion_s=0.4, stalled_s=2.0, stalled_check_s=0.3)
+QUICK = SwimParameters(
+    probe_period_s=0.2, suspicion_s=0.4, stalled_until_dead_s=2.0, stalled_check_interval_s=0.3
+)
 KEY = GossipKey(1, bytes(range(32)), primary=True)
 OTHER_KEY = GossipKey(2, bytes(32), primary=True)
 
@@ -35,16 +44,18 @@ OTHER_KEY = GossipKey(2, bytes(32), primary=True)
 class Node:
     """A core with its driver, and what it told."""
 
-    def __init__(self, name: str, seeds: tuple[Address, ...], keys: tuple[GossipKey, ...]) -> None:
-        sealer = Sealer(CLUSTER_ID, keys) if keys else None
-        self.address = Address("127.0.0.1", free_port())
-        bound = sockets.bind(self.address, is_sealed=bool(keys))
+    def __init__(
+        self, name: str, seeds: tuple[GossipAddress, ...], keys: tuple[GossipKey, ...]
+    ) -> None:
+        sealer = GossipCipher(CLUSTER_ID, keys) if keys else None
+        self.address = GossipAddress("127.0.0.1", free_port())
+        bound = sockets.bind_udp(self.address, is_sealed=bool(keys))
         self.name = name
-        identity = Identity(CLUSTER_ID, node_id_of(name), name, self.address, 1)
+        identity = NodeIdentity(CLUSTER_ID, node_id_of(name), name, self.address, 1)
         self.core = SwimCore(identity, QUICK, random.Random(name))
         self.told: list[Effect] = []
-        self.driver = Driver(self.core, bound, self.told.append, sealer)
-        self.driver.handle(Join(seeds))
+        self.driver = GossipIoDriver(self.core, bound, self.told.append, sealer)
+        self.driver.handle(JoinCluster(seeds))
 
     def view(self) -> FactView:
         """Return what it knows."""
@@ -86,14 +97,14 @@ async def test_facts_and_a_death_over_udp() -> None:
         member = a.view().member(node_id_of("c"))
         assert member is not None
         assert member.heard_reach is ReachKind.REFUSED
-        assert a.driver.traffic.dropped == 0
+        assert a.driver.traffic.undecryptable_dropped == 0
 
 
 @pytest.mark.parametrize("steps", range(8))
 async def test_a_connection_that_is_accepted_while_the_driver_closes_is_ended(steps: int) -> None:
     """Accepting takes several steps of the event loop; the driver may close after each of them."""
     node = Node("a", (), ())
-    await sockets.probe(node.address, b"junk", LIMIT_S)  # from now on it accepts
+    await sockets.send_tcp_request(node.address, b"junk", LIMIT_S)  # from now on it accepts
     with socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as peer:
         peer.connect_ex((node.address.host, node.address.port))
         for _ in range(steps):
@@ -118,8 +129,8 @@ async def test_accepting_goes_on_after_the_kernel_has_refused(
     monkeypatch.setattr(socket.socket, "accept", refuses_once)
     node = Node("a", (), ())
     try:
-        await sockets.probe(node.address, b"junk", LIMIT_S)
-        assert (refusals, node.driver.traffic.accepted) == ([], 1)
+        await sockets.send_tcp_request(node.address, b"junk", LIMIT_S)
+        assert (refusals, node.driver.traffic.connections_accepted) == ([], 1)
     finally:
         await node.driver.close()
 
@@ -134,8 +145,8 @@ async def test_large_facts_are_pulled_by_tcp() -> None:
         late = Node("late", (b.address,), (KEY,))
         try:
             await until(lambda: late.view().fact(key) is not None)
-            assert late.core.counts.pulls >= 1
-            assert late.driver.traffic.connections >= 1
+            assert late.core.counters.pulls >= 1
+            assert late.driver.traffic.connections_opened >= 1
         finally:
             await late.driver.close()
 
@@ -156,7 +167,7 @@ async def test_a_daemon_that_stands_still_is_stalled_then_dead() -> None:
 async def test_leaving_over_udp() -> None:
     """A node that leaves is LEFT to the others, without a suspicion."""
     async with three_nodes() as (a, b, c):
-        c.driver.handle(Leave())
+        c.driver.handle(LeaveCluster())
         await until(lambda: {a.holds("c"), b.holds("c")} == {MemberState.LEFT})
         assert a.holds("b") is MemberState.ALIVE
 
@@ -166,7 +177,7 @@ async def test_a_key_that_is_not_known_opens_nothing() -> None:
     async with three_nodes(KEY) as (a, _b, _c):
         stranger = Node("stranger", (a.address,), (OTHER_KEY,))
         try:
-            await until(lambda: a.driver.traffic.dropped > 2)
+            await until(lambda: a.driver.traffic.undecryptable_dropped > 2)
             assert a.holds("stranger") is None
             assert stranger.holds("a") is None
         finally:
@@ -183,21 +194,21 @@ async def test_junk_on_the_stream_is_closed() -> None:
             with contextlib.suppress(ConnectionResetError):  # closed with the rest unread
                 assert await reader.read() == b""
             writer.close()
-        assert a.driver.traffic.dropped >= 1
+        assert a.driver.traffic.undecryptable_dropped >= 1
 
 
 async def test_only_loopback_is_not_sealed() -> None:
     """Without a key an address that others can reach is refused before anything is bound."""
     for host in ("0.0.0.0", "192.0.2.1", "::"):  # noqa: S104 - refused
         with pytest.raises(InvalidRequest, match="not be encrypted"):
-            sockets.bind(Address(host, 0), is_sealed=False)
+            sockets.bind_udp(GossipAddress(host, 0), is_sealed=False)
 
 
 async def test_an_address_that_is_taken() -> None:
     """A port that another daemon has is an error that says so, and may be tried again."""
-    bound = sockets.bind(Address("127.0.0.1", 0), is_sealed=False)
+    bound = sockets.bind_udp(GossipAddress("127.0.0.1", 0), is_sealed=False)
     with pytest.raises(Unavailable, match="cannot bind"):
-        sockets.bind(Address("127.0.0.1", bound.getsockname()[1]), is_sealed=False)
+        sockets.bind_udp(GossipAddress("127.0.0.1", bound.getsockname()[1]), is_sealed=False)
     bound.close()
 
 
@@ -215,8 +226,8 @@ async def test_the_kernel_accepts_for_a_daemon_that_stands_still() -> None:
 async def test_a_connection_that_the_own_loop_came_too_late_for_is_no_silence() -> None:
     """The kernel connected, and the deadline passed in the same moment: accepted."""
     with socket.create_server(("127.0.0.1", 0)) as listening:
-        to = Address("127.0.0.1", listening.getsockname()[1])
-        assert await sockets.probe(to, b"x", 0.0) == (ReachKind.ACCEPTED, b"")
+        to = GossipAddress("127.0.0.1", listening.getsockname()[1])
+        assert await sockets.send_tcp_request(to, b"x", 0.0) == (ReachKind.ACCEPTED, b"")
 
 
 async def test_the_driver_probes_a_neighbour_whose_kernel_falls_silent(
@@ -227,11 +238,11 @@ async def test_the_driver_probes_a_neighbour_whose_kernel_falls_silent(
 
     def has_answered(echoes: EchoSocket, _: str) -> bool:
         replies[id(echoes)] += 1
-        return replies[id(echoes)] % (2 * STEADY_ECHOES) <= STEADY_ECHOES
+        return replies[id(echoes)] % (2 * STABLE_AFTER_REPLIES) <= STABLE_AFTER_REPLIES
 
-    monkeypatch.setattr(EchoSocket, "has_answered", has_answered)
+    monkeypatch.setattr(EchoSocket, "has_new_reply", has_answered)
     async with three_nodes(KEY) as nodes:
-        await until(lambda: all(node.core.counted()["hastened"] for node in nodes))
+        await until(lambda: all(node.core.counter_values()["hastened"] for node in nodes))
         await until(
             lambda: all(n.holds(name) is MemberState.ALIVE for n in nodes for name in "abc")
         )

@@ -10,7 +10,7 @@ from dray.addresses import HostPort
 from dray.api.v1 import node_pb2, node_pb2_grpc, state_pb2
 from dray.convert import to_proto
 from dray.model import ClusterRecord, NodeCondition
-from dray.node.agent.session.identity_check import ask_for_original
+from dray.node.agent.session.identity_check import query_original_host
 from dray.scheduler.api.writes.core.cluster.nodes import remove_node
 from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.store.core import keys
@@ -34,7 +34,7 @@ async def test_a_copy_does_not_displace_a_node_that_answers() -> None:
     """Although its life is the later one, whether it asks first or not."""
     async with listening() as (cluster, address), client_channel(address, None) as channel:
         ask = partial(
-            ask_for_original,
+            query_original_host,
             (address, HostPort("127.0.0.77", address.port)),  # nothing listens at the second
             None,
             insecure=False,
@@ -52,14 +52,14 @@ async def test_a_copy_does_not_displace_a_node_that_answers() -> None:
             hello = Node(stub, 1).hello(node=_info("copy", 2))
             response, _ = await asyncio.gather(hello, _pong(original))
             assert response.refused.reason == node_pb2.REFUSED_REASON_CLONE
-            assert cluster.streams.observations.life(node_id(1)) == 1
+            assert cluster.streams.observations.incarnation_of(node_id(1)) == 1
 
 
 async def test_a_node_that_was_removed_after_a_recovery_is_told_so() -> None:
     """It stops its containers then; one that a restored backup only lacks keeps them."""
     async with leading() as (cluster, stub):
         await Node(stub, 1).hello()
-        await cluster.write(Put(keys.CLUSTER, encode(ClusterRecord(CLUSTER_ID, generation=2))))
+        await cluster.write(Put(keys.CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID, generation=2))))
         call = WriteContext(request_id=an_id(1), now_unix_s=1.0)
         draft = remove_node(cluster.mirror.snapshot, "n1", NodeCondition.DOWN, call, force=True)
         await cluster.write(*draft.operations)

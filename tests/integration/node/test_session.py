@@ -36,18 +36,18 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId, SchedulerId, id_text
-from dray.node.agent.agent import Agent, AgentParts, AgentSettings
-from dray.node.agent.disk.data_directory import Disk
-from dray.node.agent.faults import Faults
+from dray.node.agent.agent import Agent, AgentDependencies, AgentSettings
+from dray.node.agent.disk.data_directory import DataDirectory
+from dray.node.agent.faults import FaultRegistry
+from dray.node.agent.null_adapters import EmptyView, NullDiscovery, SingleDockerNetwork
 from dray.node.agent.session import relays as relay_module
-from dray.node.agent.session.relays import RelayParts, Relays
-from dray.node.agent.session.reports import Reports
-from dray.node.agent.session.stream import Session, SessionParts, SessionSettings
-from dray.node.agent.standalone import EmptyView, NoDiscovery, PlainNetwork
-from dray.node.agent.tasks.contents import ContentFiles
-from dray.node.certificate.files import Certificate
+from dray.node.agent.session.relays import RelayDependencies, RelayServer
+from dray.node.agent.session.reports import StatusReporter
+from dray.node.agent.session.stream import Session, SessionDependencies, SessionSettings
+from dray.node.agent.tasks.contents import ContentFileStore
+from dray.node.certificate.files import CertificateStore
 from dray.node.dns.service import NodeDns
-from dray.node.resources.core.usage_history import RecentUsage
+from dray.node.resources.core.usage_history import UsageRecorder
 from dray.node.runtime.interface import PullProgress as Progress
 from dray.scheduler.leader.leadership import SchedulerLeadership
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
@@ -88,7 +88,7 @@ class Daemon:
 
     session: Session
     agent: Agent
-    faults: Faults
+    faults: FaultRegistry
 
 
 @contextlib.asynccontextmanager
@@ -101,7 +101,7 @@ async def scheduler() -> AsyncIterator[tuple[Cluster, HostPort]]:
 LEADERS_HOST = id_text(b"l" * 16)
 
 
-class Witness(NoDiscovery):
+class Witness(NullDiscovery):
     """A `Discovery` to which the leader's host, a node at its address, is silent."""
 
     class View(EmptyView):
@@ -129,22 +129,22 @@ async def daemon(
     folder: Path,
     engine: FakeEngine,
     addresses: tuple[HostPort, ...],
-    discovery: NoDiscovery | None = None,
+    discovery: NullDiscovery | None = None,
     clock: SystemClock | None = None,
-    certificate: Certificate | None = None,
+    certificate: CertificateStore | None = None,
 ) -> AsyncIterator[Daemon]:
     """Run a node's agent and session; its end says goodbye."""
-    disk, clock, log = Disk(folder), clock or SystemClock(), get_logger("node")
+    disk, clock, log = DataDirectory(folder), clock or SystemClock(), get_logger("node")
     identity = await asyncio.to_thread(disk.open, lambda: id_text(b"n" * 16), clock.unix_s())
     config = await asyncio.to_thread(disk.read_config)
-    runtime, faults = FakeRuntime(engine), Faults(clock, log)
-    discovery = discovery or NoDiscovery()
-    contents = ContentFiles(Contents(), folder, folder / "run")
+    runtime, faults = FakeRuntime(engine), FaultRegistry(clock, log)
+    discovery = discovery or NullDiscovery()
+    contents = ContentFileStore(Contents(), folder, folder / "run")
     agent = Agent(
         AgentSettings(identity.node_id, "n1", "127.0.0.1"),
-        AgentParts(disk, runtime, PlainNetwork(), discovery, contents, clock, log),
+        AgentDependencies(disk, runtime, SingleDockerNetwork(), discovery, contents, clock, log),
     )
-    await agent.load()
+    await agent.load_stored_state()
 
     def info(life: int) -> NodeInfo:
         return NodeInfo(
@@ -156,13 +156,15 @@ async def daemon(
         return None
 
     dns = cast("NodeDns", None)
-    relay_parts = RelayParts(agent, runtime, discovery, dns, RecentUsage(), identity, clock, log)
-    relays = Relays(relay_parts, certificate, insecure=False)
-    parts = SessionParts(
+    relay_parts = RelayDependencies(
+        agent, runtime, discovery, dns, UsageRecorder(), identity, clock, log
+    )
+    relays = RelayServer(relay_parts, certificate, insecure=False)
+    parts = SessionDependencies(
         disk,
         agent,
         discovery,
-        Reports(agent, discovery, runtime, Figures(), faults, clock),
+        StatusReporter(agent, discovery, runtime, Figures(), faults, clock),
         faults,
         clock,
         random.Random(1),
@@ -195,7 +197,7 @@ async def assign(cluster: Cluster, daemon: Daemon, *numbers: int) -> None:
     await cluster.write(Put(keys.assignment_key(node_id), encode(stored)))
     newest = build_assignment_push(cluster.mirror.snapshot, node_id)
     assert newest is not None
-    cluster.streams.push(newest)
+    cluster.streams.push_assignment(newest)
 
 
 @pytest.fixture
@@ -228,9 +230,9 @@ async def test_a_node_joins_runs_its_assignment_and_reports(
         await until(lambda: node.session.connection is not None)
         assert node.session.config is not None
         assert node.session.config.record.subnet == "10.192.0.0/23"
-        clock, check = SystemClock(), node.session.clock_check
-        assert check.fault(clock.monotonic_s(), clock.unix_s()) == ""
-        assert "ahead of" in check.fault(clock.monotonic_s(), clock.unix_s() + 3600.0)
+        clock, check = SystemClock(), node.session.clock_skew
+        assert check.describe_skew(clock.monotonic_s(), clock.unix_s()) == ""
+        assert "ahead of" in check.describe_skew(clock.monotonic_s(), clock.unix_s() + 3600.0)
         await assign(cluster, node, 1, 2)
         await until(lambda: attempt_state(cluster, 1) is AttemptState.RUNNING)
         await until(lambda: attempt_state(cluster, 2) is AttemptState.RUNNING)
@@ -302,7 +304,7 @@ async def test_a_node_tells_that_the_last_leaders_host_is_silent(
         daemon(folder, engine, (address,), Witness()) as node,
     ):
         await until(lambda: node.session.connection is not None)
-        cluster.service.end()
+        cluster.service.end_term()
         await until(lambda: bool(cluster.heard))
         evidence, epoch = cluster.heard[0]
         assert (evidence.target, evidence.reach) == (LEADERS_HOST, ReachKind.SILENT)
@@ -316,23 +318,23 @@ async def test_the_leader_knows_what_a_node_pulls(tmp_path: Path, engine: FakeEn
         daemon(tmp_path / "n", engine, (address,)) as node,
     ):
         leadership = SchedulerLeadership(cluster.mirror, SchedulerId(id_text(b"s" * 16)))
-        leadership.begin(cluster.streams)
+        leadership.begin_term(cluster.streams)
 
         def pulls() -> list[PullProgress]:
-            leadership.refresh()
-            memory = leadership.memory()
+            leadership.publish_state()
+            memory = leadership.leader_state()
             assert memory is not None
-            return [*memory.pulls.get(node.session.identity.node_id, ())]
+            return [*memory.image_pulls.get(node.session.identity.node_id, ())]
 
         await until(lambda: node.session.connection is not None)
-        node.agent.progress("db:1", Progress(0, 2, 10, 20, has_sizes=False))
+        node.agent.set_pull_progress("db:1", Progress(0, 2, 10, 20, has_sizes=False))
         await until(lambda: pulls() == [PullProgress("db:1", 10, 0)])
-        node.agent.progress("db:1", Progress(0, 2, 10, 50))
+        node.agent.set_pull_progress("db:1", Progress(0, 2, 10, 50))
         await until(lambda: pulls() == [PullProgress("db:1", 10, 50)])
         await assign(cluster, node, 1)
         await until(lambda: attempt_state(cluster, 1) is AttemptState.RUNNING)
         assert pulls() == [PullProgress("db:1", 10, 50)]
-        node.agent.progress("db:1", None)
+        node.agent.set_pull_progress("db:1", None)
         await until(lambda: not pulls())
 
 
@@ -362,7 +364,7 @@ async def test_the_leader_has_a_node_fetch_an_image(tmp_path: Path, engine: Fake
 
 async def test_the_leader_knows_when_anonymous_volumes_were_used(tmp_path, engine) -> None:
     """The node reports them with their slot, as soon as its container runs."""
-    engine.image_volumes["web:1"] = ("/data",)
+    engine.list_image_volumes["web:1"] = ("/data",)
     async with (
         scheduler() as (cluster, address),
         daemon(tmp_path / "n", engine, (address,)) as node,
@@ -436,11 +438,11 @@ async def test_a_node_runs_on_while_the_leader_is_away(tmp_path: Path, engine: F
         await until(lambda: node.session.connection is not None)
         await assign(cluster, node, 1)
         await until(lambda: attempt_state(cluster, 1) is AttemptState.RUNNING)
-        cluster.service.end()
+        cluster.service.end_term()
         await until(lambda: node.session.connection is None)
         report = node.agent.tasks.reports[task_id(1)]
         assert report.state is AttemptState.RUNNING
-        again = cluster.service.begin(Epoch(EPOCH.generation, EPOCH.create_revision + 1))
+        again = cluster.service.begin_term(Epoch(EPOCH.generation, EPOCH.create_revision + 1))
         running = asyncio.create_task(cluster.service.run(again))
         try:
             await until(lambda: attempt_state(cluster, 1) is AttemptState.RUNNING)
@@ -453,7 +455,7 @@ async def test_a_node_that_was_removed_ends_what_it_runs(
     tmp_path: Path, engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its tasks run elsewhere; also if it was off meanwhile, and starts from its disk."""
-    monkeypatch.setattr("dray.node.agent.session.stream.REMOVED_AGAIN_S", 0.1)
+    monkeypatch.setattr("dray.node.agent.session.stream.REMOVED_RETRY_DELAY_S", 0.1)
     folder = tmp_path / "n"
     async with scheduler() as (cluster, address):
         async with daemon(folder, engine, (address,)) as node:
@@ -479,7 +481,7 @@ async def test_a_node_that_goes_away_waits_for_its_tasks_to_move(
         await until(lambda: node.session.connection is not None)
         await assign(cluster, node, 1)
         await until(lambda: attempt_state(cluster, 1) is AttemptState.RUNNING)
-        leaving = asyncio.create_task(node.session.leave(WAIT_S))
+        leaving = asyncio.create_task(node.session.drain_and_leave(WAIT_S))
         node_id = node.session.identity.node_id
         await until(lambda: cluster.streams.observations.observed().nodes[node_id].is_leaving)
         assert not leaving.done()

@@ -44,7 +44,7 @@ from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import ContentRecord, ProjectRecord
 from dray.scheduler.store.interface import Committed, Delete, Put, Txn
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 from dray.tls import client_channel, server
 from dray.views import DnsAnswer, DnsQuery, LogLines, LogQuery
 from tests.builders import (
@@ -74,7 +74,7 @@ class Cluster:
     def __init__(self) -> None:
         clock, log = SystemClock(), get_logger(__name__)
         self.store = MemoryStore(MemoryData(clock.monotonic_s))
-        self.mirror = Mirror(self.store, clock=clock, rng=random.Random(1), log=log)
+        self.mirror = StoreCache(self.store, clock=clock, rng=random.Random(1), log=log)
         self.heard: list[tuple[WitnessEvidence, Epoch]] = []
         self.service = NodeService(
             SchedulerIdentity(SchedulerId(an_id(8)), "0.1.0"),
@@ -93,11 +93,11 @@ class Cluster:
         """Return another scheduler while this one does not lead."""
         return None if self.service.streams else OTHER_LEADER
 
-    def memory(self) -> LeaderState | None:
+    def leader_state(self) -> LeaderState | None:
         """Return nothing: nobody asks here."""
         return None
 
-    async def wait_memory(self, after: LeaderState | None) -> LeaderState | None:
+    async def wait_for_state_change(self, after: LeaderState | None) -> LeaderState | None:
         """Return nothing: nobody asks here."""
         return after
 
@@ -162,7 +162,7 @@ class Node:
 async def listening() -> AsyncIterator[tuple[Cluster, HostPort]]:
     """Run a scheduler that does not lead yet, on a port of its own."""
     cluster = Cluster()
-    await cluster.store.commit(Txn((), (Put(keys.CLUSTER, encode(ClusterRecord(CLUSTER_ID))),)))
+    await cluster.store.commit(Txn((), (Put(keys.CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID))),)))
     bound = server(HostPort("127.0.0.1", 0), None)
     node_pb2_grpc.add_NodeServiceServicer_to_server(cluster.service, bound.server)
     mirroring = asyncio.create_task(cluster.mirror.run())
@@ -172,7 +172,7 @@ async def listening() -> AsyncIterator[tuple[Cluster, HostPort]]:
             await cluster.mirror.wait_revision(StoreRevision(2))
         yield cluster, bound.address
     finally:
-        cluster.service.end()
+        cluster.service.end_term()
         await bound.server.stop(None)
         mirroring.cancel()
         await asyncio.wait({mirroring})
@@ -181,7 +181,7 @@ async def listening() -> AsyncIterator[tuple[Cluster, HostPort]]:
 @contextlib.asynccontextmanager
 async def term(cluster: Cluster) -> AsyncIterator[None]:
     """Let a scheduler lead until the block ends."""
-    running = asyncio.create_task(cluster.service.run(cluster.service.begin(EPOCH)))
+    running = asyncio.create_task(cluster.service.run(cluster.service.begin_term(EPOCH)))
     try:
         yield
     finally:
@@ -240,7 +240,7 @@ async def test_an_assignment_is_pushed_with_what_it_runs() -> None:
             revision = await cluster.write(Put(keys.assignment_key(node_id(1)), encode(stored)))
             newest = build_assignment_push(cluster.mirror.snapshot, node_id(1))
             assert newest is not None
-            cluster.streams.push(newest)
+            cluster.streams.push_assignment(newest)
             push = await node.read_kind("assignment")
             got = from_proto(push.assignment, Assignment)
             assert (got.mod_revision, got.tasks) == (revision, tasks)
@@ -266,13 +266,13 @@ async def _send_an_odd_report() -> None:
         await node.hello()
         odd = state_pb2.AttemptReport(task_id=b"short")
         await node.send(attempts=node_pb2.AttemptReports(is_complete=True, attempts=[odd]))
-        await until(lambda: bool(observations.observed().nodes[node_id(1)].unread))
-        assert "task_id" in observations.observed().nodes[node_id(1)].unread
+        await until(lambda: bool(observations.observed().nodes[node_id(1)].unreadable_report_error))
+        assert "task_id" in observations.observed().nodes[node_id(1)].unreadable_report_error
         await node.send(attempts=node_pb2.AttemptReports(is_complete=True))
-        await until(lambda: observations.has_all(node_id(1)))
+        await until(lambda: observations.has_all_attempts(node_id(1)))
         again = Node(stub, 1, life=2)
         assert (await again.hello()).WhichOneof("message") == "welcome"
-        assert not observations.observed().nodes[node_id(1)].unread
+        assert not observations.observed().nodes[node_id(1)].unreadable_report_error
 
 
 async def test_who_does_not_lead_names_the_leader_and_hears_of_its_host() -> None:
@@ -307,7 +307,7 @@ async def test_a_node_whose_leader_is_silent_waits_for_the_next_one() -> None:
         node = Node(stub, 1)
         asking = asyncio.create_task(node.hello(last_leader=seen, last_leader_epoch=epoch))
         await until(lambda: bool(cluster.heard))
-        cluster.service.begin(Epoch(1, 9))
+        cluster.service.begin_term(Epoch(1, 9))
         assert (await asking).WhichOneof("message") == "welcome"
 
 
@@ -331,10 +331,10 @@ async def test_nodes_are_told_when_the_term_ends() -> None:
     async with leading() as (cluster, stub):
         node = Node(stub, 1)
         await node.hello()
-        cluster.service.end()
+        cluster.service.end_term()
         await node.read_kind("not_leader")
         assert await node.read() is grpc.aio.EOF
-        cluster.service.begin(Epoch(1, 9))
+        cluster.service.begin_term(Epoch(1, 9))
         again = Node(stub, 1)
         assert (await again.hello()).epoch.create_revision == 9
 
@@ -371,8 +371,10 @@ async def test_a_suspect_answers_a_ping() -> None:
         await two.send(evidence=node_pb2.EvidenceReport(evidence=[seen]))
         ping = await one.read_kind("ping")
         await one.send(pong=node_pb2.Pong(sequence=ping.sequence))
-        assert cluster.streams.observations.is_up(node_id(1))
-        await until(lambda: not cluster.streams.observations.is_up(node_id(1)))  # the next one
+        assert cluster.streams.observations.is_connected(node_id(1))
+        await until(
+            lambda: not cluster.streams.observations.is_connected(node_id(1))
+        )  # the next one
 
 
 async def test_a_node_is_told_what_changes_about_it() -> None:
@@ -413,7 +415,7 @@ async def test_content_is_for_nodes_that_use_it() -> None:
         )
         newest = build_assignment_push(cluster.mirror.snapshot, node_id(1))
         assert newest is not None
-        cluster.streams.push(newest)
+        cluster.streams.push_assignment(newest)
         answer = await stub.GetContent(request, timeout=ANSWER_S)
         assert (answer.content, answer.salt) == (b"hello", b"salt")
         request.life = 2
@@ -498,7 +500,7 @@ async def test_a_relay_needs_a_node_and_a_leader() -> None:
         with pytest.raises(Unavailable, match="is not connected to the leader"):
             async with cluster.service.relays.open(node_id(1), OpenRelay(logs=LogQuery("shop"))):
                 raise AssertionError("opened")
-        cluster.service.end()
+        cluster.service.end_term()
         with pytest.raises(NotLeader):
             async with cluster.service.relays.open(node_id(1), OpenRelay(logs=LogQuery("shop"))):
                 raise AssertionError("opened")

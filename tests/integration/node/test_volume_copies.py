@@ -22,9 +22,9 @@ from dray.model import VolumeSpec
 from dray.node.agent.session.storage import remove_storage
 from dray.node.runtime.interface import VolumeRequest
 from dray.node.volumes import staging
-from dray.node.volumes.directories import find_directory, old_data_path, staging_path
+from dray.node.volumes.directories import new_staging_path, old_data_path, resolve_volume_directory
 from dray.node.volumes.transfers import VolumeTransfers
-from dray.node.volumes.tree import Tree, write_flags
+from dray.node.volumes.tree import FileTree, write_chattr_flags
 from dray.views import VolumeTarget
 from tests.builders import CLUSTER_ID
 from tests.fakes.engine import FakeEngine
@@ -91,15 +91,15 @@ def mounted(directory: Path, *options: str) -> Iterator[None]:
 
 
 def _backup(cluster: Cluster, path: Path, *, is_in_use: bool = False) -> str:
-    return asyncio.run(volume_copies.save(cluster, FIRST, path, is_in_use=is_in_use))[1]
+    return asyncio.run(volume_copies.back_up_volume(cluster, FIRST, path, is_in_use=is_in_use))[1]
 
 
 def _restore(cluster: Cluster, path: Path) -> None:
-    asyncio.run(volume_copies.restore(cluster, FIRST, path))
+    asyncio.run(volume_copies.restore_volume(cluster, FIRST, path))
 
 
 def _move(cluster: Cluster) -> None:
-    asyncio.run(volume_copies.copy(cluster, FIRST, SECOND))
+    asyncio.run(volume_copies.copy_volume(cluster, FIRST, SECOND))
 
 
 def _assert_refused(cluster: Cluster, path: Path, cause: str) -> None:
@@ -162,7 +162,7 @@ def test_a_backup_of_an_earlier_release_is_restored(cluster, tmp_path, tar_forma
     os.chown(cluster.second, 999, 999)
     with tarfile.open(tmp_path / "backup", mode="w", format=tar_format) as archive:
         archive.add(cluster.second, ".")
-    assert not volume_copies.check_backup(tmp_path / "backup").has_checksum
+    assert not volume_copies.verify_backup_file(tmp_path / "backup").has_checksum
     _restore(cluster, tmp_path / "backup")
     assert sorted(os.listdir(cluster.first)) == ["link", "ü" * 100]
     assert (cluster.first / ("ü" * 100)).read_text() == "42"
@@ -178,7 +178,7 @@ def test_any_damage_to_a_backup_is_detected(cluster: Cluster, tmp_path: Path) ->
     for variant in (*flips, *cuts, data + b"more", bytes(len(data))):
         damaged.write_bytes(variant)
         with pytest.raises(UsageError, match="not a complete archive"):
-            volume_copies.check_backup(damaged)
+            volume_copies.verify_backup_file(damaged)
     damaged.write_bytes(data.replace(b"\0old\0", b"\0odd\0"))
     _assert_refused(cluster, damaged, "checksum does not match")
 
@@ -190,7 +190,7 @@ def test_a_cut_backup_of_an_earlier_release_is_detected(tmp_path: Path) -> None:
     for variant in (data[:512], data[:1024], data[:512] + b"?" + data[513:], bytes(1024) + data):
         path.write_bytes(variant)
         with pytest.raises(UsageError, match="not a complete archive"):
-            volume_copies.check_backup(path)
+            volume_copies.verify_backup_file(path)
 
 
 def test_an_archive_stays_inside_the_volume(cluster: Cluster, tmp_path: Path) -> None:
@@ -226,7 +226,7 @@ def test_an_interruption_leaves_the_old_data(cluster: Cluster, tmp_path: Path) -
         raise Unavailable("the connection was lost")
 
     cluster.alter = interrupted
-    Path(staging_path(str(cluster.first)), "left").mkdir(parents=True)
+    Path(new_staging_path(str(cluster.first)), "left").mkdir(parents=True)
     # More than a pipe holds, so the worker has begun to unpack before the interruption.
     backup = _tar(tmp_path / "backup", ("a", tarfile.REGTYPE, ""), size_bytes=3_000_000)
     _assert_refused(cluster, backup, "was lost")
@@ -243,7 +243,7 @@ def test_a_container_that_starts_meanwhile_keeps_its_data(cluster, tmp_path, che
     async def users(_name):
         return next(answers, ("shop/db.1",))
 
-    cluster.transfers["n1"]._users = users
+    cluster.transfers["n1"]._list_mounting_containers = users
     with pytest.raises(FailedPrecondition, match=r"shop/db\.1"):
         _restore(cluster, _tar(tmp_path / "backup", ("a", tarfile.REGTYPE, "")))
     (old,) = cluster.first.parent.glob("*/old")
@@ -252,10 +252,10 @@ def test_a_container_that_starts_meanwhile_keeps_its_data(cluster, tmp_path, che
 
 def test_a_swap_in_steps_is_undone_after_a_crash(cluster: Cluster) -> None:
     """On a file system that cannot exchange two directories."""
-    staging._swap_in_steps(str(cluster.first), str(cluster.second))
+    staging._swap_by_renames(str(cluster.first), str(cluster.second))
     assert (os.listdir(cluster.first), os.listdir(cluster.second)) == ([], ["old"])
     cluster.second.rename(old_data_path(str(cluster.second)))
-    assert os.listdir(find_directory("data", str(cluster.second))) == ["old"]
+    assert os.listdir(resolve_volume_directory("data", str(cluster.second))) == ["old"]
 
 
 def test_a_move_is_refused_if_the_target_cannot_store_something(cluster: Cluster) -> None:
@@ -288,8 +288,8 @@ def test_a_second_move_leaves_the_copy_of_the_first(cluster: Cluster) -> None:
 def test_an_immutable_file_is_restored_but_not_moved(cluster: Cluster, tmp_path: Path) -> None:
     """The engine could remove only a part of the original."""
     try:
-        with Tree(str(cluster.first)) as tree, tree.open("old") as (_, _, descriptor):
-            write_flags(descriptor, ["schg"])
+        with FileTree(str(cluster.first)) as tree, tree.open("old") as (_, _, descriptor):
+            write_chattr_flags(descriptor, ["schg"])
         _backup(cluster, tmp_path / "backup")
         _restore(cluster, tmp_path / "backup")
         assert os.listdir(cluster.first.parent) == ["_data"]
@@ -299,7 +299,7 @@ def test_an_immutable_file_is_restored_but_not_moved(cluster: Cluster, tmp_path:
     finally:
         for path in tmp_path.glob("n?/*/old"):
             with path.open() as file:
-                write_flags(file.fileno(), [])
+                write_chattr_flags(file.fileno(), [])
 
 
 def test_a_failed_backup_leaves_no_file_and_replaces_none(cluster: Cluster, tmp_path: Path) -> None:
@@ -327,6 +327,6 @@ def test_an_earlier_release_is_backed_up_but_not_replaced(cluster: Cluster, tmp_
 
     cluster.copy_from_task = copy_from_task
     assert "only through Docker" in _backup(cluster, tmp_path / "backup")
-    assert volume_copies.check_backup(tmp_path / "backup").has_checksum
+    assert volume_copies.verify_backup_file(tmp_path / "backup").has_checksum
     with pytest.raises(FailedPrecondition, match="earlier release"):
         _move(cluster)

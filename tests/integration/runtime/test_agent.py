@@ -25,7 +25,7 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.node.agent.agent import Agent
-from dray.node.agent.core.container_request import AttemptSpec, container_request
+from dray.node.agent.core.container_request import AttemptSpec, build_container_request
 from dray.node.runtime.docker.adapter import DockerRuntime
 from dray.node.runtime.interface import ContainerNetwork
 from tests.lab import BUSYBOX, Host
@@ -150,7 +150,7 @@ async def test_a_volume_outlives_its_task(rig: Rig, host: Host) -> None:
 async def handled(agent: Agent) -> None:
     """Wait until the removal of volumes that was asked for has been looked at."""
     async with asyncio.timeout(60):
-        while agent.removals.is_busy:
+        while agent.volume_remover.is_busy:
             await asyncio.sleep(0.01)
 
 
@@ -169,12 +169,12 @@ async def test_volumes_go_with_their_project_when_nothing_needs_them(rig: Rig, h
     async with rig.daemon() as agent:
         await rig.assign(a_task(1), entries=(entry,), parts=parts)
         await rig.reached(S.RUNNING)
-        agent.removals.ask("shop", ("shop_data", "foreign"))
+        agent.volume_remover.enqueue_removal("shop", ("shop_data", "foreign"))
         await handled(agent)
         assert await asyncio.to_thread(names) == {"shop_data", "foreign"}
         await rig.assign()
         await rig.gone()
-        agent.removals.ask("shop", ("shop_data", "foreign"))
+        agent.volume_remover.enqueue_removal("shop", ("shop_data", "foreign"))
         await handled(agent)
         assert await asyncio.to_thread(names) == {"foreign"}
 
@@ -198,7 +198,7 @@ async def test_anonymous_volumes_stay_with_their_slot(rig: Rig, host: Host, is_u
 
     if is_upgraded:
         work = AttemptSpec(CLUSTER, "n1", a_task(1), entry, ProjectParts("shop"), 1)
-        request = container_request(work, ContainerNetwork(), mounts=mounts, shared={})
+        request = build_container_request(work, ContainerNetwork(), mounts=mounts, shared={})
         runtime = rig.connect()
         await runtime.start((await runtime.create(request)).container_id)
         await runtime.close()
@@ -214,7 +214,7 @@ async def test_anonymous_volumes_stay_with_their_slot(rig: Rig, host: Host, is_u
         await rig.assign(replace(a_task(2), slot=a_task(1).slot), entries=(entry,))
         await wait_for_starts(3, 2)
     runtime = rig.connect()
-    stored = (await runtime.storage(with_sizes=False)).volumes
+    stored = (await runtime.list_storage(with_sizes=False)).volumes
     await runtime.close()
     assert sorted((v.project, v.key.partition("@")[2], v.users) for v in stored) == [
         ("shop", path, ("shop/web.1",)) for path in ("/data", "/own")

@@ -31,14 +31,14 @@ from dray.model import (
     VolumeOptions,
 )
 from dray.names import TaskId, id_text
-from dray.node.runtime.docker.core.create_request import CreateBody, create_body
+from dray.node.runtime.docker.core.create_request import CreateBody, build_create_body
 from dray.node.runtime.interface import (
     ContainerIdentity,
     ContainerNetwork,
     ContainerRequest,
     ContainerState,
-    Created,
-    HostPort,
+    CreateResult,
+    HostPortBinding,
     Refused,
     VolumeRequest,
 )
@@ -126,7 +126,7 @@ def maximal_request(rig: DockerRig, volume: str, network: str) -> ContainerReque
         ipv4_address="10.201.7.77",
         mac_address="02:00:00:00:07:77",
         resolv_conf="/etc/resolv.conf",
-        ports=(HostPort(80, 18080), HostPort(53, 18053, "udp", "127.0.0.1")),
+        ports=(HostPortBinding(80, 18080), HostPortBinding(53, 18053, "udp", "127.0.0.1")),
     )
     return ContainerRequest(
         rig.name(),
@@ -180,7 +180,7 @@ async def test_the_engine_shows_all_that_it_was_told(rig: DockerRig, network: st
         request = maximal_request(rig, volume, network)
         container_id = await running(runtime, request)
         shown = await asyncio.to_thread(rig.host.docker.api.inspect_container, container_id)
-        made = create_body(request, api=spoken(rig.host.docker.api.api_version))
+        made = build_create_body(request, api=spoken(rig.host.docker.api.api_version))
         assert isinstance(made, CreateBody)
         assert list(_unlike(_as_shown(made.body), shown, "")) == []
         assert {"DRAY_SLOT=1", "A=1", "PATH=/bin:/sbin"} <= set(shown["Config"]["Env"])
@@ -284,8 +284,8 @@ async def test_a_limit_that_the_kernel_does_not_have_is_told(rig: DockerRig) -> 
     limits = ResourceLimits(cpu_shares=512, cpu_millis=10_000_000, blkio=BlkioLimits(weight=300))
     async with rig.runtime() as runtime:
         created = await runtime.create(rig.request(limits=limits))
-        assert isinstance(created, Created), created
+        assert isinstance(created, CreateResult), created
         shown = await asyncio.to_thread(rig.host.docker.api.inspect_container, created.container_id)
     host = shown["HostConfig"]
     assert (host["CpuShares"], host["NanoCpus"]) == (512, 0)
-    assert created.dropped == (() if host["BlkioWeight"] else ("blkio_config.weight",))
+    assert created.dropped_settings == (() if host["BlkioWeight"] else ("blkio_config.weight",))

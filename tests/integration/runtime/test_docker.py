@@ -27,20 +27,20 @@ from dray.model import (
     PullPolicy,
     ResourceLimits,
 )
-from dray.node.runtime.docker.adapter import SLOW_CALLS_MAX, DockerRuntime
-from dray.node.runtime.docker.client import CALLS_MAX
+from dray.node.runtime.docker.adapter import CONCURRENT_STARTS_MAX, DockerRuntime
+from dray.node.runtime.docker.client import CONCURRENT_CALLS_MAX
 from dray.node.runtime.interface import (
     ContainerNetwork,
     ContainerState,
     ExecRequest,
     LogChunk,
     LogQuery,
-    Pulled,
-    Refusal,
+    PullResult,
+    RefusalKind,
     Refused,
     RegistryCredentials,
     RuntimeEventKind,
-    Started,
+    StartResult,
 )
 from tests.contract.runtime.rig import (
     ENDS,
@@ -69,9 +69,9 @@ async def test_a_taken_address_is_refused_until_it_is_free(rig: DockerRig, netwo
         second = await created(runtime, rig.request(network=attached))
         refused = await runtime.start(second)
         assert isinstance(refused, Refused), refused
-        assert (refused.refusal, refused.retryable) == (Refusal.ADDRESS_TAKEN, True)
+        assert (refused.kind, refused.retryable) == (RefusalKind.ADDRESS_TAKEN, True)
         await runtime.remove(first)
-        assert await runtime.start(second) == Started(second)
+        assert await runtime.start(second) == StartResult(second)
 
 
 async def test_anonymous_volumes_go_on_with_the_next_attempt(rig: DockerRig) -> None:
@@ -103,9 +103,9 @@ async def test_a_labelled_anonymous_volume_outlives_its_container(rig: DockerRig
         await runtime.label_volume(volume.name, (("replaced", "yes"),))
         await runtime.label_volume(volume.name, (label,))
         await runtime.remove(first.container_id)
-        (listed,) = await runtime.volumes(label)
+        (listed,) = await runtime.list_volumes(label)
         assert (listed.name, "replaced" in dict(listed.labels)) == (volume.name, False)
-        stored = (await runtime.storage(with_sizes=False)).volumes
+        stored = (await runtime.list_storage(with_sizes=False)).volumes
         assert [v.name for v in stored if v.project == "labelled"] == [volume.name]
         by_name = (Mount(MountKind.VOLUME, volume.name, "/data"),)
         second = await ended(runtime, rig.request(reads, mounts=by_name))
@@ -121,7 +121,7 @@ async def test_a_missing_device_is_refused(rig: DockerRig) -> None:
         device = DeviceMapping("/dev/absent", "/dev/absent")
         refused = await runtime.start(await created(runtime, rig.request(devices=(device,))))
         assert isinstance(refused, Refused)
-        assert refused.refusal is Refusal.DEVICE_MISSING
+        assert refused.kind is RefusalKind.DEVICE_MISSING
 
 
 async def test_a_container_that_needs_too_much_memory_is_told_apart(rig: DockerRig) -> None:
@@ -132,7 +132,7 @@ async def test_a_container_that_needs_too_much_memory_is_told_apart(rig: DockerR
         limits = ResourceLimits(memory_bytes=8 * 2**20, memory_swap_bytes=8 * 2**20)
         found = await ended(runtime, rig.request(hungry, limits=limits))
         assert found.exit_code == 137
-        assert found.oom_killed or await runtime.was_oom(found.container_id)
+        assert found.oom_killed or await runtime.was_oom_killed(found.container_id)
         async with asyncio.timeout(10):
             async for event in events:
                 if event.kind is RuntimeEventKind.OOM:
@@ -295,7 +295,10 @@ async def test_a_start_that_finds_no_room_is_told_so(rig: DockerRig) -> None:
         with frozen(await engine_pid(rig.host)):
             async with asyncio.timeout(30):
                 done = await asyncio.gather(
-                    *(runtime.create(rig.request(image=absent)) for _ in range(4 * SLOW_CALLS_MAX)),
+                    *(
+                        runtime.create(rig.request(image=absent))
+                        for _ in range(4 * CONCURRENT_STARTS_MAX)
+                    ),
                     return_exceptions=True,
                 )
         assert {type(each) for each in done} == {DeadlineExceeded}
@@ -310,7 +313,7 @@ async def test_close_does_not_wait_for_a_frozen_engine_for_ever(rig: DockerRig) 
     runtime = DockerRuntime(rig.host.docker_socket, answer_timeout_s=1.0)
     await runtime.info()
     with frozen(await engine_pid(rig.host)):
-        calls = [asyncio.create_task(runtime.info()) for _ in range(2 * CALLS_MAX)]
+        calls = [asyncio.create_task(runtime.info()) for _ in range(2 * CONCURRENT_CALLS_MAX)]
         await asyncio.wait(calls, timeout=0.1)
         async with asyncio.timeout(10):
             await runtime.close()
@@ -340,7 +343,7 @@ async def test_hundreds_of_waits_hold_no_threads(rig: DockerRig) -> None:
         async with asyncio.timeout(40), asyncio.TaskGroup() as group:
             waits = [group.create_task(runtime.wait(container_id)) for _ in range(300)]
             await asyncio.wait(waits, timeout=1.0)
-            assert threading.active_count() - before <= CALLS_MAX
+            assert threading.active_count() - before <= CONCURRENT_CALLS_MAX
             assert not any(each.done() for each in waits)
             for _ in range(5):
                 group.create_task(runtime.stop(container_id, signal="SIGTERM", grace_s=0.2))
@@ -398,9 +401,9 @@ async def test_a_registry_that_wants_a_password(
             for given in (None, RegistryCredentials("dray", "wrong")):
                 refused = await runtime.pull(image, credentials=given)
                 assert isinstance(refused, Refused)
-                assert refused.refusal is Refusal.IMAGE_DENIED, refused
+                assert refused.kind is RefusalKind.IMAGE_DENIED, refused
             pulled = await runtime.pull(image, credentials=RegistryCredentials(*credentials))
-            assert isinstance(pulled, Pulled)
+            assert isinstance(pulled, PullResult)
     finally:
         await asyncio.to_thread(closed.stop)
 
@@ -417,7 +420,7 @@ async def test_a_registry_that_is_not_there(rig: DockerRig) -> None:
     async with rig.runtime() as runtime:
         refused = await runtime.pull(ImageOptions("127.0.0.1:1/web:1"))
         assert isinstance(refused, Refused)
-        assert (refused.refusal, refused.retryable) == (Refusal.REGISTRY_UNREACHABLE, True)
+        assert (refused.kind, refused.retryable) == (RefusalKind.REGISTRY_UNREACHABLE, True)
 
 
 async def test_a_registry_that_hangs(rig: DockerRig) -> None:
@@ -428,7 +431,7 @@ async def test_a_registry_that_hangs(rig: DockerRig) -> None:
         async with asyncio.timeout(30):
             refused = await runtime.pull(ImageOptions("127.0.0.1:5999/web:1"))
         assert isinstance(refused, Refused)
-        assert (refused.refusal, refused.retryable) == (Refusal.REGISTRY_UNREACHABLE, True)
+        assert (refused.kind, refused.retryable) == (RefusalKind.REGISTRY_UNREACHABLE, True)
     finally:
         await runtime.close()
         await asyncio.to_thread(silent.end)
@@ -444,13 +447,13 @@ async def test_refresh_asks_again_after_its_time(
     try:
         async with rig.runtime() as runtime:
             first = await runtime.pull(image)
-            assert isinstance(first, Pulled)
+            assert isinstance(first, PullResult)
             again = await runtime.pull(dataclasses.replace(image, pull_refresh_after_s=0.0))
-            assert again == dataclasses.replace(first, fetched=False)
+            assert again == dataclasses.replace(first, was_downloaded=False)
     finally:
         await asyncio.to_thread(registry.stop)
     async with rig.runtime() as runtime:
-        assert await runtime.pull(image) == dataclasses.replace(first, fetched=False)
+        assert await runtime.pull(image) == dataclasses.replace(first, was_downloaded=False)
         refused = await runtime.pull(dataclasses.replace(image, pull_refresh_after_s=0.0))
         assert isinstance(refused, Refused)
-        assert refused.refusal is Refusal.REGISTRY_UNREACHABLE
+        assert refused.kind is RefusalKind.REGISTRY_UNREACHABLE

@@ -42,7 +42,7 @@ from dray.model import (
     TaskSpecEntry,
     VolumeSpec,
 )
-from dray.node.agent.faults import Faults
+from dray.node.agent.faults import FaultRegistry
 from dray.node.resources.monitor import HostMonitor
 from dray.node.runtime.docker.adapter import DockerRuntime
 from tests.fakes.engine import FakeEngine
@@ -417,13 +417,13 @@ def short_disk(tmp_path: Path) -> Iterator[Path]:
 async def test_a_disk_that_runs_short_is_a_fault_until_there_is_room(short_disk: Path) -> None:
     """Room and files apart, each with the disk's name."""
     clock = SystemClock()
-    faults = Faults(clock, get_logger("faults"))
+    faults = FaultRegistry(clock, get_logger("faults"))
     runtime = FakeRuntime(FakeEngine(clock.unix_s))
     watch = HostMonitor(runtime, dict, faults, clock, short_disk)
 
     async def told() -> dict[FaultKind, str]:
-        await watch.measure()
-        found = {fault.kind: fault.message for fault in faults.all()}
+        await watch.measure_host()
+        found = {fault.kind: fault.message for fault in faults.list_faults()}
         return {kind: text for kind, text in found.items() if str(short_disk) in text}
 
     def touch_all() -> None:

@@ -13,8 +13,8 @@ import pytest
 from dray.images import registry_of
 from dray.model import ImageOptions
 from dray.node.runtime.docker.adapter import DockerRuntime
-from dray.node.runtime.docker.logins import read_own_login
-from dray.node.runtime.interface import Pulled, Refusal, Refused, RegistryCredentials
+from dray.node.runtime.docker.logins import read_node_login
+from dray.node.runtime.interface import PullResult, RefusalKind, Refused, RegistryCredentials
 from dray.views import ImageLookup
 from tests.certificates import Authority
 from tests.contract.runtime.rig import IMAGE, DockerRig
@@ -83,10 +83,10 @@ async def test_an_identity_token_logs_in(rig: DockerRig, private_image: str) -> 
         for wrong in (None, RegistryCredentials("0000", "", "another token")):
             refused = await runtime.pull(image, credentials=wrong)
             assert isinstance(refused, Refused)
-            assert refused.refusal is Refusal.IMAGE_DENIED, refused
+            assert refused.kind is RefusalKind.IMAGE_DENIED, refused
         given = RegistryCredentials("0000", "", REFRESH_TOKEN)
         pulled = await runtime.pull(image, credentials=given)
-        assert isinstance(pulled, Pulled), pulled
+        assert isinstance(pulled, PullResult), pulled
 
 
 async def test_the_nodes_own_login_serves_when_the_projects_has_expired(
@@ -97,12 +97,12 @@ async def test_the_nodes_own_login_serves_when_the_projects_has_expired(
     await asyncio.to_thread((tmp_path / "config.json").write_text, json.dumps({"auths": auths}))
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
     expired = RegistryCredentials("0000", "", "another token")
-    runtime = DockerRuntime(rig.host.docker_socket, own_login=read_own_login)
+    runtime = DockerRuntime(rig.host.docker_socket, own_login=read_node_login)
     try:
         digest = await runtime.resolve_image(private_image, expired)
         assert isinstance(digest, str), digest
         pulled = await runtime.pull(ImageOptions(f"{private_image}@{digest}"), credentials=expired)
-        assert isinstance(pulled, Pulled), pulled
+        assert isinstance(pulled, PullResult), pulled
     finally:
         await runtime.close()
 
@@ -133,24 +133,24 @@ async def test_an_image_for_several_platforms_is_pinned_to_its_index(rig: Docker
         command = [sys.executable, "-c", MAKE_INDEX, url, "s390x", own]
         digest = (await asyncio.to_thread(run, command, rig.host.lab.switch_place())).stdout.strip()
         assert await runtime.resolve_image(f"{name}:both", None) == digest
-        assert isinstance(await runtime.pull(ImageOptions(f"{name}:both@{digest}")), Pulled)
+        assert isinstance(await runtime.pull(ImageOptions(f"{name}:both@{digest}")), PullResult)
         assert digest in (await runtime.inspect_image(ImageLookup(f"{name}:both"))).digests
 
 
 # What a registry, or a proxy before it, answers; and what becomes of the pull.
 TROUBLE = {
-    "manifests-401-json": (Refusal.IMAGE_DENIED, False),
-    "manifests-404-json": (Refusal.IMAGE_NOT_FOUND, False),
-    "manifests-404-html": (Refusal.IMAGE_NOT_FOUND, False),
-    "manifests-429-json": (Refusal.REGISTRY_UNREACHABLE, True),
-    "manifests-429-html": (Refusal.REGISTRY_UNREACHABLE, True),
-    "manifests-502-html": (Refusal.REGISTRY_UNREACHABLE, True),
-    "manifests-503-json": (Refusal.REGISTRY_UNREACHABLE, True),
-    "blobs-404-json": (Refusal.IMAGE_NOT_FOUND, False),
-    "blobs-429-json": (Refusal.REGISTRY_UNREACHABLE, True),
-    "blobs-502-html": (Refusal.REGISTRY_UNREACHABLE, True),
-    "blobs-503-json": (Refusal.REGISTRY_UNREACHABLE, True),
-    "blobs-200-cut": (Refusal.REGISTRY_UNREACHABLE, True),
+    "manifests-401-json": (RefusalKind.IMAGE_DENIED, False),
+    "manifests-404-json": (RefusalKind.IMAGE_NOT_FOUND, False),
+    "manifests-404-html": (RefusalKind.IMAGE_NOT_FOUND, False),
+    "manifests-429-json": (RefusalKind.REGISTRY_UNREACHABLE, True),
+    "manifests-429-html": (RefusalKind.REGISTRY_UNREACHABLE, True),
+    "manifests-502-html": (RefusalKind.REGISTRY_UNREACHABLE, True),
+    "manifests-503-json": (RefusalKind.REGISTRY_UNREACHABLE, True),
+    "blobs-404-json": (RefusalKind.IMAGE_NOT_FOUND, False),
+    "blobs-429-json": (RefusalKind.REGISTRY_UNREACHABLE, True),
+    "blobs-502-html": (RefusalKind.REGISTRY_UNREACHABLE, True),
+    "blobs-503-json": (RefusalKind.REGISTRY_UNREACHABLE, True),
+    "blobs-200-cut": (RefusalKind.REGISTRY_UNREACHABLE, True),
 }
 
 
@@ -162,7 +162,7 @@ async def test_trouble_of_a_registry_is_told_apart(
         pulls = [runtime.pull(ImageOptions(f"{double[0]}/{name}:1")) for name in TROUBLE]
         found = await asyncio.gather(*pulls)
     told = {
-        name: (each.refusal, each.retryable) if isinstance(each, Refused) else each
+        name: (each.kind, each.retryable) if isinstance(each, Refused) else each
         for name, each in zip(TROUBLE, found, strict=True)
     }
     assert told == TROUBLE, found
@@ -173,5 +173,5 @@ async def test_a_proxy_that_forbids_an_image(rig: DockerRig, double: tuple[str, 
     async with rig.runtime() as runtime:
         found = await runtime.pull(ImageOptions(f"{double[0]}/manifests-403-html:1"))
     assert isinstance(found, Refused)
-    assert found.refusal in (Refusal.IMAGE_DENIED, Refusal.IMAGE_NOT_FOUND)
+    assert found.kind in (RefusalKind.IMAGE_DENIED, RefusalKind.IMAGE_NOT_FOUND)
     assert not found.retryable

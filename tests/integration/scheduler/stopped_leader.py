@@ -29,10 +29,10 @@ from dray.scheduler.leader.election.state_file import StateFile
 from dray.scheduler.leader.round import SchedulingLoop
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.nodes.streams import NodeStreams
-from dray.scheduler.store.core.keys import LEADER, Kind, prefix_of
+from dray.scheduler.store.core.keys import LEADER_KEY, KeyKind, prefix_of
 from dray.scheduler.store.etcd import EtcdStore
 from dray.scheduler.store.interface import Committed, Conflict, Txn
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 
 CLOCK = SystemClock()
 LOG = get_logger("stopped leader")
@@ -55,12 +55,12 @@ class StoppingStore:
     async def commit(self, txn: Txn) -> Committed | Conflict:
         """Stop before the first write of an assignment, and say how it ended."""
         writes = [each.key for each in txn.operations]
-        is_assignment = any(key.startswith(prefix_of(Kind.ASSIGNMENT)) for key in writes)
+        is_assignment = any(key.startswith(prefix_of(KeyKind.ASSIGNMENT)) for key in writes)
         if not self._is_first or not is_assignment:
             return await self._store.commit(txn)
         self._is_first = False
         if not self._has_fence:
-            kept = tuple(each for each in txn.compares if each.key != LEADER)
+            kept = tuple(each for each in txn.compares if each.key != LEADER_KEY)
             txn = replace(txn, compares=kept)
         print("stopping", flush=True)
         os.kill(os.getpid(), signal.SIGSTOP)
@@ -79,7 +79,7 @@ async def main(endpoint: HostPort, folder: Path, ttl_s: int, *, has_fence: bool)
     store = StoppingStore(EtcdStore([endpoint], None), has_fence=has_fence)
     election_store = EtcdStore([endpoint], None)
     memory = StateFile.open(folder, IDS)
-    mirror = Mirror(store, clock=CLOCK, rng=random.Random(), log=LOG)
+    mirror = StoreCache(store, clock=CLOCK, rng=random.Random(), log=LOG)
     election = Election(
         Candidate(memory.scheduler_id, HostPort("127.0.0.1", 1), "0"),
         store=election_store,

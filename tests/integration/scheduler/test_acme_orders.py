@@ -9,14 +9,14 @@ from typing import Final
 
 import pytest
 
-from dray.access.authority import PrivateKey, new_key
+from dray.access.authority import PrivateKey, generate_private_key
 from dray.clock import SystemClock
 from dray.cluster.ingress import Acme
 from dray.daemon.log import get_logger
 from dray.errors import FailedPrecondition
 from dray.scheduler.ingress.dns_records import DnsRecords
 from dray.scheduler.ingress.orders import order_certificate, register_account
-from dray.scheduler.ingress.pem import thumbprint, validity_period
+from dray.scheduler.ingress.pem import jwk_thumbprint, validity_period
 from tests.lab.acme import HERE, acme_server
 
 HEAD: Final = b"HTTP/1.0 200 OK\r\n\r\n"
@@ -47,7 +47,7 @@ async def _wildcard(acme: Acme, key: PrivateKey, account: str, hook: Path) -> No
 
 async def _orders(acme: Acme, port: int, hook: Path) -> None:
     """Order while nobody answers for the name, somebody else does, and the right one."""
-    key, clock, records = new_key(), SystemClock(), DnsRecords("", get_logger("test"))
+    key, clock, records = generate_private_key(), SystemClock(), DnsRecords("", get_logger("test"))
     account = await register_account(acme, key)
     assert await register_account(acme, key) == account
     with pytest.raises(FailedPrecondition, match="connection refused"):
@@ -63,7 +63,7 @@ async def _orders(acme: Acme, port: int, hook: Path) -> None:
     async with await asyncio.start_server(answer, "127.0.0.1", port):
         with pytest.raises(FailedPrecondition, match="did not match this challenge"):
             await order_certificate(acme, key, account, "b.example.com", clock, records)
-        print_ = thumbprint(key)
+        print_ = jwk_thumbprint(key)
         chain, _ = await order_certificate(acme, key, account, "c.example.com", clock, records)
         assert validity_period(chain)[1] > clock.unix_s()
     with pytest.raises(FailedPrecondition, match="certificate verify failed"):

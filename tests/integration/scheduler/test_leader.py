@@ -27,7 +27,7 @@ from dray.model import (
     TaskAssignment,
 )
 from dray.scheduler.store.core.codec import decode_as, encode
-from dray.scheduler.store.core.keys import CLUSTER, LEADER, assignment_key, node_key
+from dray.scheduler.store.core.keys import CLUSTER_KEY, LEADER_KEY, assignment_key, node_key
 from dray.scheduler.store.etcd import EtcdStore
 from dray.scheduler.store.interface import Committed, Put, Store, Txn
 from tests.builders import CLUSTER_ID, a_node, a_service, an_info, node_id, task_id
@@ -194,7 +194,7 @@ async def _with_a_task_to_stop(store: Store) -> StoreRevision:
     task = TaskAssignment(task_id(1), SlotKey("gone", "web", 1), ServiceRevision(1), Epoch(1, 1))
     stored = Assignment(CLUSTER_ID, node_id(1), Epoch(1, 1), StoreRevision(0), (task,))
     puts = (
-        Put(CLUSTER, encode(ClusterRecord(CLUSTER_ID))),
+        Put(CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID))),
         Put(node_key(node_id(1)), encode(a_node(1))),
         Put(assignment_key(node_id(1)), encode(stored)),
     )
@@ -219,7 +219,7 @@ async def _stopped_past_its_lease(
             async with asyncio.timeout(DEADLINE_S):
                 assert await asyncio.to_thread(leader.line) == "leading"
                 assert await asyncio.to_thread(leader.line) == "stopping"
-                while (await store.get(LEADER)).item is not None:
+                while (await store.get(LEADER_KEY)).item is not None:
                     await asyncio.sleep(0.05)
                 leader.process.resume()
                 while not (ended := await asyncio.to_thread(leader.line)).startswith("ended"):

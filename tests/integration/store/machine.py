@@ -8,16 +8,16 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from dray.access.authority import Authority
+from dray.access.authority import CertificateAuthority
 from dray.access.ca_rotation import CaBundle
 from dray.clock import SystemClock
-from dray.host.layout import Layout
-from dray.host.store.certificate import issue_store_certificate, write_store_authority
+from dray.host.layout import HostLayout
+from dray.host.store.certificate import issue_etcd_certificate, write_etcd_ca
 from dray.host.store.settings import (
     LOOPBACK,
+    build_etcd_command,
     client_url,
-    store_command,
-    store_settings,
+    render_etcd_settings,
 )
 from dray.tls import Tls
 from tests.lab.process import Process, spawn
@@ -34,14 +34,14 @@ class StoreMachine:
         layout: Its paths.
     """
 
-    def __init__(self, folder: Path, name: str, authority: Authority) -> None:
+    def __init__(self, folder: Path, name: str, authority: CertificateAuthority) -> None:
         self.name = name
         numbers = random.SystemRandom()
         self.address = ".".join(["127", *(str(numbers.randint(1, 254)) for _ in range(3))])
-        self.layout = Layout(folder / name)
-        self.layout.settings.mkdir(parents=True)
-        write_store_authority(self.layout, CaBundle(authority))
-        issue_store_certificate(self.layout, CaBundle(authority), self.address, NOW_S)
+        self.layout = HostLayout(folder / name)
+        self.layout.settings_directory.mkdir(parents=True)
+        write_etcd_ca(self.layout, CaBundle(authority))
+        issue_etcd_certificate(self.layout, CaBundle(authority), self.address, NOW_S)
         self._process: Process | None = None
 
     @property
@@ -52,21 +52,21 @@ class StoreMachine:
     @property
     def tls(self) -> Tls:
         """What it shows to etcd."""
-        return self.layout.store_identity.read()
+        return self.layout.etcd_tls_files.read()
 
     def configure(self, initial_cluster: str = "") -> None:
         """Write etcd's settings, without the address that all machines have."""
-        text = store_settings(self.layout, self.name, self.address, initial_cluster)
+        text = render_etcd_settings(self.layout, self.name, self.address, initial_cluster)
         shared = f",{client_url(LOOPBACK)}"
         assert shared in text
-        self.layout.store_settings.write_text(text.replace(shared, ""))
+        self.layout.etcd_settings_file.write_text(text.replace(shared, ""))
 
     def start(self, *, as_daemon: bool = False) -> None:
         """Start etcd; as a daemon it first does what `dray run` and systemd have it do."""
-        settings = self.layout.store_settings
+        settings = self.layout.etcd_settings_file
         begin = (sys.executable, "-m", "dray.cli.machine.store.start", str(settings))
         with self.log.open("ab") as log:
-            command = begin if as_daemon else store_command(settings)
+            command = begin if as_daemon else build_etcd_command(settings)
             self._process = spawn(command, stdout=log, stderr=log)
 
     @property
@@ -90,7 +90,7 @@ class StoreMachine:
 @contextmanager
 def machines(folder: Path, count: int) -> Iterator[list[StoreMachine]]:
     """Lend machines of one authority; nothing runs on them yet."""
-    authority = Authority.new(NOW_S)
+    authority = CertificateAuthority.new(NOW_S)
     lent = [StoreMachine(folder, f"n{number + 1}", authority) for number in range(count)]
     try:
         yield lent

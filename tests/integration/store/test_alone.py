@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from dray.errors import Unavailable
-from dray.host.store.single_member import make_single_member
+from dray.host.store.single_member import rebuild_as_single_member
 from dray.scheduler.init import run_init
 from tests.integration.store.machine import StoreMachine, machines
 from tests.integration.store.test_members import found, join, write
@@ -20,7 +20,7 @@ from tests.lab.wait import wait_for
 
 def make_cluster(machine: StoreMachine) -> None:
     """Store what makes it a cluster of dray's."""
-    files = machine.layout.store_identity
+    files = machine.layout.etcd_tls_files
     run_init(
         urls=machine.url,
         files=(str(files.cert), str(files.key), str(files.ca)),
@@ -33,7 +33,7 @@ def make_cluster(machine: StoreMachine) -> None:
 
 def asked(machine: StoreMachine, *words: str) -> str:
     """Return what etcd's own tool says."""
-    files = machine.layout.store_identity
+    files = machine.layout.etcd_tls_files
     access = (f"--cacert={files.ca}", f"--cert={files.cert}", f"--key={files.key}")
     done = subprocess.run(
         ["etcdctl", f"--endpoints={machine.url}", *access, *words],
@@ -64,14 +64,14 @@ def test_a_killed_server_goes_on_alone(tmp_path: Path) -> None:
         found(first)
         make_cluster(first)
         join(first, second)
-        database = first.layout.store_data / "member/snap/db"
+        database = first.layout.etcd_data_directory / "member/snap/db"
         for key in ("/last", "/next"):  # etcd has committed a key when the file has a later one
             wait_for(partial(write, first, key), "both take writes")
             wait_for(partial(holds, database, key), "it is in the file")
         first.kill()
         second.kill()
 
-        assert make_single_member(first.layout, first.name, first.address) == 2
+        assert rebuild_as_single_member(first.layout, first.name, first.address) == 2
         first.configure()
         first.start()
         wait_for(partial(write, first, "/alone"), "it takes writes", ignore=(Unavailable,))
@@ -81,4 +81,4 @@ def test_a_killed_server_goes_on_alone(tmp_path: Path) -> None:
         )
         own = asked(third, "get", "/last", "/m", "--keys-only", "--consistency=s")
         assert own.split() == ["/last"]
-        assert (first.layout.manager / "etcd.before-readdress").is_dir()
+        assert (first.layout.manager_directory / "etcd.before-readdress").is_dir()

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.access.authority import Authority
+from dray.access.authority import CertificateAuthority
 from dray.access.ca_rotation import EtcdStartRecord
 from dray.addresses import parse_service_url
 from dray.clock import SystemClock
@@ -30,13 +30,13 @@ from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer
 from dray.scheduler.api.writes.core.cluster import ca_rotation
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import AUTHORITY, CLUSTER, scheduler_key
+from dray.scheduler.store.core.keys import CA_KEY, CLUSTER_KEY, scheduler_key
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.etcd import EtcdStore
 from dray.scheduler.store.etcd.member_sync import are_all_members_healthy
 from dray.scheduler.store.interface import Committed, Put, Txn
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 from dray.tls import Tls
 from tests.builders import CLUSTER_ID, an_id
 from tests.integration.store.machine import NOW_S, StoreMachine, machines
@@ -70,7 +70,7 @@ def three(tmp_path: Path) -> Iterator[list[StoreMachine]]:
 
 async def store_of(machine: StoreMachine, lent: list[StoreMachine]) -> EtcdStore:
     """Return a client that asks a machine's own server before the others."""
-    tls = await asyncio.to_thread(machine.layout.store_identity.read)
+    tls = await asyncio.to_thread(machine.layout.etcd_tls_files.read)
     urls = [machine.url, *(each.url for each in lent if each is not machine)]
     return EtcdStore([parse_service_url(url).address for url in urls], tls)
 
@@ -90,10 +90,10 @@ async def keep_running(lent: list[StoreMachine], ended: list[str]) -> None:
 @contextlib.asynccontextmanager
 async def manager(
     machine: StoreMachine, lent: list[StoreMachine], number: int, other: EtcdStore
-) -> AsyncIterator[tuple[EtcdStore, Mirror]]:
+) -> AsyncIterator[tuple[EtcdStore, StoreCache]]:
     """Run the part of a scheduler that keeps a machine's files for etcd; it has another client."""
     store = await store_of(machine, lent)
-    mirror = Mirror(store, clock=CLOCK, rng=random.Random(number), log=LOG)
+    mirror = StoreCache(store, clock=CLOCK, rng=random.Random(number), log=LOG)
     own = SchedulerId(an_id(number))
     entry = Put(
         scheduler_key(own),
@@ -101,14 +101,14 @@ async def manager(
         await store.grant_lease(LEASE_S),
     )
     await store.commit(Txn((), (entry,)))
-    files = machine.layout.store_identity
+    files = machine.layout.etcd_tls_files
 
     async def can_spare_one() -> bool:
         return await are_all_members_healthy(store, await asyncio.to_thread(files.read))
 
     async def show(tls: Tls) -> None:
-        await store.show(tls)
-        await other.show(tls)
+        await store.set_tls(tls)
+        await other.set_tls(tls)
 
     identity = EtcdCertificateSync(files, own, SEALER, store, show, can_spare_one, LOG)
     tasks = [asyncio.create_task(each) for each in (mirror.run(), identity.run(mirror, CLOCK))]
@@ -121,7 +121,7 @@ async def manager(
         await store.close()
 
 
-async def snapshot_when(mirror: Mirror, is_so) -> Snapshot:
+async def snapshot_when(mirror: StoreCache, is_so) -> Snapshot:
     """Wait until what is stored is as it should be, and return it."""
     while True:
         with contextlib.suppress(Unavailable):
@@ -156,7 +156,7 @@ class Writer:
     async def _write(self, store: EtcdStore) -> None:
         while True:
             put = Put("/written", str(self.written).encode())
-            assert isinstance(await store.commit(Txn((), (put,), applies_once=True)), Committed)
+            assert isinstance(await store.commit(Txn((), (put,), is_safe_to_retry=True)), Committed)
             self.written += 1
             await asyncio.sleep(0.01)
 
@@ -175,7 +175,7 @@ class Writer:
 
 def check_trust(machine: StoreMachine, wanted: tuple[str, ...], stranger: Path) -> None:
     """Fail unless a machine's etcd takes its own certificate, and not one of the old authority."""
-    files = machine.layout.store_identity
+    files = machine.layout.etcd_tls_files
     started = EtcdStartRecord.read(files.ca)
     assert started is not None
     assert started.trusted == wanted
@@ -187,20 +187,20 @@ def check_trust(machine: StoreMachine, wanted: tuple[str, ...], stranger: Path) 
 
 
 @pytest.fixture
-def old(three: list[StoreMachine], tmp_path: Path) -> tuple[Authority, Path]:
+def old(three: list[StoreMachine], tmp_path: Path) -> tuple[CertificateAuthority, Path]:
     """Return the first authority, and what a manager shows that was removed under it."""
     layout = three[0].layout
-    files = layout.store_identity
+    files = layout.etcd_tls_files
     stranger = tmp_path / "stranger.pem"
     stranger.write_bytes(files.cert.read_bytes() + files.key.read_bytes())
-    key = layout.store_authority_key.read_bytes()
-    return Authority.from_pem(files.ca.read_bytes(), key), stranger
+    key = layout.etcd_ca_key_file.read_bytes()
+    return CertificateAuthority.from_pem(files.ca.read_bytes(), key), stranger
 
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("late", ["", "n2"], ids=["all", "one late"])
 async def test_writes_go_on_while_the_authority_is_replaced(
-    three: list[StoreMachine], old: tuple[Authority, Path], late: str
+    three: list[StoreMachine], old: tuple[CertificateAuthority, Path], late: str
 ) -> None:
     """First no server starts again; then one after the other does, and forgets the old one.
 
@@ -211,9 +211,11 @@ async def test_writes_go_on_while_the_authority_is_replaced(
     async with contextlib.AsyncExitStack() as stack:
         writes = await store_of(three[0], three)
         stack.push_async_callback(writes.close)
-        signing = (encrypt_ca(each, SEALER, NOW_S) for each in (Authority.new(NOW_S), authority))
+        signing = (
+            encrypt_ca(each, SEALER, NOW_S) for each in (CertificateAuthority.new(NOW_S), authority)
+        )
         record = AuthorityRecord(*((each,) for each in signing))
-        begin = (Put(CLUSTER, encode(ClusterRecord(CLUSTER_ID))), Put(AUTHORITY, encode(record)))
+        begin = (Put(CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID))), Put(CA_KEY, encode(record)))
         await writes.commit(Txn((), begin))
         running = asyncio.create_task(keep_running(three, ended))
         stack.callback(running.cancel)
@@ -240,9 +242,11 @@ async def test_writes_go_on_while_the_authority_is_replaced(
             return is_stored and all_say_so(snapshot) and not managers_on_old_ca(snapshot)
 
         snapshot = await snapshot_when(mirror, all_say_so)
-        new, of_store = (encrypt_ca(Authority.new(NOW_S), SEALER, NOW_S) for _ in range(2))
+        new, of_store = (
+            encrypt_ca(CertificateAuthority.new(NOW_S), SEALER, NOW_S) for _ in range(2)
+        )
         call = WriteContext(RequestId(an_id(9)), NOW_S + 60.0)
-        await carry_out(ca_rotation.replace(snapshot, new, of_store, call))
+        await carry_out(ca_rotation.add_signing_ca(snapshot, new, of_store, call))
         snapshot = await snapshot_when(mirror, lambda each: has_followed(each, 2))
         await writer.more()
         for machine in three:  # a new connection, with the new certificate on both sides
@@ -251,7 +255,7 @@ async def test_writes_go_on_while_the_authority_is_replaced(
             await fresh.close()
         assert ended == []
 
-        await carry_out(ca_rotation.retire(snapshot, {}, call, caller="", force=False))
+        await carry_out(ca_rotation.retire_old_cas(snapshot, {}, call, caller="", force=False))
         if late:
             await writer.more()
             assert ended == []

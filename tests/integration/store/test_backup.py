@@ -14,14 +14,14 @@ import pytest
 from dray.addresses import parse_service_url
 from dray.cli.app import main
 from dray.errors import FailedPrecondition, InvalidRequest, Unavailable
-from dray.host.layout import Layout
-from dray.host.store.backup import backup
-from dray.host.store.encryption import Secret
-from dray.host.store.restore import restore
+from dray.host.layout import HostLayout
+from dray.host.store.backup import write_backup
+from dray.host.store.encryption import BackupSecret
+from dray.host.store.restore import restore_backup
 from dray.model import ClusterRecord
 from dray.scheduler.init import run_init
 from dray.scheduler.store.core.codec import decode_as
-from dray.scheduler.store.core.keys import CLUSTER
+from dray.scheduler.store.core.keys import CLUSTER_KEY
 from dray.scheduler.store.etcd import EtcdStore
 from dray.scheduler.store.interface import Item, Put, Txn
 from tests.integration.store.machine import NOW_S, StoreMachine, machines
@@ -35,7 +35,7 @@ VALUE = b"\x00" * 700_000  # four make the snapshot longer than one sealed chunk
 def manager(tmp_path: Path) -> Iterator[StoreMachine]:
     """Lend a manager whose etcd holds a cluster."""
     with machines(tmp_path, 1) as (machine,):
-        machine.layout.secrets_key.write_bytes(b"k" * 32)
+        machine.layout.secrets_key_file.write_bytes(b"k" * 32)
         machine.configure()
         machine.start()
         wait_for(lambda: _init(machine), "the cluster is made", ignore=(Unavailable,))
@@ -43,7 +43,7 @@ def manager(tmp_path: Path) -> Iterator[StoreMachine]:
 
 
 def _init(machine: StoreMachine) -> ClusterRecord:
-    files = machine.layout.store_identity
+    files = machine.layout.etcd_tls_files
     return run_init(
         urls=machine.url,
         files=(str(files.cert), str(files.key), str(files.ca)),
@@ -84,18 +84,18 @@ def _read(machine: StoreMachine, key: str) -> Item | None:
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("secret", [PASSPHRASE, {7: b"k" * 32}], ids=["passphrase", "key"])
 def test_a_backup_brings_the_cluster_back(
-    manager: StoreMachine, tmp_path: Path, secret: Secret
+    manager: StoreMachine, tmp_path: Path, secret: BackupSecret
 ) -> None:
     """Keys and data are those of the backup, the generation is the next, and old data are kept."""
     _write(manager, "/a", "/b", "/c", "/d")
-    manager.layout.backups.mkdir()
-    file = manager.layout.backups / "cluster.backup"
-    backup(file, secret, manager.layout, NOW_S, urls=manager.url)
+    manager.layout.backup_directory.mkdir()
+    file = manager.layout.backup_directory / "cluster.backup"
+    write_backup(file, secret, manager.layout, NOW_S, urls=manager.url)
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     _write(manager, "/later")
-    old = manager.layout.store_authority_key.read_bytes()
+    old = manager.layout.etcd_ca_key_file.read_bytes()
     bring_back = partial(
-        restore,
+        restore_backup,
         file,
         secret,
         manager.layout,
@@ -106,25 +106,27 @@ def test_a_backup_brings_the_cluster_back(
     with pytest.raises(FailedPrecondition, match="etcd is running on this host"):
         bring_back()
     manager.kill()
-    manager.layout.secrets_key.unlink()
+    manager.layout.secrets_key_file.unlink()
     disk = tmp_path / "disk"
-    manager.layout.manager.rename(disk)
-    manager.layout.manager.symlink_to(disk)
+    manager.layout.manager_directory.rename(disk)
+    manager.layout.manager_directory.symlink_to(disk)
 
     restored = bring_back()
-    assert (restored.made_unix_s, restored.generation) == (NOW_S, 2)
-    assert restored.replaced is not None
-    assert (restored.replaced / "etcd/member").is_dir()
-    assert manager.layout.manager.readlink() == disk, "it stays on the disk that it was on"
-    assert manager.layout.secrets_key.read_bytes() == b"k" * 32
-    assert manager.layout.store_authority_key.read_bytes() == old
+    assert (restored.backup_created_unix_s, restored.generation) == (NOW_S, 2)
+    assert restored.previous_data_directory is not None
+    assert (restored.previous_data_directory / "etcd/member").is_dir()
+    assert manager.layout.manager_directory.readlink() == disk, (
+        "it stays on the disk that it was on"
+    )
+    assert manager.layout.secrets_key_file.read_bytes() == b"k" * 32
+    assert manager.layout.etcd_ca_key_file.read_bytes() == old
     kept = {"secrets.key", "store-ca.pem", "store-ca.key", "store.pem", "store.key", "etcd"}
-    assert {path.name for path in manager.layout.manager.iterdir()} == {*kept, "backups"}
+    assert {path.name for path in manager.layout.manager_directory.iterdir()} == {*kept, "backups"}
     assert file.exists(), "another backup may be wanted next"
 
     manager.configure()
     manager.start()
-    item = wait_for(lambda: _read(manager, CLUSTER), "etcd answers", ignore=(Unavailable,))
+    item = wait_for(lambda: _read(manager, CLUSTER_KEY), "etcd answers", ignore=(Unavailable,))
     assert decode_as(item, ClusterRecord).generation == 2
     assert (found := _read(manager, "/d")) is not None
     assert found.value == VALUE
@@ -136,50 +138,56 @@ def test_a_manager_whose_folder_is_a_disk_of_its_own_is_restored(
 ) -> None:
     """It cannot be renamed, and nothing beside it is on the same disk."""
     file = tmp_path / "cluster.backup"
-    backup(file, PASSPHRASE, manager.layout, NOW_S, urls=manager.url)
-    layout = Layout(tmp_path / "new")
-    layout.manager.mkdir(parents=True)
-    subprocess.run(["mount", "-t", "tmpfs", "none", str(layout.manager)], check=True)
+    write_backup(file, PASSPHRASE, manager.layout, NOW_S, urls=manager.url)
+    layout = HostLayout(tmp_path / "new")
+    layout.manager_directory.mkdir(parents=True)
+    subprocess.run(["mount", "-t", "tmpfs", "none", str(layout.manager_directory)], check=True)
     try:
-        (layout.manager / "lost+found").mkdir()
-        layout.secrets_key.write_bytes(b"mine")
+        (layout.manager_directory / "lost+found").mkdir()
+        layout.secrets_key_file.write_bytes(b"mine")
         for _ in range(2):  # the second one replaces what the first one has brought
-            restored = restore(
+            restored = restore_backup(
                 file, PASSPHRASE, layout, name="n1", address="127.0.0.1", now_unix_s=NOW_S
             )
-            assert layout.secrets_key.read_bytes() == b"k" * 32
-            assert (layout.store_data / "member").is_dir()
-            assert restored.replaced == layout.manager / "before-restore"
-            assert (layout.manager / "lost+found").is_dir()
-            assert not (layout.manager / "restore").exists()
-        first = layout.manager / "before-restore-1" / layout.secrets_key.relative_to(layout.manager)
+            assert layout.secrets_key_file.read_bytes() == b"k" * 32
+            assert (layout.etcd_data_directory / "member").is_dir()
+            assert restored.previous_data_directory == layout.manager_directory / "before-restore"
+            assert (layout.manager_directory / "lost+found").is_dir()
+            assert not (layout.manager_directory / "restore").exists()
+        first = (
+            layout.manager_directory
+            / "before-restore-1"
+            / layout.secrets_key_file.relative_to(layout.manager_directory)
+        )
         assert first.read_bytes() == b"mine", "a second restore keeps what the first set aside"
     finally:
-        subprocess.run(["umount", str(layout.manager)], check=True)
+        subprocess.run(["umount", str(layout.manager_directory)], check=True)
 
 
 def test_a_file_that_is_no_good_changes_nothing(manager: StoreMachine, tmp_path: Path) -> None:
     """Each kind is told in one sentence, and a machine keeps what it has."""
     _write(manager, "/a", "/b", "/c", "/d")
     file = tmp_path / "cluster.backup"
-    backup(file, PASSPHRASE, manager.layout, NOW_S, urls=manager.url)
+    write_backup(file, PASSPHRASE, manager.layout, NOW_S, urls=manager.url)
     whole = file.read_bytes()
     (tmp_path / "new/var/lib/dray/manager").mkdir(parents=True)
-    layout = Layout(tmp_path / "new")
-    layout.secrets_key.write_bytes(b"mine")
+    layout = HostLayout(tmp_path / "new")
+    layout.secrets_key_file.write_bytes(b"mine")
 
     def refused(content: bytes, passphrase: str = PASSPHRASE) -> str:
         file.write_bytes(content)
         with pytest.raises(InvalidRequest) as caught:
-            restore(file, passphrase, layout, name="n1", address="127.0.0.1", now_unix_s=NOW_S)
+            restore_backup(
+                file, passphrase, layout, name="n1", address="127.0.0.1", now_unix_s=NOW_S
+            )
         return caught.value.message
 
     assert refused(whole, "another one") == f"wrong passphrase for {file}"
     assert refused(b"PK\x03\x04") == f"{file} is not a backup made by `dray backup`"
     for cut in (20, 100, 1_048_576 + 80, len(whole) - 1):
         assert refused(whole[:cut]) == f"{file} is incomplete or was changed"
-    assert [path.name for path in layout.data.iterdir()] == ["manager"]
-    assert layout.secrets_key.read_bytes() == b"mine"
+    assert [path.name for path in layout.data_directory.iterdir()] == ["manager"]
+    assert layout.secrets_key_file.read_bytes() == b"mine"
 
 
 @pytest.mark.timeout(180)
@@ -194,7 +202,7 @@ def test_the_commands_save_and_restore(
     secret.write_text(f"{PASSPHRASE}\n")
     folder.mkdir()
     (folder / "dray-20200101T000000Z.backup").touch()
-    monkeypatch.setattr("dray.host.layout.Layout", lambda: manager.layout)
+    monkeypatch.setattr("dray.host.layout.HostLayout", lambda: manager.layout)
     monkeypatch.setattr("dray.host.store.backup.LOOPBACK", manager.address)
     flags = ["--passphrase-file", str(secret)]
     assert main(["backup", str(folder), "--keep", "1", *flags]) == 0
@@ -204,7 +212,7 @@ def test_the_commands_save_and_restore(
     assert main(["restore", str(file), *flags]) == 1
     assert "etcd is running on this host" in capsys.readouterr().err
     manager.kill()
-    settings = manager.layout.store_settings
+    settings = manager.layout.etcd_settings_file
     assert main(["restore", str(file), *flags]) == 0
     said = capsys.readouterr()
     assert said.out.startswith("the cluster is restored as it was at 20")
@@ -220,7 +228,7 @@ def test_a_machine_that_is_no_manager_saves_nothing(tmp_path: Path) -> None:
     file = tmp_path / "old.backup"
     file.write_bytes(b"old")
     with pytest.raises(FailedPrecondition, match="run it as root on a manager"):
-        backup(file, PASSPHRASE, Layout(tmp_path), NOW_S)
+        write_backup(file, PASSPHRASE, HostLayout(tmp_path), NOW_S)
     assert file.read_bytes() == b"old"
 
 
@@ -233,5 +241,5 @@ def test_a_backup_that_breaks_off_leaves_the_older_one(
     file.parent.mkdir()
     file.write_bytes(b"old")
     with pytest.raises(Unavailable):
-        backup(file, PASSPHRASE, manager.layout, NOW_S, urls=manager.url)
+        write_backup(file, PASSPHRASE, manager.layout, NOW_S, urls=manager.url)
     assert [path.read_bytes() for path in file.parent.iterdir()] == [b"old"]

@@ -8,28 +8,28 @@ from pathlib import Path
 import pytest
 
 from dray.errors import FailedPrecondition
-from dray.host.layout import Layout
-from dray.host.store.departure import LocalEtcdMember, local_etcd_member
-from dray.host.store.members import join_store, promote_member
+from dray.host.layout import HostLayout
+from dray.host.store.departure import LocalEtcdMember, find_local_etcd_member
+from dray.host.store.members import add_etcd_learner, promote_member
 from tests.integration.store.machine import StoreMachine, machines
 
 
 def server_of(machine: StoreMachine, managers: list[StoreMachine]) -> LocalEtcdMember:
     """Return a machine's etcd as `dray leave` finds it."""
-    found = local_etcd_member(machine.layout, [each.address for each in managers])
+    found = find_local_etcd_member(machine.layout, [each.address for each in managers])
     assert found is not None
     return found
 
 
 def obstacle(machine: StoreMachine, managers: list[StoreMachine]) -> str:
     """Return why a machine had better stay."""
-    return asyncio.run(server_of(machine, managers).obstacle())
+    return asyncio.run(server_of(machine, managers).describe_quorum_risk())
 
 
 @pytest.mark.timeout(180)
 def test_managers_leave_one_after_the_other(tmp_path: Path) -> None:
     """Whom the others need stays, and so does the last one; leaving twice is no mistake."""
-    assert local_etcd_member(Layout(tmp_path), []) is None
+    assert find_local_etcd_member(HostLayout(tmp_path), []) is None
     with machines(tmp_path, 2) as managers:
         first, second = managers
         first.configure()
@@ -38,7 +38,7 @@ def test_managers_leave_one_after_the_other(tmp_path: Path) -> None:
         with pytest.raises(FailedPrecondition, match="only member"):
             asyncio.run(server_of(first, managers[:1]).leave())
 
-        second.configure(join_store(first.url, second.tls, second.name, second.address))
+        second.configure(add_etcd_learner(first.url, second.tls, second.name, second.address))
         second.start()
         promote_member(first.url, second.tls, second.address)
         assert obstacle(second, managers) == ""

@@ -11,7 +11,7 @@ import pytest
 from dray.addresses import parse_host_port
 from dray.errors import PermissionDenied, Unavailable
 from dray.model import StoreRevision
-from dray.scheduler.store.etcd import EtcdStore, EtcdTimeouts, Login
+from dray.scheduler.store.etcd import EtcdCredentials, EtcdStore, EtcdTimeouts
 from dray.scheduler.store.interface import Committed, Put, Txn
 from dray.tls import Tls, read_authority
 from tests.certificates import Authority
@@ -45,7 +45,7 @@ def _add_users(cluster: EtcdCluster) -> None:
 def client(etcd: EtcdCluster, password: str = "secret") -> EtcdStore:
     """Return a client of the user `dray`."""
     address = parse_host_port(etcd.members[0].endpoint)
-    return EtcdStore([address], None, login=Login("dray", password))
+    return EtcdStore([address], None, login=EtcdCredentials("dray", password))
 
 
 async def test_a_user_reads_writes_watches_and_holds_leases(etcd: EtcdCluster) -> None:
@@ -91,7 +91,9 @@ async def test_a_wrong_password_is_refused_with_what_to_check(etcd: EtcdCluster)
     try:
         with pytest.raises(PermissionDenied, match=r"the user 'dray'.*etcd_password") as caught:
             await store.get("/dray/a")
-        assert "wrong-password" not in str(caught.value) + repr(Login("dray", "wrong-password"))
+        assert "wrong-password" not in str(caught.value) + repr(
+            EtcdCredentials("dray", "wrong-password")
+        )
     finally:
         await store.close()
 
@@ -117,7 +119,7 @@ async def test_an_authority_and_a_password_are_enough(
 ) -> None:
     """No own certificate is shown; a server of another authority is not spoken to."""
     etcd, ours, another = tls_etcd
-    address, login = parse_host_port(etcd.members[0].endpoint), Login("dray", "secret")
+    address, login = parse_host_port(etcd.members[0].endpoint), EtcdCredentials("dray", "secret")
     store = EtcdStore([address], ours, login=login)
     stranger = EtcdStore([address], another, login=login, limits=EtcdTimeouts(call_s=3.0))
     try:

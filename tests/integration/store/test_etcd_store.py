@@ -23,11 +23,10 @@ from dray.addresses import parse_host_port
 from dray.errors import AmbiguousWrite, DeadlineExceeded, ResourceExhausted, Unavailable
 from dray.model import StoreRevision
 from dray.scheduler.api.core.etcd_servers import etcd_statuses
-from dray.scheduler.api.core.state import State
+from dray.scheduler.api.core.state import ClusterState
 from dray.scheduler.planning.reconcile import TaskIndex
 from dray.scheduler.store.etcd import EtcdStore, EtcdTimeouts
 from dray.scheduler.store.interface import (
-    Changes,
     Committed,
     Compacted,
     Compare,
@@ -35,6 +34,7 @@ from dray.scheduler.store.interface import (
     Conflict,
     Item,
     Put,
+    RevisionChanges,
     Txn,
 )
 from dray.tls import ETCD_PINGS, PINGS, Pings, client_channel
@@ -121,9 +121,9 @@ class Writer:
 
 async def read_until(
     store: EtcdStore, prefix: str, after: StoreRevision, last_key: str
-) -> list[Changes]:
+) -> list[RevisionChanges]:
     """Return what one watch brings up to the change of a key."""
-    got: list[Changes] = []
+    got: list[RevisionChanges] = []
     async with store.watch(prefix, after=after) as watch:
         while not got or got[-1].changes[-1].key != last_key:
             got.append(await anext(watch))
@@ -263,7 +263,7 @@ async def test_etcd_bears_our_pings(etcd1: EtcdCluster) -> None:
     assert (theirs, ours) == (False, True)
 
 
-async def _next(watch: AsyncIterator[Changes]) -> Changes:
+async def _next(watch: AsyncIterator[RevisionChanges]) -> RevisionChanges:
     return await anext(watch)
 
 
@@ -321,7 +321,7 @@ async def test_write_that_applies_once_is_sent_again(etcd3: EtcdCluster, end: st
         async def write(store: EtcdStore, number: int) -> Committed | Conflict:
             key = f"{prefix}{number:03}"
             is_new = Compare(key, CompareField.MOD_REVISION, StoreRevision(0))
-            return await store.commit(Txn((is_new,), (Put(key, b""),), applies_once=True))
+            return await store.commit(Txn((is_new,), (Put(key, b""),), is_safe_to_retry=True))
 
         for store in (one, other):
             await put(store, f"{prefix}connected")
@@ -336,7 +336,7 @@ async def test_write_that_applies_once_is_sent_again(etcd3: EtcdCluster, end: st
         if isinstance(answer, Committed):
             assert answer.revision == item.mod_revision
         else:  # its first attempt was applied, and is what was in the way
-            assert answer.current == (item,)
+            assert answer.current_items == (item,)
 
 
 async def test_write_without_a_connection_is_not_ambiguous(etcd1: EtcdCluster) -> None:
@@ -359,7 +359,7 @@ async def test_write_without_a_connection_is_not_ambiguous(etcd1: EtcdCluster) -
 async def test_that_all_of_etcd_is_away_is_said_soon(etcd3: EtcdCluster) -> None:
     """Whoever may wait for an hour is told after a second, and served again when it is back."""
     ends = [parse_host_port(end) for end in etcd3.endpoints]
-    limits = EtcdTimeouts(call_s=3_600.0, away_s=1.0)
+    limits = EtcdTimeouts(call_s=3_600.0, all_unreachable_s=1.0)
     store = EtcdStore(ends, None, rng=random.Random(1), limits=limits)
     prefix = new_prefix()
     try:
@@ -397,7 +397,7 @@ async def test_server_without_quorum_is_noticed(etcd3: EtcdCluster) -> None:
             status = await store.status()
             assert [member.healthy for member in status.members] == [True, False, False]
             assert all(member.problem for member in status.members[1:])
-            state = State(a_snapshot(), TaskIndex(), None, 0.0)
+            state = ClusterState(a_snapshot(), TaskIndex(), None, 0.0)
             left, *_ = etcd_statuses(status, state, "", "")
             assert not left.is_healthy, "it answers, but can do nothing"
             assert "no leader" in left.problems[0]
@@ -477,7 +477,7 @@ async def test_what_a_status_tells_to_do_about_a_full_store_works(small_etcd: Et
     async with client(small_etcd) as store:
 
         async def problems() -> tuple[str, ...]:
-            state = State(a_snapshot(), TaskIndex(), None, 0.0)
+            state = ClusterState(a_snapshot(), TaskIndex(), None, 0.0)
             (found,) = etcd_statuses(await store.status(), state, "", "")
             return found.problems
 

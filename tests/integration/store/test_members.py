@@ -13,25 +13,25 @@ from typing import TypeVar
 
 import pytest
 
-from dray.access.authority import Authority
+from dray.access.authority import CertificateAuthority
 from dray.access.ca_rotation import CaBundle
 from dray.addresses import parse_service_url
 from dray.cluster.ports import STORE_PORT
 from dray.errors import AlreadyExists, DrayError, FailedPrecondition, NotFound
 from dray.host.store.certificate import (
-    issue_store_certificate,
-    read_store_authority,
+    issue_etcd_certificate,
+    read_etcd_ca,
 )
 from dray.host.store.members import (
+    add_etcd_learner,
     has_etcd_data,
-    join_store,
-    move_member,
     promote_member,
     remove_member,
+    update_member_peer_url,
 )
 from dray.scheduler.store.etcd import EtcdStore, EtcdTimeouts
-from dray.scheduler.store.etcd.member_sync import current_status
-from dray.scheduler.store.etcd.members import EtcdMember, EtcdMembers
+from dray.scheduler.store.etcd.member_sync import fetch_current_members_status
+from dray.scheduler.store.etcd.members import EtcdMember, EtcdMembershipClient
 from dray.scheduler.store.interface import Committed, Put, Txn
 from dray.tls import Tls
 from tests.integration.store.machine import NOW_S, StoreMachine, machines
@@ -39,7 +39,7 @@ from tests.lab.wait import wait_for
 
 T = TypeVar("T")
 
-QUICK = EtcdTimeouts(call_s=2.0, attempt_s=1.0, write_s=2.0, away_s=1.0, connect_s=1.0)
+QUICK = EtcdTimeouts(call_s=2.0, attempt_s=1.0, write_s=2.0, all_unreachable_s=1.0, connect_s=1.0)
 
 
 @pytest.fixture
@@ -65,12 +65,12 @@ def write(machine: StoreMachine, key: str, tls: Tls | None = None) -> bool:
     return False
 
 
-def ask(machine: StoreMachine, question: Callable[[EtcdMembers], Awaitable[T]]) -> T:
+def ask(machine: StoreMachine, question: Callable[[EtcdMembershipClient], Awaitable[T]]) -> T:
     """Ask one machine's etcd about the members."""
     tls = machine.tls
 
     async def answer() -> T:
-        members = EtcdMembers([parse_service_url(machine.url).address], tls)
+        members = EtcdMembershipClient([parse_service_url(machine.url).address], tls)
         try:
             return await question(members)
         finally:
@@ -86,7 +86,7 @@ def members_of(machine: StoreMachine) -> dict[str, EtcdMember]:
 
 def shown_by(machine: StoreMachine) -> bytes | None:
     """Return the certificate that a machine's etcd shows."""
-    files = machine.layout.store_identity
+    files = machine.layout.etcd_tls_files
     context = ssl.create_default_context(cafile=str(files.ca))
     context.load_cert_chain(files.cert, files.key)
     with (
@@ -105,7 +105,7 @@ def found(machine: StoreMachine) -> None:
 
 def join(first: StoreMachine, machine: StoreMachine) -> None:
     """Bring one more machine in."""
-    machine.configure(join_store(first.url, machine.tls, machine.name, machine.address))
+    machine.configure(add_etcd_learner(first.url, machine.tls, machine.name, machine.address))
     machine.start()
     promote_member(first.url, machine.tls, machine.address)
 
@@ -141,7 +141,7 @@ async def test_the_status_is_of_the_servers_of_this_moment(
     store = EtcdStore([own], await asyncio.to_thread(lambda: first.tls), limits=QUICK)
 
     async def servers() -> set[str]:
-        status = await current_status(store, own)
+        status = await fetch_current_members_status(store, own)
         return {each.address.removesuffix(f":{STORE_PORT}") for each in status.members}
 
     def add(machine: StoreMachine) -> None:
@@ -171,13 +171,13 @@ def test_a_join_that_broke_off_goes_on(three: list[StoreMachine]) -> None:
     """A repeated call finds its entry; meanwhile no other machine can join, and is told why."""
     first, second, third = three
     found(first)
-    cluster = join_store(first.url, second.tls, "n2", second.address)
+    cluster = add_etcd_learner(first.url, second.tls, "n2", second.address)
     assert set(cluster.split(",")) == {f"n1={_peer(first)}", f"n2={_peer(second)}"}
-    assert join_store(first.url, second.tls, "n2", second.address) == cluster
+    assert add_etcd_learner(first.url, second.tls, "n2", second.address) == cluster
     with pytest.raises(FailedPrecondition, match="another member is joining etcd"):
-        join_store(first.url, third.tls, "n3", third.address, wait_s=0.0)
+        add_etcd_learner(first.url, third.tls, "n3", third.address, wait_s=0.0)
     with pytest.raises(AlreadyExists, match="another server named n1"):
-        join_store(first.url, third.tls, "n1", third.address)
+        add_etcd_learner(first.url, third.tls, "n1", third.address)
     with pytest.raises(NotFound, match="let it join first"):
         promote_member(first.url, third.tls, third.address)
     assert remove_member(first.url, first.tls, "n2", second.address)
@@ -196,10 +196,10 @@ def test_a_member_that_lost_its_data_comes_as_a_new_one(three: list[StoreMachine
     with pytest.raises(
         FailedPrecondition, match="n3 has data of an etcd that it does not belong to"
     ):
-        join_store(first.url, third.tls, "n3", third.address, has_data=True)
-    join_store(first.url, second.tls, "n2", second.address, has_data=True)
+        add_etcd_learner(first.url, third.tls, "n3", third.address, has_data=True)
+    add_etcd_learner(first.url, second.tls, "n2", second.address, has_data=True)
     assert members_of(first)["n2"].member_id == old
-    join_store(first.url, second.tls, "n2", second.address)
+    add_etcd_learner(first.url, second.tls, "n2", second.address)
     assert old not in {member.member_id for member in members_of(first).values()}
 
 
@@ -210,13 +210,13 @@ def test_a_machine_moves_to_another_address(three: list[StoreMachine]) -> None:
     join(first, second)
     wait_for(lambda: write(second, "/before"), "the second takes writes")
     address = third.address
-    assert move_member(first.url, first.tls, "n2", address)
-    assert not move_member(first.url, first.tls, "n2", address)
+    assert update_member_peer_url(first.url, first.tls, "n2", address)
+    assert not update_member_peer_url(first.url, first.tls, "n2", address)
     with pytest.raises(NotFound, match="no server named n9"):
-        move_member(first.url, first.tls, "n9", address)
+        update_member_peer_url(first.url, first.tls, "n9", address)
     second.kill()
     second.address = address
-    issue_store_certificate(second.layout, read_store_authority(second.layout), address, NOW_S)
+    issue_etcd_certificate(second.layout, read_etcd_ca(second.layout), address, NOW_S)
     second.configure()
     second.start()
     wait_for(lambda: write(second, "/after"), "it takes writes at its new address")
@@ -227,7 +227,7 @@ def test_a_new_certificate_is_shown_without_a_restart(three: list[StoreMachine])
     first = three[0]
     found(first)
     before = shown_by(first)
-    issue_store_certificate(first.layout, read_store_authority(first.layout), first.address, NOW_S)
+    issue_etcd_certificate(first.layout, read_etcd_ca(first.layout), first.address, NOW_S)
     assert shown_by(first) != before
     assert write(first, "/after")
 
@@ -236,11 +236,11 @@ def test_a_stranger_gets_nowhere(three: list[StoreMachine], tmp_path: Path) -> N
     """A certificate of another authority is of no use, neither to a client nor to a server."""
     first, second, _ = three
     found(first)
-    cluster = join_store(first.url, second.tls, "n2", second.address)
+    cluster = add_etcd_learner(first.url, second.tls, "n2", second.address)
     with machines(tmp_path / "other", 1) as (stranger,):
         assert not write(first, "/stranger", stranger.tls)
-        issue_store_certificate(
-            second.layout, CaBundle(Authority.new(NOW_S)), second.address, NOW_S
+        issue_etcd_certificate(
+            second.layout, CaBundle(CertificateAuthority.new(NOW_S)), second.address, NOW_S
         )
         second.configure(cluster)
         second.start()

@@ -9,31 +9,31 @@ from collections.abc import Callable, Hashable
 
 from dray.model import FactView, ReachKind
 from dray.names import ClusterId, NodeId, id_text
-from dray.node.gossip.core.config import Identity, Parameters
+from dray.node.gossip.core.config import NodeIdentity, SwimParameters
 from dray.node.gossip.core.interface import (
-    Address,
-    AnswerStream,
     ArmTimer,
-    ClockRead,
-    Core,
     DatagramReceived,
     EchoRepliesStopped,
     Effect,
     Event,
     EvidenceChanged,
     FactRefused,
-    Join,
+    GossipAddress,
+    GossipCore,
+    JoinCluster,
     MemberChanged,
     OpenStream,
     SendDatagram,
+    SendStreamResponse,
     StartTcpProbe,
     StreamReceived,
     TcpProbeFinished,
     TimerFired,
     TimerKey,
     ViewChanged,
+    WallClockRead,
 )
-from dray.node.gossip.core.members.echo_monitor import ECHO_INTERVAL_S, EchoMonitor, EchoPort
+from dray.node.gossip.core.members.echo_monitor import ECHO_INTERVAL_S, EchoMonitor, EchoTransport
 from dray.node.gossip.core.swim import SwimCore
 from tests.simulation.gossip.world import Action, Arm, Connect, Note, Outcome, Reply, Send, World
 
@@ -62,7 +62,7 @@ def node_id_of(name: str) -> NodeId:
 class GossipMachine:
     """A core as a machine of a world: addresses as text, effects as actions."""
 
-    def __init__(self, core: Core, seen: Callable[[list[Effect]], None]) -> None:
+    def __init__(self, core: GossipCore, seen: Callable[[list[Effect]], None]) -> None:
         self.core = core
         self._seen = seen
         self._streams = 0
@@ -73,7 +73,7 @@ class GossipMachine:
 
     def receive(self, source: str, data: bytes, now_s: float) -> list[Action]:
         """Hand a datagram to the core."""
-        return self.command(DatagramReceived(Address(source, PORT), data), now_s)
+        return self.command(DatagramReceived(GossipAddress(source, PORT), data), now_s)
 
     def fire(self, key: Hashable, generation: int, lateness_s: float, now_s: float) -> list[Action]:
         """Hand a timer to the core."""
@@ -87,7 +87,7 @@ class GossipMachine:
     def request(self, source: str, data: bytes, now_s: float) -> list[Action]:
         """Hand what came on a stream to the core."""
         self._streams += 1
-        event = StreamReceived(Address(source, PORT), -self._streams, data)
+        event = StreamReceived(GossipAddress(source, PORT), -self._streams, data)
         return self.command(event, now_s)
 
     def connected(
@@ -97,7 +97,7 @@ class GossipMachine:
         if isinstance(tag, int):
             if outcome is not Outcome.ANSWERED:
                 return []
-            return self.command(StreamReceived(Address(to, PORT), tag, data), now_s)
+            return self.command(StreamReceived(GossipAddress(to, PORT), tag, data), now_s)
         assert isinstance(tag, str)
         return self.command(TcpProbeFinished(NodeId(tag), REACHES[outcome], data), now_s)
 
@@ -107,23 +107,23 @@ class GossipMachine:
         for effect in effects:
             match effect:
                 case SendDatagram():
-                    actions.append(Send(effect.to.host, effect.data))
+                    actions.append(Send(effect.destination.host, effect.data))
                 case ArmTimer():
                     actions.append(Arm(effect.key, effect.generation, effect.at_s))
                 case OpenStream():
-                    host, tag = effect.to.host, effect.stream_id
-                    actions.append(Connect(host, effect.data, tag, effect.deadline_s))
+                    host, tag = effect.destination.host, effect.stream_id
+                    actions.append(Connect(host, effect.data, tag, effect.timeout_s))
                 case StartTcpProbe():
-                    host, target = effect.to.host, effect.target
-                    actions.append(Connect(host, effect.data, target, effect.deadline_s))
-                case AnswerStream():
+                    host, target = effect.destination.host, effect.target
+                    actions.append(Connect(host, effect.data, target, effect.timeout_s))
+                case SendStreamResponse():
                     actions.append(Reply(effect.data))
                 case MemberChanged() | ViewChanged() | FactRefused() | EvidenceChanged():
                     actions.append(Note(effect))
         return actions
 
 
-class WorldEchoes(EchoPort):
+class WorldEchoes(EchoTransport):
     """The echo requests of one machine of a world."""
 
     def __init__(self, world: World, own: str) -> None:
@@ -131,11 +131,11 @@ class WorldEchoes(EchoPort):
         self._own = own
         self._answering = ""
 
-    def ask(self, host: str) -> None:
+    def send_echo_request(self, host: str) -> None:
         """Send a request."""
         self._answering = host if self._world.echoes(self._own, host) else ""
 
-    def has_answered(self, host: str) -> bool:
+    def has_new_reply(self, host: str) -> bool:
         """Return whether a reply has come since the last call."""
         answering, self._answering = self._answering, ""
         return answering == host
@@ -151,7 +151,7 @@ class GossipCluster:
     def __init__(
         self,
         seed: int,
-        parameters: Parameters | None = None,
+        parameters: SwimParameters | None = None,
         *,
         is_traced: bool = True,
         has_echoes: bool = True,
@@ -159,7 +159,7 @@ class GossipCluster:
         self._has_echoes = has_echoes
         self.world = World(seed, is_traced=is_traced)
         self.seed = seed
-        self._parameters = parameters or Parameters()
+        self._parameters = parameters or SwimParameters()
         self.effects: deque[list[Effect]] = deque(maxlen=EFFECTS_KEPT)
         self._hosts: dict[str, str] = {}
         self._lives: dict[str, int] = {}
@@ -178,8 +178,8 @@ class GossipCluster:
         if name not in self._hosts:
             self._hosts[name] = f"127.1.{len(self._hosts) // 250}.{len(self._hosts) % 250 + 1}"
         life = self._lives[name] = self._lives.get(name, 1_000) + 1
-        address = Address(self._hosts[name], PORT)
-        identity = Identity(CLUSTER_ID, node_id_of(name), name, address, life)
+        address = GossipAddress(self._hosts[name], PORT)
+        identity = NodeIdentity(CLUSTER_ID, node_id_of(name), name, address, life)
         rng = random.Random(f"{self.seed}/{name}/{life}")
         core = SwimCore(identity, self._parameters, rng)
         machine = GossipMachine(core, self._remember)
@@ -187,17 +187,19 @@ class GossipCluster:
         if self._has_echoes:
             self._beat(name, machine, EchoMonitor(WorldEchoes(self.world, self._hosts[name])))
         error_s = rng.uniform(*(CLOCK_ERRORS_S if rng.random() < CLOCKS_RIGHT else CLOCK_WRONG_S))
-        self.command(name, ClockRead(self.world.now_s + error_s))
-        seeds = tuple(Address(host, PORT) for host in list(self._hosts.values())[:1])
+        self.command(name, WallClockRead(self.world.now_s + error_s))
+        seeds = tuple(GossipAddress(host, PORT) for host in list(self._hosts.values())[:1])
         if is_joining:
-            self.command(name, Join(seeds))
+            self.command(name, JoinCluster(seeds))
 
     def _beat(self, name: str, machine: GossipMachine, pulse: EchoMonitor) -> None:
         """Watch a node's neighbour as its driver does, for as long as this life lasts."""
         world, host = self.world, self._hosts[name]
         if world.machine(host) is not machine:
             return
-        if world.is_running(host) and (silent := pulse.send_next_echo(machine.core.neighbour())):
+        if world.is_running(host) and (
+            silent := pulse.send_next_echo(machine.core.ring_successor())
+        ):
             self.command(name, EchoRepliesStopped(silent))
         world.at(world.now_s + ECHO_INTERVAL_S, lambda: self._beat(name, machine, pulse))
 
@@ -211,7 +213,7 @@ class GossipCluster:
         assert isinstance(machine, GossipMachine), f"{name} does not run"
         self.world.act(self._hosts[name], lambda now_s: machine.command(event, now_s))
 
-    def core(self, name: str) -> Core:
+    def core(self, name: str) -> GossipCore:
         """Return the core of a node that runs."""
         machine = self.world.machine(self._hosts[name])
         assert isinstance(machine, GossipMachine), f"{name} does not run"
@@ -223,7 +225,7 @@ class GossipCluster:
 
     def sizes(self, name: str) -> dict[str, tuple[int, int]]:
         """Return how large the parts of a node's state are, and may become."""
-        return self.core(name).sizes()
+        return self.core(name).state_sizes_and_limits()
 
     def _remember(self, effects: list[Effect]) -> None:
         if effects:

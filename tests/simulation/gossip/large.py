@@ -39,7 +39,7 @@ def large_cluster(
     for name in names:
         core = cluster.core(name)
         assert isinstance(core, SwimCore)
-        core.adopt(store)
+        core.copy_state_from(store)
     return cluster
 
 

@@ -21,7 +21,7 @@ from collections.abc import Callable
 
 from dray.model import ServiceKey
 from dray.node.gossip.core.facts.packing import service_fact_name
-from dray.node.gossip.core.interface import Leave, PublishFact
+from dray.node.gossip.core.interface import LeaveCluster, PublishFact
 from tests.contract.facts.builders import service_fact
 from tests.simulation.gossip.cluster import GossipCluster, node_id_of
 from tests.simulation.gossip.world import LinkQuality
@@ -101,7 +101,7 @@ class Script:
 
     def _leave(self, names: list[str]) -> list[str]:
         for name in names:
-            self.cluster.command(name, Leave())
+            self.cluster.command(name, LeaveCluster())
         return []
 
     def _cut(self, arguments: list[str]) -> list[str]:

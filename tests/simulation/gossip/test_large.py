@@ -53,6 +53,6 @@ def test_a_minute_of_a_thousand_nodes() -> None:
     assert all(cluster.view(name).fact(key) is not None for name in cluster.running())
 
     world.run_until(MINUTE_S)
-    deaths = {name: cluster.core(name).counted()["deaths"] for name in cluster.running()}
+    deaths = {name: cluster.core(name).counter_values()["deaths"] for name in cluster.running()}
     assert 2 <= sum(deaths.values()) <= 2 * 8, "only witnesses declare, and only the two dead"
     assert held(cluster, "n0") == {MemberState.ALIVE: NODES - 2}

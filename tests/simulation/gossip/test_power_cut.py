@@ -50,7 +50,7 @@ def test_a_daemon_that_ends_on_a_running_machine_hastens_no_probe() -> None:
     cluster = settled(5, 1)
     cluster.world.kill(cluster.host("n1"))
     cluster.world.run_for(5.0)
-    assert not any(cluster.core(name).counted()["hastened"] for name in cluster.running())
+    assert not any(cluster.core(name).counter_values()["hastened"] for name in cluster.running())
 
 
 @pytest.mark.parametrize("number", range(8))
@@ -58,10 +58,10 @@ def test_a_node_that_is_cut_off_does_not_hasten_to_accuse_its_neighbour(number: 
     """All would hear of it when the link is back, and spare a machine that is well."""
     cluster = settled(5, number)
     own, others = [cluster.host("n1")], [cluster.host(name) for name in cluster.names]
-    before = cluster.core("n1").counted()
+    before = cluster.core("n1").counter_values()
     cluster.world.cut(own, others)
     cluster.world.cut(others, own)
     cluster.world.run_for(0.7)
-    after = cluster.core("n1").counted()
+    after = cluster.core("n1").counter_values()
     in_turn = after["probes"] - before["probes"] - after["hastened"]
     assert after["suspicions"] <= in_turn

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dray.model import MemberState
-from dray.node.gossip.core.interface import Address, Join, Remove
+from dray.node.gossip.core.interface import GossipAddress, JoinCluster, RemoveMembers
 from tests.simulation.gossip.cluster import PORT, GossipCluster, node_id_of
 from tests.simulation.gossip.test_seeds import publication
 
@@ -29,12 +29,19 @@ def test_a_removed_node_does_not_come_back(number: int) -> None:
     cluster.command("e", publication("e", "web", 5))
     world.run_for(KNOWN_S)
     assert state(cluster, "a", "e") is MemberState.ALIVE
-    cluster.command("a", Remove((node_id_of("e"),)))  # one node is told, the others hear of it
+    cluster.command(
+        "a", RemoveMembers((node_id_of("e"),))
+    )  # one node is told, the others hear of it
     world.run_for(KNOWN_S)
     world.kill(cluster.host("e"))
     cluster.start("e")  # a new life, which would outrank any death
     cluster.start("f", is_joining=False)
-    cluster.command("f", Join((Address(cluster.host("e"), PORT), Address(cluster.host("b"), PORT))))
+    cluster.command(
+        "f",
+        JoinCluster(
+            (GossipAddress(cluster.host("e"), PORT), GossipAddress(cluster.host("b"), PORT))
+        ),
+    )
     others = "abcdf"
     assert world.run_until_true(
         lambda: (

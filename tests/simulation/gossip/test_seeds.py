@@ -6,9 +6,9 @@ import random
 
 from dray.model import Endpoint, Epoch, ServiceFacts, ServiceKey, ServiceRevision, SlotKey
 from dray.names import TaskId, id_text
-from dray.node.gossip.core.config import Parameters
-from dray.node.gossip.core.facts.packing import pack_service, service_fact_name
-from dray.node.gossip.core.interface import Event, Leave, PublishFact
+from dray.node.gossip.core.config import SwimParameters
+from dray.node.gossip.core.facts.packing import encode_service_facts, service_fact_name
+from dray.node.gossip.core.interface import Event, LeaveCluster, PublishFact
 from tests.simulation.gossip import faults
 from tests.simulation.gossip.checkers import after_quiet, at_rest, watch_sizes, watch_views
 from tests.simulation.gossip.cluster import GossipCluster
@@ -31,7 +31,7 @@ def publication(name: str, service: str, number: int) -> PublishFact:
     task_id = TaskId(id_text(bytes([number % 256]) * 16))
     slot = SlotKey(key.project, key.service, number)
     endpoint = Endpoint(slot, task_id, Epoch(1, 7), address=f"10.192.{ord(name) % 256}.{number}")
-    value = pack_service(ServiceFacts(ServiceRevision(1), endpoints=(endpoint,)))
+    value = encode_service_facts(ServiceFacts(ServiceRevision(1), endpoints=(endpoint,)))
     assert isinstance(value, bytes)
     return PublishFact(service_fact_name(key), value)
 
@@ -39,7 +39,7 @@ def publication(name: str, service: str, number: int) -> PublishFact:
 def build(seed: int) -> GossipCluster:
     """Return the world of a seed, with everything that is going to happen in it scheduled."""
     rng = random.Random(f"plan/{seed}")
-    parameters = Parameters(tombstone_keep_s=rng.choice((1.0, 600.0)))
+    parameters = SwimParameters(tombstone_retention_s=rng.choice((1.0, 600.0)))
     cluster = GossipCluster(seed, parameters, has_echoes=seed % 3 > 0)
     watch_sizes(cluster)
     watch_views(cluster)
@@ -56,7 +56,7 @@ def build(seed: int) -> GossipCluster:
     untouched = [name for name in names if cluster.host(name) not in faults.touched(plan)]
     if len(untouched) > 1 and rng.random() < 0.4:
         leaves_at_s = rng.uniform(FAULTS_FROM_S, FAULTS_UNTIL_S - 2.0)
-        later(cluster, leaves_at_s, untouched[0], Leave())
+        later(cluster, leaves_at_s, untouched[0], LeaveCluster())
         host = cluster.host(untouched[0])
         cluster.world.at(leaves_at_s + 1.0, lambda: cluster.world.crash(host))
     return cluster

@@ -30,7 +30,7 @@ from dray.scheduler.nodes.core.subnets import subnet_number
 from dray.scheduler.planning.reconcile.jobs import STOPPED_EXIT_CODE
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import decode_as
-from dray.scheduler.store.core.keys import Kind, parse_key
+from dray.scheduler.store.core.keys import KeyKind, parse_key
 from dray.scheduler.store.core.records import CronVerdict, JobVerdict, MovesRecord, VolumePin
 from dray.scheduler.store.interface import Committed, Item, Put, Txn
 from tests.simulation.scheduler.gaps import Gaps
@@ -80,7 +80,7 @@ class Checker:
     def sent(self, name: str, txn: Txn) -> None:
         """Note what a scheduler knows as it hands over what it has planned."""
         kinds = {parsed.kind for each in txn.operations if (parsed := parse_key(each.key))}
-        if Kind.ASSIGNMENT in kinds:
+        if KeyKind.ASSIGNMENT in kinds:
             self._down_when_sent[name] = self._held_down(name)
 
     def committed(self, name: str, txn: Txn, done: Committed) -> None:
@@ -93,17 +93,17 @@ class Checker:
             if parsed is None or not isinstance(operation, Put):
                 continue
             item = Item(operation.key, operation.value, done.revision, done.revision)
-            if parsed.kind is Kind.ASSIGNMENT:
+            if parsed.kind is KeyKind.ASSIGNMENT:
                 changed.append(decode_as(item, Assignment))
-            elif parsed.kind is Kind.JOB:
+            elif parsed.kind is KeyKind.JOB:
                 verdict = decode_as(item, JobVerdict)
                 self._check_verdict(name, verdict)
                 self._done[verdict.slot] = verdict.service_revision
-            elif parsed.kind is Kind.SERVICE:
+            elif parsed.kind is KeyKind.SERVICE:
                 record = decode_as(item, ServiceRecord)
                 self._runs[ServiceKey(record.project, record.spec.name)] = record
                 self._all_broken(self.ticks.run(record))
-            elif parsed.kind is Kind.CRON:
+            elif parsed.kind is KeyKind.CRON:
                 clocks.append(decode_as(item, CronVerdict))
         for clock in clocks:  # its run may be stored by the same commit
             self._all_broken(self.ticks.clock(clock))
@@ -130,7 +130,7 @@ class Checker:
         writer = self._writers.setdefault(assignment.epoch, name)
         if writer != name:
             self._broken(f"{writer} and {name} both wrote in epoch {assignment.epoch}")
-        leader = self._world.data.item(keys.LEADER)
+        leader = self._world.data.item(keys.LEADER_KEY)
         if leader is None or leader.create_revision != assignment.epoch.create_revision:
             self._broken(f"{name} wrote in epoch {assignment.epoch} after it had ended")
 
@@ -311,7 +311,7 @@ class Checker:
 
     def _moving(self) -> set[SlotKey]:
         """Return the slots whose tasks move to even out the nodes."""
-        item = self._world.data.item(keys.MOVES)
+        item = self._world.data.item(keys.REBALANCING_STATUS_KEY)
         run = None if item is None else self._world.decoded(item, MovesRecord).run
         return set() if run is None else {move.slot for move in run.moves}
 
@@ -459,7 +459,7 @@ class Checker:
 
     def _wanted(self) -> dict[SlotKey, ServiceRecord]:
         wanted: dict[SlotKey, ServiceRecord] = {}
-        for item in self._world.data.items(keys.prefix_of(Kind.SERVICE)):
+        for item in self._world.data.items(keys.prefix_of(KeyKind.SERVICE)):
             record = self._world.decoded(item, ServiceRecord)
             key = ServiceKey(record.project, record.spec.name)
             if record.spec.dray.schedule:

@@ -12,23 +12,23 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from dray.addresses import HostPort
-from dray.daemon.tasks import Supervisor
+from dray.daemon.tasks import LoopSupervisor
 from dray.model import NO_EPOCH, ContentRef, Epoch
 from dray.names import RandomIds, SchedulerId
 from dray.scheduler.leader.election.driver import Candidate, Election, LeaderTerm
 from dray.scheduler.leader.election.state_file import StateFile
-from dray.scheduler.leader.election.witnesses import LeaderWitnesses
+from dray.scheduler.leader.election.witnesses import LeaderHostFailureDetector
 from dray.scheduler.leader.leadership import SchedulerLeadership
-from dray.scheduler.leader.rebalancing import Rebalancing
+from dray.scheduler.leader.rebalancing import RebalancingLoop
 from dray.scheduler.leader.round import SchedulingLoop
 from dray.scheduler.leader.scaling import ScalingLoop
 from dray.scheduler.metrics import Metrics
-from dray.scheduler.nodes.relays import Relays
+from dray.scheduler.nodes.relays import NodeRelayBroker
 from dray.scheduler.nodes.service import NodeService, SchedulerIdentity
-from dray.scheduler.planning.round.transactions import KEYS_MAX
+from dray.scheduler.planning.round.transactions import BATCH_KEYS_MAX
 from dray.scheduler.store.core.records import ContentRecord
 from dray.scheduler.store.interface import Committed, Txn
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 from dray.views import RoundStatus
 from tests.fakes.store import MemoryData
 from tests.simulation.scheduler.loop import InlineExecutor, LoopClock, VirtualLoop
@@ -88,7 +88,7 @@ class SimScheduler:
         self.scheduler_id = SchedulerId(self.ids.new())
         self.way = Way()
         self.gate = Gate()
-        self.keys_max = rng.choice((2, 3, KEYS_MAX))  # plans are committed in parts
+        self.keys_max = rng.choice((2, 3, BATCH_KEYS_MAX))  # plans are committed in parts
         self.clock_off_s = 0.0  # of its wall clock
         self.nodes: NodeService | None = None
         self._memory = cast("StateFile", _Memory())
@@ -154,7 +154,7 @@ class SimScheduler:
         clock, log = LoopClock(self._loop, gate, lambda: self.clock_off_s), SimLog(self._broken)
 
         rounds_store = self._store(way, gate)
-        mirror = Mirror(rounds_store, clock=clock, rng=self._rng, log=log)
+        mirror = StoreCache(rounds_store, clock=clock, rng=self._rng, log=log)
         candidate = Candidate(self.scheduler_id, HostPort(self.name, 7400), "0.1.0")
         election = Election(
             candidate,
@@ -173,7 +173,7 @@ class SimScheduler:
             wait_revision=mirror.wait_revision,
             leadership=leadership,
             read_content=_no_content,
-            note_leader=LeaderWitnesses(election, mirror, clock).note,
+            note_leader=LeaderHostFailureDetector(election, mirror, clock).record_probe_result,
             random_bits=self._rng.getrandbits,
             clock=clock,
             log=log,
@@ -181,11 +181,11 @@ class SimScheduler:
         self.nodes = nodes
 
         async def lead(term: LeaderTerm) -> None:
-            streams = nodes.begin(term.epoch)
-            leadership.begin(streams)
+            streams = nodes.begin_term(term.epoch)
+            leadership.begin_term(streams)
 
             def on_news(status: RoundStatus | None) -> None:
-                leadership.refresh(status, tasks=rounds.tasks)
+                leadership.publish_state(status, tasks=rounds.tasks)
 
             rounds = SchedulingLoop(
                 term,
@@ -201,21 +201,21 @@ class SimScheduler:
                 log=log,
                 keys_max=self.keys_max,
             )
-            leading = Supervisor(clock=clock, rng=self._rng, log=log)
+            leading = LoopSupervisor(clock=clock, rng=self._rng, log=log)
             rebalancing = _rebalancing(term, rounds_store, mirror, leadership, self.ids, clock, log)
             leading.add("rebalancing", rebalancing.run)
             leading.add("nodes", lambda: nodes.run(streams))
             leading.add("rounds", rounds.run)
             scaling = _scaling(term, rounds_store, mirror, leadership, nodes.relays, clock, log)
             leading.add("scaling", scaling.run)
-            leading.add("grants", lambda: streams.granting.run(rounds_store, term.fence))
+            leading.add("grants", lambda: streams.lease_granter.run(rounds_store, term.fence))
             try:
                 await leading.run()
             finally:
-                leadership.end()
-                nodes.end()
+                leadership.end_term()
+                nodes.end_term()
 
-        supervisor = Supervisor(clock=clock, rng=self._rng, log=log)
+        supervisor = LoopSupervisor(clock=clock, rng=self._rng, log=log)
         supervisor.add("mirror", mirror.run)
         supervisor.add("election", lambda: election.run(lead))
         await supervisor.run()
@@ -224,9 +224,9 @@ class SimScheduler:
 def _scaling(
     term: LeaderTerm,
     store: SimStore,
-    mirror: Mirror,
+    mirror: StoreCache,
     leadership: SchedulerLeadership,
-    relays: Relays,
+    relays: NodeRelayBroker,
     clock: LoopClock,
     log: SimLog,
 ) -> ScalingLoop:
@@ -235,8 +235,8 @@ def _scaling(
         relays=relays,
         store=store,
         mirror=mirror,
-        memory=leadership.memory,
-        on_news=leadership.note_scaling,
+        memory=leadership.leader_state,
+        on_news=leadership.publish_scaling_state,
         clock=clock,
         log=log,
     )
@@ -245,17 +245,17 @@ def _scaling(
 def _rebalancing(
     term: LeaderTerm,
     store: SimStore,
-    mirror: Mirror,
+    mirror: StoreCache,
     leadership: SchedulerLeadership,
     ids: RandomIds,
     clock: LoopClock,
     log: SimLog,
-) -> Rebalancing:
-    return Rebalancing(
+) -> RebalancingLoop:
+    return RebalancingLoop(
         term.fence,
         store=store,
         mirror=mirror,
-        memory=leadership.memory,
+        memory=leadership.leader_state,
         ids=ids,
         clock=clock,
         log=log,

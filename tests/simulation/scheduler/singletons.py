@@ -1,6 +1,6 @@
 """The singletons of a simulated node, and the guard that ends them without its daemon.
 
-What is decided is the product's own (`Grants`). The node's clock runs a little too fast or too
+What is decided is the product's own (`LeaseTable`). The node's clock runs a little too fast or too
 slow, and begins again with each boot; the guard looks now and then, and is a little late.
 """
 
@@ -12,7 +12,7 @@ from collections.abc import Collection
 from dray.cluster.node_messages import GrantReply, GrantRequest
 from dray.model import SlotKey
 from dray.names import TaskId
-from dray.node.agent.core.grants import Grants
+from dray.node.agent.core.leases import LeaseTable
 
 __all__ = ["GUARD_LATE_S", "SINGLETON", "SimSingletons"]
 
@@ -31,7 +31,7 @@ class SimSingletons:
         self._rate = rng.choice(RATES)
         self._booted_s = 0.0
         self._until_s: dict[TaskId, float] = {}  # the guard's file
-        self._grants = Grants()
+        self._grants = LeaseTable()
 
     def boot(self, now_s: float) -> None:
         """Start the machine, of which nothing runs yet."""
@@ -40,31 +40,31 @@ class SimSingletons:
 
     def start_daemon(self, running: Collection[tuple[TaskId, SlotKey]]) -> None:
         """Start the daemon, which adopts what runs."""
-        self._grants = Grants()
+        self._grants = LeaseTable()
         for task_id, slot in running:
-            self._grants.claim(task_id, slot, self._until_s.get(task_id, 0.0))
+            self._grants.add_claim(task_id, slot, self._until_s.get(task_id, 0.0))
 
     def claim(self, task_id: TaskId, slot: SlotKey) -> None:
         """Ask for a slot from now on."""
-        self._grants.claim(task_id, slot)
+        self._grants.add_claim(task_id, slot)
 
     def may_start(self, task_id: TaskId, now_s: float) -> bool:
         """Return whether a container may start."""
         claim = self._grants.claims.get(task_id)
-        return claim is not None and claim.until_s - self._clock_s(now_s) >= START_LEFT_S
+        return claim is not None and claim.expires_at_s - self._clock_s(now_s) >= START_LEFT_S
 
     def request(self, alive: Collection[TaskId], now_s: float) -> GrantRequest | None:
         """Return what is asked now, given the tasks that are not over; None: nothing."""
         claims = self._grants.claims
         if not claims:
             return None
-        self._grants.drop([each for each in claims if each not in alive])
-        return self._grants.request(self._clock_s(now_s), is_complete=True)
+        self._grants.drop_claims([each for each in claims if each not in alive])
+        return self._grants.build_request(self._clock_s(now_s), is_complete=True)
 
     def take(self, reply: GrantReply) -> None:
         """Take the leader's reply, and tell the guard."""
-        self._grants.take(reply)
-        self._until_s = {key: each.until_s for key, each in self._grants.claims.items()}
+        self._grants.apply_reply(reply)
+        self._until_s = {key: each.expires_at_s for key, each in self._grants.claims.items()}
 
     def ends(self, task_id: TaskId, now_s: float) -> bool:
         """Return whether the guard ends a container now."""

@@ -15,15 +15,15 @@ from typing import TypeVar
 
 from dray.errors import AmbiguousWrite, Unavailable
 from dray.model import StoreRevision
-from dray.scheduler.store.core.keys import ROOT, Kind, prefix_of
+from dray.scheduler.store.core.keys import KEY_ROOT, KeyKind, prefix_of
 from dray.scheduler.store.interface import (
-    Changes,
     Committed,
     Conflict,
+    GetResult,
     LeaseId,
-    Listing,
+    ListResult,
     Put,
-    Reading,
+    RevisionChanges,
     StoreStatus,
     Txn,
 )
@@ -32,7 +32,7 @@ from tests.fakes.store import MemoryData, MemoryStore
 __all__ = ["Gate", "SimStore", "Way"]
 
 _T = TypeVar("_T")
-_ASSIGNMENTS = prefix_of(Kind.ASSIGNMENT)
+_ASSIGNMENTS = prefix_of(KeyKind.ASSIGNMENT)
 
 
 @dataclass(slots=True)
@@ -115,11 +115,11 @@ class SimStore:
         self._on_send = on_send
         self._on_commit = on_commit
 
-    async def get(self, key: str) -> Reading:
+    async def get(self, key: str) -> GetResult:
         """Return one key."""
         return await self._call(lambda: self._inner.get(key))
 
-    async def list(self, prefix: str) -> Listing:
+    async def list(self, prefix: str) -> ListResult:
         """Return all keys below a prefix."""
         return await self._call(lambda: self._inner.list(prefix))
 
@@ -148,7 +148,7 @@ class SimStore:
     @asynccontextmanager
     async def watch(
         self, prefix: str, *, after: StoreRevision
-    ) -> AsyncIterator[AsyncIterator[Changes]]:
+    ) -> AsyncIterator[AsyncIterator[RevisionChanges]]:
         """Follow changes, some time after they happened."""
         async with self._inner.watch(prefix, after=after) as watch:
             yield self._late(watch)
@@ -217,7 +217,7 @@ class SimStore:
         await self._gate()
         return not (self._way.is_cut or self._way.is_dead)
 
-    async def _late(self, watch: AsyncIterator[Changes]) -> AsyncIterator[Changes]:
+    async def _late(self, watch: AsyncIterator[RevisionChanges]) -> AsyncIterator[RevisionChanges]:
         async for changes in watch:
             await asyncio.sleep(self._rng.uniform(0.0, 4 * self._way.latency_s))
             while self._way.is_cut:
@@ -228,5 +228,5 @@ class SimStore:
 
 def _is_of_leader(txn: Txn) -> bool:
     """Return whether a transaction writes what only a leader writes."""
-    prefixes = (_ASSIGNMENTS, f"{ROOT}status/")
+    prefixes = (_ASSIGNMENTS, f"{KEY_ROOT}status/")
     return any(operation.key.startswith(prefixes) for operation in txn.operations)

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import pytest
 
-from dray.compose.changes.effects import ROWS, Consequence, row_of
+from dray.compose.changes.effects import CHANGE_RULES_BY_PATH, TaskImpact, find_change_rule
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import (
     Affinity,
@@ -188,9 +188,15 @@ def test_every_field_has_a_row_and_every_row_is_tried() -> None:
     assert len(fields) > 200
     used = set()
     for field in fields:
-        row = row_of(field)  # raises: say in compose/changes/effects.py what a change of it does
-        used |= {path for path in ROWS if f"{field}.".startswith(f"{path}.") and ROWS[path] is row}
-    assert used == set(ROWS)
+        row = find_change_rule(
+            field
+        )  # raises: say in compose/changes/effects.py what a change of it does
+        used |= {
+            path
+            for path in CHANGE_RULES_BY_PATH
+            if f"{field}.".startswith(f"{path}.") and CHANGE_RULES_BY_PATH[path] is row
+        }
+    assert used == set(CHANGE_RULES_BY_PATH)
     own_tests = {
         "name",
         "services.mode.kind",
@@ -198,7 +204,7 @@ def test_every_field_has_a_row_and_every_row_is_tried() -> None:
         "services.dray.canary",
         "services.dray.singleton",
     }
-    assert {*VALUES, *RENAMED, *NOT_CARRIED_OUT, *own_tests} == set(ROWS)
+    assert {*VALUES, *RENAMED, *NOT_CARRIED_OUT, *own_tests} == set(CHANGE_RULES_BY_PATH)
 
 
 def _with(holder: Any, steps: list[str], value: object) -> Any:
@@ -225,7 +231,7 @@ def test_a_change_does_what_its_row_says(path: str) -> None:
     assert len(before) == 2
     changed = _with(PROJECT, path.split("."), VALUES[path])
     assert changed != PROJECT
-    if ROWS[path].consequence is Consequence.REFUSED:
+    if CHANGE_RULES_BY_PATH[path].consequence is TaskImpact.REFUSED:
         with pytest.raises(FailedPrecondition, match="exists with data"):
             cluster.apply(changed)
         changed = PROJECT
@@ -234,7 +240,7 @@ def test_a_change_does_what_its_row_says(path: str) -> None:
         assert cluster.apply(changed)
     assert cluster.settle("shop") == ""
     after = _tasks(cluster)
-    is_replaced = ROWS[path].consequence is Consequence.NEW_TASK
+    is_replaced = CHANGE_RULES_BY_PATH[path].consequence is TaskImpact.NEW_TASK
     assert not after & before if is_replaced else after >= before
 
 
@@ -245,7 +251,7 @@ def test_another_name_is_another_thing(path: str) -> None:
     cluster.apply(PROJECT)
     assert cluster.settle("shop") == ""
     before = _tasks(cluster)
-    assert ROWS[path].consequence is Consequence.NEW_TASK
+    assert CHANGE_RULES_BY_PATH[path].consequence is TaskImpact.NEW_TASK
     assert cluster.apply(RENAMED[path])
     assert cluster.settle("shop") == ""
     after = _tasks(cluster, RENAMED[path].services[-1].name)

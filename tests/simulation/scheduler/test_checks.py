@@ -26,7 +26,7 @@ def test_acts_on_an_unknown_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node whose stream is lost, and that a peer still hears, is considered down."""
 
     def is_down(situation: PlanningContext, node_id: NodeId) -> bool:
-        node = situation.node(node_id)
+        node = situation.node_observation(node_id)
         return node is not None and node.condition in (
             NodeCondition.DOWN,
             NodeCondition.UNREACHABLE,
@@ -51,6 +51,6 @@ def test_a_missing_fence_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(rounds, "fences_of", unfenced)
     monkeypatch.setattr(
-        rounds.SchedulingLoop, "_classify_conflict", lambda *_: rounds._End.CONFLICT
+        rounds.SchedulingLoop, "_classify_conflict", lambda *_: rounds._CommitResult.CONFLICT
     )
     assert is_found("after it had ended", 17)

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cluster.revisions import rollback_spec
+from dray.cluster.revisions import build_rollback_spec
 from dray.errors import InvalidRequest
 from dray.model import ImagePin, JobRun, ProjectSpec, ServiceKey
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
@@ -66,6 +66,6 @@ def test_a_revert_returns_to_the_pinned_image() -> None:
     unpinned = a_service(image="app:1")
     adopted = replace(unpinned, image_pin=ImagePin(OLD, is_adopted=True))
     moved = replace(unpinned, image_pin=ImagePin(NEW))
-    assert rollback_spec(unpinned, adopted) == adopted
-    assert rollback_spec(adopted, moved) == adopted
-    assert not rollback_spec(adopted, moved).keeps_tasks_of(moved)
+    assert build_rollback_spec(unpinned, adopted) == adopted
+    assert build_rollback_spec(adopted, moved) == adopted
+    assert not build_rollback_spec(adopted, moved).keeps_tasks_of(moved)

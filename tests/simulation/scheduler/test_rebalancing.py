@@ -36,7 +36,7 @@ class _World(SchedulerWorld):
 
     def moves(self) -> MovesRecord:
         """Return what the leader has stored of its moves."""
-        item = self.data.item(keys.MOVES)
+        item = self.data.item(keys.REBALANCING_STATUS_KEY)
         return MovesRecord() if item is None else self.decoded(item, MovesRecord)
 
     def disturbed(self) -> Counter[str]:
@@ -69,7 +69,7 @@ def evened_world(seed: int) -> SchedulerWorld:
         world = _World(seed, loop)
         wish = RebalancingRecord(RebalanceSettings(RebalanceMode.ON))
         world.begin()
-        world.data.commit(Txn((), (Put(keys.REBALANCING, encode(wish)),)))
+        world.data.commit(Txn((), (Put(keys.REBALANCING_SETTINGS_KEY, encode(wish)),)))
         for name in REPLICAS:
             world.at(3.0, functools.partial(world.apply, name))
         victim = world.nodes[1]

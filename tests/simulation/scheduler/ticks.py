@@ -53,7 +53,7 @@ class TickChecks:
 
     def missed(self, since_unix_s: float, until_unix_s: float) -> Iterator[str]:
         """Yield the ticks of a time without faults that nobody has decided."""
-        tick, schedule = since_unix_s, Schedule.of(SCHEDULE)
-        while (tick := schedule.after(tick) or until_unix_s) < until_unix_s - LATE_MAX_S:
+        tick, schedule = since_unix_s, Schedule.parse(SCHEDULE)
+        while (tick := schedule.next_time_after(tick) or until_unix_s) < until_unix_s - LATE_MAX_S:
             if not self.runs[tick] and tick not in self.skipped:
                 yield f"the tick {tick} was missed"

@@ -37,7 +37,7 @@ from dray.model import (
     UpdatePolicy,
 )
 from dray.scheduler.store.core import keys
-from dray.scheduler.store.core.codec import Stored, decode_as, encode
+from dray.scheduler.store.core.codec import StoredValue, decode_as, encode
 from dray.scheduler.store.core.records import LeaderRecord
 from dray.scheduler.store.interface import Delete, Item, Operation, Put, Txn
 from tests.builders import CLUSTER_ID, a_record, a_service, reserving
@@ -51,7 +51,7 @@ from tests.simulation.scheduler.ticks import JOB, PERIOD_S, SCHEDULE
 
 __all__ = ["SchedulerWorld", "broken_in", "world_of"]
 
-_Stored = TypeVar("_Stored", bound=Stored)
+_Stored = TypeVar("_Stored", bound=StoredValue)
 FAULTS_FROM_S = 8.0
 FAULTS_UNTIL_S = 30.0
 QUIET_LIMIT_S = 90.0  # everything must be as asked by then; usually it takes 20 s
@@ -124,7 +124,7 @@ class SchedulerWorld:
 
     def epoch(self) -> Epoch | None:
         """Return the term that the leader key says; None: nobody leads."""
-        item = self.data.item(keys.LEADER)
+        item = self.data.item(keys.LEADER_KEY)
         if item is None:
             return None
         return Epoch(self.decoded(item, LeaderRecord).generation, item.create_revision)
@@ -168,7 +168,7 @@ class SchedulerWorld:
 
     def begin(self) -> None:
         """Make the cluster and start everybody."""
-        cluster = Put(keys.CLUSTER, encode(ClusterRecord(CLUSTER_ID)))
+        cluster = Put(keys.CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID)))
         self.data.commit(Txn((), (cluster,)))
         for scheduler in self.schedulers:
             scheduler.start()

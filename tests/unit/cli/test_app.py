@@ -325,7 +325,7 @@ def test_ps_imports_what_it_shows() -> None:
     code = (
         "import sys; import dray.cli.connection\n"
         "from dray.cli.app import main; from dray.views import ListTasksResponse\n"
-        "dray.cli.connection.ask = lambda *_: ListTasksResponse()\n"
+        "dray.cli.connection.call_cluster = lambda *_: ListTasksResponse()\n"
         "status = main(['ps', '-p', 'shop'], {})\n"
         "heavy = {'rich', 'yaml', 'dray.compose', 'dray.model.container', 'dray.model.node'}\n"
         "heavy |= {'docker', 'requests'}\n"
@@ -352,9 +352,9 @@ def test_an_answer_is_not_written_out(monkeypatch: pytest.MonkeyPatch) -> None:
         return answer
 
     answer = Answer()
-    monkeypatch.setattr(session, "connected", connected)
+    monkeypatch.setattr(session, "open_client", connected)
     context = Context(CliSettings(), sys.stdout, sys.stderr)
-    assert session.ask(context, question) is answer
+    assert session.call_cluster(context, question) is answer
 
 
 @pytest.mark.parametrize("is_terminal", [False, True])

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.archives import copy_in, copy_out, unpack
+from dray.cli.archives import copy_from_container, copy_to_container, unpack_archive
 from dray.errors import FailedPrecondition, NotFound
 from dray.views import CopyOptions, TaskTarget
 
@@ -48,7 +48,7 @@ class Container:
 
 def _copy_in(source: Path | str, target: Path, tar_format: int = tarfile.PAX_FORMAT) -> list[Path]:
     container = Container(tar_format)
-    asyncio.run(copy_in(container, str(source), CopyOptions(TaskTarget(), str(target))))
+    asyncio.run(copy_to_container(container, str(source), CopyOptions(TaskTarget(), str(target))))
     return container.written
 
 
@@ -100,7 +100,9 @@ def test_nothing_is_unpacked_here_if_a_kind_differs(tmp_path: Path, theirs: str,
             (top / "b").mkdir() if kind == "directory" else (top / "b").touch()
     before = _pack(tmp_path / "ours")
     with pytest.raises(FailedPrecondition, match="nothing was copied"):
-        unpack(io.BytesIO(_pack(tmp_path / "theirs/top")), tmp_path / "ours", keep_owner=False)
+        unpack_archive(
+            io.BytesIO(_pack(tmp_path / "theirs/top")), tmp_path / "ours", keep_owner=False
+        )
     assert _pack(tmp_path / "ours") == before
 
 
@@ -111,7 +113,7 @@ def test_a_directory_does_not_replace_the_named_file_here(tmp_path: Path) -> Non
     for place, follows in ((tmp_path / "data", False), (tmp_path, True)):
         options = CopyOptions(TaskTarget(), f"{tmp_path}/theirs/data", follow_links=follows)
         with pytest.raises(FailedPrecondition, match="cannot replace the file"):
-            asyncio.run(copy_out(Container(), options, place))
+            asyncio.run(copy_from_container(Container(), options, place))
     assert (tmp_path / "data").read_text() == "mine"
 
 
@@ -126,7 +128,7 @@ def test_a_failed_write_keeps_the_old_file(tmp_path: Path, monkeypatch) -> None:
 
     monkeypatch.setattr(tarfile, "copyfileobj", fail)
     with pytest.raises(OSError, match="No space"):
-        unpack(archive, tmp_path / "old", keep_owner=False)
+        unpack_archive(archive, tmp_path / "old", keep_owner=False)
     assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {
         "new": "new",
         "old": "old",

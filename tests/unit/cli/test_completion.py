@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.app import VERBS, help_of, main
+from dray.cli.app import VERBS, format_verb_help, main
 from dray.cli.command_line import completion_candidates
-from dray.cli.command_line.completion_candidates import completion_kind
+from dray.cli.command_line.completion_candidates import kind_of_next_argument
 from dray.errors import Unavailable
 
 
@@ -23,7 +23,7 @@ def test_every_verb_and_option_is_in_the_script(
     assert all(verb in script for verb in VERBS)
     for option in ("detach", "dry-run", "remove-orphans", "no-log-prefix"):
         assert option in script
-    assert "--timeout DURATION" in help_of("up")
+    assert "--timeout DURATION" in format_verb_help("up")
     for action in ("orphans", "rotate-key", "doctor"):
         assert action in script
 
@@ -62,7 +62,7 @@ def test_names_are_no_commands(
 ) -> None:
     """Bash would run what stands in them when somebody presses Tab."""
     found = ["shop/data", "$(date)", "a b", "`date`", "n1.example"]
-    monkeypatch.setitem(completion_candidates.KINDS, "volumes", lambda _: found)  # type: ignore[arg-type]
+    monkeypatch.setitem(completion_candidates.CANDIDATE_LISTERS_BY_KIND, "volumes", lambda _: found)  # type: ignore[arg-type]
     assert main(["completion", "volumes"], {}) == 0
     assert capsys.readouterr().out.split("\n") == ["n1.example", "shop/data", ""]
 
@@ -104,7 +104,7 @@ def test_bash_asks_for_names(capsys: pytest.CaptureFixture[str], tmp_path: Path)
 )
 def test_what_a_word_may_be(line: str, kind: str) -> None:
     """Each command's parser says it, so that new commands are completed as well."""
-    assert completion_kind(line.split()) == kind
+    assert kind_of_next_argument(line.split()) == kind
 
 
 def test_services_of_the_file_need_no_cluster(

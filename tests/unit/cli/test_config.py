@@ -12,8 +12,8 @@ import pytest
 import yaml
 
 from dray.cli.app import main
-from dray.cli.command_line.arguments import add_compose
-from dray.cli.compose.files import load_request
+from dray.cli.command_line.arguments import add_compose_flags
+from dray.cli.compose.files import build_load_request
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.compose import Loaded, LoadRequest, load
 from tests.compose_cases.files import MemoryFiles
@@ -32,11 +32,13 @@ def _request(
     **environment: str,
 ) -> LoadRequest:
     parser = argparse.ArgumentParser()
-    add_compose(parser)
+    add_compose_flags(parser)
     there = dict.fromkeys(files, "")
     if env:
         there[f"{folder}/.env"] = env
-    return load_request(parser.parse_args(list(arguments)), environment, folder, MemoryFiles(there))
+    return build_load_request(
+        parser.parse_args(list(arguments)), environment, folder, MemoryFiles(there)
+    )
 
 
 @pytest.mark.parametrize(

@@ -14,10 +14,10 @@ import pytest
 
 from dray.addresses import HostPort
 from dray.cli.access import renewal
-from dray.cli.access.contexts import Contexts, config_directory
+from dray.cli.access.contexts import ContextStore, config_directory
 from dray.cli.access.saved_context import SavedContext
 from dray.cli.app import main
-from dray.cli.connection import refresh_context
+from dray.cli.connection import reload_context
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.cli.settings import CliSettings
@@ -39,10 +39,10 @@ def a_context(name: str, *hosts: str) -> SavedContext:
 def _home(tmp_path: Path) -> dict[str, str]:
     """An environment with the contexts "one", which is in use, and "two"."""
     home = {"HOME": str(tmp_path)}
-    contexts = Contexts(config_directory(home))
+    contexts = ContextStore(config_directory(home))
     contexts.save(a_context("one", "192.0.2.1", "192.0.2.2"), **FILES)
     contexts.save(a_context("two", "192.0.2.9"), **FILES)
-    contexts.use("one")
+    contexts.set_current("one")
     return home
 
 
@@ -80,7 +80,7 @@ def test_a_context_wins_over_the_file_and_gives_way_to_certificates(home: dict[s
     )
     settings = CliSettings.load({}, home)
     assert settings.context is not None
-    assert settings.tls_key == settings.context.key
+    assert settings.tls_key == settings.context.key_path
     assert settings.output_format is not None
     other = {"DRAY_TLS_CERT": "/c2", "DRAY_TLS_KEY": "/k2", "DRAY_TLS_CA": "/a2"}
     settings = CliSettings.load({}, home | other)
@@ -109,8 +109,8 @@ def test_a_damaged_context_is_told(
     home: dict[str, str], capsys: pytest.CaptureFixture[str], content: str
 ) -> None:
     """The list still has the others, and the damaged one can be removed."""
-    contexts = Contexts(config_directory(home))
-    contexts.read("two").folder.joinpath("context.toml").write_text(content)
+    contexts = ContextStore(config_directory(home))
+    contexts.read("two").directory.joinpath("context.toml").write_text(content)
     with pytest.raises(UsageError, match="is damaged"):
         contexts.read("two")
     assert main(["context", "ls", "--format", "json"], home) == 0
@@ -118,7 +118,7 @@ def test_a_damaged_context_is_told(
     assert [each["name"] for each in json.loads(shown.out)] == ["one"]
     assert "`dray context rm two`" in shown.err
     assert main(["context", "rm", "two"], home) == 0
-    assert contexts.names() == ["one"]
+    assert contexts.list_names() == ["one"]
 
 
 def test_contexts_are_listed_chosen_and_removed(
@@ -146,20 +146,22 @@ def test_contexts_are_listed_chosen_and_removed(
     assert main(["context", "show"], home) == ExitCode.USAGE
     assert "no context is in use" in capsys.readouterr().err
     assert main(["context", "rm", "../one"], home) == ExitCode.USAGE
-    assert Contexts(config_directory(home)).names() == ["one"]
+    assert ContextStore(config_directory(home)).list_names() == ["one"]
 
 
 def test_a_key_is_for_its_owner_alone(home: dict[str, str]) -> None:
     """A context is replaced as a whole, and nothing else is left."""
-    contexts = Contexts(config_directory(home))
+    contexts = ContextStore(config_directory(home))
     saved = contexts.save(a_context("one", "a"), **FILES | {"private_key": b"other"})
-    assert (saved.key.read_bytes(), saved.hosts[0].host) == (b"other", "a")
-    assert stat.S_IMODE(saved.key.stat().st_mode) == 0o600
-    assert stat.S_IMODE(saved.folder.stat().st_mode) == 0o700
-    assert sorted(path.name for path in saved.folder.parent.iterdir()) == ["one", "two"]
-    contexts.renewed(dataclasses.replace(saved, role="admin"), certificate=b"n", authorities=b"m")
-    assert (saved.cert.read_bytes(), contexts.read("one").role) == (b"n", "admin")
-    assert len(list(saved.folder.iterdir())) == 5  # with the previous certificate
+    assert (saved.key_path.read_bytes(), saved.hosts[0].host) == (b"other", "a")
+    assert stat.S_IMODE(saved.key_path.stat().st_mode) == 0o600
+    assert stat.S_IMODE(saved.directory.stat().st_mode) == 0o700
+    assert sorted(path.name for path in saved.directory.parent.iterdir()) == ["one", "two"]
+    contexts.save_renewed_certificate(
+        dataclasses.replace(saved, role="admin"), certificate=b"n", authorities=b"m"
+    )
+    assert (saved.cert_path.read_bytes(), contexts.read("one").role) == (b"n", "admin")
+    assert len(list(saved.directory.iterdir())) == 5  # with the previous certificate
 
 
 def test_a_cluster_that_has_moved_is_asked_where_it_is(
@@ -172,7 +174,7 @@ def test_a_cluster_that_has_moved_is_asked_where_it_is(
         asked.append(context.settings.hosts)
         return context.settings.context
 
-    monkeypatch.setattr("dray.cli.connection.ask", ask)
+    monkeypatch.setattr("dray.cli.connection.call_cluster", ask)
     assert main(["--context", "two", "--host", "192.0.2.7", "context", "renew"], home) == 0
     assert main(["context", "renew", "two"], home) == 0
     assert asked == [(HostPort(host, API_PORT),) for host in ("192.0.2.7", "192.0.2.9")]
@@ -182,9 +184,9 @@ def test_a_cluster_that_has_moved_is_asked_where_it_is(
 def test_names_that_cannot_be(home: dict[str, str], name: str) -> None:
     """A name is one folder of the contexts."""
     with pytest.raises(UsageError):
-        Contexts(config_directory(home)).save(a_context(name, "a"), **FILES)
+        ContextStore(config_directory(home)).save(a_context(name, "a"), **FILES)
     with pytest.raises(UsageError):
-        Contexts(config_directory(home)).read(name)
+        ContextStore(config_directory(home)).read(name)
 
 
 def test_a_place_that_cannot_be_written_is_found_before(tmp_path: Path) -> None:
@@ -192,8 +194,8 @@ def test_a_place_that_cannot_be_written_is_found_before(tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.touch()
     with pytest.raises(FailedPrecondition, match="cannot write into"):
-        Contexts(file / "dray").check_writable()
-    Contexts(tmp_path / "new" / "dray").check_writable()
+        ContextStore(file / "dray").check_writable()
+    ContextStore(tmp_path / "new" / "dray").check_writable()
     assert list(tmp_path.iterdir()) == [file]
 
 
@@ -209,16 +211,16 @@ def test_a_renewal_is_tried_once_an_hour(
     laters_s: tuple[float, ...],
 ) -> None:
     """From the second day of its 90 on, beside whatever command comes; if it ends soon, sooner."""
-    saved = Contexts(config_directory(home)).read("one")
-    assert renewal.is_due(saved, NOW_S - 88.9 * 86_400.0)
-    assert not renewal.is_due(saved, NOW_S - 89.1 * 86_400.0)
+    saved = ContextStore(config_directory(home)).read("one")
+    assert renewal.is_renewal_due(saved, NOW_S - 88.9 * 86_400.0)
+    assert not renewal.is_renewal_due(saved, NOW_S - 89.1 * 86_400.0)
     begun: list[list[str]] = []
     monkeypatch.setattr("os.posix_spawn", lambda _path, words, *_, **__: begun.append(words))
     mark_s = 0.0
     for later_s in laters_s:
-        held = dataclasses.replace(saved, ends_unix_s=mark_s + left_s)
-        renewal.start_renewal(held, home, mark_s + later_s)
-        mark_s = mark_s or saved.folder.joinpath("renewing").stat().st_mtime
+        held = dataclasses.replace(saved, cert_expires_unix_s=mark_s + left_s)
+        renewal.start_background_renewal(held, home, mark_s + later_s)
+        mark_s = mark_s or saved.directory.joinpath("renewing").stat().st_mtime
     assert [words[-3:] for words in begun] == [["context", "renew", "one"]] * 2
 
 
@@ -226,14 +228,16 @@ def test_a_long_command_connects_again_with_what_was_renewed(home: dict[str, str
     """And goes on at the scheduler that is its turn."""
     context = Context(CliSettings.load({}, home), io.StringIO(), io.StringIO())
     assert context.settings.context is not None
-    later = dataclasses.replace(context.settings.context, ends_unix_s=NOW_S + 60.0)
-    Contexts(config_directory(home)).renewed(later, certificate=b"new", authorities=b"new")
+    later = dataclasses.replace(context.settings.context, cert_expires_unix_s=NOW_S + 60.0)
+    ContextStore(config_directory(home)).save_renewed_certificate(
+        later, certificate=b"new", authorities=b"new"
+    )
     first, second = context.settings.hosts
-    settings = refresh_context(context, second).settings
+    settings = reload_context(context, second).settings
     assert settings.hosts == (second, first)
     assert settings.context == later
     assert (
-        refresh_context(
+        reload_context(
             dataclasses.replace(context, settings=CliSettings()), LOCAL[0]
         ).settings.context
         is None
@@ -253,9 +257,10 @@ def test_reading_a_context_imports_little(home: dict[str, str]) -> None:
 
 def test_a_context_learns_the_other_managers(home):
     """Its first host stays first, one that is away stays, and a malformed address is ignored."""
-    contexts = Contexts(config_directory(home))
-    contexts.add_hosts("one", ["192.0.2.3:7400", "192.0.2.1:7400"])
-    contexts.add_hosts("one", ["not an address"])
+    contexts = ContextStore(config_directory(home))
+    contexts.add_scheduler_addresses("one", ["192.0.2.3:7400", "192.0.2.1:7400"])
+    contexts.add_scheduler_addresses("one", ["not an address"])
     assert contexts.read("one") == dataclasses.replace(
-        a_context("one", "192.0.2.1", "192.0.2.3", "192.0.2.2"), folder=contexts.read("one").folder
+        a_context("one", "192.0.2.1", "192.0.2.3", "192.0.2.2"),
+        directory=contexts.read("one").directory,
     )

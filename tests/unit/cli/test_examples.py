@@ -6,12 +6,14 @@ import shlex
 
 import pytest
 
-from dray.cli.app import GROUPS, VERBS, _parser, actions_of, main
+from dray.cli.app import VERB_HELP_GROUPS, VERBS, _parser, action_help_by_name, main
 from dray.cli.command_line.examples import EXAMPLES, examples_of
 
 SHELL_OPERATORS = frozenset("()<>|;&")
 COMMANDS = [
-    f"{verb} {action}".strip() for verb in VERBS for action in list(actions_of(verb)) or [""]
+    f"{verb} {action}".strip()
+    for verb in VERBS
+    for action in list(action_help_by_name(verb)) or [""]
 ]
 # These pass `--help` on to the daemon's own parser.
 PASSED_THROUGH = ("node run", "node config", "node doctor")
@@ -56,7 +58,7 @@ def test_help_lists_each_command_once_in_its_group(capsys: pytest.CaptureFixture
     """`dray --help` has a section per group."""
     main([], {})
     sections = capsys.readouterr().out.split("\n\n")
-    for title, verbs in GROUPS.items():
+    for title, verbs in VERB_HELP_GROUPS.items():
         (section,) = [text for text in sections if text.startswith(f"{title.lower()} commands:")]
         assert [line.split()[0] for line in section.splitlines()[1:]] == list(verbs)
-    assert sum(map(len, GROUPS.values())) == len(VERBS)
+    assert sum(map(len, VERB_HELP_GROUPS.values())) == len(VERBS)

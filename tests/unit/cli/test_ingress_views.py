@@ -8,7 +8,7 @@ from typing import Final
 import pytest
 
 from dray.cli.compose.host_names import find_dns_problems
-from dray.cli.views.access_log import AccessPrinter, closest_route
+from dray.cli.views.access_log import AccessLogFormatter, find_matching_route
 from dray.cli.views.ingress import IngressView
 from dray.model import IngressRoute, IngressScheme, ServiceKey
 from dray.views import GetIngressResponse, LogLine, RouteStatus, RouteTraffic
@@ -32,7 +32,7 @@ def test_routes_are_shown_with_their_traffic() -> None:
         ("0/s", "", ""),
         ("", "", ""),
     ]
-    shown = json.loads(json.dumps(view.plain()))["routes"]
+    shown = json.loads(json.dumps(view.to_json()))["routes"]
     assert [each["requests_per_s"] for each in shown] == [12.34, 0.0, None, None]
 
 
@@ -50,7 +50,7 @@ def test_routes_are_shown_with_their_traffic() -> None:
 )
 def test_the_route_of_a_request(asked: tuple[str, str, str], number: int | None) -> None:
     """The same that the proxy took."""
-    assert closest_route(ROUTES, *asked) is (None if number is None else ROUTES[number])
+    assert find_matching_route(ROUTES, *asked) is (None if number is None else ROUTES[number])
 
 
 def _logged(uri: str, **more: object) -> LogLine:
@@ -62,10 +62,13 @@ def _logged(uri: str, **more: object) -> LogLine:
 
 def test_requests_are_written_one_a_line() -> None:
     """Only those that are wanted; other messages of the proxy are none, and text stays text."""
-    printer = AccessPrinter(ROUTES, lambda route: route.service == WEB)
+    printer = AccessLogFormatter(ROUTES, lambda route: route.service == WEB)
     others = (LogLine(task_id(1), a_slot(1), 1, 7, line=b'{"level":"warn"}'), _logged("/api/x"))
-    assert [(printer.text(each), printer.has_seen) for each in others] == [("", False), ("", True)]
-    assert printer.text(_logged("/x?\x1b[2J", status=502)).split("  ") == [
+    assert [(printer.format_line(each), printer.has_seen_request) for each in others] == [
+        ("", False),
+        ("", True),
+    ]
+    assert printer.format_line(_logged("/x?\x1b[2J", status=502)).split("  ") == [
         "1970-01-01T00:00:01.500Z",
         "192.0.2.1",
         "GET",

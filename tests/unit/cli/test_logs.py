@@ -52,7 +52,7 @@ def test_what_is_asked_for_after_a_break(
     async def connected(_: Context) -> AsyncIterator[Breaking]:
         yield client
 
-    monkeypatch.setattr(session, "connected", connected)
+    monkeypatch.setattr(session, "open_client", connected)
     monkeypatch.setattr("dray.cli.log_stream.RETRY_INTERVAL_S", 0.0)
     monkeypatch.setattr("sys.stdout", io.StringIO())
     hosts = {"DRAY_HOST": "192.0.2.1,192.0.2.2", "DRAY_INSECURE": "1"}

@@ -82,12 +82,12 @@ async def test_who_may_change_the_node(
             raise Unavailable("nobody answers")
         yield clusters[host]
 
-    monkeypatch.setattr(registry, "connected", connected)
+    monkeypatch.setattr(registry, "open_client", connected)
     settings = CliSettings(hosts=(PERSONS,), problem=UsageError("a context that is gone"))
     context = Context(settings, io.StringIO(), io.StringIO())
-    async with registry.open_cluster_node(context, Node()) as found:
+    async with registry.open_registered_node(context, Node()) as found:
         if found is None:
             seen.append(None)
     assert seen == tried
-    async with registry.open_cluster_node(context, Node(node_id="")) as found:
+    async with registry.open_registered_node(context, Node(node_id="")) as found:
         assert found is None

@@ -42,7 +42,7 @@ def finished(monkeypatch, *runs, limit_s=10.0):
 
     context = Context(CliSettings.load({"format": "json"}, {}), io.StringIO(), io.StringIO())
     client = SimpleNamespace(get_rebalancing=get_rebalancing)
-    status = asyncio.run(rebalanced.finish(client, context, MINE.run_id, limit_s))
+    status = asyncio.run(rebalanced.wait_for_rebalancing(client, context, MINE.run_id, limit_s))
     return status, context.out.getvalue(), context.err.getvalue()
 
 
@@ -79,11 +79,11 @@ def test_what_is_no_part_of_a_day(text):
     """It is refused before anything is sent."""
     given = argparse.Namespace(automatic="on", between=text)
     with pytest.raises(UsageError, match="is not a time of day"):
-        rebalance._settings(given, RebalanceGoal.EVEN)
+        rebalance._parse_automatic_settings(given, RebalanceGoal.EVEN)
 
 
 def test_a_part_of_the_day_may_go_over_midnight():
     """It is told in minutes."""
     given = argparse.Namespace(automatic="suggest", between="23:30-4:05")
-    found = rebalance._settings(given, RebalanceGoal.COMPACT)
+    found = rebalance._parse_automatic_settings(given, RebalanceGoal.COMPACT)
     assert found == RebalanceSettings(RebalanceMode.SUGGEST, RebalanceGoal.COMPACT, 1410, 245)

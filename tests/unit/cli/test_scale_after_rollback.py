@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.rollout.crashes import CRASH_LOOP_WAIT_S
-from dray.cli.rollout.progress import Outcome, Progress
+from dray.cli.rollout.crashes import CRASH_LOOP_TIMEOUT_S
+from dray.cli.rollout.progress import RolloutTracker, WaitOutcome
 from dray.model import Health
 from dray.views import ObjectChange, RolloutState, SlotState, SlotStateCount, Task
 from tests.unit.cli.views.builders import a_service_view, a_task_view
@@ -25,17 +25,19 @@ def _second_task(**report_fields: object) -> Task:
     return replace(task, observed=replace(task.observed, **report_fields))
 
 
-def _scaling(*tasks: Task, service=SERVICE) -> Progress:
-    progress = Progress({"web": 3}, is_scaling=True)
-    progress.fold([ObjectChange(service=service), *(ObjectChange(task=task) for task in tasks)])
+def _scaling(*tasks: Task, service=SERVICE) -> RolloutTracker:
+    progress = RolloutTracker({"web": 3}, is_scaling=True)
+    progress.apply_changes(
+        [ObjectChange(service=service), *(ObjectChange(task=task) for task in tasks)]
+    )
     return progress
 
 
 def test_healthy_replicas_are_a_success_with_a_warning() -> None:
     """The user learns that they do not run the newest revision."""
     progress = _scaling(a_task_view(1), a_task_view(2))
-    assert progress.outcome() is Outcome.CONVERGED
-    assert progress.warnings() == [
+    assert progress.outcome() is WaitOutcome.CONVERGED
+    assert progress.warning_lines() == [
         "web: its last update was rolled back, so it runs revision 2; `dray up` retries the update"
     ]
 
@@ -55,35 +57,37 @@ def test_healthy_replicas_are_a_success_with_a_warning() -> None:
 def test_a_replica_that_is_not_ready_is_never_a_success(second: Task) -> None:
     """However long the others have run."""
     progress = _scaling(a_task_view(1), second)
-    progress.fold([], 3_600.0)
-    assert progress.outcome() is Outcome.PENDING
+    progress.apply_changes([], 3_600.0)
+    assert progress.outcome() is WaitOutcome.PENDING
 
 
 def test_a_replica_without_a_health_check_is_monitored() -> None:
     """A restart begins the monitor period again."""
     progress = _scaling(a_task_view(1), _second_task(health=Health.NONE))
-    assert progress.outcome() is Outcome.PENDING
-    progress.fold([ObjectChange(task=_second_task(health=Health.NONE, attempt=3))], MONITOR_S)
-    assert progress.outcome() is Outcome.PENDING
-    progress.fold([], 2 * MONITOR_S)
-    assert progress.outcome() is Outcome.CONVERGED
+    assert progress.outcome() is WaitOutcome.PENDING
+    progress.apply_changes(
+        [ObjectChange(task=_second_task(health=Health.NONE, attempt=3))], MONITOR_S
+    )
+    assert progress.outcome() is WaitOutcome.PENDING
+    progress.apply_changes([], 2 * MONITOR_S)
+    assert progress.outcome() is WaitOutcome.CONVERGED
 
 
 def test_surplus_and_deleted_tasks_keep_it_waiting() -> None:
     """The number of replicas must be exact."""
     slots = (*SERVICE.slots, SlotStateCount(SlotState.STOPPING, 1))
     progress = _scaling(a_task_view(1), a_task_view(2), service=replace(SERVICE, slots=slots))
-    assert progress.outcome() is Outcome.PENDING
+    assert progress.outcome() is WaitOutcome.PENDING
     deleted = ObjectChange(task=a_task_view(2), is_deleted=True)
-    progress.fold([ObjectChange(service=SERVICE), deleted])
-    assert progress.outcome() is Outcome.PENDING
+    progress.apply_changes([ObjectChange(service=SERVICE), deleted])
+    assert progress.outcome() is WaitOutcome.PENDING
 
 
 def test_replicas_that_fail_are_a_failure() -> None:
     """Those that are not restarted, and those in a crash loop."""
-    assert _scaling(service=replace(SERVICE, failed=2)).outcome() is Outcome.FAILED
+    assert _scaling(service=replace(SERVICE, failed=2)).outcome() is WaitOutcome.FAILED
     progress = _scaling()
     for restarts in (3, 4):
         looping = replace(SERVICE, slots=(SlotStateCount(SlotState.RUNNING, 2, 1, restarts),))
-        progress.fold([ObjectChange(service=looping)], restarts * CRASH_LOOP_WAIT_S)
-    assert progress.outcome() is Outcome.CRASH_LOOP
+        progress.apply_changes([ObjectChange(service=looping)], restarts * CRASH_LOOP_TIMEOUT_S)
+    assert progress.outcome() is WaitOutcome.CRASH_LOOP

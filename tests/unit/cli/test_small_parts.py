@@ -15,23 +15,29 @@ import pytest
 from rich.console import Console
 
 from dray.cli.app import _parser, main
-from dray.cli.archives import TarStream, unpack
+from dray.cli.archives import TarStream, unpack_archive
 from dray.cli.command_line.targets import ServiceTarget, parse_services, parse_target
 from dray.cli.commands.cp import _parse_remote_path
-from dray.cli.commands.exec import _start
+from dray.cli.commands.exec import _build_exec_request
 from dray.cli.commands.up import _warn_about_orphans, add_source_position
-from dray.cli.compose.selection import scaled, select
+from dray.cli.compose.selection import apply_scale_overrides, select_services
 from dray.cli.console.status_line import StatusLine
-from dray.cli.console.top import screen
+from dray.cli.console.top import render_top_screen
 from dray.cli.context import Context
 from dray.cli.exit_status import UsageError
 from dray.cli.settings import CliSettings
-from dray.cli.views.changes import update_lines
+from dray.cli.views.changes import update_batch_lines
 from dray.cli.views.details import ExplainView
-from dray.cli.views.log_lines import LinePrinter
+from dray.cli.views.log_lines import LogLineFormatter
 from dray.cli.views.scaling import scaling_lines
 from dray.cli.views.tasks import container_ids
-from dray.cli.views.text import bytes_text, cpus, format_age, format_timestamp, pluralize
+from dray.cli.views.text import (
+    format_age,
+    format_cpu_millis,
+    format_size,
+    format_timestamp,
+    pluralize,
+)
 from dray.cli.views.top import TopState
 from dray.compose import Loaded, LoadRequest, load
 from dray.errors import AlreadyExists, FailedPrecondition
@@ -122,15 +128,15 @@ def test_a_selection_brings_what_it_depends_on() -> None:
 
     web = dataclasses.replace(a_service("web"), depends_on=(Dependency("db"),))
     project = ProjectSpec("shop", (a_service("db"), a_service("job"), web))
-    assert [each.name for each in select(project, ["web"]).services] == ["db", "web"]
+    assert [each.name for each in select_services(project, ["web"]).services] == ["db", "web"]
     with pytest.raises(UsageError, match="no service 'nope' in project shop"):
-        select(project, ["nope"])
-    (alone,) = select(project, ["web"], with_dependencies=False).services
+        select_services(project, ["nope"])
+    (alone,) = select_services(project, ["web"], with_dependencies=False).services
     assert alone == web
     step = a_service("web-pre-start-1")
     web = dataclasses.replace(web, depends_on=(*web.depends_on, Dependency(step.name)))
     project = ProjectSpec("shop", (a_service("db"), web, step))
-    assert select(project, ["web"], with_dependencies=False).services == (web, step)
+    assert select_services(project, ["web"], with_dependencies=False).services == (web, step)
 
 
 def test_other_numbers_of_replicas() -> None:
@@ -139,13 +145,13 @@ def test_other_numbers_of_replicas() -> None:
 
     everywhere = dataclasses.replace(a_service("all"), mode=ServiceMode(ServiceModeKind.GLOBAL))
     project = ProjectSpec("shop", (everywhere, a_service("db"), a_service("web")))
-    found = scaled(project, {"web": 5}).services
+    found = apply_scale_overrides(project, {"web": 5}).services
     assert [each.mode.replicas for each in found[1:]] == [project.services[1].mode.replicas, 5]
-    assert scaled(project, {}) == project
+    assert apply_scale_overrides(project, {}) == project
     with pytest.raises(UsageError, match="no service 'nope' in project shop"):
-        scaled(project, {"nope": 1})
+        apply_scale_overrides(project, {"nope": 1})
     with pytest.raises(UsageError, match="service all is global"):
-        scaled(project, {"all": 1})
+        apply_scale_overrides(project, {"all": 1})
 
 
 @pytest.mark.parametrize(
@@ -201,7 +207,9 @@ def test_a_slot_is_named_by_its_index() -> None:
     """`exec --index 2 web` is `exec web.2`."""
     for arguments in (["--index", "2", "shop/web"], ["shop/web.2"]):
         given, _ = _parser().parse_known_args(["exec", *arguments, "ls"])
-        assert _start(given, _context(), has_tty=False).target == TaskTarget(None, "shop", "web", 2)
+        assert _build_exec_request(given, _context(), has_tty=False).target == TaskTarget(
+            None, "shop", "web", 2
+        )
 
 
 def _line(text: bytes, *, is_partial: bool = False, number: int = 1) -> LogLine:
@@ -212,30 +220,37 @@ def _line(text: bytes, *, is_partial: bool = False, number: int = 1) -> LogLine:
 
 def test_log_lines_say_who_and_when() -> None:
     """Parts of one line follow one another; bytes that are no text do not stop it."""
-    printer = LinePrinter(has_prefix=True, has_time=False, is_color=False)
-    assert printer.text(_line(b"one")) == "web.1        | one\n"
-    assert printer.text(_line(b"lo", is_partial=True)) == "web.1        | lo"
-    assert printer.text(_line(b"ng")) == "ng\n"
-    assert printer.text(_line(b"\xff")) == "web.1        | �\n"
+    printer = LogLineFormatter(has_prefix=True, has_time=False, is_color=False)
+    assert printer.format_line(_line(b"one")) == "web.1        | one\n"
+    assert printer.format_line(_line(b"lo", is_partial=True)) == "web.1        | lo"
+    assert printer.format_line(_line(b"ng")) == "ng\n"
+    assert printer.format_line(_line(b"\xff")) == "web.1        | �\n"
     half, rest = "é".encode()[:1], "é".encode()[1:]
-    cut = printer.text(_line(half, is_partial=True)) + printer.text(_line(rest))
+    cut = printer.format_line(_line(half, is_partial=True)) + printer.format_line(_line(rest))
     assert cut == "web.1        | é\n"
-    last = printer.text(_line(b"fatal", is_partial=True)) + printer.text(_line(b"hi", number=2))
+    last = printer.format_line(_line(b"fatal", is_partial=True)) + printer.format_line(
+        _line(b"hi", number=2)
+    )
     assert last == "web.1        | fatal\nweb.2        | hi\n"
-    timed = LinePrinter(has_prefix=False, has_time=True, is_color=True)
-    assert timed.text(_line(b"one")) == "2023-11-14T22:13:20.000Z one\n"
+    timed = LogLineFormatter(has_prefix=False, has_time=True, is_color=True)
+    assert timed.format_line(_line(b"one")) == "2023-11-14T22:13:20.000Z one\n"
 
 
 def test_texts() -> None:
     """Amounts are short and exact enough."""
-    assert [bytes_text(size) for size in (0, 999, 1024, 10 * 1024**2, 3 * 1024**4)] == [
+    assert [format_size(size) for size in (0, 999, 1024, 10 * 1024**2, 3 * 1024**4)] == [
         "0 B",
         "999 B",
         "1.0 KiB",
         "10.0 MiB",
         "3.0 TiB",
     ]
-    assert [cpus(millis) for millis in (0, 500, 1000, 1250)] == ["0", "0.5", "1", "1.25"]
+    assert [format_cpu_millis(millis) for millis in (0, 500, 1000, 1250)] == [
+        "0",
+        "0.5",
+        "1",
+        "1.25",
+    ]
     assert [format_age(NOW_S - passed_s, NOW_S) for passed_s in (0.2, 59, 61, 7200, 90_000)] == [
         "0 s",
         "59 s",
@@ -255,26 +270,28 @@ def test_top_shows_first_what_is_not_well() -> None:
         a_task_view(3, state=SlotState.FAILED),
     ]
     nodes = [a_node_view(1), a_node_view(2, condition=NodeCondition.DOWN)]
-    state.fold(
+    state.apply_changes(
         [*(ObjectChange(task=task) for task in tasks), *(ObjectChange(node=n) for n in nodes)]
     )
-    assert [row[0] for row in state.tasks(9, NOW_S).rows] == [
+    assert [row[0] for row in state.tasks_table(9, NOW_S).rows] == [
         "shop/web.3",
         "shop/web.2",
         "shop/web.1",
     ]
-    assert [row[0] for row in state.nodes(9).rows] == ["n2", "n1"]
+    assert [row[0] for row in state.nodes_table(9).rows] == ["n2", "n1"]
     shown = io.StringIO()
-    Console(file=shown, width=100).print(screen(state, 100, NOW_S))
+    Console(file=shown, width=100).print(render_top_screen(state, 100, NOW_S))
     assert "shop/web.3  failed" in shown.getvalue()
-    assert state.use().startswith("CPU █████░░░░░ 4 of 8   memory ")
-    assert state.headline() == "1 of 2 nodes ready · 1 failed, 2 running"
-    state.fold([ObjectChange(is_deleted=True, task=tasks[0])])
+    assert state.usage_summary_line().startswith("CPU █████░░░░░ 4 of 8   memory ")
+    assert state.status_summary_line() == "1 of 2 nodes ready · 1 failed, 2 running"
+    state.apply_changes([ObjectChange(is_deleted=True, task=tasks[0])])
     successor = replace(tasks[1], task_id=task_id(4))
-    state.fold([ObjectChange(task=successor), ObjectChange(is_deleted=True, task=tasks[1])])
-    assert len(state.tasks(9, NOW_S).rows) == 2
-    state.fold([], is_reset=True)
-    assert state.headline() == "0 of 0 nodes ready · no tasks"
+    state.apply_changes(
+        [ObjectChange(task=successor), ObjectChange(is_deleted=True, task=tasks[1])]
+    )
+    assert len(state.tasks_table(9, NOW_S).rows) == 2
+    state.apply_changes([], is_reset=True)
+    assert state.status_summary_line() == "0 of 0 nodes ready · no tasks"
 
 
 @pytest.mark.parametrize(
@@ -296,7 +313,7 @@ def test_which_side_of_a_copy_is_in_a_container(text: str, place: tuple[str, str
 async def _archive(source: Path, entry: str) -> tuple[io.BytesIO, int]:
     file = io.BytesIO()
     archive = TarStream(source, entry, follow_links=False)
-    async for piece in archive.pieces():
+    async for piece in archive.iter_chunks():
         file.write(piece)
     file.seek(0)
     return file, archive.content_bytes
@@ -313,7 +330,7 @@ async def test_a_folder_is_packed_and_unpacked_under_another_name(tmp_path: Path
     await asyncio.to_thread(make)
     file, content_bytes = await _archive(tmp_path / "a", "a")
     assert content_bytes == 200_000, "what is told is the content, not what tar makes of it"
-    copied = await asyncio.to_thread(unpack, file, tmp_path / "d", keep_owner=False)
+    copied = await asyncio.to_thread(unpack_archive, file, tmp_path / "d", keep_owner=False)
     assert copied == 200_000
     read = await asyncio.to_thread((tmp_path / "d" / "b" / "c").read_bytes)
     assert read == b"x" * 200_000
@@ -344,7 +361,7 @@ def test_an_archive_cannot_write_elsewhere(tmp_path: Path, members: list[tarfile
     inside = tmp_path / "inside"
     inside.mkdir()
     with pytest.raises(FailedPrecondition, match="outside of"):
-        unpack(file, inside, keep_owner=False)
+        unpack_archive(file, inside, keep_owner=False)
     assert not (tmp_path / "evil").exists()
 
 
@@ -363,7 +380,7 @@ def test_what_is_here_is_replaced_and_not_written_through(tmp_path: Path) -> Non
         entry.size = 5
         archive.addfile(entry, io.BytesIO(b"theirs"))
     file.seek(0)
-    unpack(file, inside, keep_owner=False)
+    unpack_archive(file, inside, keep_owner=False)
     assert (other.read_text(), (inside / "log").read_text()) == ("mine", "their")
 
 
@@ -449,7 +466,7 @@ def test_a_plan_says_how_many_tasks_an_update_replaces() -> None:
     specs = (a_service("web", replicas=4), a_service("db"), a_service("new", replicas=4))
     replaced = [ServiceChange(name, ChangeKind.REPLACED) for name in ("web", "db")]
     changes = [*replaced, ServiceChange("new", ChangeKind.CREATED)]
-    lines = update_lines(ProjectSpec("shop", specs), changes)
+    lines = update_batch_lines(ProjectSpec("shop", specs), changes)
     assert lines == ["web: all 4 tasks are replaced, 1 at a time; first:"]
 
 

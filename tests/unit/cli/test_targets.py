@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from dray.cli.app import _expand_aliases, _parser
-from dray.cli.command_line.targets import explicit_project, resolve_project
+from dray.cli.command_line.targets import project_from_flags, resolve_project
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
 
@@ -51,7 +51,7 @@ def test_a_project_is_found_by_the_flags_it_was_started_with(folder: Path, verb:
     given, rest = _parser().parse_known_args(_expand_aliases(arguments))
     assert (given.verb, rest) == (verb, [])
     assert resolve_project(given, _context()) == "shop"
-    assert explicit_project(given, _context()) == "shop"
+    assert project_from_flags(given, _context()) == "shop"
 
 
 def test_a_project_is_meant_only_if_something_says_so(
@@ -61,4 +61,4 @@ def test_a_project_is_meant_only_if_something_says_so(
     monkeypatch.chdir(folder)
     for arguments, project in (([], ""), (["--profile", "x"], ""), (["-p", "other"], "other")):
         given, _ = _parser().parse_known_args(["ps", *arguments])
-        assert explicit_project(given, _context()) == project
+        assert project_from_flags(given, _context()) == project

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dray.cli.storage.inventory import StorageInventory
-from dray.cli.storage.removals import compare_volumes
+from dray.cli.storage.removals import summarize_volume_removal
 from dray.views import StorageAnswer, StoredVolume
 
 
@@ -17,7 +17,7 @@ def test_only_volumes_that_are_gone_are_counted() -> None:
     kept = {"shared": "shop", "manual": "", "other": "bank"}
     before = StorageInventory({"n1": _storage(data="shop", **kept), "n2": _storage(data="shop")})
     after = StorageInventory({"n1": _storage(**kept), "n2": _storage()})
-    count, notes = compare_volumes("shop", ("data", "manual", "unused"), before, after)
+    count, notes = summarize_volume_removal("shop", ("data", "manual", "unused"), before, after)
     assert count == 1
     assert [note.partition(":")[0] for note in notes] == [
         "volume shared is kept on n1",
@@ -32,4 +32,4 @@ def test_a_node_that_does_not_respond_is_named() -> None:
         StorageInventory({}, ("n1 is skipped",)),
     )
     notes = ["not all volumes were checked: n1 is skipped"]
-    assert compare_volumes("shop", ("data",), before, after) == (0, notes)
+    assert summarize_volume_removal("shop", ("data",), before, after) == (0, notes)

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.console.progress import fit_to_screen, progress_columns
-from dray.cli.rollout.progress import Outcome, Progress
+from dray.cli.console.progress import fit_to_screen, format_progress_cells
+from dray.cli.rollout.progress import RolloutTracker, WaitOutcome
 from dray.model import (
     Canary,
     Dependency,
@@ -21,34 +21,34 @@ from tests.builders import a_record, a_service
 from tests.unit.cli.views.builders import NOW_S, a_service_view
 
 
-def _outcome(*services: Service, wanted: dict[str, int] | None = None) -> Outcome:
-    progress = Progress(wanted or {"web": 2})
-    progress.fold(ObjectChange(service=service) for service in services)
+def _outcome(*services: Service, wanted: dict[str, int] | None = None) -> WaitOutcome:
+    progress = RolloutTracker(wanted or {"web": 2})
+    progress.apply_changes(ObjectChange(service=service) for service in services)
     return progress.outcome()
 
 
 @pytest.mark.parametrize(
     ("service", "outcome"),
     [
-        (a_service_view(revision=2, is_converged=True), Outcome.CONVERGED),
-        (a_service_view(revision=3, is_converged=True), Outcome.CONVERGED),
-        (a_service_view(revision=1, is_converged=True), Outcome.PENDING),
-        (a_service_view(revision=2), Outcome.PENDING),
-        (a_service_view(revision=2, rollout=RolloutState.RUNNING), Outcome.PENDING),
-        (a_service_view(revision=2, rollout=RolloutState.PAUSED), Outcome.PAUSED),
-        (a_service_view(revision=2, rollout=RolloutState.ROLLING_BACK), Outcome.PENDING),
+        (a_service_view(revision=2, is_converged=True), WaitOutcome.CONVERGED),
+        (a_service_view(revision=3, is_converged=True), WaitOutcome.CONVERGED),
+        (a_service_view(revision=1, is_converged=True), WaitOutcome.PENDING),
+        (a_service_view(revision=2), WaitOutcome.PENDING),
+        (a_service_view(revision=2, rollout=RolloutState.RUNNING), WaitOutcome.PENDING),
+        (a_service_view(revision=2, rollout=RolloutState.PAUSED), WaitOutcome.PAUSED),
+        (a_service_view(revision=2, rollout=RolloutState.ROLLING_BACK), WaitOutcome.PENDING),
         (
             a_service_view(revision=2, rollout=RolloutState.ROLLED_BACK, state=SlotState.RUNNING),
-            Outcome.ROLLED_BACK,
+            WaitOutcome.ROLLED_BACK,
         ),
         # The earlier revision has yet to come up.
-        (a_service_view(revision=2, rollout=RolloutState.ROLLED_BACK), Outcome.PENDING),
+        (a_service_view(revision=2, rollout=RolloutState.ROLLED_BACK), WaitOutcome.PENDING),
         # A rollout of an earlier change says nothing about this one.
-        (a_service_view(revision=1, rollout=RolloutState.PAUSED), Outcome.PENDING),
-        (a_service_view("db", revision=2, is_converged=True), Outcome.PENDING),
+        (a_service_view(revision=1, rollout=RolloutState.PAUSED), WaitOutcome.PENDING),
+        (a_service_view("db", revision=2, is_converged=True), WaitOutcome.PENDING),
     ],
 )
-def test_what_becomes_of_one_service(service: Service, outcome: Outcome) -> None:
+def test_what_becomes_of_one_service(service: Service, outcome: WaitOutcome) -> None:
     """It is so when this revision or a newer one has converged."""
     assert _outcome(service) is outcome
 
@@ -59,8 +59,8 @@ def test_a_stop_is_done_when_nothing_runs(state: RolloutState) -> None:
     running = a_service_view(revision=2, rollout=state, state=SlotState.RUNNING)
     spec = replace(running.record.spec, mode=ServiceMode(replicas=0))
     stopping = replace(running, record=replace(running.record, spec=spec), desired=0)
-    assert _outcome(stopping) is Outcome.PENDING
-    assert _outcome(replace(stopping, slots=(), is_converged=True)) is Outcome.CONVERGED
+    assert _outcome(stopping) is WaitOutcome.PENDING
+    assert _outcome(replace(stopping, slots=(), is_converged=True)) is WaitOutcome.CONVERGED
 
 
 def by_degrees(status: CanaryStatus) -> Service:
@@ -75,25 +75,27 @@ def by_degrees(status: CanaryStatus) -> Service:
 def test_what_goes_on_by_hand_alone_is_not_waited_for() -> None:
     """But by who has just said that it is to go on. The pauses between steps come on top."""
     held, moved = CanaryStatus(1, 2, is_held=True), CanaryStatus(2, 2, 100)
-    assert _outcome(by_degrees(held)) is _outcome(by_degrees(moved)) is Outcome.CONVERGED
-    assert _outcome(by_degrees(CanaryStatus(1, 2, 5))) is Outcome.PENDING
-    assert _outcome(by_degrees(moved), wanted={"web": 1}) is Outcome.CONVERGED
+    assert _outcome(by_degrees(held)) is _outcome(by_degrees(moved)) is WaitOutcome.CONVERGED
+    assert _outcome(by_degrees(CanaryStatus(1, 2, 5))) is WaitOutcome.PENDING
+    assert _outcome(by_degrees(moved), wanted={"web": 1}) is WaitOutcome.CONVERGED
     reverted = replace(by_degrees(moved), record=a_record(a_service(), revision=3))
-    assert _outcome(reverted, wanted={"web": 3}) is Outcome.PENDING
-    progress = Progress({"web": 2}, is_promotion=True)
-    progress.fold([ObjectChange(service=by_degrees(held))])
-    assert progress.outcome() is Outcome.PENDING
-    assert progress.pauses_s() == 120.0
+    assert _outcome(reverted, wanted={"web": 3}) is WaitOutcome.PENDING
+    progress = RolloutTracker({"web": 2}, is_promotion=True)
+    progress.apply_changes([ObjectChange(service=by_degrees(held))])
+    assert progress.outcome() is WaitOutcome.PENDING
+    assert progress.total_canary_pause_s() == 120.0
 
 
 def test_the_block_has_the_requests_of_each_revision() -> None:
     """Lines do not: there would be one a second."""
     status = CanaryStatus(1, 2, 5, old_requests=950, old_errors=1, new_requests=50, new_errors=3)
-    progress = Progress({"web": 2})
-    (line,) = progress.fold([ObjectChange(service=by_degrees(status))])
+    progress = RolloutTracker({"web": 2})
+    (line,) = progress.apply_changes([ObjectChange(service=by_degrees(status))])
     assert "failed" not in line
     (standing,) = progress.service_progress()
-    assert "failed requests: 3 of 50 with revision 2, 1 of 950 with revision 1" in standing.text
+    assert (
+        "failed requests: 3 of 50 with revision 2, 1 of 950 with revision 1" in standing.status_text
+    )
 
 
 def test_all_services_count() -> None:
@@ -101,9 +103,9 @@ def test_all_services_count() -> None:
     wanted = {"web": 1, "db": 1}
     web = a_service_view(is_converged=True)
     failed = a_service_view("db", revision=1, rollout=RolloutState.PAUSED)
-    assert _outcome(web, wanted=wanted) is Outcome.PENDING
-    assert _outcome(web, failed, wanted=wanted) is Outcome.PAUSED
-    assert _outcome(failed, wanted=wanted) is Outcome.PENDING
+    assert _outcome(web, wanted=wanted) is WaitOutcome.PENDING
+    assert _outcome(web, failed, wanted=wanted) is WaitOutcome.PAUSED
+    assert _outcome(failed, wanted=wanted) is WaitOutcome.PENDING
 
 
 def a_failed_job(name: str = "job", **fields: object) -> Service:
@@ -114,10 +116,10 @@ def a_failed_job(name: str = "job", **fields: object) -> Service:
 def test_a_job_that_has_failed_is_waited_for_no_longer() -> None:
     """It will not run again; one that waits out its back-off has not failed for good."""
     wanted = {"job": 1}
-    assert _outcome(a_failed_job(), wanted=wanted) is Outcome.FAILED
-    assert _outcome(a_failed_job(), wanted={"job": 2}) is Outcome.PENDING
-    assert _outcome(replace(a_failed_job(), failed=0), wanted=wanted) is Outcome.PENDING
-    assert _outcome(replace(a_failed_job(), desired=2), wanted=wanted) is Outcome.PENDING
+    assert _outcome(a_failed_job(), wanted=wanted) is WaitOutcome.FAILED
+    assert _outcome(a_failed_job(), wanted={"job": 2}) is WaitOutcome.PENDING
+    assert _outcome(replace(a_failed_job(), failed=0), wanted=wanted) is WaitOutcome.PENDING
+    assert _outcome(replace(a_failed_job(), desired=2), wanted=wanted) is WaitOutcome.PENDING
 
 
 def test_who_waits_for_a_failed_job_is_waited_for_no_longer() -> None:
@@ -132,12 +134,12 @@ def test_who_waits_for_a_failed_job_is_waited_for_no_longer() -> None:
     web = depending("web", "job", DependencyCondition.COMPLETED)
     proxy = depending("proxy", "web", DependencyCondition.STARTED)
     db = a_service_view("db", is_converged=True)
-    assert _outcome(a_failed_job(), web, proxy, db, wanted=wanted) is Outcome.FAILED
-    assert _outcome(a_failed_job(), web, proxy, wanted=wanted) is Outcome.PENDING
+    assert _outcome(a_failed_job(), web, proxy, db, wanted=wanted) is WaitOutcome.FAILED
+    assert _outcome(a_failed_job(), web, proxy, wanted=wanted) is WaitOutcome.PENDING
     unready = a_service_view("db")
-    assert _outcome(a_failed_job(), web, proxy, unready, wanted=wanted) is Outcome.PENDING
+    assert _outcome(a_failed_job(), web, proxy, unready, wanted=wanted) is WaitOutcome.PENDING
     started = depending("web", "job", DependencyCondition.STARTED)
-    assert _outcome(a_failed_job(), started, proxy, db, wanted=wanted) is Outcome.PENDING
+    assert _outcome(a_failed_job(), started, proxy, db, wanted=wanted) is WaitOutcome.PENDING
 
 
 @pytest.mark.parametrize("is_required", [True, False])
@@ -147,7 +149,7 @@ def test_a_failed_update_ends_the_wait_for_its_dependents(is_required: bool) -> 
     spec = replace(web.record.spec, depends_on=(Dependency("db", required=is_required),))
     web = replace(web, record=replace(web.record, spec=spec))
     db = a_service_view("db", revision=1, rollout=RolloutState.PAUSED)
-    expected = Outcome.PAUSED if is_required else Outcome.PENDING
+    expected = WaitOutcome.PAUSED if is_required else WaitOutcome.PENDING
     assert _outcome(web, db, wanted={"web": 1, "db": 1}) is expected
 
 
@@ -155,44 +157,46 @@ def test_a_canary_step_with_all_traffic_is_not_the_end() -> None:
     """It may still be rolled back."""
     service = by_degrees(CanaryStatus(2, 2, 100))
     spec = a_service(dray=ServiceExtensions(canary=Canary((50, 100), 60.0)))
-    assert _outcome(replace(service, record=replace(service.record, spec=spec))) is Outcome.PENDING
+    assert (
+        _outcome(replace(service, record=replace(service.record, spec=spec))) is WaitOutcome.PENDING
+    )
 
 
 def test_news_are_told_once() -> None:
     """A service that stands as before gives no line."""
-    progress = Progress({"web": 1})
+    progress = RolloutTracker({"web": 1})
     change = ObjectChange(service=a_service_view())
-    assert progress.fold([change]) == ["web: 1 starting of 1"]
-    assert progress.fold([change]) == []
+    assert progress.apply_changes([change]) == ["web: 1 starting of 1"]
+    assert progress.apply_changes([change]) == []
     done = ObjectChange(service=a_service_view(is_converged=True))
-    assert progress.fold([done]) == ["web: converged, 1 starting"]
+    assert progress.apply_changes([done]) == ["web: converged, 1 starting"]
 
 
 def test_problems_are_those_of_what_is_not_so() -> None:
     """They are what the person reads when the time is over."""
-    progress = Progress({"web": 1, "db": 1})
-    progress.fold(
+    progress = RolloutTracker({"web": 1, "db": 1})
+    progress.apply_changes(
         [
             ObjectChange(service=a_service_view(problems=("no node has a GPU",))),
             ObjectChange(service=a_service_view("db", is_converged=True)),
         ]
     )
-    assert progress.problems() == ["web: no node has a GPU"]
-    progress.forget()
-    assert progress.problems() == []
+    assert progress.problem_lines() == ["web: no node has a GPU"]
+    progress.clear_state()
+    assert progress.problem_lines() == []
 
 
 def test_how_each_service_stands() -> None:
     """What blocks a service is in its line at once, not only when the wait is over."""
-    progress = Progress({"web": 1, "db": 1})
+    progress = RolloutTracker({"web": 1, "db": 1})
     blocked = a_service_view(problems=("no node has a GPU",))
-    assert progress.fold([ObjectChange(service=blocked)]) == [
+    assert progress.apply_changes([ObjectChange(service=blocked)]) == [
         "web: 1 starting of 1; no node has a GPU"
     ]
     unknown, web = progress.service_progress()
-    assert (unknown.service, unknown.done, unknown.text) == ("db", 0, "waits")
-    assert (web.done, web.desired, web.problems) == (0, 1, ("no node has a GPU",))
-    assert progress_columns(web, NOW_S) == (
+    assert (unknown.service, unknown.ready_slots, unknown.status_text) == ("db", 0, "waits")
+    assert (web.ready_slots, web.desired_slots, web.problems) == (0, 1, ("no node has a GPU",))
+    assert format_progress_cells(web, NOW_S) == (
         "web",
         "░" * 10,
         "0/1",
@@ -202,30 +206,30 @@ def test_how_each_service_stands() -> None:
 
 def test_what_became_of_a_rollout_is_told_with_the_reason() -> None:
     """Not that it is not so yet: it never will be."""
-    progress = Progress({"web": 2})
+    progress = RolloutTracker({"web": 2})
     failed = a_service_view(revision=2, rollout=RolloutState.PAUSED)
     assert failed.rollout is not None
     told = replace(failed.rollout, message="revision 2 failed at web.1: exit code 3")
     service = replace(failed, rollout=told, problems=("exit code 3",))
-    [line] = progress.fold([ObjectChange(service=service)])
+    [line] = progress.apply_changes([ObjectChange(service=service)])
     assert line.count("exit code 3") == 1
-    assert progress.failures() == ["web: revision 2 failed at web.1: exit code 3"]
-    assert progress.blocked() == ["web"]
+    assert progress.rollout_failure_messages() == ["web: revision 2 failed at web.1: exit code 3"]
+    assert progress.unconverged_services() == ["web"]
 
 
 def test_the_same_problem_with_another_port_is_no_news() -> None:
     """Each try of a pull comes from another port of the node."""
-    progress = Progress({"web": 1})
+    progress = RolloutTracker({"web": 1})
     tries = [
         a_service_view(problems=(f"read udp 10.0.0.1:{port}->10.0.0.2:53: refused",))
         for port in (40_001, 40_002)
     ]
-    assert [len(progress.fold([ObjectChange(service=each)])) for each in tries] == [1, 0]
+    assert [len(progress.apply_changes([ObjectChange(service=each)])) for each in tries] == [1, 0]
 
 
 def test_a_pull_is_told_once_and_moves_on_a_terminal() -> None:
     """A pipe gets a line when it begins and when it is over; a terminal sees the amount grow."""
-    progress = Progress({"web": 1})
+    progress = RolloutTracker({"web": 1})
     pulls = [
         "nginx:1.29",
         "nginx:1.29: 3 MB",
@@ -235,7 +239,7 @@ def test_a_pull_is_told_once_and_moves_on_a_terminal() -> None:
     lines: list[str] = []
     drawn: list[str] = []
     for problems in [*((f"pulling {pull}",) for pull in pulls), ()]:
-        lines += progress.fold([ObjectChange(service=a_service_view(problems=problems))])
+        lines += progress.apply_changes([ObjectChange(service=a_service_view(problems=problems))])
         [web] = progress.service_progress()
         drawn += web.problems
     assert lines == ["web: 1 starting of 1; pulling nginx:1.29", "web: 1 starting of 1"]
@@ -244,55 +248,59 @@ def test_a_pull_is_told_once_and_moves_on_a_terminal() -> None:
 
 def test_time_that_is_waited_for_is_told() -> None:
     """All run and only time is missing: the line says so, and on a terminal how much is left."""
-    progress = Progress({"web": 1})
+    progress = RolloutTracker({"web": 1})
     watched = replace(a_service_view(), watched_until_unix_s=NOW_S + 2.3)
-    assert progress.fold([ObjectChange(service=watched)]) == ["web: 1 starting, watched for 5 s"]
+    assert progress.apply_changes([ObjectChange(service=watched)]) == [
+        "web: 1 starting, watched for 5 s"
+    ]
     [web] = progress.service_progress()
-    assert web.outcome is Outcome.PENDING
-    assert progress_columns(web, NOW_S)[-1] == "1 starting, watched for 5 s: 3 s left"
-    assert progress_columns(web, NOW_S + 3)[-1] == "1 starting, watched for 5 s"
+    assert web.outcome is WaitOutcome.PENDING
+    assert format_progress_cells(web, NOW_S)[-1] == "1 starting, watched for 5 s: 3 s left"
+    assert format_progress_cells(web, NOW_S + 3)[-1] == "1 starting, watched for 5 s"
 
 
 def test_what_is_wrong_beside_a_service_that_is_so_is_told() -> None:
     """A port that one node cannot open is no failure, and no secret."""
-    progress = Progress({"web": 1, "db": 1})
+    progress = RolloutTracker({"web": 1, "db": 1})
     told = ("not published on node n1: port 80/tcp is taken by another program",)
     web = a_service_view(is_converged=True, problems=told)
-    progress.fold([ObjectChange(service=web), ObjectChange(service=a_service_view("db"))])
-    assert progress.warnings() == [f"web: {told[0]}"]
-    assert progress.problems() == ["db: 1 starting of 1"]
+    progress.apply_changes([ObjectChange(service=web), ObjectChange(service=a_service_view("db"))])
+    assert progress.warning_lines() == [f"web: {told[0]}"]
+    assert progress.problem_lines() == ["db: 1 starting of 1"]
 
 
 def test_an_update_is_told_by_what_is_updated() -> None:
     """All replicas run all the time; how many of the old ones are left is what matters."""
     service = a_service_view(revision=2, state=SlotState.RUNNING)
     rollout = Rollout(RolloutState.RUNNING, 1, 2, updated=2, total=4)
-    progress = Progress({"web": 2})
-    lines = progress.fold([ObjectChange(service=replace(service, rollout=rollout, desired=4))])
+    progress = RolloutTracker({"web": 2})
+    lines = progress.apply_changes(
+        [ObjectChange(service=replace(service, rollout=rollout, desired=4))]
+    )
     assert lines == ["web: 2 of 4 updated, 1 running"]
     (standing,) = progress.service_progress()
-    assert (standing.done, standing.desired) == (2, 4)
+    assert (standing.ready_slots, standing.desired_slots) == (2, 4)
 
 
 def test_a_service_that_ends_again_and_again_is_told() -> None:
     """A job in a file with `deploy:` runs forever unless it says otherwise."""
     service = a_service_view(state=SlotState.COMPLETED)
-    progress = Progress({"web": 1})
-    (line,) = progress.fold([ObjectChange(service=service)])
+    progress = RolloutTracker({"web": 1})
+    (line,) = progress.apply_changes([ObjectChange(service=service)])
     assert "restarted" in line
-    assert "restarted" in progress.problems()[0]
+    assert "restarted" in progress.problem_lines()[0]
     job = replace(service.record.spec, mode=ServiceMode(ServiceModeKind.REPLICATED_JOB))
     working = replace(service, record=replace(service.record, spec=job))
-    assert progress.fold([ObjectChange(service=working)]) == ["web: 1 completed of 1"]
+    assert progress.apply_changes([ObjectChange(service=working)]) == ["web: 1 completed of 1"]
 
 
 def test_what_is_done_makes_room_on_a_small_terminal() -> None:
     """Services that are waited for keep their lines, and long reasons are folded and cut."""
     names = [f"s{number}" for number in range(9)]
-    progress = Progress(dict.fromkeys([*names, "web"], 1))
+    progress = RolloutTracker(dict.fromkeys([*names, "web"], 1))
     done = [ObjectChange(service=a_service_view(name, is_converged=True)) for name in names]
     reason = "its health check failed: " + "connection refused " * 9
-    progress.fold([*done, ObjectChange(service=a_service_view(problems=(reason,)))])
+    progress.apply_changes([*done, ObjectChange(service=a_service_view(problems=(reason,)))])
     rows, left_out = fit_to_screen(progress.service_progress(), 80, rows_max=6, note_lines_max=2)
     assert [each.service for each, _ in rows] == ["s0", "s1", "s2", "web"]
     assert left_out == 6

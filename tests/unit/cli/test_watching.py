@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from dray.cli.watching.containers import ContainerSync, _split_removals
+from dray.cli.watching.containers import ContainerSync, _split_removals_around_copy
 from dray.cli.watching.core import WatchActions, WatchRule, parse_watch_rules, plan_actions
 from dray.errors import Unavailable
 from dray.views import SlotState, TaskTarget
@@ -31,14 +31,14 @@ SOURCE = WatchRule("web", "/shop/src", "sync", "/app/src", IGNORED)
 )
 def test_patterns_are_those_of_dockerignore(path: str, *, is_taken: bool) -> None:
     """Relative to what is watched; the last pattern that matches decides."""
-    assert SOURCE.takes(path) is is_taken
+    assert SOURCE.applies_to(path) is is_taken
 
 
 def test_only_what_is_included_counts() -> None:
     """Also in folders below."""
     rule = WatchRule("web", "/shop", "sync", "/app", include=("src/**/*.p[yx]",))
-    assert rule.takes("/shop/src/a/b.py")
-    assert not rule.takes("/shop/src/a/b.js")
+    assert rule.applies_to("/shop/src/a/b.py")
+    assert not rule.applies_to("/shop/src/a/b.js")
 
 
 def test_changes_become_work() -> None:
@@ -47,29 +47,36 @@ def test_changes_become_work() -> None:
         SOURCE,
         WatchRule("web", "/shop/package.json", "rebuild"),
         WatchRule("proxy", "/shop/nginx.conf", "sync+restart", "/etc/nginx.conf"),
-        WatchRule("proxy", "/shop/certs", "sync+exec", "/certs", command=("nginx", "-s", "reload")),
+        WatchRule(
+            "proxy",
+            "/shop/certs",
+            "sync+exec",
+            "/certs",
+            post_sync_command=("nginx", "-s", "reload"),
+        ),
     )
     assert plan_actions({"/shop/src/a/b.py": True, "/shop/src/old.py": False}, rules) == {
         "web": WatchActions(
-            copies={"/app/src/a/b.py": "/shop/src/a/b.py"}, removals={"/app/src/old.py"}
+            files_to_copy={"/app/src/a/b.py": "/shop/src/a/b.py"},
+            paths_to_remove={"/app/src/old.py"},
         )
     }
     changes = dict.fromkeys(("/shop/package.json", "/shop/nginx.conf", "/shop/certs/k"), True)
     found = plan_actions(changes, rules)
-    assert found["web"].is_built
-    assert found["proxy"].is_deployed
-    assert found["proxy"].copies == {"/certs/k": "/shop/certs/k"}
-    assert found["proxy"].commands == {("nginx", "-s", "reload"): ""}
+    assert found["web"].needs_rebuild
+    assert found["proxy"].needs_redeploy
+    assert found["proxy"].files_to_copy == {"/certs/k": "/shop/certs/k"}
+    assert found["proxy"].user_by_command == {("nginx", "-s", "reload"): ""}
 
 
 def test_a_volume_is_never_removed_from_a_container() -> None:
     """Nor all that was copied, when the watched folder is away: a branch may lack it."""
-    rules = (WatchRule("web", "/shop", "sync", "/app", mounts=("/app/public/uploads",)),)
+    rules = (WatchRule("web", "/shop", "sync", "/app", mount_targets=("/app/public/uploads",)),)
     gone = dict.fromkeys(
         ("/shop", "/shop/public", "/shop/public/uploads", "/shop/public/uploads/a", "/shop/b"),
         False,
     )
-    assert plan_actions(gone, rules)["web"].removals == {"/app/public/uploads/a", "/app/b"}
+    assert plan_actions(gone, rules)["web"].paths_to_remove == {"/app/public/uploads/a", "/app/b"}
 
 
 def test_rules_come_from_the_file() -> None:
@@ -77,7 +84,9 @@ def test_rules_come_from_the_file() -> None:
     watch = [{"path": "/shop/src", "action": "sync", "target": "/app", "initial_sync": True}]
     web = {"develop": {"watch": watch}, "volumes": [{"type": "volume", "target": "/data"}]}
     config = {"services": {"web": web, "db": {"image": "a"}}}
-    rule = WatchRule("web", "/shop/src", "sync", "/app", is_first=True, mounts=("/data",))
+    rule = WatchRule(
+        "web", "/shop/src", "sync", "/app", initial_sync=True, mount_targets=("/data",)
+    )
     assert parse_watch_rules(config) == (rule,)
     assert parse_watch_rules(config, ["db"]) == ()
 
@@ -108,12 +117,12 @@ async def test_a_container_gets_what_it_has_missed() -> None:
     """With the next look, and is told about once; then only changes."""
     client: Any = Copying()
     said: list[str] = []
-    work = {"web": WatchActions(copies={"/app/page": __file__})}
+    work = {"web": WatchActions(files_to_copy={"/app/page": __file__})}
     containers = ContainerSync("shop", said.append)
     for is_there, news in ((True, work), (False, work), (False, {}), (True, {}), (True, {})):
-        client.is_there = is_there
-        containers.take(news)
-        await containers.bring(client, news)
+        client.is_running = is_there
+        containers.record_changes(news)
+        await containers.sync_containers(client, news)
     assert client.taken == [(TaskTarget(task_id(1), "shop"), 1)] * 2
     updated = "web.1: test_watching.py updated"
     assert said == [updated, "web.1: the node is away", updated]
@@ -121,6 +130,6 @@ async def test_a_container_gets_what_it_has_missed() -> None:
 
 def test_what_changed_its_kind_is_removed_before_the_copy() -> None:
     """A directory became a file and a file a directory; other removals follow the copy."""
-    work = WatchActions(copies={"/app/a": "a", "/app/b/new": "new", "/app/c": "c"})
-    work.removals = {"/app/a/old", "/app/b", "/app/d"}
-    assert _split_removals(work) == ({"/app/a", "/app/b"}, {"/app/a/old", "/app/d"})
+    work = WatchActions(files_to_copy={"/app/a": "a", "/app/b/new": "new", "/app/c": "c"})
+    work.paths_to_remove = {"/app/a/old", "/app/b", "/app/d"}
+    assert _split_removals_around_copy(work) == ({"/app/a", "/app/b"}, {"/app/a/old", "/app/d"})

@@ -10,14 +10,14 @@ import pytest
 
 from dray.docker_api.core.changes import (
     ProjectKey,
-    credentials,
-    node_change,
     parse_config,
     parse_network,
+    parse_node_update,
+    parse_project_key,
+    parse_registry_auth_header,
     parse_secret,
-    project_key_of,
 )
-from dray.docker_api.core.names import NO_STACK
+from dray.docker_api.core.names import STANDALONE_SERVICES_PROJECT
 from dray.docker_api.core.requests import parse_body
 from dray.errors import InvalidRequest, Unimplemented
 from dray.model import Availability, ConfigSpec, IpamPool, NetworkSpec, SecretSpec
@@ -31,13 +31,13 @@ STACK = {"com.docker.stack.namespace": "shop"}
     [
         ("shop_web", STACK, ProjectKey("shop", "web")),
         ("web", STACK, ProjectKey("shop", "web")),
-        ("shop_web", {}, ProjectKey(NO_STACK, "shop_web")),
-        ("web", None, ProjectKey(NO_STACK, "web")),
+        ("shop_web", {}, ProjectKey(STANDALONE_SERVICES_PROJECT, "shop_web")),
+        ("web", None, ProjectKey(STANDALONE_SERVICES_PROJECT, "web")),
     ],
 )
 def test_places(name: str, labels: dict[str, str] | None, place: ProjectKey) -> None:
     """The label of the stack decides."""
-    assert project_key_of({"Name": name, "Labels": labels}) == place
+    assert parse_project_key({"Name": name, "Labels": labels}) == place
 
 
 def test_networks_secrets_and_configs() -> None:
@@ -51,10 +51,13 @@ def test_networks_secrets_and_configs() -> None:
     )
     data = base64.b64encode(b"hush").decode()
     asked = {"Name": "pw", "Data": data, "Labels": None}
-    assert parse_secret(asked) == (NO_STACK, SecretSpec("pw", "pw", content=b"hush"))
+    assert parse_secret(asked) == (
+        STANDALONE_SERVICES_PROJECT,
+        SecretSpec("pw", "pw", content=b"hush"),
+    )
     template = {"Templating": {"Name": "golang"}}
     expected = ConfigSpec("pw", "pw", content=b"hush", template_driver="golang")
-    assert parse_config(asked | template) == (NO_STACK, expected)
+    assert parse_config(asked | template) == (STANDALONE_SERVICES_PROJECT, expected)
     for wrong in ({"Name": ""}, {"Name": "pw", "Data": "?"}):
         with pytest.raises(InvalidRequest):
             parse_secret(wrong)
@@ -64,14 +67,14 @@ def test_nodes() -> None:
     """Only what differs is changed; a role is no matter of the cluster's."""
     node = a_node(1, labels={"keep": "1", "change": "1", "gone": "1"})
     labels = {"keep": "1", "change": "2", "new": ""}
-    change = node_change(node, "worker", {"Labels": labels, "Availability": "drain"})
+    change = parse_node_update(node, "worker", {"Labels": labels, "Availability": "drain"})
     assert change.labels == {"change": "2", "new": ""}
     assert change.labels_removed == ("gone",)
     assert change.availability is Availability.DRAIN
     with pytest.raises(Unimplemented):
-        node_change(node, "worker", {"Role": "manager"})
+        parse_node_update(node, "worker", {"Role": "manager"})
     with pytest.raises(InvalidRequest):
-        node_change(node, "worker", {"Availability": "away"})
+        parse_node_update(node, "worker", {"Availability": "away"})
 
 
 @pytest.mark.parametrize(
@@ -86,7 +89,7 @@ def test_nodes() -> None:
 def test_credentials(told: dict[str, str], entry: dict[str, str] | None) -> None:
     """They reach the nodes in the form of Docker's own file, for the image's registry."""
     header = base64.urlsafe_b64encode(json.dumps(told).encode()).decode().rstrip("=")
-    found = credentials(header, "r.example:5000/web:1")
+    found = parse_registry_auth_header(header, "r.example:5000/web:1")
     assert {registry: json.loads(each) for registry, each in found.items()} == (
         {"r.example:5000": entry} if entry else {}
     )
@@ -98,7 +101,7 @@ def test_requests_without_an_object_are_refused(body: bytes) -> None:
     with pytest.raises(InvalidRequest):
         parse_body(body)
     with pytest.raises(InvalidRequest) as refused:
-        credentials("c2VjcmV0", "web")
+        parse_registry_auth_header("c2VjcmV0", "web")
     assert "c2VjcmV0" not in str(refused.value)
 
 

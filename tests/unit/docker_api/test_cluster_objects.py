@@ -7,14 +7,14 @@ from dataclasses import replace
 import pytest
 
 from dray.addresses import HostPort
-from dray.docker_api.core.answers.cluster_info import swarm_info, unreachable_info
+from dray.docker_api.core.answers.cluster_info import build_swarm_info, build_unreachable_swarm_info
 from dray.docker_api.core.answers.cluster_objects import (
     StoredProject,
-    configs,
-    manager_ids,
-    networks,
-    nodes,
-    secrets,
+    build_config_entries,
+    build_network_entries,
+    build_node_entries,
+    build_secret_entries,
+    get_leadership_by_manager,
 )
 from dray.model import (
     Availability,
@@ -51,8 +51,11 @@ def test_the_manager_that_leads_is_known_by_its_address_or_name() -> None:
     two = [a_manager(1), a_manager(2)]
     expected = {node_id(1): False, node_id(2): True}
     for leader in ("n2", "127.0.0.2"):
-        assert manager_ids(schedulers(leader, "127.0.0.1"), [*two, a_view(3)]) == expected
-    assert manager_ids(schedulers("192.0.2.1"), two[:1]) == {node_id(1): True}
+        assert (
+            get_leadership_by_manager(schedulers(leader, "127.0.0.1"), [*two, a_view(3)])
+            == expected
+        )
+    assert get_leadership_by_manager(schedulers("192.0.2.1"), two[:1]) == {node_id(1): True}
 
 
 def a_manager(number: int) -> Node:
@@ -64,7 +67,7 @@ def a_manager(number: int) -> Node:
 def test_a_node() -> None:
     """What `docker node ls` and constraints look at."""
     drained = replace(a_view(1), record=replace(a_view(1).record, availability=Availability.DRAIN))
-    manager, worker = nodes([drained, a_view(2)], {node_id(1): True})
+    manager, worker = build_node_entries([drained, a_view(2)], {node_id(1): True})
     assert manager.json["Spec"] == {
         "Labels": {"zone": "a"},
         "Role": "manager",
@@ -89,7 +92,7 @@ def test_a_node() -> None:
 )
 def test_a_node_is_down_only_when_it_is_known_to_be(condition: NodeCondition, state: str) -> None:
     """Programs take tasks of nodes that are down for gone."""
-    (entry,) = nodes([a_view(1, condition)], {})
+    (entry,) = build_node_entries([a_view(1, condition)], {})
     assert entry.json["Status"]["State"] == state
 
 
@@ -108,11 +111,11 @@ def test_each_network_secret_and_config_is_told_once() -> None:
         secrets=(SecretSpec("pw", "pw", external=True),),
     )
     both = [StoredProject(Project(each.name, 5), each) for each in (own, other)]
-    (network,) = networks(both, CLUSTER, {"shop_default"})
+    (network,) = build_network_entries(both, CLUSTER, {"shop_default"})
     assert (network.json["Scope"], network.json["Internal"]) == ("swarm", True)
     assert network.json["IPAM"]["Config"] == [{"Subnet": "10.192.0.0/11"}]
-    assert network.traits["dangling"] == "false"
-    (secret,), (config,) = secrets(both), configs(both)
+    assert network.filter_values["dangling"] == "false"
+    (secret,), (config,) = build_secret_entries(both), build_config_entries(both)
     stack = {"com.docker.stack.namespace": "shop"}
     assert secret.json["Spec"] == {"Name": "pw", "Labels": {"a": "b"} | stack}
     assert config.json["Spec"] == {"Name": "shop_cfg", "Labels": stack}
@@ -120,10 +123,10 @@ def test_each_network_secret_and_config_is_told_once() -> None:
 
 def test_the_cluster_is_a_swarm_with_this_machine_as_a_manager() -> None:
     """Else `docker` would refuse to ask for anything of it."""
-    found = swarm_info(CLUSTER, [a_view(1), a_view(2)], {node_id(2): True}, "n1")
+    found = build_swarm_info(CLUSTER, [a_view(1), a_view(2)], {node_id(2): True}, "n1")
     assert (found["LocalNodeState"], found["ControlAvailable"]) == ("active", True)
     assert (found["NodeID"], found["NodeAddr"]) == (node_id(1), "127.0.0.1")
     assert (found["Nodes"], found["Managers"]) == (2, 1)
     assert found["RemoteManagers"] == [{"NodeID": node_id(2), "Addr": "127.0.0.2"}]
-    assert swarm_info(CLUSTER, [a_view(1)], {}, "laptop")["NodeID"] == ""
-    assert unreachable_info("away")["ControlAvailable"] is False
+    assert build_swarm_info(CLUSTER, [a_view(1)], {}, "laptop")["NodeID"] == ""
+    assert build_unreachable_swarm_info("away")["ControlAvailable"] is False

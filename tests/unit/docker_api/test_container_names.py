@@ -8,9 +8,9 @@ from urllib.parse import parse_qs, urlencode
 
 import pytest
 
-from dray.docker_api.core.container_names import with_task_names
+from dray.docker_api.core.container_names import add_dray_name_filters
 from dray.model import SlotKey
-from dray.node.agent.core.container_request import attempt_name
+from dray.node.agent.core.container_request import format_attempt_container_name
 from tests.builders import task_id
 
 SLOTS = {
@@ -25,7 +25,7 @@ SLOTS = {
 def asked(filters: object) -> dict[str, list[str]]:
     """Return the query that the engine gets."""
     query = urlencode({"all": "1", "filters": json.dumps(filters)})
-    return parse_qs(with_task_names(f"/v1.41/containers/json?{query}").partition("?")[2])
+    return parse_qs(add_dray_name_filters(f"/v1.41/containers/json?{query}").partition("?")[2])
 
 
 @pytest.mark.parametrize(
@@ -43,7 +43,9 @@ def test_the_same_tasks_as_in_a_swarm(name: str) -> None:
         return any(re.search(each, f"{s}{container}") for each in patterns for s in ("", "/"))
 
     found = {
-        key for key, at in SLOTS.items() if matches(attempt_name(task_id(1), at, 1), *patterns)
+        key
+        for key, at in SLOTS.items()
+        if matches(format_attempt_container_name(task_id(1), at, 1), *patterns)
     }
     assert found == {key for key in SLOTS if matches(key, name)}
     assert matches("shop-web-1", *patterns) == matches("shop-web-1", name)
@@ -68,4 +70,4 @@ def test_the_rest_of_the_query_stays() -> None:
 )
 def test_anything_else_goes_on_as_it_came(uri: str) -> None:
     """Also what the engine will refuse."""
-    assert with_task_names(uri) == uri
+    assert add_dray_name_filters(uri) == uri

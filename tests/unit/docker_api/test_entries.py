@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from dray.docker_api.core.entries import Entry, find, parse_filters, select
+from dray.docker_api.core.entries import Entry, filter_entries, find_entry, parse_filters
 from dray.errors import InvalidRequest, NotFound
 
 WEB = Entry(
@@ -37,7 +37,7 @@ AGENT = Entry("abd2", "ops_agent", {}, {"label": {"a": "1"}, "mode": "global"})
 )
 def test_filters(filters: dict[str, object], names: list[str]) -> None:
     """Several filters hold together, several values of one are a choice, but for labels."""
-    found = select("service", [WEB, AGENT], parse_filters(json.dumps(filters)))
+    found = filter_entries("service", [WEB, AGENT], parse_filters(json.dumps(filters)))
     assert [entry.name for entry in found] == names
 
 
@@ -48,7 +48,7 @@ def test_filters(filters: dict[str, object], names: list[str]) -> None:
 def test_networks_are_found_by_a_part_of_their_name(value: str, is_found: bool) -> None:
     """`docker network ls --filter name=` looks anywhere in the name; ^ and $ are its ends."""
     entry = Entry("n1", "shop_default", {}, {"scope": "swarm"})
-    assert bool(select("network", [entry], {"name": frozenset({value})})) is is_found
+    assert bool(filter_entries("network", [entry], {"name": frozenset({value})})) is is_found
 
 
 @pytest.mark.parametrize("text", ["{", "[]", '{"a": 1}', '{"a": [1]}', '"a"'])
@@ -57,18 +57,18 @@ def test_malformed_filters_are_refused(text: str) -> None:
     with pytest.raises(InvalidRequest):
         parse_filters(text)
     with pytest.raises(InvalidRequest):
-        select("service", [], {"nonsense": frozenset({"a"})})
+        filter_entries("service", [], {"nonsense": frozenset({"a"})})
 
 
 def test_one_object_is_found_by_id_name_or_the_beginning_of_an_id() -> None:
     """A whole id or name wins; what could be several is refused."""
     both = [WEB, AGENT]
-    assert find("service", both, "abc1") is WEB
-    assert find("service", both, "ops_agent") is AGENT
-    assert find("service", both, "abd") is AGENT
-    assert find("service", [WEB, Entry("x", "abc", {})], "abc").id == "x"
+    assert find_entry("service", both, "abc1") is WEB
+    assert find_entry("service", both, "ops_agent") is AGENT
+    assert find_entry("service", both, "abd") is AGENT
+    assert find_entry("service", [WEB, Entry("x", "abc", {})], "abc").id == "x"
     with pytest.raises(InvalidRequest):
-        find("service", both, "ab")
+        find_entry("service", both, "ab")
     for term in ("", "web", "z"):
         with pytest.raises(NotFound):
-            find("service", both, term)
+            find_entry("service", both, term)

@@ -16,18 +16,18 @@ import pytest
 from dray.addresses import HostPort
 from dray.cli.connector import ContextConnector
 from dray.cli.context import Context
-from dray.cli.node_connectors import Machine
+from dray.cli.node_connectors import NodeConnectorFactory
 from dray.cli.settings import CliSettings
 from dray.clock import ManualClock
-from dray.docker_api.cluster import Cluster
+from dray.docker_api.cluster import CachedCluster
 from dray.docker_api.core.routes import route_request
-from dray.docker_api.engine import Engine
-from dray.docker_api.events import Events
-from dray.docker_api.replies import Stream
+from dray.docker_api.engine import EngineProxy
+from dray.docker_api.events import EventsHandler
+from dray.docker_api.replies import StreamReply
 from dray.errors import PermissionDenied, Unavailable
 from dray.model import ClusterRecord, Event, EventKind, EventLevel
 from dray.node.agent.core.identity import NodeConfig
-from dray.node.agent.disk.data_directory import Disk
+from dray.node.agent.disk.data_directory import DataDirectory
 from tests.builders import CLUSTER_ID, a_node, task_id
 
 OLD, NEW = HostPort("192.0.2.1", 7400), HostPort("192.0.2.2", 7400)
@@ -74,12 +74,12 @@ class ClusterThatRefuses:
 async def test_the_engines_events_go_on_while_the_cluster_refuses() -> None:
     """And the cluster's come once it tells them: log collectors follow both for weeks."""
     clock = ManualClock()
-    events = Events(
-        cast("Cluster", ClusterThatRefuses()), cast("Engine", EngineWithEvents()), clock
+    events = EventsHandler(
+        cast("CachedCluster", ClusterThatRefuses()), cast("EngineProxy", EngineWithEvents()), clock
     )
     answer = await events.stream(route_request("GET", "/events?since=1"))
-    assert isinstance(answer, Stream)
-    async with aclosing(answer.pieces) as pieces:
+    assert isinstance(answer, StreamReply)
+    async with aclosing(answer.chunks) as pieces:
         assert await anext(pieces) == b"of the engine\n"
         following = asyncio.ensure_future(anext(pieces))
         while not following.done():
@@ -91,7 +91,9 @@ async def test_a_cluster_that_does_not_answer_is_looked_for_anew() -> None:
     """Its schedulers may have other addresses since."""
     before = Context(CliSettings(hosts=(OLD,), insecure=True), io.StringIO(), io.StringIO())
     after = Context(CliSettings(hosts=(NEW,), insecure=True), io.StringIO(), io.StringIO())
-    cluster = Cluster(ContextConnector(before, renewed=lambda *_: after), ManualClock())
+    cluster = CachedCluster(
+        ContextConnector(before, context_reloader=lambda *_: after), ManualClock()
+    )
     for _ in range(2):
         async with cluster.client() as client:
             assert client.channels.host == OLD
@@ -105,19 +107,19 @@ async def test_a_cluster_that_does_not_answer_is_looked_for_anew() -> None:
 
 def test_a_machine_knows_the_schedulers_that_its_node_knows(tmp_path: Path) -> None:
     """The node learns of new ones while the API is served."""
-    disk = Disk(tmp_path / "node")
+    disk = DataDirectory(tmp_path / "node")
     found = SimpleNamespace(
-        data_dir=disk.folder,
+        data_dir=disk.path,
         scheduler=(OLD,),
         insecure=True,
         tls_files=None,
         docker_host="unix:///run/docker.sock",
     )
-    machine = Machine(Context(CliSettings(), io.StringIO(), io.StringIO()), found)
-    assert machine.access(task_id(1)).settings.hosts == (OLD,)
-    connector = machine.connector(task_id(1))
-    disk.folder.mkdir()
+    machine = NodeConnectorFactory(Context(CliSettings(), io.StringIO(), io.StringIO()), found)
+    assert machine.context_for_caller(task_id(1)).settings.hosts == (OLD,)
+    connector = machine.connector_for_caller(task_id(1))
+    disk.path.mkdir()
     disk.write_config(NodeConfig(ClusterRecord(CLUSTER_ID), a_node(1), schedulers=(NEW,)))
-    assert machine.access(task_id(1)).settings.hosts == (OLD, NEW)
+    assert machine.context_for_caller(task_id(1)).settings.hosts == (OLD, NEW)
     refreshed = connector.refresh(OLD)
     assert (refreshed.for_task, refreshed.context.settings.hosts) == (task_id(1), (OLD, NEW))

@@ -6,7 +6,7 @@ import base64
 
 import pytest
 
-from dray.docker_api.core.changes import credentials
+from dray.docker_api.core.changes import parse_registry_auth_header
 from dray.docker_api.core.entries import parse_filters
 from dray.docker_api.core.requests import parse_body
 from dray.errors import InvalidRequest
@@ -21,7 +21,7 @@ def test_filters_bodies_and_credentials() -> None:
     with pytest.raises(InvalidRequest, match="not JSON"):
         parse_body(DEEP)
     with pytest.raises(InvalidRequest, match="X-Registry-Auth"):
-        credentials(base64.urlsafe_b64encode(DEEP).decode(), "web:1")
+        parse_registry_auth_header(base64.urlsafe_b64encode(DEEP).decode(), "web:1")
 
 
 def test_half_of_a_surrogate_pair() -> None:
@@ -32,5 +32,7 @@ def test_half_of_a_surrogate_pair() -> None:
         with pytest.raises(InvalidRequest, match="half of a surrogate pair"):
             parse_body(body)
     with pytest.raises(InvalidRequest, match="X-Registry-Auth"):
-        credentials(base64.urlsafe_b64encode(rb'{"username": "\ud800"}').decode(), "web:1")
+        parse_registry_auth_header(
+            base64.urlsafe_b64encode(rb'{"username": "\ud800"}').decode(), "web:1"
+        )
     assert parse_body(rb'{"Name": "\ud83d\ude00"}') == {"Name": "\N{GRINNING FACE}"}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.docker_api.peers import containers_in
+from dray.docker_api.peers import parse_cgroup_container_ids
 
 OUTER, INNER = "a" * 64, "b" * 64
 
@@ -22,4 +22,4 @@ OUTER, INNER = "a" * 64, "b" * 64
 )
 def test_containers_of_a_process(groups: str, found: list[str]) -> None:
     """The innermost comes first, each once."""
-    assert containers_in(groups) == found
+    assert parse_cgroup_container_ids(groups) == found

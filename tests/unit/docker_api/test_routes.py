@@ -4,29 +4,31 @@ from __future__ import annotations
 
 import pytest
 
-from dray.docker_api.core.routes import Call, route_request
+from dray.docker_api.core.routes import ClusterEndpoint, route_request
 from dray.errors import InvalidRequest
 
 
 @pytest.mark.parametrize(
     ("method", "uri", "call", "name"),
     [
-        ("GET", "/_ping", Call.PING, ""),
-        ("HEAD", "/_ping", Call.PING, ""),
-        ("GET", "/v1.41/services", Call.SERVICES, ""),
-        ("GET", "/services/shop_web", Call.SERVICE, "shop_web"),
-        ("GET", "/v1.52/services/a%20b/logs?follow=1", Call.SERVICE_LOGS, "a b"),
-        ("GET", "/v1.44/tasks/abc/logs", Call.TASK_LOGS, "abc"),
-        ("GET", "/v1.44/networks/create", Call.NETWORK, "create"),
-        ("POST", "/v1.44/networks/create", Call.NETWORK_CREATE, ""),
-        ("DELETE", "/v1.44/networks/n", Call.NETWORK_REMOVE, "n"),
-        ("POST", "/v1.44/services/a/update?version=7", Call.SERVICE_UPDATE, "a"),
+        ("GET", "/_ping", ClusterEndpoint.PING, ""),
+        ("HEAD", "/_ping", ClusterEndpoint.PING, ""),
+        ("GET", "/v1.41/services", ClusterEndpoint.SERVICES, ""),
+        ("GET", "/services/shop_web", ClusterEndpoint.SERVICE, "shop_web"),
+        ("GET", "/v1.52/services/a%20b/logs?follow=1", ClusterEndpoint.SERVICE_LOGS, "a b"),
+        ("GET", "/v1.44/tasks/abc/logs", ClusterEndpoint.TASK_LOGS, "abc"),
+        ("GET", "/v1.44/networks/create", ClusterEndpoint.NETWORK, "create"),
+        ("POST", "/v1.44/networks/create", ClusterEndpoint.NETWORK_CREATE, ""),
+        ("DELETE", "/v1.44/networks/n", ClusterEndpoint.NETWORK_REMOVE, "n"),
+        ("POST", "/v1.44/services/a/update?version=7", ClusterEndpoint.SERVICE_UPDATE, "a"),
     ],
 )
-def test_what_is_swarms_goes_to_the_cluster(method: str, uri: str, call: Call, name: str) -> None:
+def test_what_is_swarms_goes_to_the_cluster(
+    method: str, uri: str, call: ClusterEndpoint, name: str
+) -> None:
     """With and without a version, and with the name that the path holds."""
     found = route_request(method, uri)
-    assert (found.call, found.name, found.instead) == (call, name, "")
+    assert (found.endpoint, found.object_name, found.unsupported_hint) == (call, name, "")
 
 
 @pytest.mark.parametrize(
@@ -47,14 +49,14 @@ def test_what_is_swarms_goes_to_the_cluster(method: str, uri: str, call: Call, n
 def test_everything_else_is_the_engines(method: str, uri: str) -> None:
     """Also what is in no version of the API: the engine says so."""
     found = route_request(method, uri)
-    assert (found.call, found.instead, found.uri) == (None, "", uri)
+    assert (found.endpoint, found.unsupported_hint, found.uri) == (None, "", uri)
 
 
 def test_what_is_missing_names_the_way_to_do_it() -> None:
     """Nobody is left with a refusal alone."""
     found = route_request("POST", "/v1.41/swarm/init")
-    assert found.call is None
-    assert "dray init" in found.instead
+    assert found.endpoint is None
+    assert "dray init" in found.unsupported_hint
 
 
 def test_queries_are_read_as_docker_reads_them() -> None:
@@ -62,15 +64,15 @@ def test_queries_are_read_as_docker_reads_them() -> None:
     found = route_request(
         "GET", "/v1.41/tasks/a/logs?follow=1&stdout=True&stderr=0&since=17.5&until=0"
     )
-    assert found.version == (1, 41)
-    assert [found.is_set(name) for name in ("follow", "stdout", "stderr", "tail")] == [
+    assert found.api_version == (1, 41)
+    assert [found.get_query_flag(name) for name in ("follow", "stdout", "stderr", "tail")] == [
         True,
         True,
         False,
         False,
     ]
-    assert (found.unix_s("since"), found.unix_s("until")) == (17.5, None)
-    assert route_request("GET", "/info").version > (1, 52)
+    assert (found.get_query_unix_s("since"), found.get_query_unix_s("until")) == (17.5, None)
+    assert route_request("GET", "/info").api_version > (1, 52)
     for text in ("yesterday", "nan", "inf"):
         with pytest.raises(InvalidRequest):
-            route_request("GET", f"/events?since={text}").unix_s("since")
+            route_request("GET", f"/events?since={text}").get_query_unix_s("since")

@@ -7,10 +7,14 @@ from typing import Any
 
 import pytest
 
-from dray.docker_api.core.answers.service_specs import service_spec
-from dray.docker_api.core.answers.services import services
-from dray.docker_api.core.names import NO_STACK, ProjectNames, service_id
-from dray.docker_api.core.values import object_id
+from dray.docker_api.core.answers.service_specs import service_spec_to_json
+from dray.docker_api.core.answers.services import build_service_entries
+from dray.docker_api.core.names import (
+    STANDALONE_SERVICES_PROJECT,
+    ProjectResources,
+    swarm_service_id,
+)
+from dray.docker_api.core.values import derive_object_id
 from dray.model import (
     BindOptions,
     ClusterRecord,
@@ -60,7 +64,7 @@ PROJECT = ProjectSpec(
     configs=(ConfigSpec("cfg", "shop_cfg"),),
     secrets=(SecretSpec("pw", "shop_pw"),),
 )
-NAMES = ProjectNames.of(PROJECT)
+NAMES = ProjectResources.from_spec(PROJECT)
 CLUSTER = ClusterRecord(CLUSTER_ID)
 
 WHOLE = ServiceSpec(
@@ -186,14 +190,14 @@ SPEC: dict[str, Any] = {
             "Secrets": [
                 {
                     "File": {"Name": "pw", "UID": "7", "GID": "8", "Mode": 0o444},
-                    "SecretID": object_id("secret", "shop_pw"),
+                    "SecretID": derive_object_id("secret", "shop_pw"),
                     "SecretName": "shop_pw",
                 }
             ],
             "Configs": [
                 {
                     "File": {"Name": "/etc/cfg", "UID": "0", "GID": "0", "Mode": 0o400},
-                    "ConfigID": object_id("config", "shop_cfg"),
+                    "ConfigID": derive_object_id("config", "shop_cfg"),
                     "ConfigName": "shop_cfg",
                 }
             ],
@@ -225,8 +229,8 @@ SPEC: dict[str, Any] = {
             "Platforms": [{"OS": "linux", "Architecture": "arm64"}],
         },
         "Networks": [
-            {"Target": object_id("network", "shop_default"), "Aliases": ["www", "web"]},
-            {"Target": object_id("network", "edge"), "Aliases": ["web"]},
+            {"Target": derive_object_id("network", "shop_default"), "Aliases": ["www", "web"]},
+            {"Target": derive_object_id("network", "edge"), "Aliases": ["web"]},
         ],
         "LogDriver": {"Name": "journald", "Options": {"tag": "x"}},
         "ForceUpdate": 4,
@@ -261,12 +265,14 @@ SPEC: dict[str, Any] = {
 
 def test_a_service_is_told_whole() -> None:
     """Every field that both have is there, in Docker's words and units."""
-    assert service_spec(WHOLE, NAMES) == SPEC
+    assert service_spec_to_json(WHOLE, NAMES) == SPEC
 
 
 def test_constraints_are_spelled_as_whoever_made_the_service_does() -> None:
     """`docker service update --constraint-rm` and Terraform look for that text."""
-    found = service_spec(WHOLE, ProjectNames.of(replace(PROJECT, name=NO_STACK)))
+    found = service_spec_to_json(
+        WHOLE, ProjectResources.from_spec(replace(PROJECT, name=STANDALONE_SERVICES_PROJECT))
+    )
     assert found["TaskTemplate"]["Placement"]["Constraints"] == ["node.labels.disk==ssd"]
 
 
@@ -277,13 +283,15 @@ def test_constraints_are_spelled_as_whoever_made_the_service_does() -> None:
 def test_where_a_config_is_mounted(path: str, told: str) -> None:
     """Without a path of its own it has its name, and else the path that was asked for."""
     container = ContainerSpec(ImageOptions("x"), configs=(FileMount("cfg", path),))
-    found = service_spec(replace(WHOLE, task=TaskTemplate(container)), NAMES)
+    found = service_spec_to_json(replace(WHOLE, task=TaskTemplate(container)), NAMES)
     assert found["TaskTemplate"]["ContainerSpec"]["Configs"][0]["File"]["Name"] == told
 
 
 def test_a_service_of_no_stack_has_its_own_name() -> None:
     """Nothing calls it part of a stack."""
-    found = service_spec(a_service(), ProjectNames.of(ProjectSpec(NO_STACK)))
+    found = service_spec_to_json(
+        a_service(), ProjectResources.from_spec(ProjectSpec(STANDALONE_SERVICES_PROJECT))
+    )
     assert (found["Name"], found["Labels"]) == ("web", {})
 
 
@@ -302,14 +310,14 @@ def test_a_service_of_no_stack_has_its_own_name() -> None:
 )
 def test_modes(mode: ServiceMode, told: dict[str, Any], has_policy: bool) -> None:
     """Jobs have no update policy in Swarm."""
-    found = service_spec(a_service(mode=mode), NAMES)
+    found = service_spec_to_json(a_service(mode=mode), NAMES)
     assert found["Mode"] == told
     assert ("UpdateConfig" in found) is has_policy
 
 
 def listed(service: Service, **options: bool) -> dict[str, Any]:
     """Return a service as lists have it."""
-    (entry,) = services([service], lambda _: NAMES, CLUSTER, **options)
+    (entry,) = build_service_entries([service], lambda _: NAMES, CLUSTER, **options)
     return entry.json
 
 
@@ -317,10 +325,10 @@ def test_a_service_says_where_it_answers() -> None:
     """Its own address is there once for each network, as Traefik looks for it."""
     record = replace(a_record(WHOLE, revision=7), vip="10.224.0.9")
     found = listed(Service(record))
-    assert found["ID"] == service_id("shop", "web")
+    assert found["ID"] == swarm_service_id("shop", "web")
     assert found["Version"] == {"Index": 7}
     assert found["Endpoint"]["VirtualIPs"] == [
-        {"NetworkID": object_id("network", name), "Addr": "10.224.0.9/16"}
+        {"NetworkID": derive_object_id("network", name), "Addr": "10.224.0.9/16"}
         for name in ("shop_default", "edge")
     ]
     on_host = replace(WHOLE, task=replace(WHOLE.task, network_mode=NetworkMode.HOST))

@@ -7,16 +7,22 @@ from dataclasses import replace
 
 import pytest
 
-from dray.docker_api.core.answers.service_specs import service_spec
-from dray.docker_api.core.names import NO_STACK, ProjectNames, known_names
-from dray.docker_api.core.service_requests import apply_service_changes, new_service
-from dray.docker_api.core.spelling import SPELLING_LABEL
+from dray.docker_api.core.answers.service_specs import service_spec_to_json
+from dray.docker_api.core.names import (
+    STANDALONE_SERVICES_PROJECT,
+    ProjectResources,
+    index_resource_names,
+)
+from dray.docker_api.core.original_format import ORIGINAL_FORMAT_LABEL
+from dray.docker_api.core.service_requests import apply_service_changes, parse_service_request
 from dray.model import ConfigSpec, ProjectSpec, SecretSpec, UpdatePolicy
 
 PROJECT = ProjectSpec(
-    NO_STACK, configs=(ConfigSpec("page", "page"),), secrets=(SecretSpec("key", "key"),)
+    STANDALONE_SERVICES_PROJECT,
+    configs=(ConfigSpec("page", "page"),),
+    secrets=(SecretSpec("key", "key"),),
 )
-NAMES, KNOWN = ProjectNames.of(PROJECT), known_names([PROJECT])
+NAMES, KNOWN = ProjectResources.from_spec(PROJECT), index_resource_names([PROJECT])
 
 
 def sent(container=None, task=None, **top):
@@ -27,27 +33,27 @@ def sent(container=None, task=None, **top):
 
 def stored(spec):
     """Return the service that dray keeps of it."""
-    return new_service("api", spec, NAMES, KNOWN).service
+    return parse_service_request("api", spec, NAMES, KNOWN).service
 
 
 def test_what_was_not_sent_is_not_told() -> None:
     """Unless the defaults are asked for, as `docker service inspect` does."""
     service = stored(sent())
     assert service.labels == ()
-    told = service_spec(service, NAMES)
+    told = service_spec_to_json(service, NAMES)
     task = told["TaskTemplate"]
     assert not {"UpdateConfig", "RollbackConfig"} & set(told)
     assert "Privileges" not in task["ContainerSpec"]
     assert "Window" not in task["RestartPolicy"]
     assert task["Resources"] == {}
-    whole = service_spec(service, NAMES, with_defaults=True)
+    whole = service_spec_to_json(service, NAMES, with_defaults=True)
     assert whole["UpdateConfig"]["Parallelism"] == whole["RollbackConfig"]["Parallelism"] == 1
 
 
 def test_a_default_that_was_sent_is_told() -> None:
     """It is no other service for that."""
     service = stored(sent(task={"RestartPolicy": {"Window": 0}}, UpdateConfig={"Parallelism": 1}))
-    told = service_spec(service, NAMES)
+    told = service_spec_to_json(service, NAMES)
     assert told["UpdateConfig"]["Parallelism"] == 1
     assert told["TaskTemplate"]["RestartPolicy"]["Window"] == 0
     assert ("RollbackConfig" in told, told["Labels"]) == (False, {})
@@ -60,7 +66,7 @@ def test_a_default_that_was_sent_is_told() -> None:
 def test_a_constraint_is_told_letter_by_letter(constraint) -> None:
     """Swarm keeps the text."""
     placement = {"Constraints": [constraint, "node.role==manager"]}
-    told = service_spec(stored(sent(task={"Placement": placement})), NAMES)
+    told = service_spec_to_json(stored(sent(task={"Placement": placement})), NAMES)
     assert told["TaskTemplate"]["Placement"] == placement
 
 
@@ -74,14 +80,14 @@ def test_a_constraint_is_told_letter_by_letter(constraint) -> None:
 def test_so_is_the_name_of_a_file(kind, source, name) -> None:
     """Absolute or not."""
     file = {f"{kind}Name": source, "File": {"Name": name}}
-    told = service_spec(stored(sent({f"{kind}s": [file]})), NAMES)
+    told = service_spec_to_json(stored(sent({f"{kind}s": [file]})), NAMES)
     assert told["TaskTemplate"]["ContainerSpec"][f"{kind}s"][0]["File"]["Name"] == name
 
 
 def test_what_is_sent_back_changes_nothing_and_another_spelling_no_task() -> None:
     """The note follows what was sent last."""
     service = stored(sent(task={"Placement": {"Constraints": ["node.role == manager"]}}))
-    told = service_spec(service, NAMES)
+    told = service_spec_to_json(service, NAMES)
     assert apply_service_changes(service, copy.deepcopy(told), NAMES, KNOWN).service == service
     told["TaskTemplate"]["Placement"]["Constraints"] = ["node.role==manager"]
     assert apply_service_changes(service, told, NAMES, KNOWN).service == replace(service, labels=())
@@ -92,7 +98,7 @@ def test_a_note_never_hides_what_holds() -> None:
     noted = stored(sent(task={"Placement": {"Constraints": ["node.role == manager"]}}))
     other = stored(sent(task={"Placement": {"Constraints": ["node.role==worker"]}}))
     service = replace(other, labels=noted.labels, update=UpdatePolicy(parallelism=3))
-    told = service_spec(service, NAMES)
+    told = service_spec_to_json(service, NAMES)
     assert told["TaskTemplate"]["Placement"]["Constraints"] == ["node.role==worker"]
     assert told["UpdateConfig"]["Parallelism"] == 3
 
@@ -105,5 +111,5 @@ def test_a_note_never_hides_what_holds() -> None:
 def test_a_label_that_is_no_note_is_passed_over(label) -> None:
     """Anybody can write labels."""
     service = stored(sent(task={"Placement": {"Constraints": ["node.role==manager"]}}))
-    spoiled = replace(service, labels=((SPELLING_LABEL, label),))
-    assert service_spec(spoiled, NAMES) == service_spec(service, NAMES)
+    spoiled = replace(service, labels=((ORIGINAL_FORMAT_LABEL, label),))
+    assert service_spec_to_json(spoiled, NAMES) == service_spec_to_json(service, NAMES)

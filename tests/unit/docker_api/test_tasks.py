@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from dray.docker_api.core.answers.tasks import (
-    TaskContext,
-    task_entry,
+    TaskRevisionContext,
+    build_task_entry,
     with_unreachable_fallback,
 )
-from dray.docker_api.core.names import ProjectNames
+from dray.docker_api.core.names import ProjectResources
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -28,15 +28,19 @@ from dray.model import (
 from dray.views import SlotState, Task
 from tests.builders import CLUSTER_ID, a_record, a_service, a_slot, node_id, task_id
 
-NAMES = ProjectNames.of(ProjectSpec("shop", networks=(NetworkSpec("default", "shop_default"),)))
+NAMES = ProjectResources.from_spec(
+    ProjectSpec("shop", networks=(NetworkSpec("default", "shop_default"),))
+)
 
 
-def context(spec: ServiceSpec | None = None, newest: ServiceSpec | None = None) -> TaskContext:
+def context(
+    spec: ServiceSpec | None = None, newest: ServiceSpec | None = None
+) -> TaskRevisionContext:
     """Return what the tasks of a service are of."""
     own = spec or a_service()
     own = replace(own, task=replace(own.task, networks=(NetworkAttachment("default"),)))
     asked = own if newest is None else newest
-    return TaskContext.of(
+    return TaskRevisionContext.build(
         a_record(asked, revision=2), a_record(own), NAMES, ClusterRecord(CLUSTER_ID)
     )
 
@@ -72,7 +76,7 @@ STATES = {
 @pytest.mark.parametrize(("task", "state", "desired"), STATES.values(), ids=STATES)
 def test_states(task: Task, state: str, desired: str) -> None:
     """A slot without a task is one that waits for a node."""
-    found = task_entry(task, context()).json
+    found = build_task_entry(task, context()).json
     assert (found["Status"]["State"], found["DesiredState"]) == (state, desired)
 
 
@@ -85,13 +89,15 @@ def test_what_nobody_hears_counts_while_nothing_else_runs() -> None:
         a_task(AttemptState.RUNNING, is_stopping=True): "running",
         silent: "running",
     }.items():
-        found = task_entry(with_unreachable_fallback([silent, other])[0], context()).json["Status"]
+        found = build_task_entry(with_unreachable_fallback([silent, other])[0], context()).json[
+            "Status"
+        ]
         assert (found["State"], "n1" in found.get("Err", "")) == (state, state == "orphaned")
 
 
 def test_a_task_says_where_it_is_reached() -> None:
     """Traefik reads its address from the network that its labels name."""
-    entry = task_entry(a_task(AttemptState.RUNNING), context())
+    entry = build_task_entry(a_task(AttemptState.RUNNING), context())
     found = entry.json
     (attachment,) = found["NetworksAttachments"]
     assert attachment["Network"]["Spec"]["Name"] == "shop_default"
@@ -105,7 +111,7 @@ def test_a_task_says_where_it_is_reached() -> None:
 def test_tasks_of_a_global_service_have_no_number() -> None:
     """Programs call them by their node."""
     spec = a_service(mode=ServiceMode(ServiceModeKind.GLOBAL, 0))
-    entry = task_entry(a_task(AttemptState.RUNNING), context(spec))
+    entry = build_task_entry(a_task(AttemptState.RUNNING), context(spec))
     assert "Slot" not in entry.json
     assert entry.name.startswith(f"shop_web.{node_id(1)}.")
 
@@ -113,8 +119,8 @@ def test_tasks_of_a_global_service_have_no_number() -> None:
 def test_why_a_task_does_not_run_is_told() -> None:
     """`docker service ps` shows it as its error."""
     waiting = Task(a_slot(), SlotState.PENDING, reason="no node has 2 GiB")
-    assert task_entry(waiting, context()).json["Status"]["Err"] == "no node has 2 GiB"
-    assert "Err" not in task_entry(a_task(AttemptState.RUNNING), context()).json["Status"]
+    assert build_task_entry(waiting, context()).json["Status"]["Err"] == "no node has 2 GiB"
+    assert "Err" not in build_task_entry(a_task(AttemptState.RUNNING), context()).json["Status"]
 
 
 @pytest.mark.parametrize(
@@ -126,6 +132,6 @@ def test_tasks_of_an_older_version_are_told_apart(
     newest: ServiceSpec | None, is_current: str
 ) -> None:
     """`docker service update` waits for those that are up to date."""
-    found = task_entry(a_task(AttemptState.RUNNING), context(newest=newest))
-    assert found.traits["_up-to-date"] == is_current
+    found = build_task_entry(a_task(AttemptState.RUNNING), context(newest=newest))
+    assert found.filter_values["_up-to-date"] == is_current
     assert found.json["Spec"]["ContainerSpec"]["Image"] == "web:1"

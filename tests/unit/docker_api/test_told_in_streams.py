@@ -6,15 +6,15 @@ import json
 
 import pytest
 
-from dray.docker_api.core.answers.log_frames import LogFormat, log_line
+from dray.docker_api.core.answers.log_frames import LogFormat, encode_log_line
 from dray.docker_api.core.answers.swarm_events import (
-    event_message,
+    event_to_json,
     matches_filters,
     wants_engine_events,
     wants_swarm_events,
 )
 from dray.docker_api.core.entries import parse_filters
-from dray.docker_api.core.names import service_id
+from dray.docker_api.core.names import swarm_service_id
 from dray.model import Event, EventKind, EventLevel
 from dray.views import LogLine, LogStream
 from tests.builders import a_slot, node_id, task_id
@@ -28,7 +28,7 @@ LINE = LogLine(task_id(1), a_slot(), 1, 1_700_000_000_000_000_005, LogStream.STD
         (LogFormat(), b"\2\0\0\0\0\0\0\4no\xff\n"),
         (LogFormat(is_raw=True), b"no\xff\n"),
         (LogFormat(stderr=False), b""),
-        (LogFormat(is_raw=True, has_time=True), b"2023-11-14T22:13:20.000000005Z no\xff\n"),
+        (LogFormat(is_raw=True, has_timestamps=True), b"2023-11-14T22:13:20.000000005Z no\xff\n"),
         (
             LogFormat(is_raw=True, has_details=True),
             b"com.docker.swarm.node.id=n,com.docker.swarm.service.id=s,"
@@ -39,7 +39,7 @@ LINE = LogLine(task_id(1), a_slot(), 1, 1_700_000_000_000_000_005, LogStream.STD
 )
 def test_log_lines(how: LogFormat, text: bytes) -> None:
     """Bytes stay as they were written."""
-    assert log_line(LINE, how, "n", "s") == text
+    assert encode_log_line(LINE, how, "n", "s") == text
 
 
 def an_event(kind: EventKind, subject: str, reason: str) -> Event:
@@ -62,10 +62,10 @@ def an_event(kind: EventKind, subject: str, reason: str) -> Event:
 )
 def test_events(event: Event, told: str | None) -> None:
     """Swarm tells of services and nodes, not of tasks."""
-    message = event_message(event, {"n1": node_id(1)})
+    message = event_to_json(event, {"n1": node_id(1)})
     assert (message and message["Action"]) == told
     if message is not None:
-        ids = {"service": service_id("shop", "web"), "node": node_id(1)}
+        ids = {"service": swarm_service_id("shop", "web"), "node": node_id(1)}
         assert message["Actor"]["ID"] == ids[message["Type"]]
         assert (message["scope"], message["time"]) == ("swarm", 60)
 
@@ -91,7 +91,7 @@ def test_filters_of_events(
 ) -> None:
     """Each side is asked only for what it can tell."""
     found = parse_filters(json.dumps(filters))
-    message = event_message(an_event(EventKind.SERVICE, "shop/web", "service scaled"), {})
+    message = event_to_json(an_event(EventKind.SERVICE, "shop/web", "service scaled"), {})
     assert message is not None
     assert (wants_swarm_events(found), wants_engine_events(found)) == (of_swarm, of_engine)
     assert matches_filters(message, found) is has_event

@@ -9,11 +9,15 @@ from typing import Any
 
 import pytest
 
-from dray.docker_api.core.answers.service_specs import service_spec
-from dray.docker_api.core.names import NO_STACK, ProjectNames, known_names
+from dray.docker_api.core.answers.service_specs import service_spec_to_json
+from dray.docker_api.core.names import (
+    STANDALONE_SERVICES_PROJECT,
+    ProjectResources,
+    index_resource_names,
+)
 from dray.docker_api.core.requests import parse_body
-from dray.docker_api.core.service_requests import apply_service_changes, new_service
-from dray.docker_api.core.values import object_id
+from dray.docker_api.core.service_requests import apply_service_changes, parse_service_request
+from dray.docker_api.core.values import derive_object_id
 from dray.errors import InvalidRequest, NotFound
 from dray.model import (
     Healthcheck,
@@ -29,7 +33,7 @@ from dray.model import (
 from tests.unit.docker_api.test_services import NAMES, PROJECT, SPEC, WHOLE
 
 OTHER = ProjectSpec("ops", networks=(NetworkSpec("edge", "edge"),))
-KNOWN = known_names([PROJECT, OTHER])
+KNOWN = index_resource_names([PROJECT, OTHER])
 BARE: dict[str, Any] = {"Name": "api", "TaskTemplate": {"ContainerSpec": {"Image": "api:1"}}}
 
 
@@ -42,10 +46,10 @@ def asked(change: Callable[[dict[str, Any]], object]) -> dict[str, Any]:
 
 def test_a_service_comes_back_as_it_was_told() -> None:
     """Reading and writing are each other's inverse, in all that Docker has words for."""
-    found = new_service("web", SPEC, NAMES, KNOWN)
+    found = parse_service_request("web", SPEC, NAMES, KNOWN)
     (warning,) = found.warnings  # it starts first, and has a volume
     assert "a database needs stop-first" in warning
-    told = service_spec(found.service, NAMES)
+    told = service_spec_to_json(found.service, NAMES)
     assert told == SPEC
     assert replace(found.project, services=()) == ProjectSpec("shop")
 
@@ -76,7 +80,9 @@ def test_zeros_are_nothing_said() -> None:
 
 def test_a_service_with_an_image_alone() -> None:
     """It runs once, on no network, and is started again forever, as in a Swarm."""
-    found = new_service("api", BARE, ProjectNames.of(ProjectSpec(NO_STACK)), KNOWN)
+    found = parse_service_request(
+        "api", BARE, ProjectResources.from_spec(ProjectSpec(STANDALONE_SERVICES_PROJECT)), KNOWN
+    )
     assert found.service == ServiceSpec("api", found.service.task)
     assert found.service.mode.replicas == 1
     assert found.service.task.networks == ()
@@ -86,11 +92,11 @@ def test_a_service_with_an_image_alone() -> None:
 def test_what_a_project_lacks_comes_with_its_service() -> None:
     """Volumes are made, and networks of others joined."""
     spec = copy.deepcopy(BARE)
-    spec["TaskTemplate"] |= {"Networks": [{"Target": object_id("network", "edge")}]}
+    spec["TaskTemplate"] |= {"Networks": [{"Target": derive_object_id("network", "edge")}]}
     mount = {"Type": "volume", "Source": "shop_new", "Target": "/new"}
     spec["TaskTemplate"]["ContainerSpec"]["Mounts"] = [mount]
-    names = ProjectNames.of(ProjectSpec("shop"))
-    project = new_service("api", spec, names, KNOWN).project
+    names = ProjectResources.from_spec(ProjectSpec("shop"))
+    project = parse_service_request("api", spec, names, KNOWN).project
     assert [(each.name, each.external) for each in project.networks] == [("edge", True)]
     assert [(each.key, each.name, each.external) for each in project.volumes] == [
         ("new", "shop_new", False)
@@ -116,7 +122,7 @@ def test_what_a_project_lacks_comes_with_its_service() -> None:
 )
 def test_modes(mode: Any, kind: ServiceModeKind, counts: tuple[int, int]) -> None:
     """Also those that Docker fills in."""
-    found = new_service("api", BARE | {"Mode": mode}, NAMES, KNOWN).service.mode
+    found = parse_service_request("api", BARE | {"Mode": mode}, NAMES, KNOWN).service.mode
     assert (found.kind, found.replicas, found.parallel_max) == (kind, *counts)
 
 
@@ -147,7 +153,7 @@ def test_what_cannot_be_is_refused(
 ) -> None:
     """By the rules of Compose files, before anything is changed."""
     with pytest.raises(error):
-        new_service("web", asked(change), NAMES, KNOWN)
+        parse_service_request("web", asked(change), NAMES, KNOWN)
 
 
 def test_fields_are_read_in_any_letter_case() -> None:
@@ -164,7 +170,7 @@ def test_fields_are_read_in_any_letter_case() -> None:
             }
         }
     }"""
-    found = new_service("api", parse_body(body), NAMES, KNOWN).service
+    found = parse_service_request("api", parse_body(body), NAMES, KNOWN).service
     assert found.mode.replicas == 5
     assert found.labels == (("Name", "b"), ("name", "a"))
     assert found.task.container.image.reference == "api:1"
@@ -179,7 +185,7 @@ def test_variables_are_not_filled_in_again() -> None:
         "Env": ["PRICE=5$", "B=${A}", "TWO=$$", "SMILE=\U0001f600"],
         "Labels": {"$a": "`$b`"},
     }
-    container = new_service("api", spec, NAMES, KNOWN).service.task.container
+    container = parse_service_request("api", spec, NAMES, KNOWN).service.task.container
     assert {each.name: each.value for each in container.environment} == {
         "B": "${A}",
         "PRICE": "5$",
@@ -195,7 +201,7 @@ def test_an_image_runs_on_its_platforms() -> None:
     told = (("linux", "amd64"), ("linux", "aarch64"), ("unknown", "unknown"), ("", ""))
     platforms = [{"OS": system, "Architecture": processor} for system, processor in told]
     spec["TaskTemplate"]["Placement"] = {"Platforms": platforms}
-    found = new_service("api", spec, NAMES, KNOWN).service.placement
+    found = parse_service_request("api", spec, NAMES, KNOWN).service.placement
     assert found.platforms == ("linux/amd64", "linux/arm64")
 
 
@@ -203,7 +209,7 @@ def test_a_port_on_two_addresses() -> None:
     """The API tells of one; both stay when something else changes, and change with it."""
     ports = tuple(PublishedPort(80, 8080, host_ip=each) for each in ("127.0.0.1", "192.0.2.7"))
     own = replace(WHOLE, ports=ports)
-    told = service_spec(own, NAMES)
+    told = service_spec_to_json(own, NAMES)
     assert [each["PublishedPort"] for each in told["EndpointSpec"]["Ports"]] == [8080]
     told["TaskTemplate"]["ContainerSpec"]["Image"] = "nginx:2"
     assert apply_service_changes(own, told, NAMES, KNOWN).service.ports == ports

@@ -6,16 +6,16 @@ import grpc
 import pytest
 
 from dray.access.authority import (
-    Authority,
-    certificate_request,
-    key_pem,
-    new_key,
-    trust_anchor,
+    CertificateAuthority,
+    create_csr,
+    create_trust_anchor,
+    generate_private_key,
+    private_key_to_pem,
     valid_until_unix_s,
     verify_issuer,
 )
-from dray.access.identity import SERVER_NAME, Identity, IdentityKind
-from dray.access.token import Token, token_id_of
+from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
+from dray.access.token import Token, compute_token_id
 from dray.addresses import HostPort
 from dray.clock import SystemClock
 from dray.errors import InvalidRequest
@@ -35,33 +35,33 @@ def test_identity_round_trip():
 
 def test_a_certificate_says_who_signed_it_and_for_whom():
     """The signer is found by the signature, not by a name."""
-    ours, other = Authority.new(NOW_S), Authority.new(NOW_S)
-    pem = ours.sign(certificate_request(new_key()), EVE, NOW_S, valid_s=60.0)
+    ours, other = CertificateAuthority.new(NOW_S), CertificateAuthority.new(NOW_S)
+    pem = ours.sign_csr(create_csr(generate_private_key()), EVE, NOW_S, valid_s=60.0)
     found = verify_issuer(pem, [other.pem, ours.pem])
     assert found is not None
-    assert (found.authority, found.identity, found.common_name) == (1, EVE, "eve")
-    assert found.made_unix_s == pytest.approx(NOW_S, abs=1.0)
+    assert (found.issuer_index, found.identity, found.common_name) == (1, EVE, "eve")
+    assert found.issued_unix_s == pytest.approx(NOW_S, abs=1.0)
     assert valid_until_unix_s(pem) == pytest.approx(NOW_S + 60.0, abs=1.0)
     assert verify_issuer(pem, [other.pem]) is None
     assert verify_issuer(b"nonsense", [ours.pem]) is None
-    assert Authority.from_pem(ours.pem, key_pem(ours.key)).pem == ours.pem
+    assert CertificateAuthority.from_pem(ours.pem, private_key_to_pem(ours.key)).pem == ours.pem
     with pytest.raises(InvalidRequest):
-        Authority.from_pem(ours.pem, key_pem(other.key))
+        CertificateAuthority.from_pem(ours.pem, private_key_to_pem(other.key))
 
 
 def test_requests_that_are_refused():
     """A request that is no proof of its key gets no certificate."""
-    authority = Authority.new(NOW_S)
-    changed = bytearray(certificate_request(new_key()))
+    authority = CertificateAuthority.new(NOW_S)
+    changed = bytearray(create_csr(generate_private_key()))
     changed[-1] ^= 1
     for request in (b"", b"x" * 10_000, bytes(changed)):
         with pytest.raises(InvalidRequest):
-            authority.sign(request, EVE, NOW_S)
+            authority.sign_csr(request, EVE, NOW_S)
 
 
 def test_token_text():
     """A token survives copying; a part of one is refused."""
-    token = Token.new(Authority.new(NOW_S).key.public_key())
+    token = Token.new(CertificateAuthority.new(NOW_S).key.public_key())
     again = Token.parse(f"  {token.text.lower()}\n")
     assert (again.text, again.secret) == (token.text, token.secret)
     assert token.secret.hex() not in repr(token)
@@ -103,56 +103,58 @@ async def ask(address, tls):
 
 @pytest.fixture(name="authority")
 def _authority():
-    return Authority.new(NOW_S)
+    return CertificateAuthority.new(NOW_S)
 
 
 @pytest.fixture(name="eve")
 def _eve(tmp_path, authority):
     """Return what the files of a user's certificate hold."""
-    key = new_key()
+    key = generate_private_key()
     files = TlsFiles(tmp_path / "cert", tmp_path / "key", tmp_path / "ca")
-    files.cert.write_bytes(authority.certify(key.public_key(), EVE, NOW_S))
-    files.key.write_bytes(key_pem(key))
+    files.cert.write_bytes(authority.issue_certificate(key.public_key(), EVE, NOW_S))
+    files.key.write_bytes(private_key_to_pem(key))
     files.ca.write_bytes(authority.pem)
     return files.read()
 
 
 async def test_who_gets_through(authority, eve):
     """A user and a token that the server knows do; nobody else, and no server of others."""
-    key = new_key()
+    key = generate_private_key()
     scheduler = Identity(IdentityKind.SCHEDULER, "s1")
-    shown = authority.certify(key.public_key(), scheduler, NOW_S)
+    shown = authority.issue_certificate(key.public_key(), scheduler, NOW_S)
     token = Token.new(authority.key.public_key())
     own = token.derive_ca(NOW_S)
     trusted = [authority.pem]
 
     def source():
-        return Tls(shown, key_pem(key), b"".join(trusted))
+        return Tls(shown, private_key_to_pem(key), b"".join(trusted))
 
-    assert eve.server_name == SERVER_NAME
+    assert eve.server_name == SCHEDULER_TLS_SERVER_NAME
 
     async with serving(source) as address:
         assert await ask(address, eve) == eve.cert
-        nobody = Tls(b"", b"", authority.pem, SERVER_NAME)
+        nobody = Tls(b"", b"", authority.pem, SCHEDULER_TLS_SERVER_NAME)
         assert await ask(address, nobody) is None
-        assert await ask(address, token.tls(NOW_S)) is None  # the server does not know it yet
+        assert (
+            await ask(address, token.create_tls_credentials(NOW_S)) is None
+        )  # the server does not know it yet
         trusted.append(own.pem)
-        pem = await ask(address, token.tls(NOW_S))
+        pem = await ask(address, token.create_tls_credentials(NOW_S))
         found = verify_issuer(pem, trusted)
         assert found is not None
-        assert found.authority == 1
-        token_id = token_id_of(own.key.public_key())
+        assert found.issuer_index == 1
+        token_id = compute_token_id(own.key.public_key())
         assert found.identity == Identity(IdentityKind.TOKEN, token_id)
         # A server of another cluster, which trusts the token, is refused by its holder.
-        other = Token(Authority.new(NOW_S).key.public_key(), token.secret)
-        assert await ask(address, other.tls(NOW_S)) is None
+        other = Token(CertificateAuthority.new(NOW_S).key.public_key(), token.secret)
+        assert await ask(address, other.create_tls_credentials(NOW_S)) is None
         trusted.remove(own.pem)
-        assert await ask(address, token.tls(NOW_S)) is None
+        assert await ask(address, token.create_tls_credentials(NOW_S)) is None
 
 
 def test_an_anchor_stands_for_the_authority():
     """What a token makes of the public key stands for the authority."""
-    authority = Authority.new(NOW_S)
-    pem = authority.certify(new_key().public_key(), EVE, NOW_S)
-    found = verify_issuer(pem, [trust_anchor(authority.key.public_key(), NOW_S)])
+    authority = CertificateAuthority.new(NOW_S)
+    pem = authority.issue_certificate(generate_private_key().public_key(), EVE, NOW_S)
+    found = verify_issuer(pem, [create_trust_anchor(authority.key.public_key(), NOW_S)])
     assert found is not None

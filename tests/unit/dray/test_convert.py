@@ -78,9 +78,11 @@ def test_every_class_of_the_model_has_a_message_and_the_other_way_round() -> Non
 @pytest.mark.parametrize("name", sorted(CONVERTED))
 def test_every_field_is_on_both_sides(name: str) -> None:
     """Fields have the same names in the same order, and types that hold the same values."""
-    built = codec._build(DATACLASSES[name])
-    assert [row.name for row in built.rows] == [field.name for field in CONVERTED[name].fields]
-    assert [row.name for row in built.rows] == [
+    built = codec._build_codec(DATACLASSES[name])
+    assert [row.name for row in built.field_codecs] == [
+        field.name for field in CONVERTED[name].fields
+    ]
+    assert [row.name for row in built.field_codecs] == [
         field.name for field in dataclasses.fields(DATACLASSES[name])
     ]
 
@@ -136,7 +138,7 @@ def test_a_class_that_left_the_contract_is_noticed(changed: type) -> None:
     """An added field, another type, a default that absence hides, another number: none passes."""
     changed.__name__ = "Taint"
     with pytest.raises(AssertionError):
-        codec._build(changed)
+        codec._build_codec(changed)
 
 
 def _has_only_defaults(cls: type) -> bool:

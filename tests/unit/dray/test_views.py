@@ -40,8 +40,10 @@ def test_every_reply_of_the_contract_has_a_class() -> None:
 @pytest.mark.parametrize("name", sorted(VALUES))
 def test_every_field_is_on_both_sides(name: str) -> None:
     """Fields have the same names in the same order, and types that hold the same values."""
-    built = codec._build(VALUES[name])
-    assert [row.name for row in built.rows] == [f.name for f in codec.VIEWED[name].fields]
+    built = codec._build_codec(VALUES[name])
+    assert [row.name for row in built.field_codecs] == [
+        f.name for f in codec.VIEW_DESCRIPTORS[name].fields
+    ]
 
 
 def test_every_enumeration_is_a_plain_one() -> None:

@@ -13,7 +13,7 @@ import pytest
 
 from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
 from dray.host import checks
-from dray.host.layout import Layout
+from dray.host.layout import HostLayout
 from dray.machine.tools import CommandFailed
 from dray.node.network.core.table import ruleset
 
@@ -47,16 +47,16 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr(checks, "run_tool", lambda *_argv, text="": "etcd Version: 3.5.1\n" + text)
     monkeypatch.setattr(shutil, "which", lambda program, path: f"/nowhere/{program}")
-    monkeypatch.setattr(checks, "active_tools", lambda: ())
-    monkeypatch.setattr(checks, "_is_clock_right", lambda: True)
-    monkeypatch.setattr(checks, "_free_bytes", lambda _folder: 10**12)
-    monkeypatch.setattr(checks, "engine_info", engine(lambda: {"LiveRestoreEnabled": True}))
+    monkeypatch.setattr(checks, "list_active_firewalls", lambda: ())
+    monkeypatch.setattr(checks, "_is_clock_synchronized", lambda: True)
+    monkeypatch.setattr(checks, "_free_disk_bytes", lambda _folder: 10**12)
+    monkeypatch.setattr(checks, "fetch_docker_info", engine(lambda: {"LiveRestoreEnabled": True}))
 
 
 def said(root: Path, **options: Any) -> str:
     """Return the report about a machine."""
     asked = {"advertise": "192.0.2.1", "is_manager": True, "ranges": RANGES, **options}
-    return checks.report(asyncio.run(checks.run_preflight_checks(Layout(root), **asked)))
+    return checks.report(asyncio.run(checks.run_preflight_checks(HostLayout(root), **asked)))
 
 
 def write(root: Path, files: dict[str, str]) -> None:
@@ -77,7 +77,7 @@ def test_files_that_cannot_be_read(tmp_path: Path) -> None:
     for name in ("proc/net/tcp", "proc/net/route", "proc/net/fib_trie", "etc/os-release"):
         (tmp_path / name).mkdir(parents=True)
     assert said(tmp_path) == ""
-    assert checks.default_address(tmp_path) == ""
+    assert checks.detect_advertise_address(tmp_path) == ""
 
 
 def test_who_has_a_port(tmp_path: Path) -> None:
@@ -102,7 +102,7 @@ def test_the_tunnel_of_an_earlier_cluster(tmp_path: Path) -> None:
     line = "9: 00000000:12B6 00000000:0000 07 00000000:00000000 00:00000000 00000000 0 0 5 2 0"
     write(tmp_path, {"proc/net/udp": f"head\n{line}\n"})
     assert "port 4790/udp is in use by the kernel, as for another tunnel" in said(tmp_path)
-    (tmp_path / "sys/class/net" / ruleset.TUNNEL).mkdir(parents=True)
+    (tmp_path / "sys/class/net" / ruleset.TUNNEL_NAME).mkdir(parents=True)
     assert said(tmp_path) == ""
 
 
@@ -131,8 +131,8 @@ def test_engines(
 ) -> None:
     """However the engine behaves, there is a sentence."""
     monkeypatch.setattr(checks, "ENGINE_TIMEOUT_S", 0.01)
-    monkeypatch.setattr(checks, "engine_info", engine(answer))
-    monkeypatch.setattr(checks, "is_forwarding_persistent", lambda: False)
+    monkeypatch.setattr(checks, "fetch_docker_info", engine(answer))
+    monkeypatch.setattr(checks, "is_ip_forwarding_persistent", lambda: False)
     found = said(tmp_path)
     assert text in found
     assert len(found.splitlines()) == 1
@@ -142,14 +142,14 @@ def test_what_is_switched_on_anyway_is_no_warning(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The next step lets containers outlive their engine."""
-    monkeypatch.setattr(checks, "engine_info", engine(lambda: {"LiveRestoreEnabled": False}))
+    monkeypatch.setattr(checks, "fetch_docker_info", engine(lambda: {"LiveRestoreEnabled": False}))
     assert said(tmp_path) == ""
 
 
 def test_without_root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing is tried that would fail for that reason alone."""
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
-    monkeypatch.setattr(checks, "engine_info", engine(fails(AssertionError("asked"))))
+    monkeypatch.setattr(checks, "fetch_docker_info", engine(fails(AssertionError("asked"))))
     assert said(tmp_path).startswith("problem  this needs root")
 
 
@@ -188,4 +188,4 @@ def test_busybox(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_python_modules() -> None:
     """This installation has what the daemons need."""
-    assert not list(checks._missing_modules(is_manager=True))
+    assert not list(checks._find_missing_python_packages(is_manager=True))

@@ -14,7 +14,7 @@ import pytest
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, PeerMisbehaved, Unavailable
 from dray.host import engine_client
 from dray.host.engine_client import EngineClient, dial_unix_socket
-from dray.host.live_restore import engine_info
+from dray.host.live_restore import fetch_docker_info
 from tests.fakes.scripted_engine import Response, ScriptedEngine
 
 
@@ -123,7 +123,7 @@ async def test_setup_refuses_an_engine_that_the_node_cannot_use(
     """The SDK supports older engines than the node daemon does."""
     response = Response({"ID": "e"})
     monkeypatch.setattr(engine_client, "dial_unix_socket", engine_responding(response).dial)
-    assert await engine_info("unix:///engine.sock") == {"ID": "e"}
+    assert await fetch_docker_info("unix:///engine.sock") == {"ID": "e"}
     monkeypatch.setattr(engine_client, "dial_unix_socket", engine_responding(response, "1.30").dial)
     with pytest.raises(FailedPrecondition, match=r"supports API 1\.30"):
-        await engine_info("unix:///engine.sock")
+        await fetch_docker_info("unix:///engine.sock")

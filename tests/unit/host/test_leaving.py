@@ -11,16 +11,16 @@ import pytest
 
 from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
 from dray.host import leaving
-from dray.host.layout import Layout
+from dray.host.layout import HostLayout
 from dray.host.leaving import (
+    EtcdMembership,
     LeaveActions,
     LeaveOptions,
     NodeRegistration,
-    StoreMembership,
-    leave,
+    leave_cluster,
 )
-from dray.host.removal import existing_dray_paths, remove_files, unused_keep_directory
-from dray.host.settings_files import unit_variables
+from dray.host.removal import existing_dray_paths, remove_dray_files, unused_path_for_kept_data
+from dray.host.settings_files import read_environment_file
 
 ALL = [
     *("drain", "remove", "leave the store"),
@@ -39,8 +39,8 @@ def _no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
 class Done:
     """What a clean-up has done."""
 
-    containers: int = 3
-    volumes: Sequence[str] = ()
+    containers_removed: int = 3
+    volumes_kept: Sequence[str] = ()
     volumes_removed: int = 0
 
 
@@ -61,11 +61,11 @@ class Machine:
             raise Unavailable(f"{what} fails")
         self.did.append(what)
 
-    async def stays(self) -> str:
+    async def describe_unmovable_tasks(self) -> str:
         """Return what the registry says."""
         return self.staying
 
-    async def obstacle(self) -> str:
+    async def describe_quorum_risk(self) -> str:
         """Return what the store says."""
         return self.last_manager
 
@@ -73,7 +73,7 @@ class Machine:
         """Be drained."""
         self.do("drain")
 
-    async def services(self) -> Sequence[str]:
+    async def list_task_service_names(self) -> Sequence[str]:
         """Return fewer tasks each time."""
         return self.moving.pop(0) if self.moving else ()
 
@@ -100,9 +100,9 @@ class Machine:
         return "daemon.json stays"
 
     def parts(self, *, is_reached: bool = True) -> LeaveActions:
-        """Return it as `leave` takes it."""
+        """Return it as `leave_cluster` takes it."""
         registry: NodeRegistration | None = self if is_reached else None
-        store: StoreMembership = self
+        store: EtcdMembership = self
         files = lambda: self.do("remove files")  # noqa: E731
         return LeaveActions(
             registry,
@@ -118,7 +118,7 @@ class Machine:
 async def test_a_machine_leaves() -> None:
     """Tasks first, files last; the person hears what it waits for."""
     machine = Machine(moving=[["shop/web", "shop/db", "shop/web"]])
-    assert await leave(machine.parts(), LeaveOptions()) == Done()
+    assert await leave_cluster(machine.parts(), LeaveOptions()) == Done()
     assert machine.did == ALL
     assert machine.said[0] == "waiting for 3 tasks (shop/db, shop/web) to move away"
     assert machine.said[-1] == "daemon.json stays"
@@ -129,11 +129,11 @@ async def test_a_failed_step_is_where_it_goes_on(step: str) -> None:
     """Nothing behind a failure is done; the same command then does all the rest."""
     machine = Machine(fails_at=step)
     with pytest.raises(Unavailable):
-        await leave(machine.parts(), LeaveOptions())
+        await leave_cluster(machine.parts(), LeaveOptions())
     assert machine.did == ALL[: ALL.index(step)]
     machine.fails_at = ""
     machine.did.clear()
-    await leave(machine.parts(), LeaveOptions())
+    await leave_cluster(machine.parts(), LeaveOptions())
     assert machine.did == ALL
 
 
@@ -145,10 +145,10 @@ async def test_a_failed_step_is_where_it_goes_on(step: str) -> None:
 async def test_who_is_needed_stays(machine: Machine) -> None:
     """Nothing has changed then; with --force it leaves, and waits for nothing."""
     with pytest.raises(FailedPrecondition, match="--force"):
-        await leave(machine.parts(), LeaveOptions())
+        await leave_cluster(machine.parts(), LeaveOptions())
     assert machine.did == []
     machine.fails_at = "leave the store"
-    await leave(machine.parts(), LeaveOptions(is_forced=True))
+    await leave_cluster(machine.parts(), LeaveOptions(is_forced=True))
     assert machine.did == [step for step in ALL if step not in ("drain", "leave the store")]
     assert "etcd still counts this host as a member: leave the store fails" in machine.said
 
@@ -157,14 +157,14 @@ async def test_tasks_that_do_not_move() -> None:
     """After the time limit the node stays drained, and whoever waited knows for what."""
     machine = Machine(moving=[["shop/db"]] * 100)
     with pytest.raises(DeadlineExceeded, match="still has 1 task \\(shop/db\\); it stays drained"):
-        await leave(machine.parts(), LeaveOptions(timeout_s=0.0))
+        await leave_cluster(machine.parts(), LeaveOptions(timeout_s=0.0))
     assert machine.did == ["drain"]
 
 
 async def test_ctrl_c_leaves_the_node_drained() -> None:
     """It says how to go on, and how to take that back."""
     machine = Machine(moving=[["shop/db"]] * 100)
-    task = asyncio.create_task(leave(machine.parts(), LeaveOptions()))
+    task = asyncio.create_task(leave_cluster(machine.parts(), LeaveOptions()))
     while not machine.said:
         await asyncio.sleep(0)
     task.cancel()
@@ -177,13 +177,13 @@ async def test_ctrl_c_leaves_the_node_drained() -> None:
 async def test_nobody_answers() -> None:
     """The rest is done all the same."""
     machine = Machine()
-    await leave(machine.parts(is_reached=False), LeaveOptions())
+    await leave_cluster(machine.parts(is_reached=False), LeaveOptions())
     assert machine.did == ALL[2:]
 
 
-def a_member(root: Path) -> Layout:
+def a_member(root: Path) -> HostLayout:
     """Return a machine that the old quick start has set up, with somebody's file beside."""
-    layout = Layout(root)
+    layout = HostLayout(root)
     for name in (
         *("etc/dray/node.env", "etc/systemd/system/dray-node.service", "etc/hosts"),
         *("var/lib/dray/node/identity.json", "var/lib/private/dray/scheduler/x"),
@@ -191,7 +191,7 @@ def a_member(root: Path) -> Layout:
     ):
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(name)
-    (layout.data / "scheduler").symlink_to("../private/dray/scheduler")
+    (layout.data_directory / "scheduler").symlink_to("../private/dray/scheduler")
     return layout
 
 
@@ -199,10 +199,10 @@ def a_member(root: Path) -> Layout:
 def test_files_go(tmp_path: Path, keeps: bool) -> None:
     """Those of dray, and no others; data that are kept are where no later cluster finds them."""
     layout = a_member(tmp_path)
-    (layout.data.parent / "dray.kept").mkdir()
-    kept = unused_keep_directory(layout) if keeps else None
-    remove_files(layout, layout.node_data, kept)
-    remove_files(layout, layout.node_data, kept)
+    (layout.data_directory.parent / "dray.kept").mkdir()
+    kept = unused_path_for_kept_data(layout) if keeps else None
+    remove_dray_files(layout, layout.node_data_directory, kept)
+    remove_dray_files(layout, layout.node_data_directory, kept)
     assert existing_dray_paths(layout) == []
     left = {str(path.relative_to(tmp_path)) for path in tmp_path.rglob("*") if path.is_file()}
     assert left == {"etc/hosts", *(["var/lib/dray.kept-2/node/identity.json"] if keeps else [])}
@@ -211,8 +211,8 @@ def test_files_go(tmp_path: Path, keeps: bool) -> None:
 def test_variables_of_a_unit(tmp_path: Path) -> None:
     """As systemd reads them: comments and quotes do not count."""
     file = tmp_path / "node.env"
-    assert unit_variables(file) == {}
+    assert read_environment_file(file) == {}
     file.write_text(
         '# a comment=1\n\nDRAY_NODE_NAME="n1"\n DRAY_NODE_LABELS=disk=ssd\nnothing\n;x=1'
     )
-    assert unit_variables(file) == {"DRAY_NODE_NAME": "n1", "DRAY_NODE_LABELS": "disk=ssd"}
+    assert read_environment_file(file) == {"DRAY_NODE_NAME": "n1", "DRAY_NODE_LABELS": "disk=ssd"}

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from dray.host import live_restore as module
-from dray.host.layout import Layout
+from dray.host.layout import HostLayout
 from dray.host.live_restore import enable_live_restore, undo_live_restore
 
 
@@ -23,15 +23,15 @@ class Engine:
         self.is_on = False
         self.swarm = "inactive"
         self.takes_over = True
-        monkeypatch.setattr(module, "engine_info", self.info)
-        monkeypatch.setattr(module, "_reload", self.reload)
+        monkeypatch.setattr(module, "fetch_docker_info", self.info)
+        monkeypatch.setattr(module, "_reload_docker_daemon", self.reload)
         monkeypatch.setattr(module, "POLL_INTERVAL_S", 0.0)
 
     async def info(self, _docker_host: str) -> Mapping[str, Any]:
         """Say how the engine is."""
         return {"LiveRestoreEnabled": self.is_on, "Swarm": {"LocalNodeState": self.swarm}}
 
-    def reload(self, _layout: Layout) -> bool:
+    def reload(self, _layout: HostLayout) -> bool:
         """Read the settings again."""
         if self.takes_over:
             self.is_on = json.loads(self.file.read_text()).get("live-restore", self.is_on)
@@ -61,9 +61,9 @@ async def test_it_is_switched_on_and_back(
 ) -> None:
     """Afterwards nothing shows that it ever was: neither the file nor the engine."""
     await asyncio.to_thread(write, engine, before)
-    assert await enable_live_restore(Layout(tmp_path)) == ""
+    assert await enable_live_restore(HostLayout(tmp_path)) == ""
     states = [engine.is_on]
-    assert await undo_live_restore(Layout(tmp_path)) == ""
+    assert await undo_live_restore(HostLayout(tmp_path)) == ""
     assert [*states, engine.is_on] == [True, False]
     assert await asyncio.to_thread(engine.text) == before
 
@@ -73,22 +73,22 @@ async def test_an_engine_that_does_not_take_it_over_keeps_its_settings(
 ) -> None:
     """It may have been started with a flag that contradicts them, and would not start again."""
     engine.takes_over = False
-    assert "has not applied live-restore" in await enable_live_restore(Layout(tmp_path))
+    assert "has not applied live-restore" in await enable_live_restore(HostLayout(tmp_path))
     assert await asyncio.to_thread(engine.text) is None
 
 
 async def test_a_swarm_excludes_it(engine: Engine, tmp_path: Path) -> None:
     """Such an engine would not start with it."""
     engine.swarm = "active"
-    assert "docker swarm leave" in await enable_live_restore(Layout(tmp_path))
+    assert "docker swarm leave" in await enable_live_restore(HostLayout(tmp_path))
     assert await asyncio.to_thread(engine.text) is None
 
 
 async def test_what_somebody_has_changed_since_stays(engine: Engine, tmp_path: Path) -> None:
     """Their change is worth more than the old state; a second try has nothing to do."""
-    assert await enable_live_restore(Layout(tmp_path)) == ""
+    assert await enable_live_restore(HostLayout(tmp_path)) == ""
     changed = '{"live-restore": true, "debug": true}'
     await asyncio.to_thread(write, engine, changed)
-    assert "has changed since" in await undo_live_restore(Layout(tmp_path))
+    assert "has changed since" in await undo_live_restore(HostLayout(tmp_path))
     assert await asyncio.to_thread(engine.text) == changed
-    assert await undo_live_restore(Layout(tmp_path)) == ""
+    assert await undo_live_restore(HostLayout(tmp_path)) == ""

@@ -16,30 +16,32 @@ from dray.host.core.host_facts import (
     SetupPlan,
 )
 from dray.host.core.requirements import check_requirements
-from dray.machine.core.packages import PACKAGES
+from dray.machine.core.packages import DEBIAN_PACKAGES_BY_PROGRAM
 from dray.machine.core.ranges import HostRoute
 
-PROGRAMS = (*PACKAGES, "etcd")
+PROGRAMS = (*DEBIAN_PACKAGES_BY_PROGRAM, "etcd")
 PLAN = SetupPlan(
     "192.0.2.1",
-    programs=PROGRAMS,
-    ports=("7400/tcp", "7401/udp"),
-    ranges=("10.192.0.0/11", "10.224.0.0/16"),
-    own_interfaces=frozenset({"dray0"}),
+    required_programs=PROGRAMS,
+    required_ports=("7400/tcp", "7401/udp"),
+    cluster_cidrs=("10.192.0.0/11", "10.224.0.0/16"),
+    dray_interface_names=frozenset({"dray0"}),
 )
 MACHINE = HostFacts(
     os_ids=("debian",),
     services=InitSystem.SYSTEMD,
     programs=frozenset({*PROGRAMS, "dockerd"}),
     etcd_version="3.4.23",
-    engine=EngineFacts(EngineState.ANSWERS),
+    engine=EngineFacts(EngineState.RESPONDING),
     addresses=("127.0.0.1", "192.0.2.1"),
     routes=(HostRoute("default", "eth0", False), HostRoute("192.0.2.0/24", "eth0")),
     free_bytes=10**11,
     is_clock_synchronized=True,
     closed={"ufw": ()},
 )
-BARE = replace(MACHINE, programs=frozenset(), engine=EngineFacts(EngineState.AWAY, "no answer"))
+BARE = replace(
+    MACHINE, programs=frozenset(), engine=EngineFacts(EngineState.UNREACHABLE, "no answer")
+)
 
 
 def said(machine: HostFacts, plan: SetupPlan = PLAN) -> str:
@@ -116,34 +118,43 @@ SINGLE_PROBLEMS = [
         "/opt/dray/bin/python -m pip install 'psutil>=7.0'",
     ),
     (
-        replace(MACHINE, engine=EngineFacts(EngineState.AWAY, "no Docker Engine answers")),
+        replace(MACHINE, engine=EngineFacts(EngineState.UNREACHABLE, "no Docker Engine answers")),
         "problem  no Docker Engine answers: systemctl enable --now docker",
     ),
     (
-        replace(MACHINE, engine=EngineFacts(EngineState.SILENT, "it does not answer within 5 s")),
+        replace(
+            MACHINE, engine=EngineFacts(EngineState.TIMED_OUT, "it does not answer within 5 s")
+        ),
         "problem  it does not answer within 5 s: systemctl restart docker",
     ),
     (
-        replace(MACHINE, engine=EngineFacts(EngineState.UNFIT, "it is too old")),
+        replace(MACHINE, engine=EngineFacts(EngineState.INCOMPATIBLE, "it is too old")),
         "problem  it is too old",
     ),
     (
-        replace(MACHINE, engine=EngineFacts(EngineState.ANSWERS, info={"BuildahVersion": "1"})),
+        replace(
+            MACHINE, engine=EngineFacts(EngineState.RESPONDING, docker_info={"BuildahVersion": "1"})
+        ),
         "problem  Podman responds instead of the Docker Engine",
     ),
     (
         replace(
             MACHINE,
-            engine=EngineFacts(EngineState.ANSWERS, info={"SecurityOptions": ["name=rootless"]}),
+            engine=EngineFacts(
+                EngineState.RESPONDING, docker_info={"SecurityOptions": ["name=rootless"]}
+            ),
         ),
         "problem  the Docker Engine runs rootless",
     ),
     (
-        replace(MACHINE, engine=EngineFacts(EngineState.ANSWERS, later=(("it ends", "keep it"),))),
+        replace(
+            MACHINE,
+            engine=EngineFacts(EngineState.RESPONDING, restart_risks=(("it ends", "keep it"),)),
+        ),
         "warning  it ends: keep it",
     ),
     (
-        replace(MACHINE, kernel=KernelFacts("6.1", refusal="Operation not permitted")),
+        replace(MACHINE, kernel=KernelFacts("6.1", probe_error="Operation not permitted")),
         "problem  root cannot set up networks on this host, as in an unprivileged "
         "container: Operation",
     ),
@@ -152,7 +163,7 @@ SINGLE_PROBLEMS = [
         "problem  the kernel 6.1 lacks VXLAN (Unknown device type), bridges",
     ),
     (
-        replace(MACHINE, kernel=KernelFacts("6.1", ("VXLAN",), is_replaced=True)),
+        replace(MACHINE, kernel=KernelFacts("6.1", ("VXLAN",), has_missing_module_directory=True)),
         "problem  the kernel 6.1 lacks VXLAN: its modules are no longer on the disk, as "
         "after an upgrade of the kernel: reboot",
     ),
@@ -193,7 +204,7 @@ def test_a_try_that_goes_on() -> None:
         holders={"7400/tcp": "dray scheduler run (process 7)", "7401/udp": "nginx (process 8)"},
         own_ports=frozenset({"7400/tcp"}),
     )
-    assert said(machine, replace(PLAN, is_resumed=True)) == (
+    assert said(machine, replace(PLAN, is_resuming_setup=True)) == (
         "problem  port 7401/udp is in use by nginx (process 8), and dray needs it"
     )
     other = replace(machine, cluster_files=())  # a daemon that somebody started by hand

@@ -6,18 +6,18 @@ from dataclasses import replace
 
 import pytest
 
-from dray.host.core.findings import Finding
+from dray.host.core.findings import PreflightFinding
 from dray.host.core.host_facts import HostFacts, SetupPlan
-from dray.host.core.network_requirements import check_network, free_range
+from dray.host.core.network_requirements import check_network, find_unused_private_cidr
 from dray.machine.core.ranges import HostRoute
 
 USES = "this host uses a part of the cluster's range"
 RANGES = ("10.192.0.0/11", "10.224.0.0/16")
-PLAN = SetupPlan("192.0.2.1", ranges=RANGES, own_interfaces=frozenset({"dray0"}))
+PLAN = SetupPlan("192.0.2.1", cluster_cidrs=RANGES, dray_interface_names=frozenset({"dray0"}))
 MACHINE = HostFacts(addresses=("10.0.0.5", "127.0.0.1", "192.0.2.1"))
 
 
-def only(machine: HostFacts, plan: SetupPlan) -> Finding:
+def only(machine: HostFacts, plan: SetupPlan) -> PreflightFinding:
     """Return the one thing that is found."""
     (found,) = check_network(machine, plan)
     return found
@@ -36,14 +36,16 @@ def only(machine: HostFacts, plan: SetupPlan) -> Finding:
 )
 def test_addresses(address: str, text: str, is_fatal: bool) -> None:
     """One that other machines cannot use is refused; a cluster of one machine needs none."""
-    found = only(MACHINE, replace(PLAN, advertise=address))
+    found = only(MACHINE, replace(PLAN, advertise_address=address))
     assert text in found.text
     assert found.is_fatal is is_fatal
 
 
 def test_a_loopback_address_cannot_join() -> None:
     """A second machine that nobody reaches is none."""
-    assert only(MACHINE, replace(PLAN, advertise="127.0.0.1", is_new_cluster=False)).is_fatal
+    assert only(
+        MACHINE, replace(PLAN, advertise_address="127.0.0.1", is_new_cluster=False)
+    ).is_fatal
 
 
 def test_unknown_addresses() -> None:
@@ -83,9 +85,9 @@ def test_unknown_addresses() -> None:
 def test_ranges(routes: list[HostRoute], text: str, remedy: str) -> None:
     """A network that is in the way is named, and ranges that are free."""
     machine = replace(MACHINE, routes=tuple(routes))
-    assert only(machine, PLAN) == Finding(text, remedy)
+    assert only(machine, PLAN) == PreflightFinding(text, remedy)
     joining = only(machine, replace(PLAN, is_new_cluster=False))
-    assert joining.remedy == ""
+    assert joining.fix_command == ""
     assert "create the cluster with another range" in joining.text
 
 
@@ -93,31 +95,34 @@ def test_both_ranges_are_taken() -> None:
     """The new ones are apart from each other."""
     taken = (HostRoute("10.200.0.0/16", "eth1"), HostRoute("10.224.0.0/24", "eth2"))
     found = only(replace(MACHINE, routes=taken), PLAN)
-    assert found.remedy == "dray init --range 10.160.0.0/11 --vip-range 10.255.0.0/16"
+    assert found.fix_command == "dray init --range 10.160.0.0/11 --vip-range 10.255.0.0/16"
 
 
 def test_the_machine_lies_in_the_range() -> None:
     """Its own address counts, also without a route around it."""
     machine = replace(MACHINE, addresses=("10.193.0.4",))
-    found = only(machine, replace(PLAN, advertise="10.193.0.4"))
+    found = only(machine, replace(PLAN, advertise_address="10.193.0.4"))
     assert found.text == (f"{USES} 10.192.0.0/11 for its address 10.193.0.4")
 
 
 def test_ranges_that_are_none() -> None:
     """Whatever was typed gets a sentence."""
     for text in ("10.192.0.1/11", "ten", "fd00::/8"):
-        assert text in only(MACHINE, replace(PLAN, ranges=(text,))).text
+        assert text in only(MACHINE, replace(PLAN, cluster_cidrs=(text,))).text
 
 
 def test_small_ranges_elsewhere() -> None:
     """Where all of 10.0.0.0/8 is taken, the other private networks are looked at."""
     machine = replace(MACHINE, routes=(HostRoute("10.0.0.0/8", "tun0"),))
-    assert free_range("10.224.0.0/16", ["172.31.0.0/16"], machine, PLAN) == "172.30.0.0/16"
+    assert (
+        find_unused_private_cidr("10.224.0.0/16", ["172.31.0.0/16"], machine, PLAN)
+        == "172.30.0.0/16"
+    )
 
 
 def test_firewalls() -> None:
     """Only the ports that are closed are to be opened."""
     closed = {"ufw": ("7400/tcp", "7401/tcp", "7401/udp"), "firewalld": ()}
     found = only(replace(MACHINE, closed=closed), PLAN)
-    assert found.remedy == "ufw allow 7400,7401/tcp && ufw allow 7401/udp"
+    assert found.fix_command == "ufw allow 7400,7401/tcp && ufw allow 7401/udp"
     assert not found.is_fatal

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dray.host.core.proc import (
     BoundPort,
-    bound_ports,
     default_interface,
-    local_addresses,
-    program_name,
-    routes,
+    parse_bound_ports,
+    parse_local_addresses,
+    parse_routes,
+    process_display_name,
 )
 from dray.machine.core.ranges import HostRoute
 
@@ -48,13 +48,13 @@ Main:
 
 def test_ports() -> None:
     """Of TCP those that are listened on; of UDP all."""
-    assert bound_ports(TCP, "tcp") == (BoundPort("7400/tcp", 41),)
-    assert bound_ports(UDP6, "udp") == (BoundPort("7401/udp", 43),)
+    assert parse_bound_ports(TCP, "tcp") == (BoundPort("7400/tcp", 41),)
+    assert parse_bound_ports(UDP6, "udp") == (BoundPort("7401/udp", 43),)
 
 
 def test_routes() -> None:
     """The default route that is used comes before the others."""
-    assert routes(ROUTES) == (
+    assert parse_routes(ROUTES) == (
         HostRoute("10.192.0.0/11"),
         HostRoute("default", "eth0", False),
         HostRoute("192.0.2.0/24", "eth0"),
@@ -64,25 +64,31 @@ def test_routes() -> None:
 
 def test_addresses() -> None:
     """Those of the machine itself."""
-    assert local_addresses(FIB) == ("9.0.0.1", "10.1.2.3")
+    assert parse_local_addresses(FIB) == ("9.0.0.1", "10.1.2.3")
 
 
 def test_other_text() -> None:
     """A file that is not there, or says something else, tells nothing."""
     for text in ("", "unknown\nformat 1 2 3\n", "|--\n/32 host LOCAL\n"):
-        assert (bound_ports(text, "tcp"), routes(text), local_addresses(text)) == ((), (), ())
+        assert (
+            parse_bound_ports(text, "tcp"),
+            parse_routes(text),
+            parse_local_addresses(text),
+        ) == ((), (), ())
 
 
 def test_names_of_processes() -> None:
     """As people call them."""
     dray = ["/opt/dray/bin/python", "/usr/local/bin/dray", "node", "run", "--name", "n1"]
-    assert program_name(dray) == "dray node run"
-    assert program_name(["python", "-P", "-m", "dray.cli", "run"]) == "dray run"
-    assert program_name(["etcd", "--config-file=/etc/dray/etcd.yaml"]) == "dray's etcd"
-    assert program_name(["nginx: master process /usr/sbin/nginx"]) == "nginx"
-    assert program_name(["sshd: /usr/sbin/sshd -D [listener] 0 of 10-100 startups"]) == "sshd"
-    assert program_name(["/usr/bin/docker-proxy", "-proto", "tcp"]) == "docker-proxy"
-    assert program_name([]) == ""
+    assert process_display_name(dray) == "dray node run"
+    assert process_display_name(["python", "-P", "-m", "dray.cli", "run"]) == "dray run"
+    assert process_display_name(["etcd", "--config-file=/etc/dray/etcd.yaml"]) == "dray's etcd"
+    assert process_display_name(["nginx: master process /usr/sbin/nginx"]) == "nginx"
+    assert (
+        process_display_name(["sshd: /usr/sbin/sshd -D [listener] 0 of 10-100 startups"]) == "sshd"
+    )
+    assert process_display_name(["/usr/bin/docker-proxy", "-proto", "tcp"]) == "docker-proxy"
+    assert process_display_name([]) == ""
 
 
 def test_the_way_to_other_machines() -> None:

@@ -10,10 +10,10 @@ import pytest
 from dray.cli.app import main
 from dray.cli.exit_status import ExitCode
 from dray.errors import FailedPrecondition
-from dray.host.layout import Layout
-from dray.host.readdressing import Readdressing
-from dray.host.store.address import _check_alone
-from dray.host.supervision.services import ForegroundServices
+from dray.host.layout import HostLayout
+from dray.host.readdressing import HostReaddresser
+from dray.host.store.address import _check_can_continue_alone
+from dray.host.supervision.services import ForegroundServiceManager
 
 OWN_ETCD = 'scheduler = ["192.0.2.1:7400"]\nname = "n1"\nadvertise = "192.0.2.1"\ninsecure = true\n'
 
@@ -25,11 +25,11 @@ OWN_ETCD = 'scheduler = ["192.0.2.1:7400"]\nname = "n1"\nadvertise = "192.0.2.1"
 )
 def test_only_a_machine_of_dray_init_is_moved(tmp_path: Path, settings: str, said: str) -> None:
     """The others keep their settings."""
-    layout = Layout(tmp_path)
+    layout = HostLayout(tmp_path)
     if settings:
-        layout.settings.mkdir(parents=True)
-        layout.node_settings.write_text(settings)
-    moving = Readdressing(layout, ForegroundServices(layout), pytest.fail, pytest.fail)
+        layout.settings_directory.mkdir(parents=True)
+        layout.node_settings_file.write_text(settings)
+    moving = HostReaddresser(layout, ForegroundServiceManager(layout), pytest.fail, pytest.fail)
     with pytest.raises(FailedPrecondition, match=said):
         asyncio.run(moving.run(None, "192.0.2.7", is_alone=False))
     assert [path.name for path in tmp_path.rglob("*.toml")] == ["node.toml"] * bool(settings)
@@ -37,15 +37,15 @@ def test_only_a_machine_of_dray_init_is_moved(tmp_path: Path, settings: str, sai
 
 def test_a_manager_goes_on_alone_only_if_it_was_told_and_none_runs() -> None:
     """Two that go on alone would be two clusters."""
-    _check_alone(["n2", "n3"], [], [], is_alone=True)
+    _check_can_continue_alone(["n2", "n3"], [], [], is_alone=True)
     with pytest.raises(FailedPrecondition, match="still runs on n3"):
-        _check_alone(["n2", "n3"], ["n3"], [], is_alone=True)
+        _check_can_continue_alone(["n2", "n3"], ["n3"], [], is_alone=True)
     with pytest.raises(
         FailedPrecondition, match="no other manager responds at its old address: n2, n3"
     ):
-        _check_alone(["n2", "n3"], [], [], is_alone=False)
+        _check_can_continue_alone(["n2", "n3"], [], [], is_alone=False)
     with pytest.raises(FailedPrecondition, match=r"not accept changes yet at 192\.0\.2\.7"):
-        _check_alone(["n2", "n3"], [], ["192.0.2.7"], is_alone=False)
+        _check_can_continue_alone(["n2", "n3"], [], ["192.0.2.7"], is_alone=False)
 
 
 def test_flags_that_exclude_each_other(capsys: pytest.CaptureFixture[str]) -> None:

@@ -14,16 +14,16 @@ from dray.cli.exit_status import ExitCode
 from dray.cluster.ports import STORE_PORT
 from dray.errors import FailedPrecondition
 from dray.host import clone_guard
-from dray.host.layout import Layout
-from dray.host.readdressing import Readdressing
-from dray.host.store.departure import local_etcd_member
-from dray.host.supervision.services import ForegroundServices
-from dray.machine.superseded import mark_superseded
+from dray.host.layout import HostLayout
+from dray.host.readdressing import HostReaddresser
+from dray.host.store.departure import find_local_etcd_member
+from dray.host.supervision.services import ForegroundServiceManager
+from dray.machine.superseded import mark_etcd_data_stale
 from dray.model import ClusterRecord, Epoch, NodeRecord
-from dray.node.agent.disk.data_directory import Disk
+from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.disk.disk_format import NodeConfig
 from dray.node.agent.session import identity_check
-from dray.node.clones import Host, read_host, write_host
+from dray.node.clones import HostRecord, read_host_record, write_host_record
 from dray.views import EtcdStatus, GetStatusResponse, LeaderStatus
 from tests.builders import CLUSTER_ID, an_id, node_id
 
@@ -40,7 +40,7 @@ def test_status_reports_quorum_loss(monkeypatch, capsys, port, healthy, words):
     servers = tuple(EtcdStatus(f"192.0.2.{n}:{port}", n < healthy) for n in range(3))
     leader = LeaderStatus(an_id(1), Epoch(1, 2), HostPort(ORIGINAL, 7400))
     reply = GetStatusResponse(leader=leader, etcd=servers)
-    monkeypatch.setattr(connection, "ask", lambda *_: reply)
+    monkeypatch.setattr(connection, "call_cluster", lambda *_: reply)
     assert main(["status"], {}) == (ExitCode.REFUSED if words else ExitCode.CONVERGED)
     out, err = capsys.readouterr()
     assert words in err
@@ -53,42 +53,48 @@ def test_recovery_needs_confirmation_and_a_manager(monkeypatch, capsys, tmp_path
     monkeypatch.setattr("sys.stdin", io.StringIO())
     assert main(["recover-quorum"], {}) == ExitCode.USAGE
     assert "--yes" in capsys.readouterr().err
-    layout = Layout(tmp_path)
-    steps = Readdressing(layout, ForegroundServices(layout), pytest.fail, pytest.fail)
+    layout = HostLayout(tmp_path)
+    steps = HostReaddresser(layout, ForegroundServiceManager(layout), pytest.fail, pytest.fail)
     with pytest.raises(FailedPrecondition, match="not a manager"):
         asyncio.run(steps.recover_quorum())
 
 
 def test_a_copy_takes_over_only_when_the_original_is_gone(monkeypatch, tmp_path):
     """Until then it may neither renew the original's certificate nor change its address."""
-    layout, responses = Layout(tmp_path), [ORIGINAL, ""]
-    for directory in (layout.settings, layout.node_data):
+    layout, responses = HostLayout(tmp_path), [ORIGINAL, ""]
+    for directory in (layout.settings_directory, layout.node_data_directory):
         directory.mkdir(parents=True)
-    layout.node_settings.write_text(
+    layout.node_settings_file.write_text(
         f'scheduler = ["127.0.0.1:7400"]\nname = "n1"\nadvertise = "{ORIGINAL}"\ninsecure = true\n'
-        f'data_dir = "{layout.node_data}"\n'
+        f'data_dir = "{layout.node_data_directory}"\n'
     )
     record = NodeRecord(node_id(1), CLUSTER_ID, "n1", "10.192.0.0/23")
-    Disk(layout.node_data).write_config(NodeConfig(ClusterRecord(CLUSTER_ID), record))
-    write_host(layout.node_data, Host("boot", ORIGINAL, ORIGINAL))
+    DataDirectory(layout.node_data_directory).write_config(
+        NodeConfig(ClusterRecord(CLUSTER_ID), record)
+    )
+    write_host_record(layout.node_data_directory, HostRecord("boot", ORIGINAL, ORIGINAL))
 
     async def ask(*_, **__):
         return responses.pop(0)
 
-    monkeypatch.setattr(identity_check, "ask_for_original", ask)
+    monkeypatch.setattr(identity_check, "query_original_host", ask)
     with pytest.raises(FailedPrecondition, match="copy of node n1"):
         asyncio.run(clone_guard.refuse_if_clone(layout))
     with pytest.raises(FailedPrecondition, match=f"still runs at {ORIGINAL}"):
-        asyncio.run(clone_guard.take_over(layout, ()))
-    asyncio.run(clone_guard.take_over(layout, ()))
-    assert not read_host(layout.node_data).original
+        asyncio.run(clone_guard.adopt_node_identity(layout, ()))
+    asyncio.run(clone_guard.adopt_node_identity(layout, ()))
+    assert not read_host_record(layout.node_data_directory).original
 
 
 def test_a_superseded_manager_removes_no_member_when_it_leaves(tmp_path):
     """Its successor may have its name."""
-    layout = Layout(tmp_path)
-    for path in (layout.store_settings, layout.store_identity.cert, layout.store_data / "member"):
+    layout = HostLayout(tmp_path)
+    for path in (
+        layout.etcd_settings_file,
+        layout.etcd_tls_files.cert,
+        layout.etcd_data_directory / "member",
+    ):
         path.parent.mkdir(parents=True, exist_ok=True)
         path.touch()
-    mark_superseded(layout.store_data, HostPort(ORIGINAL, 7400))
-    assert local_etcd_member(layout, [ORIGINAL]) is None
+    mark_etcd_data_stale(layout.etcd_data_directory, HostPort(ORIGINAL, 7400))
+    assert find_local_etcd_member(layout, [ORIGINAL]) is None

@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 from dray.errors import FailedPrecondition
-from dray.host.layout import Layout
-from dray.host.packaged import complete
+from dray.host.layout import HostLayout
+from dray.host.packaged import start_missing_docker_api
 from dray.host.removal import existing_dray_paths
 from dray.host.supervision.services import (
-    IGNORE_DEPENDENCIES,
-    ForegroundServices,
-    Systemd,
-    detect_services,
+    IGNORE_DEPENDENCIES_FLAG,
+    ForegroundServiceManager,
+    SystemdServiceManager,
+    detect_service_manager,
 )
 
 
@@ -37,18 +37,22 @@ class Calls:
 
 def test_systemd_is_used_where_it_is_the_init_system(tmp_path: Path) -> None:
     """Its folder in /run says so, as for `sd_booted`."""
-    assert isinstance(detect_services(Layout(tmp_path)), ForegroundServices)
+    assert isinstance(detect_service_manager(HostLayout(tmp_path)), ForegroundServiceManager)
     (tmp_path / "run/systemd/system").mkdir(parents=True)
-    assert isinstance(detect_services(Layout(tmp_path)), Systemd)
+    assert isinstance(detect_service_manager(HostLayout(tmp_path)), SystemdServiceManager)
 
 
 async def test_a_unit_comes_and_goes(tmp_path: Path) -> None:
     """It is written before systemd hears of it, and nothing stays of it."""
     calls = Calls()
-    services = Systemd(Layout(tmp_path), calls.call)
+    services = SystemdServiceManager(HostLayout(tmp_path), calls.call)
     await services.start("scheduler")
     unit = "dray-scheduler.service"
-    assert calls.made == ["daemon-reload", f"enable {unit}", f"start {IGNORE_DEPENDENCIES} {unit}"]
+    assert calls.made == [
+        "daemon-reload",
+        f"enable {unit}",
+        f"start {IGNORE_DEPENDENCIES_FLAG} {unit}",
+    ]
     file = tmp_path / "etc/systemd/system" / unit
     text = await asyncio.to_thread(file.read_text)
     settings = tmp_path / "etc/dray/scheduler.toml"
@@ -63,13 +67,13 @@ async def test_a_unit_comes_and_goes(tmp_path: Path) -> None:
 async def test_a_daemon_that_starts_when_asked_has_a_socket(tmp_path: Path) -> None:
     """Systemd opens it with the machine, and keeps it while the daemon ends and starts."""
     calls = Calls()
-    services = Systemd(Layout(tmp_path), calls.call)
+    services = SystemdServiceManager(HostLayout(tmp_path), calls.call)
     await services.start("docker-api")
     units = ["dray-docker-api.socket", "dray-docker-api.service"]
     assert calls.made == [
         "daemon-reload",
         f"enable {units[0]}",
-        f"start {IGNORE_DEPENDENCIES} {units[0]}",
+        f"start {IGNORE_DEPENDENCIES_FLAG} {units[0]}",
     ]
     files = [tmp_path / "etc/systemd/system" / unit for unit in units]
     text = await asyncio.to_thread(files[1].read_text)
@@ -77,7 +81,7 @@ async def test_a_daemon_that_starts_when_asked_has_a_socket(tmp_path: Path) -> N
     assert "--listeners 3,4\n" in text
     calls.made.clear()
     await services.restart("docker-api")
-    assert calls.made == [f"restart {IGNORE_DEPENDENCIES} {units[1]}"]
+    assert calls.made == [f"restart {IGNORE_DEPENDENCIES_FLAG} {units[1]}"]
     calls.made.clear()
     await services.stop("docker-api")
     assert calls.made == [f"stop {' '.join(units)}", f"disable {units[0]}", "daemon-reload"]
@@ -88,14 +92,14 @@ async def test_a_unit_that_somebody_has_written_stays(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The manual once had people write one of that name, for a socket that Traefik has mounted."""
-    layout, calls = Layout(tmp_path), Calls()
+    layout, calls = HostLayout(tmp_path), Calls()
     file = tmp_path / "etc/systemd/system/dray-docker-api.service"
     text = (
         "[Service]\nExecStart=/usr/local/bin/dray docker-api --socket /run/dray-api/docker.sock\n"
     )
     await asyncio.to_thread(file.parent.mkdir, parents=True)
     await asyncio.to_thread(file.write_text, text)
-    services = Systemd(layout, calls.call)
+    services = SystemdServiceManager(layout, calls.call)
     with pytest.raises(
         FailedPrecondition, match=r"dray-docker-api\.service was not written by dray"
     ):
@@ -103,10 +107,10 @@ async def test_a_unit_that_somebody_has_written_stays(
     await services.stop("docker-api")
     assert calls.made == []
     assert await asyncio.to_thread(existing_dray_paths, layout) == []
-    for path in (layout.node_settings, tmp_path / "run/systemd/system/x"):
+    for path in (layout.node_settings_file, tmp_path / "run/systemd/system/x"):
         await asyncio.to_thread(path.parent.mkdir, parents=True)
         await asyncio.to_thread(path.touch)
-    await complete(layout)  # an upgrade, which goes on
+    await start_missing_docker_api(layout)  # an upgrade, which goes on
     assert "rename yours" in capsys.readouterr().err
     assert await asyncio.to_thread(file.read_text) == text
 
@@ -115,7 +119,7 @@ async def test_what_never_was_can_be_stopped(tmp_path: Path) -> None:
     """A machine that is taken out of a cluster may lack any daemon."""
     calls = Calls()
     calls.answers["stop"] = (5, "Unit dray-etcd.service not loaded.")
-    await Systemd(Layout(tmp_path), calls.call).stop("etcd")
+    await SystemdServiceManager(HostLayout(tmp_path), calls.call).stop("etcd")
     assert calls.made == ["stop dray-etcd.service"]
 
 
@@ -124,7 +128,7 @@ async def test_what_systemd_refuses_is_said(tmp_path: Path) -> None:
     calls = Calls()
     calls.answers["restart"] = (1, "Access denied")
     with pytest.raises(FailedPrecondition, match=r"restart .* dray-node\.service: Access denied"):
-        await Systemd(Layout(tmp_path), calls.call).restart("node")
+        await SystemdServiceManager(HostLayout(tmp_path), calls.call).restart("node")
 
 
 async def test_why_a_unit_does_not_run(tmp_path: Path) -> None:
@@ -132,12 +136,12 @@ async def test_why_a_unit_does_not_run(tmp_path: Path) -> None:
     calls = Calls()
     calls.answers["journalctl --quiet --no-pager --output=cat --lines=15 --unit"] = (0, "no python")
     calls.answers["systemctl show"] = (0, "ActiveState=activating\nNRestarts=4")
-    services = Systemd(Layout(tmp_path), calls.call)
-    assert await services.failure("node") == "no python"
+    services = SystemdServiceManager(HostLayout(tmp_path), calls.call)
+    assert await services.describe_failure("node") == "no python"
     calls.answers["journalctl --quiet --no-pager --output=cat --lines=15 _SYS"] = (
         0,
         "no such port",
     )
-    assert await services.failure("node") == "no such port"
+    assert await services.describe_failure("node") == "no such port"
     calls.answers["systemctl show"] = (0, "ActiveState=active\nNRestarts=0")
-    assert await services.failure("node") == ""
+    assert await services.describe_failure("node") == ""

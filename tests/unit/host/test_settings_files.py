@@ -5,53 +5,57 @@ import tomllib
 import pytest
 
 from dray.errors import FailedPrecondition
-from dray.host.layout import Layout
-from dray.host.settings_files import drop_variables, write_settings
+from dray.host.layout import HostLayout
+from dray.host.settings_files import remove_overriding_env_vars, write_daemon_settings
 
 
 @pytest.fixture
 def layout(tmp_path):
     """Return a machine without settings."""
-    found = Layout(tmp_path)
-    found.settings.mkdir(parents=True)
+    found = HostLayout(tmp_path)
+    found.settings_directory.mkdir(parents=True)
     return found
 
 
 def test_what_people_have_added_stays(layout):
     """Plain text and a login do not: they belong to an etcd of one's own."""
-    layout.node_settings.write_text(
+    layout.node_settings_file.write_text(
         'name = "n1"\ninsecure = true\nreserve_memory = "1g"\n[labels]\ndisk = "ssd"\n'
     )
-    assert write_settings(layout, "node", "secure", {"name": "n1", "scheduler": ["a:1", "b:2"]})
-    assert tomllib.loads(layout.node_settings.read_text()) == {
+    assert write_daemon_settings(
+        layout, "node", "secure", {"name": "n1", "scheduler": ["a:1", "b:2"]}
+    )
+    assert tomllib.loads(layout.node_settings_file.read_text()) == {
         "name": "n1",
         "scheduler": ["a:1", "b:2"],
         "reserve_memory": "1g",
         "labels": ["disk=ssd"],
     }
-    assert not write_settings(layout, "node", "secure", {"name": "n1", "scheduler": ["a:1", "b:2"]})
+    assert not write_daemon_settings(
+        layout, "node", "secure", {"name": "n1", "scheduler": ["a:1", "b:2"]}
+    )
 
 
 def test_a_daemon_without_settings_is_only_started(layout):
     """There is nothing that it could run with already."""
-    assert not write_settings(layout, "scheduler", "init", {"listen": "0.0.0.0:7400"})
+    assert not write_daemon_settings(layout, "scheduler", "init", {"listen": "0.0.0.0:7400"})
 
 
 def test_a_broken_file_is_not_replaced(layout):
     """Somebody may still need what is in it."""
-    layout.node_settings.write_text("name = n1")
+    layout.node_settings_file.write_text("name = n1")
     with pytest.raises(FailedPrecondition, match="TOML"):
-        write_settings(layout, "node", "join", {})
-    assert layout.node_settings.read_text() == "name = n1"
+        write_daemon_settings(layout, "node", "join", {})
+    assert layout.node_settings_file.read_text() == "name = n1"
 
 
 def test_variables_that_would_win_over_the_file_go(layout):
     """The others stay, with their comments; a file of which nothing is left goes."""
-    file = layout.settings / "node.env"
-    assert not drop_variables(layout, "node", ["name"])
+    file = layout.settings_directory / "node.env"
+    assert not remove_overriding_env_vars(layout, "node", ["name"])
     file.write_text("# mine\nDRAY_NODE_NAME=n1\nDRAY_NODE_INSECURE=true\nDRAY_NODE_LABELS=a=b\n")
-    assert drop_variables(layout, "node", ["name"])
+    assert remove_overriding_env_vars(layout, "node", ["name"])
     assert file.read_text() == "# mine\nDRAY_NODE_LABELS=a=b\n"
     file.write_text("DRAY_NODE_NAME=n1\n")
-    assert drop_variables(layout, "node", ["name"])
+    assert remove_overriding_env_vars(layout, "node", ["name"])
     assert not file.exists()

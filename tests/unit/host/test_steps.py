@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from dray.errors import FailedPrecondition
-from dray.host.layout import Layout
+from dray.host.layout import HostLayout
 from dray.host.steps import HostOptions, SetupSteps
 
 
@@ -39,7 +39,7 @@ class Daemons:
         """Restart one."""
         self._call(f"restart {name}")
 
-    async def failure(self, _: str) -> str:
+    async def describe_failure(self, _: str) -> str:
         """All run."""
         return ""
 
@@ -51,14 +51,14 @@ async def test_a_command_that_was_broken_off_restarts_the_daemon(
 ) -> None:
     """The second try finds its settings written, and a daemon that has not read them."""
     daemons = Daemons()
-    steps = SetupSteps(Layout(tmp_path), daemons, pytest.fail)
+    steps = SetupSteps(HostLayout(tmp_path), daemons, pytest.fail)
 
     async def run(address: str) -> list[str]:
         daemons.calls.clear()
         if name == "node":
             await steps.start_node("join", HostOptions("n1"), address, ["192.0.2.9:7400"])
         else:
-            await steps.start_store(f"address: {address}\n")
+            await steps.start_etcd(f"address: {address}\n")
         return [each for each in daemons.calls if each.endswith(f" {name}")]
 
     both = [f"start {name}", f"restart {name}"]
@@ -74,7 +74,7 @@ async def test_a_command_that_was_broken_off_restarts_the_daemon(
 async def test_dockers_api_follows_the_nodes_settings(tmp_path: Path) -> None:
     """It has read them, and a machine that does not serve it is a node all the same."""
     daemons, said = Daemons(), list[str]()
-    steps = SetupSteps(Layout(tmp_path), daemons, said.append)
+    steps = SetupSteps(HostLayout(tmp_path), daemons, said.append)
 
     async def restarted(address: str) -> bool:
         daemons.calls.clear()

@@ -14,34 +14,39 @@ import pytest
 import yaml
 from cryptography import x509
 
-from dray.access.authority import Authority, validity_of
+from dray.access.authority import CertificateAuthority, read_validity
 from dray.access.ca_rotation import CaBundle
-from dray.cli.access.passphrase import passphrase
+from dray.cli.access.passphrase import read_passphrase
 from dray.cli.app import main
 from dray.cli.exit_status import UsageError
 from dray.errors import FailedPrecondition, InvalidRequest
-from dray.host.layout import Layout
+from dray.host.layout import HostLayout
 from dray.host.steps import SetupSteps
 from dray.host.store import certificate, encryption, single_member
-from dray.host.store.backup import backup, backup_name, prune_backups, remove_partial_backups
+from dray.host.store.backup import (
+    backup_file_name,
+    prune_backups,
+    remove_partial_backups,
+    write_backup,
+)
 from dray.host.store.certificate import (
-    issue_store_certificate,
-    read_store_authority,
-    renew_store_certificate,
-    write_store_authority,
+    issue_etcd_certificate,
+    read_etcd_ca,
+    renew_etcd_certificate_if_due,
+    write_etcd_ca,
 )
 from dray.host.store.encryption import (
     CHUNK_BYTES,
-    HEADER_BYTES,
-    TAG_BYTES,
+    GCM_TAG_BYTES,
+    PASSPHRASE_HEADER_BYTES,
     EncryptingWriter,
     decrypt_chunks,
     is_encrypted_with_key,
 )
-from dray.host.store.generation import seen_generation
+from dray.host.store.generation import read_highest_generation
 from dray.host.store.key_file import read_key_file
-from dray.host.store.members import restore_set_aside_data, set_etcd_data_aside
-from dray.host.store.settings import read_member_identity, store_settings
+from dray.host.store.members import move_etcd_data_aside, restore_set_aside_data
+from dray.host.store.settings import read_member_name_and_address, render_etcd_settings
 from dray.utils.atomic_files import write_file
 from tests.unit.host.test_steps import Daemons
 
@@ -62,23 +67,23 @@ WITH_KEY = "ZHJheSBiYWNrdXAgMgoAAAAHNiaIwTm/FtxXV5jtN+y1OJLgqqSy4YHbiaJb9vAbLLe1
 
 def test_the_first_server_makes_a_cluster_and_others_join_it(tmp_path):
     """The names of etcd's options differ little; what others rely on is checked."""
-    layout = Layout(tmp_path)
-    first = yaml.safe_load(store_settings(layout, "n1", ADDRESS))
+    layout = HostLayout(tmp_path)
+    first = yaml.safe_load(render_etcd_settings(layout, "n1", ADDRESS))
     assert first["listen-client-urls"] == "https://192.0.2.1:7404,https://127.0.0.1:7404"
     assert first["initial-cluster"] == "n1=https://192.0.2.1:7405"
     assert first["initial-cluster-state"] == "new"
     for part in ("client-transport-security", "peer-transport-security"):
         assert first[part]["client-cert-auth"] is True
-        assert first[part]["trusted-ca-file"] == str(layout.store_identity.ca)
+        assert first[part]["trusted-ca-file"] == str(layout.etcd_tls_files.ca)
     cluster = "n1=https://192.0.2.1:7405,n2=https://[2001:db8::2]:7405"
-    text = store_settings(layout, "n2", "2001:db8::2", cluster)
+    text = render_etcd_settings(layout, "n2", "2001:db8::2", cluster)
     second = yaml.safe_load(text)
     assert (second["initial-cluster"], second["initial-cluster-state"]) == (cluster, "existing")
 
-    assert read_member_identity(layout) == ("", "")
-    layout.settings.mkdir(parents=True)
-    layout.store_settings.write_text(text)
-    assert read_member_identity(layout) == ("n2", "2001:db8::2")
+    assert read_member_name_and_address(layout) == ("", "")
+    layout.settings_directory.mkdir(parents=True)
+    layout.etcd_settings_file.write_text(text)
+    assert read_member_name_and_address(layout) == ("n2", "2001:db8::2")
 
 
 # --- certificate ---
@@ -87,68 +92,68 @@ def test_the_first_server_makes_a_cluster_and_others_join_it(tmp_path):
 @pytest.fixture
 def layout(tmp_path, monkeypatch):
     """Return the paths of a manager that has the store's authority."""
-    monkeypatch.setattr(certificate, "_local_addresses", lambda: ["10.0.0.7", ADDRESS])
-    made = Layout(tmp_path)
-    write_store_authority(made, CaBundle(Authority.new(NOW_S)))
+    monkeypatch.setattr(certificate, "_list_global_ip_addresses", lambda: ["10.0.0.7", ADDRESS])
+    made = HostLayout(tmp_path)
+    write_etcd_ca(made, CaBundle(CertificateAuthority.new(NOW_S)))
     return made
 
 
-def names_of(layout: Layout) -> x509.SubjectAlternativeName:
+def names_of(layout: HostLayout) -> x509.SubjectAlternativeName:
     """Return for what the machine's certificate holds."""
-    found = x509.load_pem_x509_certificate(layout.store_identity.cert.read_bytes())
+    found = x509.load_pem_x509_certificate(layout.etcd_tls_files.cert.read_bytes())
     return found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
 
 
 def test_a_certificate_holds_for_every_address_of_its_machine(layout):
     """The one that others use comes first; the name is that of all schedulers."""
-    issue_store_certificate(layout, read_store_authority(layout), ADDRESS, NOW_S)
+    issue_etcd_certificate(layout, read_etcd_ca(layout), ADDRESS, NOW_S)
     names = names_of(layout)
     addresses = [str(each) for each in names.get_values_for_type(x509.IPAddress)]
     assert addresses == [ADDRESS, "127.0.0.1", "::1", "10.0.0.7"]
     assert "localhost" in names.get_values_for_type(x509.DNSName)
-    assert layout.store_identity.read().server_name in names.get_values_for_type(x509.DNSName)
-    for path in layout.manager.iterdir():
+    assert layout.etcd_tls_files.read().server_name in names.get_values_for_type(x509.DNSName)
+    for path in layout.manager_directory.iterdir():
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
 def test_a_certificate_is_renewed_when_a_third_is_left(layout):
     """Its key stays; the authority is renewed likewise, and stays the same one for everybody."""
     with pytest.raises(FailedPrecondition, match="not a certificate of this host's etcd"):
-        renew_store_certificate(layout, NOW_S)
-    issue_store_certificate(layout, read_store_authority(layout), ADDRESS, NOW_S)
-    key, ca = layout.store_identity.key.read_bytes(), layout.store_identity.ca.read_bytes()
-    assert not renew_store_certificate(layout, NOW_S + 3.3 * YEAR_S)
-    assert renew_store_certificate(layout, NOW_S + 3.4 * YEAR_S)
-    assert not renew_store_certificate(layout, NOW_S + 3.4 * YEAR_S)
-    assert layout.store_identity.ca.read_bytes() == ca
+        renew_etcd_certificate_if_due(layout, NOW_S)
+    issue_etcd_certificate(layout, read_etcd_ca(layout), ADDRESS, NOW_S)
+    key, ca = layout.etcd_tls_files.key.read_bytes(), layout.etcd_tls_files.ca.read_bytes()
+    assert not renew_etcd_certificate_if_due(layout, NOW_S + 3.3 * YEAR_S)
+    assert renew_etcd_certificate_if_due(layout, NOW_S + 3.4 * YEAR_S)
+    assert not renew_etcd_certificate_if_due(layout, NOW_S + 3.4 * YEAR_S)
+    assert layout.etcd_tls_files.ca.read_bytes() == ca
     assert str(names_of(layout).get_values_for_type(x509.IPAddress)[0]) == ADDRESS
 
-    assert renew_store_certificate(layout, NOW_S + 11 * YEAR_S)  # also one that has ended
-    assert layout.store_identity.ca.read_bytes() != ca
-    assert layout.store_identity.key.read_bytes() == key
-    renewed = x509.load_pem_x509_certificate(layout.store_identity.cert.read_bytes())
+    assert renew_etcd_certificate_if_due(layout, NOW_S + 11 * YEAR_S)  # also one that has ended
+    assert layout.etcd_tls_files.ca.read_bytes() != ca
+    assert layout.etcd_tls_files.key.read_bytes() == key
+    renewed = x509.load_pem_x509_certificate(layout.etcd_tls_files.cert.read_bytes())
     renewed.verify_directly_issued_by(x509.load_pem_x509_certificate(ca))
 
 
 def test_a_certificate_keeps_what_forgotten_authorities_have_said(layout):
     """Other servers may trust those alone until they start again; `dray readdress` comes then."""
-    old, new = read_store_authority(layout).authority, Authority.new(NOW_S)
-    issue_store_certificate(layout, CaBundle.of([new, old], NOW_S), ADDRESS, NOW_S)
-    write_store_authority(layout, CaBundle(new))
-    issue_store_certificate(layout, read_store_authority(layout), "192.0.2.7", NOW_S)
-    shown = x509.load_pem_x509_certificates(layout.store_identity.cert.read_bytes())
+    old, new = read_etcd_ca(layout).signing_ca, CertificateAuthority.new(NOW_S)
+    issue_etcd_certificate(layout, CaBundle.from_authorities([new, old], NOW_S), ADDRESS, NOW_S)
+    write_etcd_ca(layout, CaBundle(new))
+    issue_etcd_certificate(layout, read_etcd_ca(layout), "192.0.2.7", NOW_S)
+    shown = x509.load_pem_x509_certificates(layout.etcd_tls_files.cert.read_bytes())
     assert [each.issuer for each in shown] == [new.certificate.subject, old.certificate.subject]
-    assert layout.store_identity.ca.read_bytes() == new.pem
+    assert layout.etcd_tls_files.ca.read_bytes() == new.pem
 
-    issue_store_certificate(layout, CaBundle(Authority.new(NOW_S)), ADDRESS, NOW_S)
-    shown = x509.load_pem_x509_certificates(layout.store_identity.cert.read_bytes())
+    issue_etcd_certificate(layout, CaBundle(CertificateAuthority.new(NOW_S)), ADDRESS, NOW_S)
+    shown = x509.load_pem_x509_certificates(layout.etcd_tls_files.cert.read_bytes())
     assert len(shown) == 1, "what leads to another authority is of no use"
 
 
 def test_an_authority_that_is_half_written_is_made_anew(tmp_path, monkeypatch):
     """`dray init` may be repeated after a power cut between its two files."""
-    monkeypatch.setattr(certificate, "_local_addresses", list)
-    steps, written = SetupSteps(Layout(tmp_path), Daemons(), pytest.fail), []
+    monkeypatch.setattr(certificate, "_list_global_ip_addresses", list)
+    steps, written = SetupSteps(HostLayout(tmp_path), Daemons(), pytest.fail), []
 
     def write(path, *content):
         if written:
@@ -159,10 +164,10 @@ def test_an_authority_that_is_half_written_is_made_anew(tmp_path, monkeypatch):
     with monkeypatch.context() as broken:
         broken.setattr(certificate, "write_file", write)
         with pytest.raises(KeyboardInterrupt):
-            steps.make_keys(ADDRESS)
+            steps.ensure_manager_keys(ADDRESS)
     assert written
-    made = steps.make_keys(ADDRESS)
-    assert read_store_authority(steps.layout).authority.pem == made.pem
+    made = steps.ensure_manager_keys(ADDRESS)
+    assert read_etcd_ca(steps.layout).signing_ca.pem == made.pem
 
 
 # --- going on alone ---
@@ -170,48 +175,48 @@ def test_an_authority_that_is_half_written_is_made_anew(tmp_path, monkeypatch):
 
 def test_data_that_was_set_aside_is_never_deleted(layout):
     """Earlier copies are numbered, and `restore_set_aside_data` restores the newest."""
-    log = layout.store_data / "member/wal/0.wal"
+    log = layout.etcd_data_directory / "member/wal/0.wal"
     for content in ("first", "second", "third"):
         log.parent.mkdir(parents=True)
         log.write_text(content)
-        set_etcd_data_aside(layout, "readdress")
+        move_etcd_data_aside(layout, "readdress")
     restore_set_aside_data(layout, "readdress")
-    logs = sorted(layout.manager.glob("etcd.before-readdress-*/member/wal/0.wal"))
+    logs = sorted(layout.manager_directory.glob("etcd.before-readdress-*/member/wal/0.wal"))
     assert [path.read_text() for path in (*logs, log)] == ["first", "second", "third"]
 
 
 def test_data_that_go_on_alone_stay_on_their_disk(layout, monkeypatch):
     """The manager's folder may be a disk of its own, and nothing is renamed to another one."""
-    issue_store_certificate(layout, read_store_authority(layout), ADDRESS, NOW_S)
-    log = layout.store_data / "member/wal/0.wal"
+    issue_etcd_certificate(layout, read_etcd_ca(layout), ADDRESS, NOW_S)
+    log = layout.etcd_data_directory / "member/wal/0.wal"
     log.parent.mkdir(parents=True)
     log.write_text("old")
 
     def restored(_, beside, *args, **options):
-        assert beside.store_data.is_relative_to(layout.manager)
-        (beside.store_data / "member/wal").mkdir(parents=True)
-        (beside.store_data / "member/wal/0.wal").write_text("new")
+        assert beside.etcd_data_directory.is_relative_to(layout.manager_directory)
+        (beside.etcd_data_directory / "member/wal").mkdir(parents=True)
+        (beside.etcd_data_directory / "member/wal/0.wal").write_text("new")
 
-    monkeypatch.setattr(single_member, "restore_data", restored)
-    monkeypatch.setattr(single_member, "raise_generation", lambda *_: 2)
-    assert single_member.make_single_member(layout, "n1", ADDRESS) == 2
+    monkeypatch.setattr(single_member, "restore_etcd_snapshot", restored)
+    monkeypatch.setattr(single_member, "increment_generation", lambda *_: 2)
+    assert single_member.rebuild_as_single_member(layout, "n1", ADDRESS) == 2
     assert log.read_text() == "new"
     restore_set_aside_data(layout, "readdress")
     assert log.read_text() == "new"
-    shutil.rmtree(layout.store_data)  # as if it had been broken off between both renames
+    shutil.rmtree(layout.etcd_data_directory)  # as if it had been broken off between both renames
     restore_set_aside_data(layout, "readdress")
     assert log.read_text() == "old"
-    assert not (layout.manager / "alone").exists()
+    assert not (layout.manager_directory / "alone").exists()
 
 
 def test_a_machine_without_the_authority_is_told_so(layout):
     """Workers have none; a key of another authority is none, either."""
-    layout.store_identity.ca.write_bytes(Authority.new(NOW_S).pem)
+    layout.etcd_tls_files.ca.write_bytes(CertificateAuthority.new(NOW_S).pem)
     with pytest.raises(FailedPrecondition, match="do not belong together"):
-        read_store_authority(layout)
-    layout.store_authority_key.unlink()
+        read_etcd_ca(layout)
+    layout.etcd_ca_key_file.unlink()
     with pytest.raises(FailedPrecondition, match="only managers have it"):
-        read_store_authority(layout)
+        read_etcd_ca(layout)
 
 
 # --- generation ---
@@ -219,15 +224,15 @@ def test_a_machine_without_the_authority_is_told_so(layout):
 
 def test_a_backup_may_be_restored_twice(tmp_path):
     """The next generation is above all that this machine's daemons have seen, not the backup's."""
-    layout = Layout(tmp_path)
-    assert seen_generation(layout) == 0
+    layout = HostLayout(tmp_path)
+    assert read_highest_generation(layout) == 0
     for file, epoch in (("scheduler/scheduler.json", [6, 686]), ("node/identity.json", [5, 9])):
-        path = layout.data / file
+        path = layout.data_directory / file
         path.parent.mkdir(parents=True)
         path.write_text(json.dumps({"epoch": epoch}))
-    assert seen_generation(layout) == 6
-    (layout.data / "scheduler/scheduler.json").write_text("{")
-    assert seen_generation(layout) == 5
+    assert read_highest_generation(layout) == 6
+    (layout.data_directory / "scheduler/scheduler.json").write_text("{")
+    assert read_highest_generation(layout) == 5
 
 
 # --- sealed files ---
@@ -236,7 +241,7 @@ def test_a_backup_may_be_restored_twice(tmp_path):
 @pytest.fixture
 def quick(monkeypatch):
     """Make keys at the lowest cost."""
-    monkeypatch.setattr(encryption, "COST_LOG2", encryption.COSTS_LOG2[0])
+    monkeypatch.setattr(encryption, "SCRYPT_COST_LOG2", encryption.ALLOWED_SCRYPT_COSTS_LOG2[0])
 
 
 def seal(*parts: bytes, secret="secret") -> bytes:
@@ -289,12 +294,12 @@ def test_the_first_key_seals_and_the_number_of_another_one_is_told():
 @pytest.mark.usefixtures("quick")
 def test_chunks_cannot_be_cut_off_moved_or_changed():
     """A cut between two chunks is noticed, too."""
-    chunk = CHUNK_BYTES + TAG_BYTES
+    chunk = CHUNK_BYTES + GCM_TAG_BYTES
     whole = seal(b"a" * CHUNK_BYTES, b"b" * CHUNK_BYTES, b"c")
     head, first, second = (
-        whole[:HEADER_BYTES],
-        whole[HEADER_BYTES:][:chunk],
-        whole[HEADER_BYTES:][chunk:],
+        whole[:PASSPHRASE_HEADER_BYTES],
+        whole[PASSPHRASE_HEADER_BYTES:][:chunk],
+        whole[PASSPHRASE_HEADER_BYTES:][chunk:],
     )
     swapped = head + second[:chunk] + first + second[chunk:]
     for content in (head, head + first, head + second, swapped, whole[:-1] + b"!", whole[:40]):
@@ -313,7 +318,7 @@ def test_chunks_cannot_be_cut_off_moved_or_changed():
 
 def test_only_the_newest_backups_stay(tmp_path):
     """Files that `dray backup` has not named are nobody's business."""
-    names = [backup_name(NOW_S + day * 86_400) for day in range(9)]
+    names = [backup_file_name(NOW_S + day * 86_400) for day in range(9)]
     assert names[0] == "dray-20270115T080000Z.backup"
     for name in (*names, "dray-mine.backup", f"{names[0]}.copy"):
         (tmp_path / name).touch()
@@ -325,7 +330,7 @@ def test_only_the_newest_backups_stay(tmp_path):
 
 def test_a_wrong_clock_removes_no_good_backup(tmp_path):
     """A backup with a date in the future does not displace the new one, nor the reverse."""
-    older, new, future = (tmp_path / backup_name(NOW_S + s) for s in (-60.0, 0.0, YEAR_S))
+    older, new, future = (tmp_path / backup_file_name(NOW_S + s) for s in (-60.0, 0.0, YEAR_S))
     for path in (older, new, future):
         path.touch()
     assert prune_backups(tmp_path, 1, new) == (older,)
@@ -333,16 +338,16 @@ def test_a_wrong_clock_removes_no_good_backup(tmp_path):
 
 def test_a_start_under_a_wrong_clock_leaves_valid_certificates(layout):
     """Both that of etcd and that of its CA are renewed, and still cover the right time."""
-    issue_store_certificate(layout, read_store_authority(layout), ADDRESS, NOW_S)
-    assert renew_store_certificate(layout, NOW_S + 20 * YEAR_S)
-    for path in (layout.store_identity.cert, layout.store_identity.ca):
-        assert validity_of(path.read_bytes()).covers(NOW_S)
-    assert not renew_store_certificate(layout, NOW_S + 20 * YEAR_S)
+    issue_etcd_certificate(layout, read_etcd_ca(layout), ADDRESS, NOW_S)
+    assert renew_etcd_certificate_if_due(layout, NOW_S + 20 * YEAR_S)
+    for path in (layout.etcd_tls_files.cert, layout.etcd_tls_files.ca):
+        assert read_validity(path.read_bytes()).is_valid_at(NOW_S)
+    assert not renew_etcd_certificate_if_due(layout, NOW_S + 20 * YEAR_S)
 
 
 def test_what_broke_off_is_removed_later(tmp_path):
     """A backup that is being made now stays, and so do other people's files."""
-    name = backup_name(NOW_S)
+    name = backup_file_name(NOW_S)
     for path, age_s in (
         (f".{name}.a1", 3700),
         (f".{name}.b2", 60),
@@ -357,20 +362,22 @@ def test_what_broke_off_is_removed_later(tmp_path):
 
 def test_a_backup_leaves_room_for_etcd(layout, tmp_path):
     """It is refused before anything is written where it would fill the disk that both are on."""
-    layout.secrets_key.write_bytes(KEYS[7])
-    database = layout.store_data / "member/snap/db"
+    layout.secrets_key_file.write_bytes(KEYS[7])
+    database = layout.etcd_data_directory / "member/snap/db"
     database.parent.mkdir(parents=True)
     database.touch()
     os.truncate(database, shutil.disk_usage(tmp_path).free)  # takes no room itself
-    layout.backups.mkdir()
+    layout.backup_directory.mkdir()
     with pytest.raises(FailedPrecondition, match="no space for a backup"):
-        backup(layout.backups / "b", KEYS, layout, NOW_S)
-    assert list(layout.backups.iterdir()) == []
+        write_backup(layout.backup_directory / "b", KEYS, layout, NOW_S)
+    assert list(layout.backup_directory.iterdir()) == []
 
 
 def test_a_machine_without_the_key_is_told_which_one_it_needs(tmp_path, monkeypatch, capsys):
     """Nobody is asked for a passphrase, and the key can be brought from elsewhere."""
-    monkeypatch.setattr(Layout.__init__, "__defaults__", (tmp_path,))  # `Layout()` is this machine
+    monkeypatch.setattr(
+        HostLayout.__init__, "__defaults__", (tmp_path,)
+    )  # `HostLayout()` is this machine
     key, other = tmp_path / "secrets.key", tmp_path / "other.key"
     key.write_bytes(KEYS[8] + KEYS[7])
     other.write_bytes(KEYS[7])
@@ -395,8 +402,8 @@ def test_a_passphrase_comes_from_a_file(tmp_path):
     """Its first line counts; a short one is refused before anything is asked of etcd."""
     file = tmp_path / "passphrase"
     file.write_text("grüße an alle\nnot this\n")
-    assert passphrase(str(file), is_new=True) == "grüße an alle"
+    assert read_passphrase(str(file), is_new=True) == "grüße an alle"
     with pytest.raises(UsageError, match="cannot read"):
-        passphrase(str(tmp_path), is_new=True)
+        read_passphrase(str(tmp_path), is_new=True)
     with pytest.raises(InvalidRequest, match="at least 8"):
-        backup(Path("nowhere"), "1234567", Layout(tmp_path), NOW_S)
+        write_backup(Path("nowhere"), "1234567", HostLayout(tmp_path), NOW_S)

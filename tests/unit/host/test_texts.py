@@ -7,11 +7,11 @@ import json
 import pytest
 
 from dray.host.core.engine_settings import (
-    is_unedited_since,
-    live_restore_obstacle,
+    explain_live_restore_conflict,
+    has_only_live_restore_edit,
     with_live_restore,
 )
-from dray.host.core.units import is_unit_running, unit_text
+from dray.host.core.units import is_unit_running, render_unit_file
 
 PACKAGED = (
     "[Unit]\n[Service]\nDynamicUser=yes\nExecStart=/opt/dray/bin/dray x run\nRestart=always\n"
@@ -20,7 +20,7 @@ PACKAGED = (
 
 def test_a_unit_starts_the_command_that_it_is_given() -> None:
     """Its program may lie anywhere; blanks and percent signs mean themselves."""
-    text = unit_text(PACKAGED, ("/srv/my dray/100%/python", "-m", "dray.cli"))
+    text = render_unit_file(PACKAGED, ("/srv/my dray/100%/python", "-m", "dray.cli"))
     assert text.splitlines() == [
         "[Unit]",
         "ConditionFileIsExecutable=/srv/my dray/100%%/python",
@@ -59,13 +59,13 @@ def test_a_unit_that_there_is_not_does_not_run() -> None:
 @pytest.mark.parametrize("before", ["", " \n", '{"log-driver": "local"}', "{}"])
 def test_live_restore_is_added_to_what_there_is(before: str) -> None:
     """Other settings stay, and it is seen later that nothing else has changed."""
-    assert live_restore_obstacle(before) == ""
+    assert explain_live_restore_conflict(before) == ""
     now = with_live_restore(before)
     assert json.loads(now) == json.loads(before.strip() or "{}") | {"live-restore": True}
     assert with_live_restore(now) == now
-    assert is_unedited_since(before, now)
-    assert not is_unedited_since(before, now.replace("{", '{"debug": true,'))
-    assert not is_unedited_since(before, "")
+    assert has_only_live_restore_edit(before, now)
+    assert not has_only_live_restore_edit(before, now.replace("{", '{"debug": true,'))
+    assert not has_only_live_restore_edit(before, "")
 
 
 @pytest.mark.parametrize(
@@ -78,4 +78,4 @@ def test_live_restore_is_added_to_what_there_is(before: str) -> None:
 )
 def test_what_somebody_wrote_into_the_engines_settings_is_respected(text: str, reason: str) -> None:
     """A file that cannot be read, or that says no, is left alone."""
-    assert live_restore_obstacle(text) == reason
+    assert explain_live_restore_conflict(text) == reason

@@ -12,13 +12,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from dray.access.authority import Authority
+from dray.access.authority import CertificateAuthority
 from dray.clock import SystemClock
 from dray.errors import DeadlineExceeded, Unavailable
 from dray.host import readdressing, setup
-from dray.host.layout import Layout
+from dray.host.layout import HostLayout
 from dray.host.store import address
-from dray.host.supervision.services import ForegroundServices
+from dray.host.supervision.services import ForegroundServiceManager
 from dray.model import NodeCondition
 from dray.tls import Tls
 from tests.builders import CLUSTER_ID, a_node
@@ -56,11 +56,11 @@ def test_a_slow_scheduler_ends_no_dray_secure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its etcd gets another server meanwhile, and its calls take longer than they may."""
-    layout, said = Layout(tmp_path), list[str]()
-    own = setup.Setup(layout, ForegroundServices(layout), said.append)
+    layout, said = HostLayout(tmp_path), list[str]()
+    own = setup.HostSetup(layout, ForegroundServiceManager(layout), said.append)
     own._steps.clock = Clock()
     monkeypatch.setattr(setup, "Client", Client)
-    authority = Authority.new(0.0).key.public_key()
+    authority = CertificateAuthority.new(0.0).key.public_key()
     made = setup.CreatedCluster(CLUSTER_ID, "192.0.2.1", Tls(b"", b"", b""), authority)
     assert asyncio.run(own.wait_for_rejoined_nodes(made)) == ()
     assert said == ["1 of 1 nodes have certificates"]
@@ -79,11 +79,11 @@ def test_an_etcd_server_that_has_not_started_has_no_name(
     context = SimpleNamespace(load_cert_chain=lambda *_: None)
     monkeypatch.setattr(ssl, "create_default_context", lambda **_: context)
     monkeypatch.setattr(http.client, "HTTPSConnection", lambda *_, **__: answering)
-    found = address._stored_members(Layout(tmp_path), "127.0.0.1")
+    found = address._fetch_peer_urls_by_member(HostLayout(tmp_path), "127.0.0.1")
     assert found == {"n1": ("https://192.0.2.1:7405",)}
 
 
 def test_an_address_that_can_be_bound_is_not_always_the_machines() -> None:
     """Linux lets programs bind all of 127.0.0.0/8, and others where it is told to."""
-    assert readdressing._is_here("127.0.0.1")
-    assert not readdressing._is_here("127.0.0.77")
+    assert readdressing._is_local_host("127.0.0.1")
+    assert not readdressing._is_local_host("127.0.0.77")

@@ -8,10 +8,16 @@ import pytest
 from dray.clock import ManualClock
 from dray.daemon.log import get_logger
 from dray.node import clones
-from dray.node.clones import RECONNECT_S, CloneCheck, Host, read_host, write_host
+from dray.node.clones import (
+    ORIGINAL_RECONNECT_WAIT_S,
+    CloneDetector,
+    HostRecord,
+    read_host_record,
+    write_host_record,
+)
 
-BEFORE = Host("first boot", "192.0.2.2")
-HERE = Host("second boot", "192.0.2.2")
+BEFORE = HostRecord("first boot", "192.0.2.2")
+HERE = HostRecord("second boot", "192.0.2.2")
 
 
 class Rig:
@@ -20,7 +26,7 @@ class Rig:
     def __init__(self, directory):
         self.directory, self.clock = directory, ManualClock()
         self.response, self.asked, self.is_address_in_use = "", 0, False
-        write_host(directory, BEFORE)
+        write_host_record(directory, BEFORE)
 
     async def ask(self):
         """Respond as the leader."""
@@ -35,7 +41,7 @@ class Rig:
     async def starting(self, here=HERE):
         """Start the check, as the daemon does."""
         log = get_logger(__name__)
-        check = CloneCheck(self.directory, "n1", here, 7401, self.ask, self.clock, log)
+        check = CloneDetector(self.directory, "n1", here, 7401, self.ask, self.clock, log)
         task = asyncio.create_task(check.wait_until_admitted())
         try:
             yield task
@@ -60,7 +66,7 @@ class Rig:
 @pytest.fixture(name="rig")
 def _rig(tmp_path, monkeypatch):
     rig = Rig(tmp_path)
-    monkeypatch.setattr(clones, "_accepts", rig.accepts)
+    monkeypatch.setattr(clones, "_accepts_tcp_connection", rig.accepts)
     monkeypatch.setattr(clones, "is_local_address", lambda _: False)
     return rig
 
@@ -78,7 +84,7 @@ async def test_a_host_starts_after_a_reboot(rig, response):
     rig.response = response
     async with rig.starting() as task:
         assert await rig.is_admitted(task)
-    assert await asyncio.to_thread(read_host, rig.directory) == HERE
+    assert await asyncio.to_thread(read_host_record, rig.directory) == HERE
 
 
 async def test_a_copy_stays_idle_until_its_mark_is_removed(rig):
@@ -89,7 +95,7 @@ async def test_a_copy_stays_idle_until_its_mark_is_removed(rig):
     rig.response = ""
     async with rig.starting() as task:
         assert not await rig.is_admitted(task, 60.0)
-        await asyncio.to_thread(write_host, rig.directory, BEFORE)
+        await asyncio.to_thread(write_host_record, rig.directory, BEFORE)
         assert await rig.is_admitted(task, 60.0)
 
 
@@ -97,7 +103,7 @@ async def test_a_daemon_at_the_previous_address_may_be_the_original(rig):
     """Only a leader can tell that it is another node, which has got that address."""
     rig.response, rig.is_address_in_use = None, True
     async with rig.starting() as task:
-        assert not await rig.is_admitted(task, 3 * RECONNECT_S)
+        assert not await rig.is_admitted(task, 3 * ORIGINAL_RECONNECT_WAIT_S)
         rig.response = ""
-        assert not await rig.is_admitted(task, RECONNECT_S / 2)
-        assert await rig.is_admitted(task, RECONNECT_S)
+        assert not await rig.is_admitted(task, ORIGINAL_RECONNECT_WAIT_S / 2)
+        assert await rig.is_admitted(task, ORIGINAL_RECONNECT_WAIT_S)

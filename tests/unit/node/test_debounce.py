@@ -7,7 +7,7 @@ import itertools
 
 from dray.clock import ManualClock
 from dray.model import MemberState, ServiceKey
-from dray.node.debounce import DebouncedViews
+from dray.node.debounce import DebouncedViewSource
 from tests.contract.facts.builders import WEB, member
 from tests.unit.node.made_views import Gossip
 
@@ -17,7 +17,7 @@ class Follower:
 
     def __init__(self, gossip: Gossip, clock: ManualClock) -> None:
         """Follow from now on."""
-        self._views = DebouncedViews(gossip, clock)
+        self._views = DebouncedViewSource(gossip, clock)
         self._clock = clock
         self._begin_s = clock.monotonic_s()
         self.heard: list[tuple[float, list[int]]] = []
@@ -92,7 +92,7 @@ async def test_after_a_withdrawal_an_addition_does_not_wait() -> None:
 async def test_who_asks_for_another_view_is_told_at_once() -> None:
     """A follower that begins again has not seen what was told last: it waits for nothing."""
     gossip, clock = Gossip(), ManualClock()
-    views = DebouncedViews(gossip, clock)
+    views = DebouncedViewSource(gossip, clock)
     await gossip.publish("a", 1)
     assert (await views.wait_view(-1)).sequence == gossip.view().sequence
     await gossip.publish("a", 1, 2)

@@ -7,10 +7,10 @@ from dataclasses import replace
 
 import pytest
 
-from dray.node.doctor import Examination, report, shell_command
-from dray.node.network.core.plan import Plan, Step, StepKind, plan
+from dray.node.doctor import HostDiagnosis, format_repair_command, print_problems
+from dray.node.network.core.plan import RepairPlan, RepairStep, RepairStepKind, plan_network_repairs
 from dray.node.network.core.table.ruleset import BASE_CHAINS
-from dray.node.network.doctor.connectivity import Connectivity
+from dray.node.network.doctor.connectivity import ConnectivityReport
 from tests.unit.node.network.test_plan import (
     CONFIG,
     END_COMMAND,
@@ -20,13 +20,13 @@ from tests.unit.node.network.test_plan import (
 )
 
 PEERS = frozenset({"192.0.2.2", "192.0.2.3"})
-WELL = Examination(CONFIG, RIGHT, Plan(), BASE_CHAINS | {"vip_pick_1"}, PEERS)
+WELL = HostDiagnosis(CONFIG, RIGHT, RepairPlan(), BASE_CHAINS | {"vip_pick_1"}, PEERS)
 
 
-def said(done: Examination) -> tuple[int, list[str]]:
+def said(done: HostDiagnosis) -> tuple[int, list[str]]:
     """Return the exit status and the lines that are printed."""
     out = io.StringIO()
-    status = report(done, out)
+    status = print_problems(done, out)
     return status, out.getvalue().splitlines()
 
 
@@ -38,7 +38,9 @@ def test_a_machine_that_is_well() -> None:
 def test_what_the_daemon_repairs_is_shown_with_a_command() -> None:
     """Everything that a lost tunnel brings with it, each as one would type it."""
     observed = without_link("dray-vx")
-    status, lines = said(replace(WELL, observed=observed, found=plan(CONFIG, observed)))
+    status, lines = said(
+        replace(WELL, observed=observed, repair_plan=plan_network_repairs(CONFIG, observed))
+    )
     assert status == 1
     assert lines[:2] == [
         "problem  the tunnel dray-vx to the other nodes is missing",
@@ -52,25 +54,29 @@ def test_what_the_daemon_repairs_is_shown_with_a_command() -> None:
 def test_commands_are_complete() -> None:
     """Whoever copies one does what the daemon would do."""
     cases = {
-        Step(StepKind.MODULE, "br_netfilter", ""): "modprobe br_netfilter",
-        Step(StepKind.SYSCTL, "net.ipv4.ip_forward=1", ""): "sysctl -w net.ipv4.ip_forward=1",
-        Step(StepKind.FORWARD_RULE, "-i dray-vx -j ACCEPT", ""): (
+        RepairStep(RepairStepKind.LOAD_KERNEL_MODULE, "br_netfilter", ""): "modprobe br_netfilter",
+        RepairStep(
+            RepairStepKind.SYSCTL, "net.ipv4.ip_forward=1", ""
+        ): "sysctl -w net.ipv4.ip_forward=1",
+        RepairStep(RepairStepKind.FORWARD_RULE, "-i dray-vx -j ACCEPT", ""): (
             "iptables -I DOCKER-USER -i dray-vx -j ACCEPT"
         ),
-        Step(StepKind.REMOVE_DOCKER_NETWORK, "dray", ""): "docker network rm dray",
-        Step(StepKind.DOCKER_NETWORK, "1450", ""): (
+        RepairStep(RepairStepKind.REMOVE_DOCKER_NETWORK, "dray", ""): "docker network rm dray",
+        RepairStep(RepairStepKind.CREATE_DOCKER_NETWORK, "1450", ""): (
             "docker network create --subnet 10.192.2.0/23 --gateway 10.192.2.1 "
             "-o com.docker.network.bridge.name=dray0 "
             "-o com.docker.network.bridge.enable_ip_masquerade=false "
             "-o com.docker.network.driver.mtu=1450 dray"
         ),
     }
-    assert {step: shell_command(step, CONFIG, RIGHT) for step in cases} == cases
+    assert {step: format_repair_command(step, CONFIG, RIGHT) for step in cases} == cases
 
 
 def test_what_only_a_person_can_do_is_said() -> None:
     """The plan's own sentences name the next step."""
-    status, lines = said(replace(WELL, found=Plan(blocked=("a route collides: change it",))))
+    status, lines = said(
+        replace(WELL, repair_plan=RepairPlan(blocking_problems=("a route collides: change it",)))
+    )
     assert (status, lines) == (1, ["problem  a route collides: change it", "1 problem"])
 
 
@@ -83,10 +89,10 @@ def test_an_engine_that_does_not_answer() -> None:
 
 def test_a_table_that_somebody_has_changed() -> None:
     """Lost chains, nodes that are shut out, and strangers that are let in."""
-    changed = replace(WELL, chains=WELL.chains - {"forward", "pre"})
+    changed = replace(WELL, nftables_chains=WELL.nftables_chains - {"forward", "pre"})
     _, lines = said(changed)
     assert lines[0] == "problem  the nftables table dray lacks its chains forward, pre"
-    changed = replace(WELL, guarded=frozenset({"192.0.2.2", "198.51.100.1"}))
+    changed = replace(WELL, admitted_tunnel_peers=frozenset({"192.0.2.2", "198.51.100.1"}))
     _, lines = said(changed)
     assert lines[0] == "problem  198.51.100.1 may send into the tunnel, but is not a node"
     assert lines[2] == "problem  packets from 192.0.2.3 are not accepted from the tunnel"
@@ -96,7 +102,7 @@ def test_a_table_that_somebody_has_changed() -> None:
 
 def test_a_peer_that_is_silent() -> None:
     """Its address and the port to open are named."""
-    _, lines = said(replace(WELL, silent=(CONFIG.peers[1],)))
+    _, lines = said(replace(WELL, unresponsive_peers=(CONFIG.peers[1],)))
     assert lines == [
         "problem  192.0.2.2 does not respond through the tunnel",
         "repair   open UDP port 4790 between all nodes; if that node is down, ignore this: "
@@ -108,35 +114,36 @@ def test_a_peer_that_is_silent() -> None:
 
 def test_a_port_is_opened_with_the_firewall_that_is_in_use() -> None:
     """Nobody has to find out which of the commands is his."""
-    trials = Connectivity(unreachable=(CONFIG.peers[1],), tools=("ufw",))
-    _, lines = said(replace(WELL, trials=trials))
+    trials = ConnectivityReport(unreachable_peers=(CONFIG.peers[1],), firewall_tools=("ufw",))
+    _, lines = said(replace(WELL, connectivity=trials))
     assert lines[1].endswith("if that node is down, ignore this: ufw allow 4790/udp")
 
 
-TRIED: dict[str, tuple[Connectivity, str, str]] = {
+TRIED: dict[str, tuple[ConnectivityReport, str, str]] = {
     "narrow": (
-        Connectivity(1450, path_mtus={CONFIG.peers[1]: 1350}),
+        ConnectivityReport(1450, path_mtus={CONFIG.peers[1]: 1350}),
         "packets of more than 1400 bytes do not reach 192.0.2.2 and back",
         "",
     ),
     "deaf": (
-        Connectivity(without_containers=(CONFIG.peers[1],)),
+        ConnectivityReport(peers_with_unreachable_containers=(CONFIG.peers[1],)),
         "the node 192.0.2.2 responds, but its containers do not",
         "run there: dray node doctor",
     ),
     "no-names": (
-        Connectivity(names="refused"),
+        ConnectivityReport(dns_result="refused"),
         "containers get no response from the DNS server at 10.192.2.1",
         "start the daemon: systemctl start dray-node",
     ),
     "names-dropped": (
-        Connectivity(names="silent", closed_input=("inet filter input",)),
+        ConnectivityReport(dns_result="silent", dropping_input_chains=("inet filter input",)),
         "containers' DNS queries to 10.192.2.1 are dropped",
         'nft \'insert rule inet filter input iifname "dray0" meta l4proto { tcp, udp }',
     ),
     "shut-in": (
-        Connectivity(
-            not_from_containers=(CONFIG.peers[1],), closed_forward=("inet filter forward",)
+        ConnectivityReport(
+            peers_unreachable_from_containers=(CONFIG.peers[1],),
+            dropping_forward_chains=("inet filter forward",),
         ),
         "the node 192.0.2.2 can reach this one, but not its containers",
         'nft \'insert rule inet filter forward iifname { "dray0", "dray-vx" } accept\'',
@@ -148,7 +155,7 @@ TRIED: dict[str, tuple[Connectivity, str, str]] = {
 def test_what_does_not_pass_is_named(case: str) -> None:
     """With the command that mends it, or the sentence says what to do."""
     trials, problem, repair = TRIED[case]
-    status, lines = said(replace(WELL, trials=trials))
+    status, lines = said(replace(WELL, connectivity=trials))
     assert status == 1
     assert lines[0].startswith(f"problem  {problem}")
     assert lines[1].startswith(f"repair   {repair}" if repair else "1 problem")

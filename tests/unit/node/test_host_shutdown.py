@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.node.host_shutdown import HostShutdown, parse_shutdown_job
+from dray.node.host_shutdown import HostShutdownKind, parse_shutdown_job
 
 REBOOT = """\
 1217 dray-node.service     stop    running
@@ -17,15 +17,15 @@ REBOOT = """\
 @pytest.mark.parametrize(
     ("jobs", "stop"),
     [
-        (REBOOT, HostShutdown.RESTART),
-        (REBOOT.replace("reboot", "kexec"), HostShutdown.RESTART),
-        (REBOOT.replace("reboot", "poweroff"), HostShutdown.OFF),
+        (REBOOT, HostShutdownKind.RESTART),
+        (REBOOT.replace("reboot", "kexec"), HostShutdownKind.RESTART),
+        (REBOOT.replace("reboot", "poweroff"), HostShutdownKind.OFF),
         ("1217 dray-node.service restart running\n", None),
         ("1217 reboot.target stop waiting\n", None),
         ("", None),
     ],
     ids=["reboot", "kexec", "power off", "restart of the daemon", "called off", "no job"],
 )
-def test_jobs_of_systemd(jobs: str, stop: HostShutdown | None) -> None:
+def test_jobs_of_systemd(jobs: str, stop: HostShutdownKind | None) -> None:
     """Only what systemd starts on its way down means that the machine goes down."""
     assert parse_shutdown_job(jobs) is stop

@@ -8,7 +8,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from dray.model import MemberState, NodeUsage, RouteRequests, ServiceKey
 from dray.node.dns.core.config import ServerCounts
-from dray.node.gossip.core.interface import Counts
+from dray.node.gossip.core.interface import GossipCounters
 from dray.node.metrics import NodeMetrics
 from tests.builders import task_id
 
@@ -19,7 +19,7 @@ ROUTE: Final = f'project="shop",service="web",url="{URL}"'
 
 def test_counts_are_told_by_name() -> None:
     """Counts, members by state and the lateness of gossip's loop are there, each with a type."""
-    counts = Counts(probes=7, suspicions=2, refutations=1, false_alarms=1)
+    counts = GossipCounters(probes=7, suspicions=2, refutations=1, false_alarms=1)
     metrics = NodeMetrics(
         states=lambda: (),
         faults=lambda: (),

@@ -6,7 +6,11 @@ import contextlib
 from dray.clock import ManualClock
 from dray.daemon.log import get_logger
 from dray.errors import Unavailable
-from dray.node.network_reconciler import PASS_INTERVAL_S, RETRY_INTERVAL_S, NetworkReconciler
+from dray.node.network_reconciler import (
+    RECONCILE_INTERVAL_MIN_S,
+    RETRY_INTERVAL_S,
+    NetworkReconciler,
+)
 from tests.contract.facts.builders import member
 from tests.unit.node.made_views import Gossip
 
@@ -64,7 +68,7 @@ async def test_a_rollout_costs_few_looks():
         for slot in range(1, 101):
             await machine.gossip.publish("a", slot)
             await machine.clock.advance(0.01)
-        assert machine.looks <= 2 + 1.0 / PASS_INTERVAL_S
+        assert machine.looks <= 2 + 1.0 / RECONCILE_INTERVAL_MIN_S
         assert machine.made == [("first", 2)]
 
 

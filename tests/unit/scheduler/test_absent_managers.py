@@ -11,14 +11,18 @@ from dray.addresses import HostPort
 from dray.clock import ManualClock
 from dray.daemon.log import get_logger
 from dray.errors import FailedPrecondition
-from dray.machine.superseded import read_superseded
+from dray.machine.superseded import read_stale_etcd_marker
 from dray.model import ClusterRecord
-from dray.scheduler.absent_managers import PRUNE_EVERY_S, AbsentManagers, ManagerParts
+from dray.scheduler.absent_managers import (
+    PRUNE_INTERVAL_S,
+    GenerationCheckDependencies,
+    GenerationChecker,
+)
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import CLUSTER, scheduler_key
+from dray.scheduler.store.core.keys import CLUSTER_KEY, scheduler_key
 from dray.scheduler.store.core.records import SchedulerRecord
 from dray.scheduler.store.interface import Delete, Put, Txn
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 from tests.builders import CLUSTER_ID, an_id
 from tests.fakes.store import MemoryData, MemoryStore
 
@@ -53,17 +57,17 @@ class Manager:
         key, record = scheduler_key(an_id(2)), SchedulerRecord(an_id(2), str(PEER), "0.1.0")
         cluster = replace(ClusterRecord(CLUSTER_ID), generation=generation)
         peer = Put(key, encode(record)) if has_peer else Delete(key)
-        await self.store.commit(Txn((), (Put(CLUSTER, encode(cluster)), peer)))
+        await self.store.commit(Txn((), (Put(CLUSTER_KEY, encode(cluster)), peer)))
 
     @contextlib.asynccontextmanager
     async def running(self):
         """Run the scheduler's mirror and comparison, from their start."""
         log = get_logger(__name__)
-        mirror = Mirror(self.store, clock=self.clock, rng=random.Random(1), log=log)
+        mirror = StoreCache(self.store, clock=self.clock, rng=random.Random(1), log=log)
         files = (self.directory / "managers.json", self.directory)
         calls = (self.compare, self.member_hosts, self.stop_etcd)
-        self.absent = AbsentManagers(
-            ManagerParts(OWN, *files, self.store, mirror, *calls, self.clock, log)
+        self.absent = GenerationChecker(
+            GenerationCheckDependencies(OWN, *files, self.store, mirror, *calls, self.clock, log)
         )
         mirroring = asyncio.create_task(mirror.run())
         self.task = asyncio.create_task(self.absent.run())
@@ -94,7 +98,7 @@ async def formed(directory):
     manager = Manager(directory)
     await manager.write(1, has_peer=True)
     async with manager.running():
-        assert manager.absent.has_compared.is_set()
+        assert manager.absent.first_check_done.is_set()
     return manager
 
 
@@ -105,21 +109,24 @@ async def test_a_manager_that_comes_back_stops_before_it_leads(tmp_path):
     async with manager.running():
         with pytest.raises(FailedPrecondition, match=r"recovered at 192\.0\.2\.2"):
             manager.task.result()
-        assert not manager.absent.has_compared.is_set()
+        assert not manager.absent.first_check_done.is_set()
     assert manager.etcd_stops == 1
-    assert (await asyncio.to_thread(read_superseded, tmp_path)).successor == PEER
+    assert (await asyncio.to_thread(read_stale_etcd_marker, tmp_path)).new_cluster_scheduler == PEER
 
 
 async def test_a_manager_stops_when_a_later_generation_calls(tmp_path):
     """The recovered manager may have an address that this one does not know."""
     manager, moved = await formed(tmp_path), HostPort("192.0.2.9", 7400)
     async with manager.running():
-        await manager.absent.note_generation(1, moved)
-        assert await asyncio.to_thread(read_superseded, tmp_path) is None
-        await manager.absent.note_generation(2, moved)
+        await manager.absent.handle_peer_generation(1, moved)
+        assert await asyncio.to_thread(read_stale_etcd_marker, tmp_path) is None
+        await manager.absent.handle_peer_generation(2, moved)
         await manager.wait(5.0)
         assert isinstance(manager.task.exception(), FailedPrecondition)
-    assert "dray readdress 192.0.2.9" in (await asyncio.to_thread(read_superseded, tmp_path)).hint
+    assert (
+        "dray readdress 192.0.2.9"
+        in (await asyncio.to_thread(read_stale_etcd_marker, tmp_path)).hint
+    )
 
 
 async def test_the_recovered_manager_calls_a_lost_one_until_it_has_answered(tmp_path):
@@ -128,11 +135,11 @@ async def test_the_recovered_manager_calls_a_lost_one_until_it_has_answered(tmp_
     manager.members = {OWN.host}
     await manager.write(2, has_peer=False)
     async with manager.running():
-        await manager.wait(2 * PRUNE_EVERY_S)
+        await manager.wait(2 * PRUNE_INTERVAL_S)
         asked, manager.peer_generation = manager.asked, 1
         await manager.wait(20.0)
         assert manager.asked == asked + 1
-    assert await asyncio.to_thread(read_superseded, tmp_path) is None
+    assert await asyncio.to_thread(read_stale_etcd_marker, tmp_path) is None
 
 
 async def test_a_manager_that_left_in_order_is_forgotten(tmp_path):
@@ -141,7 +148,7 @@ async def test_a_manager_that_left_in_order_is_forgotten(tmp_path):
     manager.members = {OWN.host}
     await manager.write(1, has_peer=False)
     async with manager.running():
-        await manager.wait(PRUNE_EVERY_S + 5.0)
+        await manager.wait(PRUNE_INTERVAL_S + 5.0)
         asked = manager.asked
         await manager.wait(20.0)
         assert manager.asked == asked

@@ -5,7 +5,7 @@ import secrets
 
 import pytest
 
-from dray.access.authority import Authority
+from dray.access.authority import CertificateAuthority
 from dray.access.token import Token
 from dray.addresses import HostPort
 from dray.clock import ManualClock
@@ -22,22 +22,22 @@ from dray.model import (
 from dray.names import ClusterId
 from dray.scheduler import etcd_migration
 from dray.scheduler.api.core.sealing import KEY_BYTES, NO_SEALER, Sealer
-from dray.scheduler.etcd_migration import MigrationTarget, Stores, migrate_between_stores
-from dray.scheduler.init import Ranges, make_cluster, new_cluster
+from dray.scheduler.etcd_migration import MigrationStores, MigrationTarget, migrate_between_stores
+from dray.scheduler.init import IpRanges, build_cluster_records, store_new_cluster
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import (
-    AUTHORITY,
-    CLUSTER,
-    KEYRING,
-    LEADER,
-    MOVED,
-    MOVING,
-    ROOT,
+    CA_KEY,
+    CLUSTER_KEY,
+    GOSSIP_KEYRING_KEY,
+    KEY_ROOT,
+    LEADER_KEY,
+    MIGRATED_MARKER_KEY,
+    MIGRATION_TARGET_KEY,
     assignment_key,
     content_key,
     node_name_key,
     scheduler_key,
-    staged_key,
+    staged_change_key,
 )
 from dray.scheduler.store.core.records import (
     ContentRecord,
@@ -62,7 +62,7 @@ OLD_KEY, NEW_KEY = b"o" * KEY_BYTES, b"n" * KEY_BYTES
 def a_target(clock):
     """Return where the cluster goes."""
     tls = Tls(b"", b"", b"")
-    authority = Authority.new(clock.unix_s())
+    authority = CertificateAuthority.new(clock.unix_s())
     here = HostPort("192.0.2.1", 7404)
     return MigrationTarget(here, tls, HostPort("192.0.2.1", 7400), NEW_KEY, authority, "admin")
 
@@ -81,31 +81,31 @@ class World:
 
     async def fill(self):
         """Make the cluster, with a secret on its own and one in a change that is under way."""
-        cluster, keyring = new_cluster(
-            Ranges(), ids=CountingIds(), random_bytes=bytes, now_unix_s=5.0
+        cluster, keyring = build_cluster_records(
+            IpRanges(), ids=CountingIds(), random_bytes=bytes, now_unix_s=5.0
         )
-        await make_cluster(self.old, cluster, keyring)
+        await store_new_cluster(self.old, cluster, keyring)
         secret = encode(self.opener.seal(ContentRecord(REF, SECRET)))
         me = SchedulerRecord(an_id(7), "192.0.2.1:7400", "0.1.0")
         values = {
             NAME: secret,
-            staged_key(an_id(9), 0): encode(StagedRecord((StagedWrite(NAME, secret),))),
+            staged_change_key(an_id(9), 0): encode(StagedRecord((StagedWrite(NAME, secret),))),
             node_name_key("n1"): node_id(1).encode(),
             scheduler_key(an_id(7)): encode(me),
-            LEADER: b"somebody",
+            LEADER_KEY: b"somebody",
             assignment_key(node_id(1)): encode(ASSIGNMENT),
-            ROOT + "later": b"of a newer release",
+            KEY_ROOT + "later": b"of a newer release",
         }
         await self.old.commit(Txn((), tuple(Put(key, value) for key, value in values.items())))
 
     async def scheduler(self):
         """Do what a scheduler does: tell the nodes, and end without a cluster."""
         while True:
-            notice = (await self.old.get(MOVING)).item
+            notice = (await self.old.get(MIGRATION_TARGET_KEY)).item
             if notice is not None and self.obeys:
                 self.told = decode_as(notice, MoveRecord)
-                await self.old.commit(Txn((), (Delete(MOVING),)))
-            if (await self.old.get(CLUSTER)).item is None and self.obeys:
+                await self.old.commit(Txn((), (Delete(MIGRATION_TARGET_KEY),)))
+            if (await self.old.get(CLUSTER_KEY)).item is None and self.obeys:
                 await self.old.commit(Txn((), (Delete(scheduler_key(an_id(7))),)))
             await self.clock.sleep(0.1)
 
@@ -113,7 +113,7 @@ class World:
         """Move the cluster while time goes on."""
         await self.fill()
         running = asyncio.create_task(self.scheduler())
-        stores = Stores(self.old, self.opener, self.new, self.sealer)
+        stores = MigrationStores(self.old, self.opener, self.new, self.sealer)
         moved = asyncio.create_task(
             migrate_between_stores(stores, a_target(self.clock), self.clock)
         )
@@ -124,7 +124,7 @@ class World:
 
     async def keys(self, store):
         """Return all keys of a store."""
-        return {item.key for item in (await store.list(ROOT)).items}
+        return {item.key for item in (await store.list(KEY_ROOT)).items}
 
 
 @pytest.mark.parametrize("key", [None, OLD_KEY])
@@ -133,15 +133,18 @@ async def test_all_of_it_is_there_with_its_secrets_sealed(key):
     world = World(NO_SEALER if key is None else Sealer(key, secrets.token_bytes))
     founded = await world.move()
     assert founded.cluster.generation == ClusterRecord("").generation + 1
-    found = {item.key: item for item in (await world.new.list(ROOT)).items}
-    assert {CLUSTER, KEYRING, AUTHORITY, NAME, ROOT + "later"} <= found.keys()
-    assert not {LEADER, MOVED, MOVING, scheduler_key(an_id(7))} & found.keys()
-    assert isinstance(decode_as(found[KEYRING], KeyringRecord).keys[0], GossipKey)
+    found = {item.key: item for item in (await world.new.list(KEY_ROOT)).items}
+    assert {CLUSTER_KEY, GOSSIP_KEYRING_KEY, CA_KEY, NAME, KEY_ROOT + "later"} <= found.keys()
+    assert (
+        not {LEADER_KEY, MIGRATED_MARKER_KEY, MIGRATION_TARGET_KEY, scheduler_key(an_id(7))}
+        & found.keys()
+    )
+    assert isinstance(decode_as(found[GOSSIP_KEYRING_KEY], KeyringRecord).keys[0], GossipKey)
     assert not any(SECRET in item.value for item in found.values())
-    (staged,) = decode_as(found[staged_key(an_id(9), 0)], StagedRecord).writes
+    (staged,) = decode_as(found[staged_change_key(an_id(9), 0)], StagedRecord).writes
     for value in (found[NAME].value, staged.value):
         item = type(found[NAME])(NAME, value, 1, 1)
-        assert world.sealer.open(decode_as(item, ContentRecord)).content == SECRET
+        assert world.sealer.unseal(decode_as(item, ContentRecord)).content == SECRET
 
 
 async def test_nodes_follow_their_assignments():
@@ -159,7 +162,7 @@ async def test_nodes_are_told_before_and_let_in_afterwards():
     founded = await world.move()
     assert world.told.scheduler == "192.0.2.1:7400"
     token = Token.parse(world.told.token)
-    assert token.authority == founded.authority.key.public_key()
+    assert token.ca_public_key == founded.authority.key.public_key()
     assert sum("/tokens/" in key for key in await world.keys(world.new)) == 2
 
 
@@ -170,8 +173,8 @@ async def test_schedulers_of_an_older_release_stop_nothing(monkeypatch):
     with pytest.raises(FailedPrecondition, match="upgrade"):
         await world.move()
     keys = await world.keys(world.old)
-    assert CLUSTER in keys
-    assert MOVING not in keys
+    assert CLUSTER_KEY in keys
+    assert MIGRATION_TARGET_KEY not in keys
     assert await world.keys(world.new) == set()
 
 
@@ -181,7 +184,7 @@ async def test_after_a_failure_the_cluster_goes_on_where_it_was(monkeypatch):
     commit, left = world.new.commit, [1]
 
     async def commit_once(txn):
-        if any(isinstance(each, Put) and each.key == CLUSTER for each in txn.operations):
+        if any(isinstance(each, Put) and each.key == CLUSTER_KEY for each in txn.operations):
             left.pop()
             raise Unavailable("the disk is full")
         return await commit(txn)
@@ -190,10 +193,10 @@ async def test_after_a_failure_the_cluster_goes_on_where_it_was(monkeypatch):
     with pytest.raises(Unavailable):
         await world.move()
     assert left == []
-    assert CLUSTER in await world.keys(world.old)
-    assert CLUSTER not in await world.keys(world.new)
+    assert CLUSTER_KEY in await world.keys(world.old)
+    assert CLUSTER_KEY not in await world.keys(world.new)
     monkeypatch.undo()
-    stores = Stores(world.old, NO_SEALER, world.new, world.sealer)
+    stores = MigrationStores(world.old, NO_SEALER, world.new, world.sealer)
     running = asyncio.create_task(world.scheduler())
     again = asyncio.create_task(migrate_between_stores(stores, a_target(world.clock), world.clock))
     while not again.done():

@@ -6,84 +6,84 @@ import shlex
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.storage.core import PlacedImage, PlacedVolume
+from dray.cli.storage.core import ClusterImage, NodeVolume
 from dray.cli.ui.core.acts.selection import selected_services
 from dray.cli.ui.core.changes import (
-    Remove,
     RemoveImages,
+    RemoveServices,
     RemoveVolumes,
-    Restart,
-    Revert,
+    RestartServices,
+    RevertService,
     RunJob,
-    Scale,
+    ScaleServices,
     SetAvailability,
-    Start,
+    StartServices,
 )
-from dray.cli.ui.core.effects import Effect, PreviewChange, RunCommand
+from dray.cli.ui.core.effects import Effect, PreviewChange, RunDrayCommand
 from dray.cli.ui.core.pages import ListPage
 from dray.cli.ui.core.usage import service_key
 from dray.model import Availability, ServiceKey
 from dray.views import Project
 
 if TYPE_CHECKING:
-    from dray.cli.ui.core.changes import Change
+    from dray.cli.ui.core.changes import ClusterChange
     from dray.cli.ui.core.state import SessionState
 
 __all__ = [
-    "availability_handler",
     "backup_volume",
-    "copy_files",
-    "current_replicas",
+    "copy_volume_files",
+    "current_replicas_text",
     "default_backup_name",
     "default_copy_arguments",
-    "label",
+    "label_selected_node",
+    "make_availability_handler",
     "move_volume",
-    "prune",
-    "remove",
-    "restart",
+    "prune_unused_images",
+    "remove_selection",
+    "restart_selected_services",
     "restore_volume",
-    "revert",
+    "revert_to_selected_revision",
     "run_dray_command",
-    "run_now",
-    "scale",
-    "start",
-    "stop",
+    "run_selected_job",
+    "scale_selected_services",
+    "start_selected_services",
+    "stop_selected_services",
 ]
 
 REPLICAS_MAX: Final = 1_000_000
 
 
-def scale(session: SessionState, text: str) -> Effect | None:
+def scale_selected_services(session: SessionState, text: str) -> Effect | None:
     """Ask for another number of replicas of the chosen services."""
     services = selected_services(session)
     if not text.isdecimal() or int(text) > REPLICAS_MAX:
-        session.tell(f"{text!r} is not a number of replicas", is_bad=True)
+        session.show_status(f"{text!r} is not a number of replicas", is_bad=True)
         return None
     if not services or len({service.project for service in services}) > 1:
-        session.tell("Mark services of one project only", is_bad=True)
+        session.show_status("Mark services of one project only", is_bad=True)
         return None
     names = tuple(service.service for service in services)
-    return PreviewChange(Scale(services[0].project, names, int(text)))
+    return PreviewChange(ScaleServices(services[0].project, names, int(text)))
 
 
-def current_replicas(session: SessionState) -> str:
+def current_replicas_text(session: SessionState) -> str:
     """Return how many replicas the chosen service has."""
     services = selected_services(session)
-    known = session.cluster.shown.services
+    known = session.cluster.displayed.services
     matches = [known.get(service_key(service.project, service.service)) for service in services]
     numbers = {service.record.spec.mode.replicas for service in matches if service}
     return str(numbers.pop()) if len(numbers) == 1 else ""
 
 
 def _make_services_handler(
-    make: Callable[[str, tuple[str, ...]], Change],
+    make: Callable[[str, tuple[str, ...]], ClusterChange],
 ) -> Callable[[SessionState, str], Effect | None]:
     """Return a handler that applies a change to the chosen services of one project."""
 
     def act(session: SessionState, _: str) -> Effect | None:
         services = selected_services(session)
         if not services or len({service.project for service in services}) > 1:
-            session.tell("Mark services of one project only", is_bad=True)
+            session.show_status("Mark services of one project only", is_bad=True)
             return None
         return PreviewChange(
             make(services[0].project, tuple(service.service for service in services))
@@ -92,66 +92,70 @@ def _make_services_handler(
     return act
 
 
-stop: Final = _make_services_handler(lambda project, services: Scale(project, services, 0))
-start: Final = _make_services_handler(Start)
+stop_selected_services: Final = _make_services_handler(
+    lambda project, services: ScaleServices(project, services, 0)
+)
+start_selected_services: Final = _make_services_handler(StartServices)
 
 
-def restart(session: SessionState, _: str) -> Effect | None:
+def restart_selected_services(session: SessionState, _: str) -> Effect | None:
     """Ask to replace the tasks of the chosen services."""
     services = selected_services(session)
-    return PreviewChange(Restart(tuple(services))) if services else None
+    return PreviewChange(RestartServices(tuple(services))) if services else None
 
 
-def revert(session: SessionState, _: str) -> Effect | None:
+def revert_to_selected_revision(session: SessionState, _: str) -> Effect | None:
     """Ask to go back to the selected revision, or to the one whose changes are shown."""
-    page, place = session.page, session.page.place
+    page, place = session.page, session.page.location
     selected = page.selected if isinstance(page, ListPage) else None
     revision = place.revision or (int(selected.key) if selected else 0)
     if not revision:
         return None
-    return PreviewChange(Revert(ServiceKey(place.project, place.service), revision))
+    return PreviewChange(RevertService(ServiceKey(place.project, place.service), revision))
 
 
-def remove(session: SessionState, _: str) -> Effect | None:
+def remove_selection(session: SessionState, _: str) -> Effect | None:
     """Remove what is chosen: a project, services, images or volumes."""
     page = session.page
-    chosen = [entry.value for entry in page.chosen] if isinstance(page, ListPage) else []
+    chosen = (
+        [entry.value for entry in page.marked_or_selected] if isinstance(page, ListPage) else []
+    )
     match chosen:
         case []:
             return None
         case [Project() as project]:
-            return PreviewChange(Remove(project.name))
+            return PreviewChange(RemoveServices(project.name))
         case [Project(), *_]:
-            session.tell("Select one project", is_bad=True)
+            session.show_status("Select one project", is_bad=True)
             return None
-        case [PlacedImage(), *_]:
+        case [ClusterImage(), *_]:
             return PreviewChange(RemoveImages(tuple(placed.image.image_id for placed in chosen)))
-        case [PlacedVolume(), *_]:
+        case [NodeVolume(), *_]:
             return PreviewChange(RemoveVolumes(tuple(chosen)))
         case _:
-            return _make_services_handler(Remove)(session, "")
+            return _make_services_handler(RemoveServices)(session, "")
 
 
-def prune(_session: SessionState, _: str) -> Effect:
+def prune_unused_images(_session: SessionState, _: str) -> Effect:
     """Ask to remove all images that nothing needs."""
     return PreviewChange(RemoveImages())
 
 
-def run_now(session: SessionState, _: str) -> Effect | None:
+def run_selected_job(session: SessionState, _: str) -> Effect | None:
     """Ask to run the selected job."""
     services = selected_services(session)
     if len(services) != 1:
-        session.tell("Select one job", is_bad=True)
+        session.show_status("Select one job", is_bad=True)
         return None
     return PreviewChange(RunJob(services[0]))
 
 
-def availability_handler(wanted: Availability) -> Callable[[SessionState, str], Effect | None]:
+def make_availability_handler(wanted: Availability) -> Callable[[SessionState, str], Effect | None]:
     """Return a handler that drains, pauses or activates the chosen nodes."""
 
     def act(session: SessionState, _: str) -> Effect | None:
         page = session.page
-        chosen = page.chosen if isinstance(page, ListPage) else []
+        chosen = page.marked_or_selected if isinstance(page, ListPage) else []
         return (
             PreviewChange(SetAvailability(tuple(entry.name for entry in chosen), wanted))
             if chosen
@@ -172,18 +176,18 @@ def _make_volume_handler(
 
     def act(session: SessionState, text: str) -> Effect | None:
         page = session.page
-        chosen = page.chosen if isinstance(page, ListPage) else []
+        chosen = page.marked_or_selected if isinstance(page, ListPage) else []
         if len(chosen) != 1:
-            session.tell("Select one volume", is_bad=True)
+            session.show_status("Select one volume", is_bad=True)
             return None
         if not text:
             return None
         try:
             arguments = words(chosen[0].name, text)
         except ValueError as error:
-            session.tell(f"{text}: {error}", is_bad=True)
+            session.show_status(f"{text}: {error}", is_bad=True)
             return None
-        return RunCommand(("volume", *arguments, "--node", chosen[0].value.node))
+        return RunDrayCommand(("volume", *arguments, "--node", chosen[0].value.node))
 
     return act
 
@@ -191,17 +195,17 @@ def _make_volume_handler(
 move_volume: Final = _make_volume_handler(lambda name, node: ("move", name, node))
 backup_volume: Final = _make_volume_handler(lambda name, file: ("backup", name, file))
 restore_volume: Final = _make_volume_handler(lambda name, file: ("restore", file, name))
-copy_files: Final = _make_volume_handler(lambda _, text: ("cp", *shlex.split(text)))
+copy_volume_files: Final = _make_volume_handler(lambda _, text: ("cp", *shlex.split(text)))
 
 
-def label(session: SessionState, text: str) -> Effect | None:
+def label_selected_node(session: SessionState, text: str) -> Effect | None:
     """Set or remove labels of the selected node."""
     page = session.page
-    chosen = page.chosen if isinstance(page, ListPage) else []
+    chosen = page.marked_or_selected if isinstance(page, ListPage) else []
     if len(chosen) != 1:
-        session.tell("Select one node", is_bad=True)
+        session.show_status("Select one node", is_bad=True)
         return None
-    return RunCommand(("node", "label", chosen[0].name, *text.split())) if text else None
+    return RunDrayCommand(("node", "label", chosen[0].name, *text.split())) if text else None
 
 
 def default_backup_name(session: SessionState) -> str:
@@ -223,6 +227,6 @@ def run_dray_command(session: SessionState, text: str) -> Effect | None:
     try:
         arguments = tuple(shlex.split(text))
     except ValueError as error:  # an unbalanced quotation mark
-        session.tell(f"{text}: {error}", is_bad=True)
+        session.show_status(f"{text}: {error}", is_bad=True)
         return None
-    return RunCommand(arguments) if arguments else None
+    return RunDrayCommand(arguments) if arguments else None

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from dray.cli.storage.core import PlacedImage, PlacedVolume
+from dray.cli.storage.core import ClusterImage, NodeVolume
 from dray.cli.ui.core.acts.selection import page_for_selection, selected_services
 from dray.cli.ui.core.details import copyable_values
-from dray.cli.ui.core.effects import Copy, Effect, Quit, Save, Shell
+from dray.cli.ui.core.effects import CopyToClipboard, Effect, OpenShell, Quit, SaveToFile
 from dray.cli.ui.core.locations import TABS, PageKind, PageLocation
 from dray.cli.ui.core.pages import ListPage, TextPage
 from dray.cli.views.tables import Table
@@ -18,44 +18,44 @@ if TYPE_CHECKING:
     from dray.cli.ui.core.state import SessionState
 
 __all__ = [
-    "back",
-    "copy",
+    "clear_or_go_back",
+    "copy_selection",
     "current_filter",
     "default_file_name",
-    "find",
-    "find_next",
-    "last_search",
-    "mark",
-    "mark_all",
-    "move",
-    "open_page_handler",
+    "last_search_text",
+    "make_next_match_handler",
+    "make_open_page_handler",
+    "make_open_tab_handler",
+    "make_scroll_handler",
+    "make_sort_column_handler",
+    "make_switch_tab_handler",
     "open_selected",
-    "open_tab_handler",
+    "open_shell",
     "quit_ui",
-    "save",
+    "save_page_text",
+    "search_text",
     "set_filter",
-    "set_since",
-    "shell",
+    "set_log_start_time",
     "show_secrets",
-    "sort",
-    "sort_step_handler",
-    "switch_tab_handler",
-    "toggle_times",
+    "sort_by_column",
+    "toggle_mark",
+    "toggle_mark_all",
+    "toggle_timestamps",
     "toggle_wrap",
 ]
 
 
-def open_page_handler(kind: PageKind) -> Callable[[SessionState, str], None]:
+def make_open_page_handler(kind: PageKind) -> Callable[[SessionState, str], None]:
     """Return a handler that opens a page of a kind for the selection."""
 
     def act(session: SessionState, _: str) -> None:
         location = page_for_selection(session, kind)
         if location is None:
-            session.tell("Mark items of one project only", is_bad=True)
+            session.show_status("Mark items of one project only", is_bad=True)
         elif kind in (PageKind.EXPLAIN, PageKind.HISTORY) and not location.service:
-            session.tell("Select one service", is_bad=True)
+            session.show_status("Select one service", is_bad=True)
         else:
-            session.go(location)
+            session.open_page(location)
 
     return act
 
@@ -63,25 +63,29 @@ def open_page_handler(kind: PageKind) -> Callable[[SessionState, str], None]:
 def show_secrets(session: SessionState, _: str) -> None:
     """List the secrets and configs of the project that is chosen, or of all."""
     location = page_for_selection(session, PageKind.SECRETS)
-    session.go(PageLocation(PageKind.SECRETS, location.project if location else session.project))
+    session.open_page(
+        PageLocation(PageKind.SECRETS, location.project if location else session.project)
+    )
 
 
-def switch_tab_handler(step: int) -> Callable[[SessionState, str], None]:
+def make_switch_tab_handler(step: int) -> Callable[[SessionState, str], None]:
     """Return a handler that switches to the next tab, or the previous one."""
 
     def act(session: SessionState, _: str) -> None:
-        kinds, current = list(TABS), session.pages[0].place.kind
+        kinds, current = list(TABS), session.page_stack[0].location.kind
         at = kinds.index(current) if current in TABS else -1
-        session.go(PageLocation(kinds[(at + step) % len(kinds)], session.project), is_root=True)
+        session.open_page(
+            PageLocation(kinds[(at + step) % len(kinds)], session.project), is_root=True
+        )
 
     return act
 
 
-def open_tab_handler(kind: PageKind) -> Callable[[SessionState, str], None]:
+def make_open_tab_handler(kind: PageKind) -> Callable[[SessionState, str], None]:
     """Return a handler that opens a tab, replacing the page stack."""
 
     def act(session: SessionState, _: str) -> None:
-        session.go(PageLocation(kind, session.project), is_root=True)
+        session.open_page(PageLocation(kind, session.project), is_root=True)
 
     return act
 
@@ -92,34 +96,36 @@ def open_selected(session: SessionState, _: str) -> Effect | None:
     selected = page.selected if isinstance(page, ListPage) else None
     if selected is None:
         return None
-    location = page.place
+    location = page.location
     match selected.value:
         case Project() as project:
-            session.go(PageLocation(PageKind.SERVICES, project.name))
+            session.open_page(PageLocation(PageKind.SERVICES, project.name))
         case Service() as service:
             record = service.record
-            session.go(PageLocation(PageKind.TASKS, record.project, (record.spec.name,)))
+            session.open_page(PageLocation(PageKind.TASKS, record.project, (record.spec.name,)))
         case Task() as task:
             slot = task.slot
-            session.go(PageLocation(PageKind.LOGS, slot.project, (slot.service,), (slot.slot,)))
+            session.open_page(
+                PageLocation(PageKind.LOGS, slot.project, (slot.service,), (slot.slot,))
+            )
         case Job() as job:
-            session.go(PageLocation(PageKind.LOGS, job.project, (job.service,)))
+            session.open_page(PageLocation(PageKind.LOGS, job.project, (job.service,)))
         case Node() as node:
-            session.go(PageLocation(PageKind.TASKS, session.project, node=node.record.name))
-        case PlacedImage() | PlacedVolume():
-            return copy(session, "")
+            session.open_page(PageLocation(PageKind.TASKS, session.project, node=node.record.name))
+        case ClusterImage() | NodeVolume():
+            return copy_selection(session, "")
         case _ if location.kind is PageKind.ROUTES:
-            session.go(_page_for_event_subject(selected.value[1].rpartition(":")[0]))
+            session.open_page(_page_for_event_subject(selected.value[1].rpartition(":")[0]))
         case _ if location.kind is PageKind.EVENTS:
-            session.go(_page_for_event_subject(selected.value.subject))
+            session.open_page(_page_for_event_subject(selected.value.subject))
         case _ if location.kind is PageKind.HISTORY:
-            session.go(
+            session.open_page(
                 PageLocation(
                     PageKind.DIFF, location.project, location.services, revision=int(selected.key)
                 )
             )
         case _ if location.kind is PageKind.VALUES:
-            return Copy(selected.value[1], selected.value[0])
+            return CopyToClipboard(selected.value[1], selected.value[0])
     return None
 
 
@@ -142,38 +148,38 @@ def _page_for_event_subject(subject: str) -> PageLocation:
     )
 
 
-def back(session: SessionState, argument: str) -> None:
+def clear_or_go_back(session: SessionState, argument: str) -> None:
     """Clear the marks, else the filter, else go back one page."""
     page = session.page
     if argument.isdecimal():
-        session.back(int(argument))
-    elif isinstance(page, ListPage) and page.marked:
-        page.marked = set()
-    elif page.wanted:
-        page.narrow("")
-    elif len(session.pages) > 1:
-        session.back()
+        session.go_back(int(argument))
+    elif isinstance(page, ListPage) and page.marked_keys:
+        page.marked_keys = set()
+    elif page.filter_text:
+        page.set_filter("")
+    elif len(session.page_stack) > 1:
+        session.go_back()
     else:
-        session.tell("This is the first page; q quits")
+        session.show_status("This is the first page; q quits")
 
 
-def move(rows: Callable[[int], int]) -> Callable[[SessionState, str], None]:
+def make_scroll_handler(rows: Callable[[int], int]) -> Callable[[SessionState, str], None]:
     """Return a handler that scrolls by a number of rows computed from the page's height."""
 
     def act(session: SessionState, _: str) -> None:
-        session.page.move(rows(max(1, session.page.height - 1)))
+        session.page.scroll(rows(max(1, session.page.height - 1)))
 
     return act
 
 
 def set_filter(session: SessionState, text: str) -> None:
     """Set the page's filter."""
-    session.page.narrow(text)
+    session.page.set_filter(text)
 
 
 def current_filter(session: SessionState) -> str:
     """Return the page's current filter."""
-    return session.page.wanted
+    return session.page.filter_text
 
 
 def quit_ui(_session: SessionState, _: str) -> Effect:
@@ -181,7 +187,7 @@ def quit_ui(_session: SessionState, _: str) -> Effect:
     return Quit()
 
 
-def shell(session: SessionState, _: str) -> Effect | None:
+def open_shell(session: SessionState, _: str) -> Effect | None:
     """Open a shell in the selected task, or in one of the selected service."""
     from dray.views import TaskTarget  # a slow import
 
@@ -190,56 +196,56 @@ def shell(session: SessionState, _: str) -> Effect | None:
     if selected is not None and isinstance(selected.value, Task):
         task = selected.value
         if task.task_id is None:
-            session.tell("It has no container yet", is_bad=True)
+            session.show_status("It has no container yet", is_bad=True)
             return None
         slot = task.slot
         name = f"{slot.project}/{slot.service}.{slot.slot}"
-        return Shell(TaskTarget(task.task_id, slot.project), name)
+        return OpenShell(TaskTarget(task.task_id, slot.project), name)
     services = selected_services(session)
     if len(services) != 1:
-        session.tell("Select one service or task", is_bad=True)
+        session.show_status("Select one service or task", is_bad=True)
         return None
     (key,) = services
-    slot_number = page.place.slots[0] if len(page.place.slots) == 1 else 0
+    slot_number = page.location.slots[0] if len(page.location.slots) == 1 else 0
     target = TaskTarget(project=key.project, service=key.service, slot=slot_number)
-    return Shell(target, f"{key.project}/{key.service}")
+    return OpenShell(target, f"{key.project}/{key.service}")
 
 
-def copy(session: SessionState, _: str) -> Effect | None:
+def copy_selection(session: SessionState, _: str) -> Effect | None:
     """Show the values of what is selected, or copy a whole text."""
     page = session.page
     if isinstance(page, TextPage):
-        return Copy(page.whole(), "the text")
+        return CopyToClipboard(page.filtered_text(), "the text")
     if not isinstance(page, ListPage) or page.selected is None:
         return None
-    if page.place.kind is PageKind.VALUES:
+    if page.location.kind is PageKind.VALUES:
         return open_selected(session, "")
-    selected, location = page.selected, page.place
-    session.go(
-        PageLocation(PageKind.VALUES, location.project, location.services, key=selected.name)
+    selected, location = page.selected, page.location
+    session.open_page(
+        PageLocation(PageKind.VALUES, location.project, location.services, object_key=selected.name)
     )
     values = session.page
     assert isinstance(values, ListPage)
     titles = [column.title.lower() for column in page.columns]
     is_row = isinstance(selected.value, tuple)  # of a table
     rows = tuple(zip(titles, selected.value, strict=True) if is_row else copyable_values(selected))
-    values.show_table(Table(("NAME", "VALUE"), rows), keys=[name for name, _ in rows])
+    values.set_table(Table(("NAME", "VALUE"), rows), keys=[name for name, _ in rows])
     return None
 
 
-def mark(session: SessionState, _: str) -> None:
+def toggle_mark(session: SessionState, _: str) -> None:
     """Mark the selected entry, or take its mark away."""
     if isinstance(session.page, ListPage):
-        session.page.mark()
+        session.page.toggle_mark()
 
 
-def mark_all(session: SessionState, _: str) -> None:
+def toggle_mark_all(session: SessionState, _: str) -> None:
     """Mark all that is listed, or nothing."""
     if isinstance(session.page, ListPage):
-        session.page.mark_all()
+        session.page.toggle_mark_all()
 
 
-def sort(session: SessionState, title: str) -> None:
+def sort_by_column(session: SessionState, title: str) -> None:
     """Sort by the column whose heading begins so."""
     page = session.page
     assert isinstance(page, ListPage)
@@ -248,18 +254,18 @@ def sort(session: SessionState, title: str) -> None:
         (at for at, heading in enumerate(titles) if heading.startswith(title.lower())), None
     )
     if column_index is None:
-        session.tell(f"There is no column {title!r}: {', '.join(titles)}", is_bad=True)
+        session.show_status(f"There is no column {title!r}: {', '.join(titles)}", is_bad=True)
     else:
         page.sort(column_index)
 
 
-def sort_step_handler(step: int) -> Callable[[SessionState, str], None]:
+def make_sort_column_handler(step: int) -> Callable[[SessionState, str], None]:
     """Return a handler that sorts by the column to the right, or to the left."""
 
     def act(session: SessionState, _: str) -> None:
         page = session.page
         if isinstance(page, ListPage) and page.columns:
-            page.sort((page.sorted_by + step) % len(page.columns))
+            page.sort((page.sort_column_index + step) % len(page.columns))
 
     return act
 
@@ -269,60 +275,60 @@ def toggle_wrap(session: SessionState, _: str) -> None:
     page = session.page
     assert isinstance(page, TextPage)
     page.is_wrapped = not page.is_wrapped
-    page.narrow(page.wanted)
+    page.set_filter(page.filter_text)
 
 
-def toggle_times(session: SessionState, _: str) -> None:
+def toggle_timestamps(session: SessionState, _: str) -> None:
     """Toggle the timestamps of log lines."""
     page = session.page
     assert isinstance(page, TextPage)
-    page.has_times = not page.has_times
-    page.narrow(page.wanted)
+    page.shows_timestamps = not page.shows_timestamps
+    page.set_filter(page.filter_text)
 
 
-def set_since(session: SessionState, text: str) -> None:
+def set_log_start_time(session: SessionState, text: str) -> None:
     """Read logs from another time on."""
     page = session.page
     assert isinstance(page, TextPage)
-    page.since = text
+    page.log_start_text = text
     page.clear()
     page.reload_count += 1
 
 
-def find(session: SessionState, text: str) -> None:
+def search_text(session: SessionState, text: str) -> None:
     """Jump to the last match of a text."""
     page = session.page
     assert isinstance(page, TextPage)
-    page.searched = text
-    if text and not page.find(-1):
-        session.tell(f"{text!r} is not here", is_bad=True)
+    page.search_text = text
+    if text and not page.jump_to_match(-1):
+        session.show_status(f"{text!r} is not here", is_bad=True)
 
 
-def last_search(session: SessionState) -> str:
+def last_search_text(session: SessionState) -> str:
     """Return the last search text."""
     page = session.page
-    return page.searched if isinstance(page, TextPage) else ""
+    return page.search_text if isinstance(page, TextPage) else ""
 
 
-def find_next(step: int) -> Callable[[SessionState, str], None]:
+def make_next_match_handler(step: int) -> Callable[[SessionState, str], None]:
     """Return a handler that jumps to the next match, or the previous one."""
 
     def act(session: SessionState, _: str) -> None:
         page = session.page
-        if isinstance(page, TextPage) and page.searched:
-            page.find(step)
+        if isinstance(page, TextPage) and page.search_text:
+            page.jump_to_match(step)
 
     return act
 
 
-def save(session: SessionState, path: str) -> Effect | None:
+def save_page_text(session: SessionState, path: str) -> Effect | None:
     """Write all lines to a file."""
     page = session.page
     assert isinstance(page, TextPage)
-    return Save(path, page.whole()) if path else None
+    return SaveToFile(path, page.filtered_text()) if path else None
 
 
 def default_file_name(session: SessionState) -> str:
     """Return a default file name for saving the page."""
-    location = session.page.place
+    location = session.page.location
     return f"{location.subject.replace('/', '-').replace(', ', '-') or location.kind.value}.log"

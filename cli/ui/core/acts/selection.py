@@ -22,11 +22,11 @@ _PER_SLOT_PAGES: Final = (
 
 def selected_services(session: SessionState) -> list[ServiceKey]:
     """Return the services that are chosen, or that the chosen tasks or projects have."""
-    page, place = session.page, session.page.place
+    page, place = session.page, session.page.location
     if not isinstance(page, ListPage) or place.kind in (PageKind.HISTORY, PageKind.DIFF):
         return [ServiceKey(place.project, name) for name in place.services]
     keys: list[ServiceKey] = []
-    for entry in page.chosen:
+    for entry in page.marked_or_selected:
         match entry.value:
             case Task() as task:
                 keys.append(task.slot.service_key)
@@ -35,7 +35,7 @@ def selected_services(session: SessionState) -> list[ServiceKey]:
             case Service() as service:
                 keys.append(ServiceKey(service.record.project, service.record.spec.name))
             case Project() as project:
-                names = session.cluster.shown.services.values()
+                names = session.cluster.displayed.services.values()
                 keys += [
                     ServiceKey(project.name, service.record.spec.name)
                     for service in names
@@ -47,10 +47,10 @@ def selected_services(session: SessionState) -> list[ServiceKey]:
 
 def page_for_selection(session: SessionState, kind: PageKind) -> PageLocation | None:
     """Return the page of a kind for the selection; None if the selection spans projects."""
-    page, place = session.page, session.page.place
+    page, place = session.page, session.page.location
     if not isinstance(page, ListPage) or place.kind in (PageKind.HISTORY, PageKind.DIFF):
         return PageLocation(kind, place.project, place.services)
-    chosen = [entry.value for entry in page.chosen]
+    chosen = [entry.value for entry in page.marked_or_selected]
     if len(chosen) == 1 and isinstance(chosen[0], Project):
         return PageLocation(kind, chosen[0].name)
     if len(chosen) == 1 and isinstance(chosen[0], Node):

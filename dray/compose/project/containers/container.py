@@ -6,10 +6,14 @@ import json
 import re
 from typing import Final
 
-from dray.compose.canonical.short_syntax import seccomp_file
-from dray.compose.project.containers.health import environment, healthcheck, hooks
-from dray.compose.project.containers.limits import devices, limits
-from dray.compose.project.containers.mounts import file_mounts, mounts
+from dray.compose.canonical.short_syntax import seccomp_profile_path
+from dray.compose.project.containers.health import (
+    convert_environment,
+    convert_healthcheck,
+    convert_hooks,
+)
+from dray.compose.project.containers.limits import convert_devices, convert_limits
+from dray.compose.project.containers.mounts import convert_file_mounts, convert_mounts
 from dray.compose.project.reader import ConfigCursor
 from dray.model import (
     ContainerSpec,
@@ -21,9 +25,9 @@ from dray.model import (
     Security,
 )
 
-__all__ = ["container", "default_image"]
+__all__ = ["convert_container", "default_image_name"]
 
-STOP_GRACE_S: Final = 10.0  # Docker's and Compose's default
+DEFAULT_STOP_GRACE_S: Final = 10.0  # Docker's and Compose's default
 _PULL_POLICIES: Final = {
     "": PullPolicy.MISSING,
     "missing": PullPolicy.MISSING,
@@ -56,82 +60,83 @@ _SECURITY_KEYS: Final = frozenset(
 _SIGNAL_PATTERN: Final = re.compile(r"(SIG)?[A-Z][A-Z0-9+-]{1,15}|[1-9][0-9]?")
 
 
-def default_image(project: str, service: str) -> str:
+def default_image_name(project: str, service: str) -> str:
     """Return how Compose names the image of a service that is only built."""
     return f"{project}-{service}"
 
 
-def container(service: ConfigCursor, project: str) -> ContainerSpec:
+def convert_container(service: ConfigCursor, project: str) -> ContainerSpec:
     """Return the container of one service."""
     name = service.name
     return ContainerSpec(
-        image=_convert_image(service, default_image(project, name)),
-        entrypoint=service.at("entrypoint").maybe_strings(),
-        command=service.at("command").maybe_strings(),
+        image=_convert_image(service, default_image_name(project, name)),
+        entrypoint=service.child("entrypoint").as_optional_strings(),
+        command=service.child("command").as_optional_strings(),
         environment=_service_environment(service),
-        user=service.at("user").text(),
-        group_add=service.at("group_add").texts(),
-        working_dir=service.at("working_dir").text(),
-        hostname=service.at("hostname").text() or None,
-        domainname=service.at("domainname").text(),
-        labels=service.at("labels").pairs(),
-        annotations=service.at("annotations").pairs(),
-        init=service.at("init").maybe_flag(),
-        tty=service.at("tty").flag(),
-        stdin_open=service.at("stdin_open").flag(),
-        stop_signal=_parse_stop_signal(service.at("stop_signal")),
-        stop_grace_s=service.at("stop_grace_period").duration(STOP_GRACE_S),
-        mounts=mounts(service),
-        configs=file_mounts(service.at("configs"), "/"),
-        secrets=file_mounts(service.at("secrets"), "/run/secrets/"),
-        devices=devices(service.at("devices")),
-        healthcheck=healthcheck(service.at("healthcheck")),
-        post_start=hooks(service.at("post_start")),
-        pre_stop=hooks(service.at("pre_stop")),
-        logging=_convert_logging(service.at("logging")),
-        dns=service.at("dns").texts(),
-        dns_search=service.at("dns_search").texts(),
-        dns_opt=service.at("dns_opt").texts(),
-        extra_hosts=_parse_extra_hosts(service.at("extra_hosts")),
+        user=service.child("user").as_str(),
+        group_add=service.child("group_add").as_strings(),
+        working_dir=service.child("working_dir").as_str(),
+        hostname=service.child("hostname").as_str() or None,
+        domainname=service.child("domainname").as_str(),
+        labels=service.child("labels").as_string_map(),
+        annotations=service.child("annotations").as_string_map(),
+        init=service.child("init").as_optional_bool(),
+        tty=service.child("tty").as_bool(),
+        stdin_open=service.child("stdin_open").as_bool(),
+        stop_signal=_parse_stop_signal(service.child("stop_signal")),
+        stop_grace_s=service.child("stop_grace_period").as_duration_s(DEFAULT_STOP_GRACE_S),
+        mounts=convert_mounts(service),
+        configs=convert_file_mounts(service.child("configs"), "/"),
+        secrets=convert_file_mounts(service.child("secrets"), "/run/secrets/"),
+        devices=convert_devices(service.child("devices")),
+        healthcheck=convert_healthcheck(service.child("healthcheck")),
+        post_start=convert_hooks(service.child("post_start")),
+        pre_stop=convert_hooks(service.child("pre_stop")),
+        logging=_convert_logging(service.child("logging")),
+        dns=service.child("dns").as_strings(),
+        dns_search=service.child("dns_search").as_strings(),
+        dns_opt=service.child("dns_opt").as_strings(),
+        extra_hosts=_parse_extra_hosts(service.child("extra_hosts")),
         security=_convert_security(service),
-        limits=limits(service),
-        runtime=service.at("runtime").text(),
-        isolation=service.at("isolation").text(),
+        limits=convert_limits(service),
+        runtime=service.child("runtime").as_str(),
+        isolation=service.child("isolation").as_str(),
     )
 
 
 def _service_environment(service: ConfigCursor) -> tuple[EnvVar, ...]:
-    """Return the variables from `env_file`, overridden by `environment`."""
-    service.at("env_file").mark()  # their content comes with the view
-    from_files = service.sheet.view.environments.get(service.name, {})
+    """Return the variables from `env_file`, overridden by `convert_environment`."""
+    service.child("env_file").mark_as_read()  # their content comes with the view
+    from_files = service.state.canonical.environments.get(service.name, {})
     values = dict(from_files) | {
-        variable.name: variable.value for variable in environment(service.at("environment"))
+        variable.name: variable.value
+        for variable in convert_environment(service.child("environment"))
     }
     return tuple(EnvVar(name, value) for name, value in sorted(values.items()))
 
 
 def _convert_image(service: ConfigCursor, default: str) -> ImageOptions:
-    policy, refresh_after_s = _parse_pull_policy(service.at("pull_policy"))
-    after = service.at("pull_refresh_after")
-    if after.is_given:
-        policy, refresh_after_s = PullPolicy.REFRESH, after.duration()
+    policy, refresh_after_s = _parse_pull_policy(service.child("pull_policy"))
+    after = service.child("pull_refresh_after")
+    if after.is_set:
+        policy, refresh_after_s = PullPolicy.REFRESH, after.as_duration_s()
     return ImageOptions(
-        reference=service.at("image").text() or default,
-        platform=service.at("platform").text(),
+        reference=service.child("image").as_str() or default,
+        platform=service.child("platform").as_str(),
         pull_policy=policy,
         pull_refresh_after_s=refresh_after_s,
     )
 
 
 def _parse_pull_policy(cursor: ConfigCursor) -> tuple[PullPolicy, float]:
-    text = cursor.text()
+    text = cursor.as_str()
     if (policy := _PULL_POLICIES.get(text)) is not None:
         return policy, 0.0
     age = _REFRESH_INTERVAL_BY_POLICY.get(text, text.removeprefix("every_"))
     if text in _REFRESH_INTERVAL_BY_POLICY or text.startswith("every_"):
-        after = cursor.read_as(age).duration()
+        after = cursor.with_value(age).as_duration_s()
         return PullPolicy.REFRESH, after
-    cursor.fault(
+    cursor.report_deploy_error(
         f"{text!r} is not a pull policy",
         "write always, missing, never, daily, weekly, every_12h or build",
     )
@@ -139,9 +144,9 @@ def _parse_pull_policy(cursor: ConfigCursor) -> tuple[PullPolicy, float]:
 
 
 def _parse_stop_signal(cursor: ConfigCursor) -> str:
-    text = cursor.text()
+    text = cursor.as_str()
     if text and _SIGNAL_PATTERN.fullmatch(text) is None:
-        cursor.fault(f"{text!r} is not a signal", "write it as SIGTERM or 15")
+        cursor.report_deploy_error(f"{text!r} is not a signal", "write it as SIGTERM or 15")
     return text
 
 
@@ -151,42 +156,44 @@ def _parse_extra_hosts(cursor: ConfigCursor) -> tuple[tuple[str, str], ...]:
         return tuple(
             (name, address)
             for name, entry in cursor.entries()
-            for address in (entry.texts() if isinstance(entry.value, list) else (entry.text(),))
+            for address in (
+                entry.as_strings() if isinstance(entry.value, list) else (entry.as_str(),)
+            )
         )
     pairs: list[tuple[str, str]] = []
     for item in cursor.items():
-        text = item.text()
+        text = item.as_str()
         name, separator, address = text.partition("=" if "=" in text else ":")
         if not separator:
-            item.fault(f"{text!r} has no address", "write it as name=address")
+            item.report_deploy_error(f"{text!r} has no address", "write it as name=address")
             continue
         pairs.append((name, address.removeprefix("[").removesuffix("]")))
     return tuple(pairs)
 
 
 def _convert_logging(cursor: ConfigCursor) -> Logging:
-    return Logging(cursor.at("driver").text(), cursor.at("options").pairs())
+    return Logging(cursor.child("driver").as_str(), cursor.child("options").as_string_map())
 
 
 def _convert_security(service: ConfigCursor) -> Security:
-    if not service.has_any(_SECURITY_KEYS):
+    if not service.has_any_key(_SECURITY_KEYS):
         return Security()
     return Security(
-        privileged=service.at("privileged").flag(),
-        read_only=service.at("read_only").flag(),
-        cap_add=service.at("cap_add").texts(),
-        cap_drop=service.at("cap_drop").texts(),
-        security_opt=_convert_security_options(service.at("security_opt")),
-        userns_mode=service.at("userns_mode").text(),
-        pid_mode=service.at("pid").text(),
-        ipc_mode=service.at("ipc").text(),
-        uts_mode=service.at("uts").text(),
-        cgroup_mode=service.at("cgroup").text(),
-        cgroup_parent=service.at("cgroup_parent").text(),
-        device_cgroup_rules=service.at("device_cgroup_rules").texts(),
-        sysctls=service.at("sysctls").pairs(),
-        use_api_socket=service.at("use_api_socket").flag(),
-        credential_spec=_convert_credential_spec(service.at("credential_spec")),
+        privileged=service.child("privileged").as_bool(),
+        read_only=service.child("read_only").as_bool(),
+        cap_add=service.child("cap_add").as_strings(),
+        cap_drop=service.child("cap_drop").as_strings(),
+        security_opt=_convert_security_options(service.child("security_opt")),
+        userns_mode=service.child("userns_mode").as_str(),
+        pid_mode=service.child("pid").as_str(),
+        ipc_mode=service.child("ipc").as_str(),
+        uts_mode=service.child("uts").as_str(),
+        cgroup_mode=service.child("cgroup").as_str(),
+        cgroup_parent=service.child("cgroup_parent").as_str(),
+        device_cgroup_rules=service.child("device_cgroup_rules").as_strings(),
+        sysctls=service.child("sysctls").as_string_map(),
+        use_api_socket=service.child("use_api_socket").as_bool(),
+        credential_spec=_convert_credential_spec(service.child("credential_spec")),
     )
 
 
@@ -196,25 +203,25 @@ def _convert_security_options(cursor: ConfigCursor) -> tuple[str, ...]:
 
 
 def _inline_seccomp_profile(cursor: ConfigCursor) -> str:
-    path = seccomp_file(cursor.text())
+    path = seccomp_profile_path(cursor.as_str())
     if path is None:
-        return cursor.text()
-    content = cursor.sheet.view.contents.get(cursor.path)
+        return cursor.as_str()
+    content = cursor.state.canonical.contents.get(cursor.path)
     if content is None:
-        cursor.fault(f"there is no file {path}", "create it, or fix the path")
+        cursor.report_deploy_error(f"there is no file {path}", "create it, or fix the path")
         return ""
     try:
         return f"seccomp={json.dumps(json.loads(content), separators=(',', ':'))}"
     except (ValueError, RecursionError):
-        cursor.fault(f"{path} is not JSON", "write a seccomp profile")
+        cursor.report_deploy_error(f"{path} is not JSON", "write a seccomp profile")
         return ""
 
 
 def _convert_credential_spec(cursor: ConfigCursor) -> CredentialSpec | None:
-    if not cursor.is_given:
+    if not cursor.is_set:
         return None
     return CredentialSpec(
-        config=cursor.at("config").text(),
-        file=cursor.at("file").text(),
-        registry=cursor.at("registry").text(),
+        config=cursor.child("config").as_str(),
+        file=cursor.child("file").as_str(),
+        registry=cursor.child("registry").as_str(),
     )

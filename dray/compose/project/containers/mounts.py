@@ -15,17 +15,17 @@ from dray.model import (
     VolumeOptions,
 )
 
-__all__ = ["file_mounts", "mounts"]
+__all__ = ["convert_file_mounts", "convert_mounts"]
 
 _MOUNT_KINDS_BY_NAME: Final = {kind.name.lower(): kind for kind in MountKind}
 _MOUNT_OPTION_KEYS: Final = ("bind", "volume", "tmpfs", "image")
 _FILE_MODE_MAX: Final = 0o7777
 
 
-def mounts(service: ConfigCursor) -> tuple[Mount, ...]:
+def convert_mounts(service: ConfigCursor) -> tuple[Mount, ...]:
     """Return `volumes`, then `tmpfs`, in the file's order."""
-    volume_mounts = [_convert_mount(item) for item in service.at("volumes").items()]
-    tmpfs_mounts = [_parse_tmpfs(item) for item in _tmpfs_items(service.at("tmpfs"))]
+    volume_mounts = [_convert_mount(item) for item in service.child("volumes").items()]
+    tmpfs_mounts = [_parse_tmpfs(item) for item in _tmpfs_items(service.child("tmpfs"))]
     result = (*(mount for mount in volume_mounts if mount is not None), *tmpfs_mounts)
     _check_duplicate_targets(service, result)
     return result
@@ -36,49 +36,53 @@ def _check_duplicate_targets(service: ConfigCursor, all_mounts: tuple[Mount, ...
     for mount in all_mounts:
         target = posixpath.normpath(mount.target) if mount.target else ""
         if target in seen:
-            service.at("volumes").fault(f"two file systems are mounted at {target}")
+            service.child("volumes").report_deploy_error(
+                f"two file systems are mounted at {target}"
+            )
         seen.add(target)
 
 
 def _convert_mount(cursor: ConfigCursor) -> Mount | None:
-    text = cursor.at("type").text()
+    text = cursor.child("type").as_str()
     kind = _MOUNT_KINDS_BY_NAME.get(text)
     if kind is None:
-        cursor.at("type").fault(
+        cursor.child("type").report_deploy_error(
             f"{text!r} is not a mount type", "write volume, bind, tmpfs or image"
         )
-        cursor.mark()
+        cursor.mark_as_read()
         return None
-    target = cursor.at("target")
-    if not target.text().startswith("/"):
-        is_drive = target.text()[1:3] == ":/"
+    target = cursor.child("target")
+    if not target.as_str().startswith("/"):
+        is_drive = target.as_str()[1:3] == ":/"
         hint = "a one-letter volume name is read as a Windows drive, as in Compose: rename it"
-        target.fault(f"{target.text()!r} is not an absolute path", hint if is_drive else "")
+        target.report_deploy_error(
+            f"{target.as_str()!r} is not an absolute path", hint if is_drive else ""
+        )
     for key in _MOUNT_OPTION_KEYS:
-        options = cursor.at(key)
+        options = cursor.child(key)
         if options.value and key != text and not (key == "volume" and text == "cluster"):
             _ignore_options_of_other_type(options, text)
-    source = cursor.at("source").text()
+    source = cursor.child("source").as_str()
     if not source and kind in (MountKind.BIND, MountKind.IMAGE):
-        cursor.fault(f"a {text} mount needs a source", "add `source:`")
+        cursor.report_deploy_error(f"a {text} mount needs a source", "add `source:`")
     if source and kind is MountKind.TMPFS:
-        cursor.at("source").fault("a tmpfs mount takes no source")
-    bind = _convert_bind_options(cursor.at("bind")) if kind is MountKind.BIND else None
-    if kind is MountKind.VOLUME and source and cursor.at("bind", "selinux").value:
+        cursor.child("source").report_deploy_error("a tmpfs mount takes no source")
+    bind = _convert_bind_options(cursor.child("bind")) if kind is MountKind.BIND else None
+    if kind is MountKind.VOLUME and source and cursor.child("bind", "selinux").value:
         # `name:/path:Z`: Docker labels the volume's files as it does those of a directory.
-        bind = BindOptions(selinux=_parse_selinux_label(cursor.at("bind")))
+        bind = BindOptions(selinux=_parse_selinux_label(cursor.child("bind")))
     return Mount(
         kind=kind,
         source=source,
-        target=target.text(),
-        read_only=cursor.at("read_only").flag(),
-        consistency=cursor.at("consistency").text(),
+        target=target.as_str(),
+        read_only=cursor.child("read_only").as_bool(),
+        consistency=cursor.child("consistency").as_str(),
         bind=bind,
-        volume=_convert_volume_options(cursor.at("volume"))
+        volume=_convert_volume_options(cursor.child("volume"))
         if kind in (MountKind.VOLUME, MountKind.CLUSTER)
         else None,
-        tmpfs=_convert_tmpfs_options(cursor.at("tmpfs")) if kind is MountKind.TMPFS else None,
-        image_subpath=cursor.at("image", "subpath").text() if kind is MountKind.IMAGE else "",
+        tmpfs=_convert_tmpfs_options(cursor.child("tmpfs")) if kind is MountKind.TMPFS else None,
+        image_subpath=cursor.child("image", "subpath").as_str() if kind is MountKind.IMAGE else "",
     )
 
 
@@ -88,23 +92,25 @@ def _ignore_options_of_other_type(cursor: ConfigCursor, kind: str) -> None:
     if cursor.name == "bind" and kind == "volume":
         keys = [key for key in keys if key not in ("selinux", "create_host_path")]
     if keys:
-        cursor.at(keys[0]).ignore(f"this option is for {cursor.name} mounts")
-    cursor.mark()
+        cursor.child(keys[0]).report_ignored(f"this option is for {cursor.name} mounts")
+    cursor.mark_as_read()
 
 
 def _parse_selinux_label(cursor: ConfigCursor) -> str:
-    text = cursor.at("selinux").text()
+    text = cursor.child("selinux").as_str()
     if text not in ("", "z", "Z"):
-        cursor.at("selinux").fault(f"{text!r} is not an SELinux label", "write z or Z")
+        cursor.child("selinux").report_deploy_error(
+            f"{text!r} is not an SELinux label", "write z or Z"
+        )
     return text
 
 
 def _convert_bind_options(cursor: ConfigCursor) -> BindOptions:
     return BindOptions(
-        propagation=cursor.at("propagation").text(),
-        create_host_path=cursor.at("create_host_path").flag(default=True),
+        propagation=cursor.child("propagation").as_str(),
+        create_host_path=cursor.child("create_host_path").as_bool(default=True),
         selinux=_parse_selinux_label(cursor),
-        recursive=cursor.at("recursive").text(),
+        recursive=cursor.child("recursive").as_str(),
     )
 
 
@@ -112,9 +118,9 @@ def _convert_volume_options(cursor: ConfigCursor) -> VolumeOptions | None:
     if not cursor.value:
         return None
     return VolumeOptions(
-        nocopy=cursor.at("nocopy").flag(),
-        subpath=cursor.at("subpath").text(),
-        labels=cursor.at("labels").pairs(),
+        nocopy=cursor.child("nocopy").as_bool(),
+        subpath=cursor.child("subpath").as_str(),
+        labels=cursor.child("labels").as_string_map(),
     )
 
 
@@ -122,7 +128,8 @@ def _convert_tmpfs_options(cursor: ConfigCursor) -> TmpfsOptions | None:
     if not cursor.value:
         return None
     return TmpfsOptions(
-        size_bytes=cursor.at("size").maybe_size(), mode=_parse_file_mode(cursor.at("mode"))
+        size_bytes=cursor.child("size").as_optional_size_bytes(),
+        mode=_parse_file_mode(cursor.child("mode")),
     )
 
 
@@ -132,9 +139,9 @@ def _tmpfs_items(cursor: ConfigCursor) -> list[ConfigCursor]:
 
 def _parse_tmpfs(cursor: ConfigCursor) -> Mount:
     """Return the mount of `/run` or `/run:size=64m,mode=1770`."""
-    target, _, options = cursor.text().partition(":")
+    target, _, options = cursor.as_str().partition(":")
     if not target.startswith("/"):
-        cursor.fault(f"{target!r} is not an absolute path")
+        cursor.report_deploy_error(f"{target!r} is not an absolute path")
     words = tuple(word for word in options.split(",") if word)
     tmpfs = TmpfsOptions(options=words) if words else None
     return Mount(MountKind.TMPFS, "", target, tmpfs=tmpfs)
@@ -142,33 +149,33 @@ def _parse_tmpfs(cursor: ConfigCursor) -> Mount:
 
 def _parse_file_mode(cursor: ConfigCursor) -> int | None:
     """Return permissions: text is octal, as Docker Compose prints them; a number is itself."""
-    if not cursor.is_given:
+    if not cursor.is_set:
         return None
     value = cursor.value
-    cursor.mark()
+    cursor.mark_as_read()
     if isinstance(value, str):
         digits = value.removeprefix("0o")
         mode = int(digits, 8) if digits and not set(digits) - set("01234567") else -1
     else:
-        mode = cursor.whole(-1)
+        mode = cursor.as_int(-1)
     if not 0 <= mode <= _FILE_MODE_MAX:
-        cursor.fault(f"{value!r} is not a file mode", 'write it as "0440"')
+        cursor.report_deploy_error(f"{value!r} is not a file mode", 'write it as "0440"')
         return None
     return mode
 
 
-def file_mounts(cursor: ConfigCursor, directory: str) -> tuple[FileMount, ...]:
+def convert_file_mounts(cursor: ConfigCursor, directory: str) -> tuple[FileMount, ...]:
     """Return configs or secrets as files; a target without a directory is placed in `directory`."""
     return tuple(_convert_file_mount(item, directory) for item in cursor.items())
 
 
 def _convert_file_mount(cursor: ConfigCursor, directory: str) -> FileMount:
-    source = cursor.at("source").text()
-    mode = _parse_file_mode(cursor.at("mode"))
+    source = cursor.child("source").as_str()
+    mode = _parse_file_mode(cursor.child("mode"))
     return FileMount(
         source=source,
-        target=posixpath.join(directory, cursor.at("target").text() or source),
-        uid=cursor.at("uid").text(),
-        gid=cursor.at("gid").text(),
+        target=posixpath.join(directory, cursor.child("target").as_str() or source),
+        uid=cursor.child("uid").as_str(),
+        gid=cursor.child("gid").as_str(),
         mode=0o444 if mode is None else mode,
     )

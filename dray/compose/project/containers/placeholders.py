@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import replace
 
 from dray.model import MountKind, ProjectSpec, ServiceSpec
-from dray.templates.swarm import is_template
+from dray.templates.swarm import container_has_placeholders
 
-__all__ = ["with_placeholders"]
+__all__ = ["flag_templated_services"]
 
 
-def with_placeholders(project: ProjectSpec) -> ProjectSpec:
+def flag_templated_services(project: ProjectSpec) -> ProjectSpec:
     """Return a project with the `placeholders` flag set on containers that use them.
 
     Services without any keep the spec that they had in earlier releases, and run on any node.
@@ -28,7 +28,7 @@ def with_placeholders(project: ProjectSpec) -> ProjectSpec:
         ]
         has_files = not configs.isdisjoint(config.source for config in container.configs)
         has_files |= not secrets.isdisjoint(secret.source for secret in container.secrets)
-        if not has_files and not is_template(container, mounted):
+        if not has_files and not container_has_placeholders(container, mounted):
             return service
         container = replace(container, placeholders=True)
         return replace(service, task=replace(service.task, container=container))

@@ -9,14 +9,14 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from dray.compose.canonical.short_syntax import is_address
+from dray.compose.canonical.short_syntax import is_ip_address
 from dray.compose.project.reader import ConfigCursor
-from dray.compose.schema.xdray_keys import KEY
+from dray.compose.schema.xdray_keys import X_DRAY_KEY
 from dray.model import IngressRoute, IngressScheme, PortProtocol, PublishedPort, PublishMode
 
-__all__ = ["UNCLOUD_KEY", "host_ports", "route_places", "routes"]
+__all__ = ["X_PORTS_KEY", "convert_host_ports", "convert_routes", "route_cursors"]
 
-UNCLOUD_KEY: Final = "x-ports"
+X_PORTS_KEY: Final = "x-ports"
 _HOST_PORT_SUFFIX: Final = "@host"
 _PORT_MAX: Final = 65_535
 _SHORT_ROUTE_PATTERN: Final = re.compile(
@@ -33,32 +33,33 @@ _SCHEMES: Final = {
 _USE_PORTS_HINT: Final = "publish it under `ports`, or write PORT:PORT/tcp@host"
 
 
-def route_places(service: ConfigCursor) -> list[ConfigCursor]:
-    """Return the config entries of a service's routes, in the order of `routes`.
+def route_cursors(service: ConfigCursor) -> list[ConfigCursor]:
+    """Return the config entries of a service's routes, in the order of `convert_routes`.
 
-    Invalid entries are skipped, as in `routes`.
+    Invalid entries are skipped, as in `convert_routes`.
     """
-    others = [item for item in service.at(UNCLOUD_KEY).items() if not _is_host_port(item)]
-    state = service.sheet
+    others = [item for item in service.child(X_PORTS_KEY).items() if not _is_host_port(item)]
+    state = service.state
     return [
         cursor
-        for cursor in (*service.at(KEY, "ingress").items(), *others)
-        if cursor.path not in state.above_noted and not state.is_noted(cursor.path)
+        for cursor in (*service.child(X_DRAY_KEY, "ingress").items(), *others)
+        if cursor.path not in state.error_paths_and_ancestors
+        and not state.has_error_at(cursor.path)
     ]
 
 
-def routes(service: ConfigCursor) -> tuple[IngressRoute, ...]:
+def convert_routes(service: ConfigCursor) -> tuple[IngressRoute, ...]:
     """Return a service's routes; errors are recorded.
 
-    Call it after `service_extensions`, which validates `x-dray`.
+    Call it after `convert_service_extensions`, which validates `x-dray`.
     """
-    parsed = [_convert_route(cursor) for cursor in route_places(service)]
+    parsed = [_convert_route(cursor) for cursor in route_cursors(service)]
     return tuple(route for route in parsed if route is not None)
 
 
-def host_ports(service: ConfigCursor) -> tuple[PublishedPort, ...]:
+def convert_host_ports(service: ConfigCursor) -> tuple[PublishedPort, ...]:
     """Return the ports that `x-ports` publishes on the nodes that run the service."""
-    cursors = [item for item in service.at(UNCLOUD_KEY).items() if _is_host_port(item)]
+    cursors = [item for item in service.child(X_PORTS_KEY).items() if _is_host_port(item)]
     parsed = [_parse_host_port(cursor) for cursor in cursors]
     return tuple(port for port in parsed if port is not None)
 
@@ -72,26 +73,26 @@ def _convert_route(cursor: ConfigCursor) -> IngressRoute | None:
     if not isinstance(cursor.value, dict):
         return _parse_short_route(cursor)
     return IngressRoute(
-        cursor.at("host").text().lower(),
-        cursor.at("port").whole(),
-        cursor.at("path").text().rstrip("/"),
-        _SCHEMES[cursor.at("scheme").text()],
-        cursor.at("certificate").text(),
-        tuple(host.lower() for host in cursor.at("redirect_from").texts()),
-        cursor.at("strip_path").flag(),
-        cursor.at("users").pairs(),
-        cursor.at("headers").pairs(),
-        cursor.at("body_max").maybe_size() or 0,
-        cursor.at("timeout").duration(),
-        cursor.at("sticky").flag(),
-        cursor.at("compress").flag(),
-        cursor.at("grpc").flag(),
+        cursor.child("host").as_str().lower(),
+        cursor.child("port").as_int(),
+        cursor.child("path").as_str().rstrip("/"),
+        _SCHEMES[cursor.child("scheme").as_str()],
+        cursor.child("certificate").as_str(),
+        tuple(host.lower() for host in cursor.child("redirect_from").as_strings()),
+        cursor.child("strip_path").as_bool(),
+        cursor.child("users").as_string_map(),
+        cursor.child("headers").as_string_map(),
+        cursor.child("body_max").as_optional_size_bytes() or 0,
+        cursor.child("timeout").as_duration_s(),
+        cursor.child("sticky").as_bool(),
+        cursor.child("compress").as_bool(),
+        cursor.child("grpc").as_bool(),
     )
 
 
 def _parse_short_route(cursor: ConfigCursor) -> IngressRoute | None:
     """Return the route of a string such as `shop.example.com:8000/https`."""
-    text = cursor.text()
+    text = cursor.as_str()
     match = _SHORT_ROUTE_PATTERN.fullmatch(text)
     scheme = _SCHEMES.get(match["scheme"] or "") if match else None
     if match is None:
@@ -110,12 +111,12 @@ def _parse_short_route(cursor: ConfigCursor) -> IngressRoute | None:
 
 
 def _parse_host_port(cursor: ConfigCursor) -> PublishedPort | None:
-    text = cursor.text()
+    text = cursor.as_str()
     match = _HOST_PORT_PATTERN.fullmatch(text.removesuffix(_HOST_PORT_SUFFIX))
     if (
         match is None
         or not all(1 <= int(match[group]) <= _PORT_MAX for group in ("published", "port"))
-        or not is_address(match["ip"] or "0.0.0.0")  # noqa: S104 - checked, not bound
+        or not is_ip_address(match["ip"] or "0.0.0.0")  # noqa: S104 - checked, not bound
     ):
         _report_error(cursor, f"{text!r} is not a valid host port", "write it as 53:5353/udp@host")
         return None
@@ -130,4 +131,6 @@ def _parse_host_port(cursor: ConfigCursor) -> PublishedPort | None:
 
 def _report_error(cursor: ConfigCursor, message: str, hint: str) -> None:
     """Record an error; below `x-dray` it rejects the file, elsewhere it is a fault."""
-    (cursor.problem if KEY in cursor.path else cursor.fault)(message, hint)
+    (cursor.report_load_error if X_DRAY_KEY in cursor.path else cursor.report_deploy_error)(
+        message, hint
+    )

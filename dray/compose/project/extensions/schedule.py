@@ -16,7 +16,7 @@ from dray.errors import DrayError
 from dray.model import ONLY_BY_HAND, MissedTicks, Overlap
 from dray.units import parse_duration
 
-__all__ = ["Timing", "schedule_problem", "timing_from_labels", "timing_from_x_dray"]
+__all__ = ["JobSchedule", "schedule_from_labels", "schedule_from_x_dray", "schedule_problem"]
 
 _MONTH_NAMES: Final = (
     *("jan", "feb", "mar", "apr", "may", "jun"),
@@ -52,7 +52,7 @@ _FALSE_STRINGS: Final = frozenset({"0", "f", "F", "FALSE", "false", "False"})
 
 
 @dataclass(frozen=True, slots=True)
-class Timing:
+class JobSchedule:
     """When a job runs, as `ServiceExtensions` has it.
 
     Attributes:
@@ -70,66 +70,68 @@ class Timing:
     replicas: int | None = None
 
 
-def timing_from_x_dray(cursor: ConfigCursor) -> Timing:
+def schedule_from_x_dray(cursor: ConfigCursor) -> JobSchedule:
     """Convert `x-dray.schedule`, whose keys are already validated."""
-    if not cursor.is_given:
-        return Timing()
+    if not cursor.is_set:
+        return JobSchedule()
     if isinstance(cursor.value, str):
         schedule, timezone = _parse_schedule(cursor)
-        return Timing(schedule, timezone)
-    schedule, timezone = _parse_schedule(cursor.at("cron"))
-    zone = cursor.at("timezone")
-    if zone.is_given:
-        timezone = _parse_time_zone(zone, zone.text())
-    return Timing(
+        return JobSchedule(schedule, timezone)
+    schedule, timezone = _parse_schedule(cursor.child("cron"))
+    zone = cursor.child("timezone")
+    if zone.is_set:
+        timezone = _parse_time_zone(zone, zone.as_str())
+    return JobSchedule(
         schedule,
         timezone,
-        Overlap[(cursor.at("overlap").text() or "skip").upper()],
-        MissedTicks[(cursor.at("missed").text() or "once").upper()],
+        Overlap[(cursor.child("overlap").as_str() or "skip").upper()],
+        MissedTicks[(cursor.child("missed").as_str() or "once").upper()],
     )
 
 
-def timing_from_labels(service: ConfigCursor) -> Timing:
+def schedule_from_labels(service: ConfigCursor) -> JobSchedule:
     """Convert the swarm-cronjob labels in `deploy.labels`."""
-    cursor = service.at("deploy", "labels")
-    labels = dict(cursor.pairs()) if cursor.is_given else {}
+    cursor = service.child("deploy", "labels")
+    labels = dict(cursor.as_string_map()) if cursor.is_set else {}
     if not _parse_bool_label(cursor, labels, "enable"):
-        return Timing()
+        return JobSchedule()
     if not labels.get(f"{_CRONJOB_LABEL_PREFIX}schedule"):
-        cursor.fault(
+        cursor.report_deploy_error(
             f"{_CRONJOB_LABEL_PREFIX}enable needs {_CRONJOB_LABEL_PREFIX}schedule",
             "add it, as in 0 3 * * *",
         )
-        return Timing()
-    schedule, timezone = _parse_schedule(cursor.at(f"{_CRONJOB_LABEL_PREFIX}schedule"))
+        return JobSchedule()
+    schedule, timezone = _parse_schedule(cursor.child(f"{_CRONJOB_LABEL_PREFIX}schedule"))
     is_skipped = _parse_bool_label(cursor, labels, "skip-running")
     count = labels.get(f"{_CRONJOB_LABEL_PREFIX}replicas", "1")
     if not (count.isascii() and count.isdecimal() and len(count) <= 9 and int(count) > 0):
-        cursor.at(f"{_CRONJOB_LABEL_PREFIX}replicas").fault(
+        cursor.child(f"{_CRONJOB_LABEL_PREFIX}replicas").report_deploy_error(
             f"{count[:40]!r} is not a number of replicas", "write 1 or more"
         )
         count = "1"
     overlap = Overlap.SKIP if is_skipped else Overlap.REPLACE
-    return Timing(schedule, timezone, overlap, replicas=int(count))
+    return JobSchedule(schedule, timezone, overlap, replicas=int(count))
 
 
 def _parse_bool_label(cursor: ConfigCursor, labels: dict[str, str], name: str) -> bool:
     value = labels.get(f"{_CRONJOB_LABEL_PREFIX}{name}", "false")
     if value not in _TRUE_STRINGS | _FALSE_STRINGS:
-        cursor.at(f"{_CRONJOB_LABEL_PREFIX}{name}").fault(f"{value!r} is neither true nor false")
+        cursor.child(f"{_CRONJOB_LABEL_PREFIX}{name}").report_deploy_error(
+            f"{value!r} is neither true nor false"
+        )
     return value in _TRUE_STRINGS
 
 
 def _parse_schedule(cursor: ConfigCursor) -> tuple[str, str]:
     """Return the normal form of a schedule, and the time zone in front of it (empty: none)."""
-    text, timezone = cursor.text().strip(), ""
+    text, timezone = cursor.as_str().strip(), ""
     if (match := _TIME_ZONE_PREFIX_PATTERN.fullmatch(text)) is not None:
         timezone, text = _parse_time_zone(cursor, match[1]), match[2]
     text = _CRON_SHORTHANDS.get(text.lower(), text)
     text = text if text.startswith("@") else " ".join(text.replace("?", "*").split())
     problem = schedule_problem(text)
     if problem:
-        cursor.problem(problem, _CRON_SYNTAX_HINT)
+        cursor.report_load_error(problem, _CRON_SYNTAX_HINT)
     elif text.startswith(_INTERVAL_PREFIX):
         text = (
             f"{_INTERVAL_PREFIX}{int(parse_duration(text.removeprefix(_INTERVAL_PREFIX).strip()))}s"
@@ -139,7 +141,7 @@ def _parse_schedule(cursor: ConfigCursor) -> tuple[str, str]:
 
 def _parse_time_zone(cursor: ConfigCursor, name: str) -> str:
     if name and _TIME_ZONE_PATTERN.fullmatch(name) is None:
-        cursor.problem(f"{name!r} is not a time zone", "write it as Europe/Berlin")
+        cursor.report_load_error(f"{name!r} is not a time zone", "write it as Europe/Berlin")
     return "" if name == "UTC" else name
 
 

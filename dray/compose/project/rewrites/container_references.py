@@ -2,8 +2,8 @@
 
 A cluster has no named containers, and Docker's built-in networks are local to a node. So
 `container:NAME` becomes a service of the file, `volumes_from` that service's mounts, an external
-network `host` the node's network namespace, `bridge` a network of the project, and `network_mode:
-NAME` the network of that name.
+network `host` the node's network namespace, `bridge_network_key` a network of the project, and
+`network_mode: NAME` the network of that name.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 
 from dray.compose.project.reader import Path
 
-__all__ = ["Rewritten", "rewrite_references"]
+__all__ = ["RewriteResult", "rewrite_references"]
 
 _ServiceConfig: TypeAlias = dict[str, Any]
 
@@ -31,23 +31,23 @@ _REWRITTEN_KEYS: Final = frozenset({*_NAMESPACE_SHARING_KEYS, "volumes_from", "u
 
 
 @dataclass(slots=True)
-class Rewritten:
+class RewriteResult:
     """A canonical config in terms of services.
 
     Attributes:
         config: The config; what did not change is shared with the one before.
-        ignored: What has no effect: where, and why.
-        refused: What no cluster can do: where, why, and what to write.
+        warnings: What has no effect: where, and why.
+        errors: What no cluster can do: where, why, and what to write.
     """
 
     config: dict[str, Any]
-    ignored: list[tuple[Path, str]] = field(default_factory=list)
-    refused: list[tuple[Path, str, str]] = field(default_factory=list)
+    warnings: list[tuple[Path, str]] = field(default_factory=list)
+    errors: list[tuple[Path, str, str]] = field(default_factory=list)
 
 
-def rewrite_references(config: Mapping[str, Any]) -> Rewritten:
+def rewrite_references(config: Mapping[str, Any]) -> RewriteResult:
     """Rewrite a canonical config in terms of services. Never raises for its content."""
-    result = Rewritten(dict(config))
+    result = RewriteResult(dict(config))
     services = config.get("services")
     if not isinstance(services, dict):
         return result
@@ -56,20 +56,25 @@ def rewrite_references(config: Mapping[str, Any]) -> Rewritten:
     for key in bridges:
         del builtin_networks[key]
     rewriter = _ReferenceRewriter(str(config.get("name") or ""), services, builtin_networks, result)
-    rewriter.bridge = bridges[0] if bridges else _BRIDGE_NETWORK
+    rewriter.bridge_network_key = bridges[0] if bridges else _BRIDGE_NETWORK
     rewritten_keys = _REWRITTEN_KEYS | {"networks"} if builtin_networks else _REWRITTEN_KEYS
     result.config["services"] = {
         name: service
         if not isinstance(service, dict) or rewritten_keys.isdisjoint(service)
-        else rewriter.service(name, service)
+        else rewriter.rewrite_service(name, service)
         for name, service in services.items()
     }
-    if rewriter.has_bridge or bridges:
-        bridge_network = {"name": f"{rewriter.name}_{_BRIDGE_NETWORK}"}
-        networks = {rewriter.bridge: bridge_network, **_as_mapping(config.get("networks"))}
+    if rewriter.uses_bridge_network or bridges:
+        bridge_network = {"name": f"{rewriter.project_name}_{_BRIDGE_NETWORK}"}
+        networks = {
+            rewriter.bridge_network_key: bridge_network,
+            **_as_mapping(config.get("networks")),
+        }
         result.config["networks"] = networks | dict.fromkeys(bridges, bridge_network)
-    if rewriter.joined:
-        result.config["networks"] = rewriter.joined | _as_mapping(result.config.get("networks"))
+    if rewriter.implied_external_networks:
+        result.config["networks"] = rewriter.implied_external_networks | _as_mapping(
+            result.config.get("networks")
+        )
     return result
 
 
@@ -93,12 +98,14 @@ class _ReferenceRewriter:
         name: str,
         services: Mapping[str, Any],
         builtin_networks: dict[str, str],
-        result: Rewritten,
+        result: RewriteResult,
     ) -> None:
-        self.name = name
-        self.bridge = _BRIDGE_NETWORK
-        self.has_bridge = False
-        self.joined: dict[str, dict[str, object]] = {}  # networks that only `network_mode` names
+        self.project_name = name
+        self.bridge_network_key = _BRIDGE_NETWORK
+        self.uses_bridge_network = False
+        self.implied_external_networks: dict[
+            str, dict[str, object]
+        ] = {}  # networks that only `network_mode` names
         networks = result.config.get("networks")
         self._network_keys_by_name: dict[str, str] = {
             str(network.get("name")): key
@@ -118,15 +125,15 @@ class _ReferenceRewriter:
             ):
                 self._services_by_container_name.setdefault(str(container), key)
 
-    def service(self, name: str, original: _ServiceConfig) -> _ServiceConfig:
+    def rewrite_service(self, name: str, original: _ServiceConfig) -> _ServiceConfig:
         """Return one service in terms of the others."""
         service = dict(original)
         for key in _NAMESPACE_SHARING_KEYS:
             self._rewrite_container_mode(name, service, key)
         if service.get("network_mode") in _BRIDGE_NETWORK_MODES:
             del service["network_mode"]
-            service["networks"] = {self.bridge: None}
-            self.has_bridge = True
+            service["networks"] = {self.bridge_network_key: None}
+            self.uses_bridge_network = True
         elif (mode := service.get("network_mode")) and _is_network_name(mode):
             del service["network_mode"]
             service["networks"] = {self._ensure_network_key(mode): None}
@@ -146,7 +153,7 @@ class _ReferenceRewriter:
             key = network
             while key in self._network_keys_by_name.values():
                 key += "_"
-            self.joined[key] = {"name": network, "external": True}
+            self.implied_external_networks[key] = {"name": network, "external": True}
             self._network_keys_by_name[network] = key
         return self._network_keys_by_name[network]
 
@@ -161,7 +168,7 @@ class _ReferenceRewriter:
         if other == name:
             path = ("services", name, key)
             hint = f"name another service, or remove {key}"
-            self._result.refused.append((path, "refers to the container itself", hint))
+            self._result.errors.append((path, "refers to the container itself", hint))
             del service[key]
             return
         service[key] = f"service:{other}"
@@ -196,7 +203,7 @@ class _ReferenceRewriter:
         }
         if others:
             service["networks"] = others
-            self._result.ignored += [
+            self._result.warnings += [
                 (
                     ("services", name, "networks", key),
                     "has no effect: it cannot be combined with other networks",
@@ -216,17 +223,17 @@ class _ReferenceRewriter:
             other = self._services_by_container_name.get(source) if is_container else source
             if other is None or other not in self._services or other == name:
                 message = "dray does not manage this container"
-                self._result.refused.append((path, message, "use a service from this file"))
+                self._result.errors.append((path, message, "use a service from this file"))
                 continue
             mounts = self._collect_inherited_mounts(other, name)
             if self._inherited_mount_count > _INHERITED_MOUNTS_MAX:
                 message = f"the project inherits more than {_INHERITED_MOUNTS_MAX:,} mounts"
-                self._result.refused.append((path, message, "mount volumes by name"))
+                self._result.errors.append((path, message, "mount volumes by name"))
                 return
             if not mounts or not all(mount.get("source") for mount in mounts):
                 message = f"{other} shares an anonymous volume, which no other service can mount"
                 hint = "define it under `volumes:`, and mount it in both services"
-                self._result.refused.append((path, message, hint))
+                self._result.errors.append((path, message, hint))
                 continue
             is_read_only = "ro" in mode.split(",")
             _add_mounts(

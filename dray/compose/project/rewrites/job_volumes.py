@@ -11,30 +11,33 @@ from collections import Counter
 from dataclasses import replace
 from typing import Final
 
-from dray.compose.project.rewrites.replica_volumes import mounted_volumes
+from dray.compose.project.rewrites.replica_volumes import mounted_volume_keys
 from dray.model import ProjectSpec
-from dray.templates.swarm import service_id, service_name
+from dray.templates.swarm import swarm_service_id, swarm_service_name
 
-__all__ = ["with_job_volumes"]
+__all__ = ["name_volumes_after_jobs"]
 
 _SERVICE_PLACEHOLDER: Final = re.compile(r"{{\s*\.Service\.(Name|ID)\s*}}")
 
 
-def with_job_volumes(project: ProjectSpec) -> ProjectSpec:
+def name_volumes_after_jobs(project: ProjectSpec) -> ProjectSpec:
     """Return a project in which volumes of one job are named after the job, not after its runs."""
     mount_counts = Counter(
-        source for service in project.services for source in mounted_volumes(service)
+        source for service in project.services for source in mounted_volume_keys(service)
     )
     jobs = {
         source: service.name
         for service in project.services
         if service.dray.schedule
-        for source in mounted_volumes(service)
+        for source in mounted_volume_keys(service)
         if mount_counts[source] == 1
     }
 
     def expand_name(template: str, job: str) -> str:
-        values = {"Name": service_name(project.name, job), "ID": service_id(project.name, job)}
+        values = {
+            "Name": swarm_service_name(project.name, job),
+            "ID": swarm_service_id(project.name, job),
+        }
         return _SERVICE_PLACEHOLDER.sub(lambda match: values[match[1]], template)
 
     volumes = tuple(

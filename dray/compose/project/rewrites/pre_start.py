@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from dray.compose.project.containers.health import environment
+from dray.compose.project.containers.health import convert_environment
 from dray.compose.project.reader import ConfigCursor
 from dray.model import (
     GLOBAL_KINDS,
@@ -45,15 +45,17 @@ def with_pre_start_jobs(cursor: ConfigCursor, service: ServiceSpec) -> tuple[Ser
         cursor: The service in the file.
         service: Its converted spec.
     """
-    steps = cursor.at(_PRE_START_KEY)
+    steps = cursor.child(_PRE_START_KEY)
     if steps.value and service.mode.kind in GLOBAL_KINDS and _has_writable_mount(service):
-        steps.mark()
+        steps.mark_as_read()
         hint = f"write it as a service with mode: global-job, which {service.name} depends on"
-        steps.fault("runs only once, but this global service has separate data on each node", hint)
+        steps.report_deploy_error(
+            "runs only once, but this global service has separate data on each node", hint
+        )
         return (service,)
     jobs: list[ServiceSpec] = []
     for number, step in enumerate(steps.items(), start=1):
-        step.at("per_replica").mark()
+        step.child("per_replica").mark_as_read()
         dependencies = [replace(dependency, restart=False) for dependency in service.depends_on]
         dependencies += [_completion_dependency(job) for job in jobs]
         jobs.append(_build_job(step, service, number, dependencies))
@@ -116,18 +118,19 @@ def _build_container(step: ConfigCursor, base: ContainerSpec) -> ContainerSpec:
     a read-only root are not inherited: a typical step chowns a directory, which needs more
     privileges than the service has.
     """
-    reference = step.at("image").text()
+    reference = step.child("image").as_str()
     is_same_image = reference in ("", base.image.reference)
     variables = {
         variable.name: variable
-        for variable in (*base.environment, *environment(step.at("environment")))
+        for variable in (*base.environment, *convert_environment(step.child("environment")))
     }
     return ContainerSpec(
         base.image if is_same_image else ImageOptions(reference, base.image.platform),
-        command=step.at("command").maybe_strings(),
+        command=step.child("command").as_optional_strings(),
         environment=tuple(variables[name] for name in sorted(variables)),
-        user=step.at("user").text() or (base.user if is_same_image else ""),
-        working_dir=step.at("working_dir").text() or (base.working_dir if is_same_image else ""),
+        user=step.child("user").as_str() or (base.user if is_same_image else ""),
+        working_dir=step.child("working_dir").as_str()
+        or (base.working_dir if is_same_image else ""),
         mounts=base.mounts,
         configs=base.configs,
         secrets=base.secrets,
@@ -138,7 +141,7 @@ def _build_container(step: ConfigCursor, base: ContainerSpec) -> ContainerSpec:
         dns_opt=base.dns_opt,
         extra_hosts=base.extra_hosts,
         security=Security(
-            privileged=step.at("privileged").flag(),
+            privileged=step.child("privileged").as_bool(),
             security_opt=base.security.security_opt,
             userns_mode=base.security.userns_mode,
         ),

@@ -11,15 +11,15 @@ from typing import Final
 from dray.model import FACTS_BYTES_MAX, Fact, FactKey, FactVersion
 from dray.names import NodeId
 from dray.node.gossip.core.facts.packing import FACT_NAME_BYTES_MAX, FACT_VALUE_BYTES_MAX
-from dray.node.gossip.core.facts.store import FactStore, MergeResult, fact_bytes
+from dray.node.gossip.core.facts.store import FactStore, MergeResult, fact_size_bytes
 from dray.node.gossip.core.interface import FactRefused, PublishFact
 
-__all__ = ["OwnFacts"]
+__all__ = ["LocalFactPublisher"]
 
-VERSION_MAX: Final = 2**63 - 1
+FACT_VERSION_MAX: Final = 2**63 - 1
 
 
-class OwnFacts:
+class LocalFactPublisher:
     """The writer of one node's facts during one daemon boot."""
 
     def __init__(self, store: FactStore, node_id: NodeId, life: int) -> None:
@@ -29,13 +29,13 @@ class OwnFacts:
         self._last_version = 0
         self._refused_by_name: dict[str, PublishFact] = {}  # they may fit later
 
-    def key(self, name: str) -> FactKey:
+    def make_fact_key(self, name: str) -> FactKey:
         """Return the key of this node's fact of that name."""
         return FactKey(self._node_id, name)
 
-    def adopt(self) -> None:
+    def resume_from_stored_version(self) -> None:
         """Continue from the newest version that the store has of this node's facts."""
-        facts = self._store.facts_of(self._node_id).facts.values()
+        facts = self._store.get_node_facts(self._node_id).facts.values()
         self._last_version = max(
             (fact.version.version for fact in facts), default=self._last_version
         )
@@ -48,7 +48,7 @@ class OwnFacts:
             self._refused_by_name[command.name] = command
         return written
 
-    def publish_refused(self, now_s: float) -> list[Fact]:
+    def retry_refused_facts(self, now_s: float) -> list[Fact]:
         """Retry refused publications; return the facts that now fit, to be sent."""
         results = [
             self.publish(command, now_s) for command in tuple(self._refused_by_name.values())
@@ -56,29 +56,29 @@ class OwnFacts:
         return [result for result in results if isinstance(result, Fact)]
 
     def _try_publish(self, command: PublishFact, now_s: float) -> Fact | FactRefused | None:
-        node_facts = self._store.facts_of(self._node_id)
+        node_facts = self._store.get_node_facts(self._node_id)
         old = node_facts.facts.get(command.name)
         old_value = old.value if old is not None else None
         if old_value == command.value:
             return None
-        old_bytes = fact_bytes(command.name, old_value) if old_value is not None else 0
+        old_bytes = fact_size_bytes(command.name, old_value) if old_value is not None else 0
         reason = _check_limits(command, node_facts.size_bytes - old_bytes)
         if reason:
             return FactRefused(command.name, reason)
-        return self._write(command.name, command.value, self._last_version + 1, now_s)
+        return self._store_fact(command.name, command.value, self._last_version + 1, now_s)
 
     def override_stale_fact(self, fact: Fact, now_s: float) -> Fact | None:
         """Override a received newer version of one of this node's facts with a still newer one."""
         version = fact.version
-        if version.life != self._boot_number or version.version >= VERSION_MAX:
+        if version.life != self._boot_number or version.version >= FACT_VERSION_MAX:
             return None  # from another daemon with this id, or forged: cannot be outranked
-        old = self._store.facts_of(self._node_id).facts.get(fact.key.name)
+        old = self._store.get_node_facts(self._node_id).facts.get(fact.key.name)
         value = old.value if old is not None else None
-        return self._write(
+        return self._store_fact(
             fact.key.name, value, max(self._last_version, version.version) + 1, now_s
         )
 
-    def _write(self, name: str, value: bytes | None, version: int, now_s: float) -> Fact:
+    def _store_fact(self, name: str, value: bytes | None, version: int, now_s: float) -> Fact:
         self._last_version = version
         fact = Fact(FactKey(self._node_id, name), FactVersion(self._boot_number, version), value)
         merged = self._store.merge(fact, now_s)
@@ -95,7 +95,7 @@ def _check_limits(command: PublishFact, others_bytes: int) -> str:
         return ""
     if len(command.value) > FACT_VALUE_BYTES_MAX:
         return f"its value has {len(command.value)} bytes; the limit is {FACT_VALUE_BYTES_MAX}"
-    total_bytes = others_bytes + fact_bytes(command.name, command.value)
+    total_bytes = others_bytes + fact_size_bytes(command.name, command.value)
     if total_bytes > FACTS_BYTES_MAX:
         return f"all facts would take {total_bytes} bytes; the limit is {FACTS_BYTES_MAX}"
     return ""

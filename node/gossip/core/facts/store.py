@@ -1,16 +1,17 @@
 """Stores this node's copy of the gossip state (members and facts) and merges updates into it.
 
 A fact is a versioned key-value pair that one node publishes. `FactStore` produces immutable
-`View`s, which DNS, the network and the reports to the leader read. Views share unchanged data.
+`FactStoreView`s, which DNS, the network and the reports to the leader read. Views share unchanged
+data.
 
-Merge rules, where `life` is the boot number of the publishing daemon:
+Merge rules, where `boot_number` is the boot number of the publishing daemon:
 
 - The value with the greater (life, version) wins. Different values with the same version, which a
   correct node never writes, are ordered by their bytes, so all nodes choose the same one.
 - A fact from a newer boot deletes all of that node's facts from older boots; one from an older
   boot is rejected. So merging is commutative, associative and idempotent.
 - A deleted fact leaves a tombstone, which expires. If a copy outlives the tombstone, the fact's
-  owner deletes it again on receiving that copy (`OwnFacts`).
+  owner deletes it again on receiving that copy (`LocalFactPublisher`).
 - Facts of non-members are rejected; forgetting a member deletes its facts.
 
 Digests: each present member contributes a 64-bit hash of itself and its facts (without tombstones).
@@ -39,37 +40,37 @@ from dray.model import (
     ServiceKey,
 )
 from dray.names import NodeId, id_bytes
-from dray.node.core.usable_endpoints import is_ready, only_adds
+from dray.node.core.usable_endpoints import is_ready, keeps_ready_endpoints
 from dray.node.gossip.core.facts.packing import (
     FACT_NAME_BYTES_MAX,
     FACT_VALUE_BYTES_MAX,
-    service_of_fact,
-    unpack_service,
+    decode_service_facts,
+    parse_service_fact_name,
 )
-from dray.node.gossip.core.members.rumours import is_daemon_down, is_present, precedence
-from dray.node.gossip.core.wire.binary import CACHE_ITEMS_MAX, Malformed
-from dray.node.gossip.core.wire.messages import BUCKETS
+from dray.node.gossip.core.members.rumours import is_daemon_down, is_present, rumour_precedence
+from dray.node.gossip.core.wire.binary import CODEC_CACHE_SIZE, MalformedData
+from dray.node.gossip.core.wire.messages import DIGEST_BUCKET_COUNT
 from dray.utils.sharded_map import ShardedMap, ShardedMapView
 
 __all__ = [
     "HISTORY_CHANGES_MAX",
     "NO_FACTS",
-    "TOMBSTONES_MAX",
+    "TOMBSTONES_PER_NODE_MAX",
     "FactStore",
+    "FactStoreView",
     "MergeResult",
     "NodeFacts",
-    "View",
-    "bucket_of",
-    "fact_bytes",
+    "digest_bucket_of",
     "fact_hash",
-    "name_hash",
+    "fact_name_hash",
+    "fact_size_bytes",
 ]
 
 HISTORY_CHANGES_MAX: Final = 256  # changes that `changed_since` reaches back
-TOMBSTONES_MAX: Final = 512  # of one node; the oldest go first
+TOMBSTONES_PER_NODE_MAX: Final = 512  # of one node; the oldest go first
 # A receiver takes twice what a node may publish: an addition can arrive before the deletion that
 # made room for it.
-RECEIVED_BYTES_MAX: Final = 2 * FACTS_BYTES_MAX
+RECEIVED_FACT_BYTES_PER_NODE_MAX: Final = 2 * FACTS_BYTES_MAX
 MAP_SHARDS: Final = 64
 FACTS_PER_NODE_MAX: Final = 2_048  # without tombstones; as many as fit at 32 bytes each
 
@@ -94,30 +95,30 @@ class NodeFacts:
     """All facts of one node.
 
     Attributes:
-        life: Life that they are of; 0: none were seen.
+        boot_number: Life that they are of; 0: none were seen.
         facts: By name; with tombstones.
         digest: Xor of the hashes of the living ones.
         size_bytes: Names and values of the living ones.
-        living: How many are not tombstones.
+        live_fact_count: How many are not tombstones.
     """
 
-    life: int
+    boot_number: int
     facts: dict[str, Fact]
     digest: int
     size_bytes: int
-    living: int
+    live_fact_count: int
 
 
 NO_FACTS: Final = NodeFacts(0, {}, 0, 0, 0)
 
 
-@functools.lru_cache(CACHE_ITEMS_MAX)
-def bucket_of(node_id: NodeId) -> int:
+@functools.lru_cache(CODEC_CACHE_SIZE)
+def digest_bucket_of(node_id: NodeId) -> int:
     """Return the digest bucket of a member."""
-    return id_bytes(node_id)[0] * BUCKETS // 256
+    return id_bytes(node_id)[0] * DIGEST_BUCKET_COUNT // 256
 
 
-def name_hash(name: str) -> int:
+def fact_name_hash(name: str) -> int:
     """Return the 64-bit hash by which a sync names a fact of a given node."""
     return _hash64(name.encode())
 
@@ -132,7 +133,7 @@ def fact_hash(fact: Fact) -> int:
     )
 
 
-def fact_bytes(name: str, value: bytes) -> int:
+def fact_size_bytes(name: str, value: bytes) -> int:
     """Return what a fact counts towards `FACTS_BYTES_MAX`."""
     return len(name.encode()) + len(value)
 
@@ -141,7 +142,7 @@ def _member_hash(member: Member) -> int:
     return _member_version_hash(member.node_id, member.life, member.incarnation)
 
 
-@functools.lru_cache(CACHE_ITEMS_MAX)
+@functools.lru_cache(CODEC_CACHE_SIZE)
 def _member_version_hash(node_id: NodeId, life: int, incarnation: int) -> int:
     return _hash64(node_id.encode(), b"%d.%d" % (life, incarnation))
 
@@ -164,11 +165,11 @@ class _ViewChange:
 
     sequence: int
     services: frozenset[ServiceKey]
-    only_adds: bool
+    only_adds_endpoints: bool
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class FactStoreView:
     """An immutable snapshot of the store; implements `FactView`.
 
     `_history` has the latest changes, oldest first, and is complete from the sequence
@@ -259,7 +260,7 @@ class View:
         """Return whether services changed after view `sequence`, and only by additions."""
         if sequence < self._history_start_sequence or sequence > self._sequence:
             return False
-        adds = [change.only_adds for change in self._changes_since(sequence)]
+        adds = [change.only_adds_endpoints for change in self._changes_since(sequence)]
         return bool(adds) and all(adds)
 
     def _changes_since(self, sequence: int) -> Iterator[_ViewChange]:
@@ -290,19 +291,19 @@ class FactStore:
         self._history: tuple[_ViewChange, ...] = ()
         self._history_start_sequence = first_sequence
         self._sequence = first_sequence
-        self._view: View | None = None
+        self._view: FactStoreView | None = None
         self._changed_keys: set[FactKey] = set()
         self._tombstone_times_s: dict[FactKey, float] = {}
-        self.bucket_digests: list[int] = [0] * BUCKETS
+        self.bucket_digests: list[int] = [0] * DIGEST_BUCKET_COUNT
         self.digest = 0  # the xor of them all
-        self.unreadable_facts = 0
+        self.undecodable_fact_count = 0
 
     # ---- reading
 
-    def view(self) -> View:
+    def view(self) -> FactStoreView:
         """Return the current view; it is the same object until something changes."""
         if self._view is None:
-            self._view = View(
+            self._view = FactStoreView(
                 self._sequence,
                 self._members.view(),
                 self._facts.view(),
@@ -318,7 +319,7 @@ class FactStore:
         return self._sequence
 
     @property
-    def tombstones(self) -> int:
+    def tombstone_count(self) -> int:
         """How many deleted facts are still remembered."""
         return len(self._tombstone_times_s)
 
@@ -332,7 +333,7 @@ class FactStore:
         """Return a member, or None."""
         return self._members.get(node_id)
 
-    def facts_of(self, node_id: NodeId) -> NodeFacts:
+    def get_node_facts(self, node_id: NodeId) -> NodeFacts:
         """Return the facts of a node."""
         return self._facts.get(node_id) or NO_FACTS
 
@@ -344,7 +345,7 @@ class FactStore:
 
     # ---- members
 
-    def adopt(self, other: FactStore) -> None:
+    def copy_state_from(self, other: FactStore) -> None:
         """Take over the members and facts of another store. Nothing is copied."""
         assert not len(self._facts), "facts would be lost"
         self._members = other._members.copy()
@@ -360,17 +361,17 @@ class FactStore:
         if before == member:
             return
         changed_services: set[ServiceKey] = set()
-        if before is not None and precedence(before) == precedence(member):
+        if before is not None and rumour_precedence(before) == rumour_precedence(member):
             self._members.put(member.node_id, member)
             if is_daemon_down(before) is not is_daemon_down(member):
                 changed_services = self._services_published_by(member.node_id)
         else:
             changed_services = self._services_published_by(member.node_id)
-            self._uncount(before)
+            self._remove_from_digest(before)
             self._members.put(member.node_id, member)
-            if self.facts_of(member.node_id).life < member.life:
+            if self.get_node_facts(member.node_id).boot_number < member.life:
                 self._drop_facts(member.node_id)
-            self._count(member)
+            self._add_to_digest(member)
         self._record_change(changed_services)
 
     def forget_member(self, node_id: NodeId) -> None:
@@ -378,7 +379,7 @@ class FactStore:
         member = self._members.get(node_id)
         if member is None:
             return
-        self._uncount(member)
+        self._remove_from_digest(member)
         changed_services = self._drop_facts(node_id)
         self._members.drop(node_id)
         self._record_change(changed_services)
@@ -391,23 +392,26 @@ class FactStore:
         member = self._members.get(node_id)
         if member is None or not _is_within_limits(fact):
             return MergeResult.REFUSED
-        known = self.facts_of(node_id)
-        if fact.version.life < max(member.life, known.life):
+        known = self.get_node_facts(node_id)
+        if fact.version.life < max(member.life, known.boot_number):
             return MergeResult.KNOWN
-        is_new_boot = fact.version.life > known.life
+        is_new_boot = fact.version.life > known.boot_number
         old = None if is_new_boot else known.facts.get(name)
         if old is not None and _fact_precedence(old) >= _fact_precedence(fact):
             return MergeResult.KNOWN
         new = _with_fact(NO_FACTS if is_new_boot else known, old, fact)
-        if new.size_bytes > RECEIVED_BYTES_MAX or new.living > FACTS_PER_NODE_MAX:
+        if (
+            new.size_bytes > RECEIVED_FACT_BYTES_PER_NODE_MAX
+            or new.live_fact_count > FACTS_PER_NODE_MAX
+        ):
             return MergeResult.REFUSED
-        self._uncount(member)
+        self._remove_from_digest(member)
         changed_services = self._drop_facts(node_id) if is_new_boot else set()
         self._facts.put(node_id, new)
         indexed, only_adds = self._index_service(fact)
         self._changed_keys.add(fact.key)
         self._track_tombstone(fact, now_s)
-        self._count(member)
+        self._add_to_digest(member)
         self._record_change(
             changed_services | indexed, only_adds=only_adds and not changed_services
         )
@@ -420,20 +424,20 @@ class FactStore:
 
     # ---- internals
 
-    def _count(self, member: Member | None) -> None:
+    def _add_to_digest(self, member: Member | None) -> None:
         """Add (or, as xor is its own inverse, take away) what a member contributes to a digest."""
         if member is not None and is_present(member):
-            contribution = _member_hash(member) ^ self.facts_of(member.node_id).digest
-            self.bucket_digests[bucket_of(member.node_id)] ^= contribution
+            contribution = _member_hash(member) ^ self.get_node_facts(member.node_id).digest
+            self.bucket_digests[digest_bucket_of(member.node_id)] ^= contribution
             self.digest ^= contribution
 
-    _uncount = _count
+    _remove_from_digest = _add_to_digest
 
     def _services_published_by(self, node_id: NodeId) -> set[ServiceKey]:
         """Return the services that a node publishes."""
         services: set[ServiceKey] = set()
-        for name in self.facts_of(node_id).facts:
-            service = service_of_fact(name)
+        for name in self.get_node_facts(node_id).facts:
+            service = parse_service_fact_name(name)
             if service is not None and node_id in (self._services.get(service) or {}):
                 services.add(service)
         return services
@@ -443,7 +447,7 @@ class FactStore:
         changed_services = self._services_published_by(node_id)
         for service in changed_services:
             self._set_service_facts(service, node_id, None)
-        for fact in self.facts_of(node_id).facts.values():
+        for fact in self.get_node_facts(node_id).facts.values():
             self._changed_keys.add(fact.key)
             self._tombstone_times_s.pop(fact.key, None)
         self._facts.drop(node_id)
@@ -455,12 +459,12 @@ class FactStore:
         Returns:
             The services that changed, and whether the change only added endpoints.
         """
-        service = service_of_fact(fact.key.name)
+        service = parse_service_fact_name(fact.key.name)
         if service is None:
             return set(), False
-        facts = None if fact.value is None else unpack_service(service, fact.value)
-        if isinstance(facts, Malformed):
-            self.unreadable_facts += 1
+        facts = None if fact.value is None else decode_service_facts(service, fact.value)
+        if isinstance(facts, MalformedData):
+            self.undecodable_fact_count += 1
             facts = None
         published = self._services.get(service) or {}
         if published.get(fact.key.node_id) == facts:
@@ -499,17 +503,19 @@ class FactStore:
         if fact.value is not None:
             return
         self._tombstone_times_s[fact.key] = now_s
-        facts = self.facts_of(fact.key.node_id)
-        if len(facts.facts) - facts.living > TOMBSTONES_MAX:
+        facts = self.get_node_facts(fact.key.node_id)
+        if len(facts.facts) - facts.live_fact_count > TOMBSTONES_PER_NODE_MAX:
             node_keys = (key for key in self._tombstone_times_s if key.node_id == fact.key.node_id)
             self._drop_tombstone(next(node_keys))
 
     def _drop_tombstone(self, key: FactKey) -> None:
         """Forget one deletion; no digest has it, so none changes."""
         del self._tombstone_times_s[key]
-        known = self.facts_of(key.node_id)
+        known = self.get_node_facts(key.node_id)
         facts = {name: fact for name, fact in known.facts.items() if name != key.name}
-        new = NodeFacts(known.life, facts, known.digest, known.size_bytes, known.living)
+        new = NodeFacts(
+            known.boot_number, facts, known.digest, known.size_bytes, known.live_fact_count
+        )
         self._facts.put(key.node_id, new)
         self._record_change(set())
 
@@ -530,7 +536,7 @@ def _keeps_ready_endpoints(before: ServiceFacts | None, after: ServiceFacts) -> 
     if before is None:
         return True
     with_new_endpoints = dataclasses.replace(before, endpoints=after.endpoints)
-    return with_new_endpoints == after and only_adds(before.endpoints, after.endpoints)
+    return with_new_endpoints == after and keeps_ready_endpoints(before.endpoints, after.endpoints)
 
 
 def _is_within_limits(fact: Fact) -> bool:
@@ -542,14 +548,14 @@ def _is_within_limits(fact: Fact) -> bool:
 
 def _with_fact(known: NodeFacts, old: Fact | None, new: Fact) -> NodeFacts:
     """Return `known` with `new` in the place of `old`, sums included."""
-    digest, size_bytes, live_count = known.digest, known.size_bytes, known.living
+    digest, size_bytes, live_count = known.digest, known.size_bytes, known.live_fact_count
     if old is not None and old.value is not None:
         digest ^= fact_hash(old)
-        size_bytes -= fact_bytes(old.key.name, old.value)
+        size_bytes -= fact_size_bytes(old.key.name, old.value)
         live_count -= 1
     if new.value is not None:
         digest ^= fact_hash(new)
-        size_bytes += fact_bytes(new.key.name, new.value)
+        size_bytes += fact_size_bytes(new.key.name, new.value)
         live_count += 1
     facts = {**known.facts, new.key.name: new}
     return NodeFacts(new.version.life, facts, digest, size_bytes, live_count)

@@ -13,26 +13,26 @@ from typing import Final, Protocol
 from dray.model import Member
 from dray.names import NodeId
 
-__all__ = ["ECHO_INTERVAL_S", "EchoMonitor", "EchoPort"]
+__all__ = ["ECHO_INTERVAL_S", "EchoMonitor", "EchoTransport"]
 
 ECHO_INTERVAL_S: Final = 0.1
 # Silence counts after so many replies in a row. A link that loses a quarter of its packets seldom
 # gets there, and adds less than one probe to a hundred.
-STEADY_ECHOES: Final = 10
-MISSED_ECHOES: Final = 2
+STABLE_AFTER_REPLIES: Final = 10
+SILENT_AFTER_MISSES: Final = 2
 # After this many misses ICMP is assumed to be filtered, and is retried only rarely.
-FILTERED_AFTER_ECHOES: Final = 10
-FILTERED_RETRY_ECHOES: Final = 300
+ICMP_FILTERED_AFTER_MISSES: Final = 10
+ICMP_FILTERED_RETRY_TICKS: Final = 300
 
 
-class EchoPort(Protocol):
+class EchoTransport(Protocol):
     """Sends echo requests, without waiting."""
 
-    def ask(self, host: str) -> None:
+    def send_echo_request(self, host: str) -> None:
         """Send one; a failure to send is a loss."""
         ...
 
-    def has_answered(self, host: str) -> bool:
+    def has_new_reply(self, host: str) -> bool:
         """Return whether a reply of this host has come since the last call."""
         ...
 
@@ -40,7 +40,7 @@ class EchoPort(Protocol):
 class EchoMonitor:
     """Tracks the ICMP echo replies of one member's host."""
 
-    def __init__(self, port: EchoPort) -> None:
+    def __init__(self, port: EchoTransport) -> None:
         self._transport = port
         self._monitored_member: tuple[NodeId, int, str] | None = None
         self._consecutive_replies = 0  # before the current misses
@@ -58,7 +58,7 @@ class EchoMonitor:
                 0,
                 0,
             )
-        elif self._transport.has_answered(neighbour.address):
+        elif self._transport.has_new_reply(neighbour.address):
             self._consecutive_replies, self._consecutive_misses = (
                 1 if self._consecutive_misses else self._consecutive_replies + 1,
                 0,
@@ -66,11 +66,12 @@ class EchoMonitor:
         else:
             self._consecutive_misses += 1
         if (
-            self._consecutive_misses < FILTERED_AFTER_ECHOES
-            or self._consecutive_misses % FILTERED_RETRY_ECHOES == 0
+            self._consecutive_misses < ICMP_FILTERED_AFTER_MISSES
+            or self._consecutive_misses % ICMP_FILTERED_RETRY_TICKS == 0
         ):
-            self._transport.ask(neighbour.address)
+            self._transport.send_echo_request(neighbour.address)
         is_silent = (
-            self._consecutive_replies >= STEADY_ECHOES and self._consecutive_misses == MISSED_ECHOES
+            self._consecutive_replies >= STABLE_AFTER_REPLIES
+            and self._consecutive_misses == SILENT_AFTER_MISSES
         )
         return neighbour.node_id if is_silent else None

@@ -13,7 +13,7 @@ from typing import Final
 __all__ = ["PAUSE_THRESHOLD_S", "LocalHealth"]
 
 PAUSE_THRESHOLD_S: Final = 1.0  # lag this long means that the process or the host was paused
-LATE_SCORE_MAX: Final = 2  # lateness alone raises the score to this
+LAG_SCORE_MAX: Final = 2  # lateness alone raises the score to this
 LAG_REPORT_WINDOW_S: Final = 30.0  # lag is reported as a node fault for this long
 
 
@@ -26,25 +26,25 @@ class LocalHealth:
         self._score = 0
         self._verdicts_suspended_until_s = float("-inf")
         self._worst_lag_sample: tuple[float, float] = (float("-inf"), 0.0)
-        self.late = 0
+        self.lag_event_count = 0
 
     @property
-    def scale(self) -> int:
+    def timeout_multiplier(self) -> int:
         """Return the multiplier for probe timeouts."""
         return 1 + self._score
 
-    def add(self, points: int) -> None:
+    def adjust_score(self, points: int) -> None:
         """Raise the score, or lower it by negative points."""
         self._score = max(0, min(self._score_max, self._score + points))
 
-    def note_lateness(self, lateness_s: float, now_s: float) -> bool:
+    def record_loop_lag(self, lateness_s: float, now_s: float) -> bool:
         """Record event loop lag; return whether it is large enough to suspend verdicts."""
         if lateness_s <= self._lag_threshold_s:
             return False
-        self.late += 1
+        self.lag_event_count += 1
         # One standstill makes many timers late.
-        if self.may_judge(now_s) and self._score < LATE_SCORE_MAX:
-            self.add(1)
+        if self.may_declare_failures(now_s) and self._score < LAG_SCORE_MAX:
+            self.adjust_score(1)
         self._verdicts_suspended_until_s = max(
             self._verdicts_suspended_until_s, now_s + min(lateness_s, PAUSE_THRESHOLD_S)
         )
@@ -55,15 +55,15 @@ class LocalHealth:
             self._worst_lag_sample = (now_s, lateness_s)
         return True
 
-    def may_judge(self, now_s: float) -> bool:
+    def may_declare_failures(self, now_s: float) -> bool:
         """Return whether verdicts are allowed, that is, not suspended after loop lag."""
         return now_s >= self._verdicts_suspended_until_s
 
-    def suspension_left_s(self, now_s: float) -> float:
+    def verdict_suspension_remaining_s(self, now_s: float) -> float:
         """Return how long verdicts are still suspended."""
         return max(0.0, self._verdicts_suspended_until_s - now_s)
 
-    def lateness_s(self, now_s: float) -> float:
+    def worst_recent_lag_s(self, now_s: float) -> float:
         """Return the greatest lateness of the last half minute."""
         at_s, lateness_s = self._worst_lag_sample
         return lateness_s if now_s - at_s <= LAG_REPORT_WINDOW_S else 0.0

@@ -22,23 +22,33 @@ from typing import Final
 
 from dray.model import Member, MemberState, ReachKind
 from dray.names import NodeId
-from dray.node.gossip.core.interface import Address, EvidenceChanged, StartTcpProbe
-from dray.node.gossip.core.members.contacts import Contacts
-from dray.node.gossip.core.members.evidence import Evidence
+from dray.node.gossip.core.interface import EvidenceChanged, GossipAddress, StartTcpProbe
+from dray.node.gossip.core.members.contacts import ContactTracker
+from dray.node.gossip.core.members.evidence import ProbeResultLog
 from dray.node.gossip.core.members.local_health import LocalHealth
-from dray.node.gossip.core.members.rumours import rumour_of
-from dray.node.gossip.core.members.suspicion import Suspicions
-from dray.node.gossip.core.outbox import Outbox, address_of
+from dray.node.gossip.core.members.rumours import rumour_from_member
+from dray.node.gossip.core.members.suspicion import SuspicionTracker
+from dray.node.gossip.core.outbox import Outbox, gossip_address_of
 from dray.node.gossip.core.wire.messages import Ack, Nack, Ping, PingRequest, WrongTarget
 
-__all__ = ["ASK", "NACK", "PROBE", "VERDICT", "Prober", "next_turn", "targets"]
+__all__ = [
+    "NACK_TIMER",
+    "PROBE_PERIOD_TIMER",
+    "PROBE_TIMEOUT_TIMER",
+    "PROBE_VERDICT_TIMER",
+    "Prober",
+    "next_probe_round",
+    "probe_ring_offsets",
+]
 
-PROBE: Final = "probe"
-ASK: Final = "ask"
-VERDICT: Final = "verdict"
-NACK: Final = "nack"
-RELAYS_MAX: Final = 256  # unanswered pings on behalf of others; beyond it the oldest is dropped
-PROBES_MAX: Final = 64  # under way at one time
+PROBE_PERIOD_TIMER: Final = "probe"
+PROBE_TIMEOUT_TIMER: Final = "ask"
+PROBE_VERDICT_TIMER: Final = "verdict"
+NACK_TIMER: Final = "nack"
+RELAYED_PINGS_MAX: Final = (
+    256  # unanswered pings on behalf of others; beyond it the oldest is dropped
+)
+CONCURRENT_PROBES_MAX: Final = 64  # under way at one time
 DIRECT_FAILURES_MIN: Final = 3  # a quarter of the datagrams may be lost: 8 % of the probes, each
 NACK_TIMEOUT_FACTOR: Final = 1.2  # of the asker's least timeout: in time for its verdict
 
@@ -48,21 +58,21 @@ class _PendingProbe:
     """A probe under way."""
 
     sequence: int
-    life: int
+    target_boot_number: int
     sent_at_s: float
     timeout_s: float
-    is_hastened: bool = False
-    asked: int = 0
+    is_triggered_by_icmp_loss: bool = False
+    helpers_asked: int = 0
     nacks: int = 0
     is_confirmed_alive: bool = False
-    reach: ReachKind | None = None
+    tcp_probe_result: ReachKind | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class _RelayedPing:
     """A ping sent on behalf of another node."""
 
-    asker: Address
+    requester: GossipAddress
     sequence: int
     target: NodeId
 
@@ -73,10 +83,10 @@ class Prober:
     def __init__(
         self,
         out: Outbox,
-        contacts: Contacts,
-        evidence: Evidence,
+        contacts: ContactTracker,
+        evidence: ProbeResultLog,
         awareness: LocalHealth,
-        suspicions: Suspicions,
+        suspicions: SuspicionTracker,
     ) -> None:
         self._outbox = out
         self._parameters = out.parameters
@@ -86,45 +96,47 @@ class Prober:
         self._probe_results = evidence
         self._local_health = awareness
         self._suspicions = suspicions
-        self._counters = out.counts
+        self._counters = out.counters
         self._pending_probes: dict[NodeId, _PendingProbe] = {}
         self._relayed_pings: dict[int, _RelayedPing] = {}  # oldest first
         self._indirectly_reachable_nodes: set[NodeId] = set()  # reached through helpers only
         self._probe_round = 0
         self._wall_clock_offset_s = 0.0  # of `now_s`
-        self.next_at_s = 0.0  # when the next period begins
+        self.next_period_at_s = 0.0  # when the next period begins
 
-    def sizes(self) -> dict[str, tuple[int, int]]:
+    def state_sizes_and_limits(self) -> dict[str, tuple[int, int]]:
         """Return how large each part is, and how large it may become."""
         return {
-            "probes": (len(self._pending_probes), PROBES_MAX),
-            "relays": (len(self._relayed_pings), RELAYS_MAX),
-            "doubted": (len(self._indirectly_reachable_nodes), PROBES_MAX),
+            "probes": (len(self._pending_probes), CONCURRENT_PROBES_MAX),
+            "relays": (len(self._relayed_pings), RELAYED_PINGS_MAX),
+            "doubted": (len(self._indirectly_reachable_nodes), CONCURRENT_PROBES_MAX),
         }
 
     # ---- own probes
 
-    def read_clock(self, unix_s: float, now_s: float) -> None:
+    def set_wall_clock(self, unix_s: float, now_s: float) -> None:
         """Note the time of day; the next turn is computed from it."""
         self._wall_clock_offset_s = unix_s - now_s
 
-    def begin(self, now_s: float, wait_s: float = 0.0) -> None:
+    def schedule_next_period(self, now_s: float, wait_s: float = 0.0) -> None:
         """Arm this node's first turn after some seconds."""
         wall_clock_s = now_s + self._wall_clock_offset_s + wait_s
-        own_id, others = self._outbox.identity.node_id, self._roster.present
-        ring_index, period_s = self._roster.place(own_id), self._parameters.probe_period_s
-        begins_s, self._probe_round = next_turn(wall_clock_s, ring_index, others + 1, period_s)
-        self.next_at_s = begins_s - self._wall_clock_offset_s
-        self._outbox.arm(PROBE, "", self.next_at_s)
+        own_id, others = self._outbox.identity.node_id, self._roster.present_peer_count
+        ring_index, period_s = self._roster.ring_index(own_id), self._parameters.probe_period_s
+        begins_s, self._probe_round = next_probe_round(
+            wall_clock_s, ring_index, others + 1, period_s
+        )
+        self.next_period_at_s = begins_s - self._wall_clock_offset_s
+        self._outbox.arm_timer(PROBE_PERIOD_TIMER, "", self.next_period_at_s)
 
     def on_period(self, now_s: float) -> None:
         """Probe the members that this node has to probe in this period."""
         # Where one member has died, others may have, too.
-        count = min(1 + self._suspicions.suspects, self._parameters.parallel_probes)
-        steps = targets(self._probe_round, self._roster.present, count)
+        count = min(1 + self._suspicions.suspect_count, self._parameters.parallel_probes)
+        steps = probe_ring_offsets(self._probe_round, self._roster.present_peer_count, count)
         # Half a period, as the place on the ring may have changed, or the clock.
-        self.begin(now_s, self._parameters.probe_period_s / 2)
-        for member in self._roster.at_steps(self._outbox.identity.node_id, steps):
+        self.schedule_next_period(now_s, self._parameters.probe_period_s / 2)
+        for member in self._roster.members_at_ring_offsets(self._outbox.identity.node_id, steps):
             if member.node_id not in self._pending_probes:
                 self._start_probe(member, now_s)
         for node_id in sorted(self._indirectly_reachable_nodes):
@@ -144,20 +156,20 @@ class Prober:
             self._start_probe(member, now_s, is_hastened=True)
 
     def _start_probe(self, member: Member, now_s: float, *, is_hastened: bool = False) -> None:
-        if len(self._pending_probes) >= PROBES_MAX:
+        if len(self._pending_probes) >= CONCURRENT_PROBES_MAX:
             return
         parameters = self._parameters
-        timeout_s = self._contacts.timeout_s(
+        timeout_s = self._contacts.probe_timeout_s(
             member.node_id, parameters.probe_timeout_min_s, parameters.probe_timeout_max_s
         )
-        timeout_s *= self._local_health.scale
+        timeout_s *= self._local_health.timeout_multiplier
         probe = _PendingProbe(
             self._outbox.next_sequence(), member.life, now_s, timeout_s, is_hastened
         )
         self._pending_probes[member.node_id] = probe
         self._counters.probes += 1
         self._outbox.send_to_member(member, Ping(probe.sequence, member.node_id))
-        self._outbox.arm(ASK, member.node_id, now_s + timeout_s)
+        self._outbox.arm_timer(PROBE_TIMEOUT_TIMER, member.node_id, now_s + timeout_s)
 
     def on_probe_timeout(self, node_id: NodeId, now_s: float) -> None:
         """Ping again, ask helpers and connect by TCP: there was no answer in the usual time."""
@@ -169,87 +181,92 @@ class Prober:
         parameters = self._parameters
         ping = Ping(probe.sequence, node_id)
         self._outbox.send_to_member(member, ping)
-        target_address = address_of(member)
-        for helper in self._roster.sample(parameters.helpers, but=node_id):
-            probe.asked += helper.state is MemberState.ALIVE
+        target_address = gossip_address_of(member)
+        for helper in self._roster.sample_members(parameters.helpers, but=node_id):
+            probe.helpers_asked += helper.state is MemberState.ALIVE
             self._outbox.send_to_member(
                 helper, PingRequest(probe.sequence, node_id, target_address)
             )
-        data = self._outbox.compose_to_member(member, ping)
-        self._outbox.add(StartTcpProbe(node_id, target_address, parameters.reach_timeout_s, data))
-        remaining_s = probe.timeout_s * (parameters.verdict_factor - 1)
-        self._outbox.arm(VERDICT, node_id, now_s + remaining_s)
+        data = self._outbox.encode_message_for_member(member, ping)
+        self._outbox.add_effect(
+            StartTcpProbe(node_id, target_address, parameters.tcp_probe_timeout_s, data)
+        )
+        remaining_s = probe.timeout_s * (parameters.suspect_after_timeouts - 1)
+        self._outbox.arm_timer(PROBE_VERDICT_TIMER, node_id, now_s + remaining_s)
 
-    def on_verdict(self, node_id: NodeId, now_s: float) -> None:
+    def on_verdict_timer(self, node_id: NodeId, now_s: float) -> None:
         """End a probe that was not answered directly, once this node may judge."""
-        if node_id in self._pending_probes and not self._local_health.may_judge(now_s):
+        if node_id in self._pending_probes and not self._local_health.may_declare_failures(now_s):
             wait_s = (
-                self._local_health.suspension_left_s(now_s) + self._parameters.last_chance_gap_s
+                self._local_health.verdict_suspension_remaining_s(now_s)
+                + self._parameters.final_ping_interval_s
             )
-            self._outbox.arm(VERDICT, node_id, now_s + wait_s)
+            self._outbox.arm_timer(PROBE_VERDICT_TIMER, node_id, now_s + wait_s)
             return
         probe = self._pending_probes.pop(node_id, None)
         member = self._store.member(node_id)
-        if probe is None or member is None or member.life != probe.life:
+        if probe is None or member is None or member.life != probe.target_boot_number:
             return
-        contact = self._contacts.of(node_id)
-        contact.missed += 1
+        contact = self._contacts.get_or_create(node_id)
+        contact.missed_probes += 1
         if probe.is_confirmed_alive:
-            if not contact.streamed and probe.reach in (None, ReachKind.SILENT):
-                self._watch_indirect_only(member, contact.missed, now_s)
+            if not contact.tcp_only_acks and probe.tcp_probe_result in (None, ReachKind.SILENT):
+                self._watch_indirect_only(member, contact.missed_probes, now_s)
             return
         self._counters.unanswered += 1
-        if probe.is_hastened and probe.asked and not probe.nacks:
+        if probe.is_triggered_by_icmp_loss and probe.helpers_asked and not probe.nacks:
             return  # all are silent: it is rather this node that is cut off
         if not probe.nacks:  # one nack proves that this node can send and receive
-            self._local_health.add(probe.asked)
-        self._suspicions.start_suspicion(member, probe.reach, now_s)
+            self._local_health.adjust_score(probe.helpers_asked)
+        self._suspicions.start_suspicion(member, probe.tcp_probe_result, now_s)
 
     def _watch_indirect_only(self, member: Member, missed: int, now_s: float) -> None:
         """Probe a member that only others reach in each period, if this node is its witness."""
-        _, is_witness = self._suspicions.witnesses(member.node_id)
+        _, is_witness = self._suspicions.find_witnesses(member.node_id)
         if not is_witness:
             self._indirectly_reachable_nodes.discard(member.node_id)
         elif (
             member.node_id in self._indirectly_reachable_nodes
-            or len(self._indirectly_reachable_nodes) < PROBES_MAX
+            or len(self._indirectly_reachable_nodes) < CONCURRENT_PROBES_MAX
         ):
             self._indirectly_reachable_nodes.add(member.node_id)
             if missed >= DIRECT_FAILURES_MIN:
-                self._suspicions.note(member, ReachKind.SILENT, now_s)
+                self._suspicions.record_probe_result(member, ReachKind.SILENT, now_s)
 
-    def drop_all(self) -> None:
+    def cancel_all_probes(self) -> None:
         """Cancel all probes: this node was paused and may have missed responses."""
         for node_id in self._pending_probes:
-            self._outbox.timers.disarm(ASK, node_id)
-            self._outbox.timers.disarm(VERDICT, node_id)
+            self._outbox.timers.disarm(PROBE_TIMEOUT_TIMER, node_id)
+            self._outbox.timers.disarm(PROBE_VERDICT_TIMER, node_id)
         self._pending_probes.clear()
 
     # ---- answers
 
     def on_ack(self, ack: Ack, sender: Member, now_s: float, *, is_streamed: bool) -> None:
         """Handle an answer: to a probe, through a helper, or to be passed on."""
-        if ack.about is not None:
-            self._on_indirect_ack(ack, ack.about, now_s)
+        if ack.indirect_target is not None:
+            self._on_indirect_ack(ack, ack.indirect_target, now_s)
             return
         probe = self._pending_probes.get(sender.node_id)
         if probe is None or probe.sequence != ack.sequence:
             if not is_streamed:
                 self._relay_ack(ack, sender)
             return
-        contact = self._contacts.of(sender.node_id)
+        contact = self._contacts.get_or_create(sender.node_id)
         if is_streamed:  # it lives; that datagrams do not arrive is another matter
-            contact.streamed += 1
+            contact.tcp_only_acks += 1
             probe.is_confirmed_alive = True
             return
         del self._pending_probes[sender.node_id]
         self._indirectly_reachable_nodes.discard(sender.node_id)
-        self._outbox.timers.disarm(ASK, sender.node_id)
-        self._outbox.timers.disarm(VERDICT, sender.node_id)
-        self._contacts.note_answer(sender.node_id, now_s - probe.sent_at_s, now_s)
-        self._local_health.add(-1)
-        if self._probe_results.note(sender.node_id, sender.life, ReachKind.ANSWERED, now_s):
-            self._outbox.add(EvidenceChanged(self._probe_results.number))
+        self._outbox.timers.disarm(PROBE_TIMEOUT_TIMER, sender.node_id)
+        self._outbox.timers.disarm(PROBE_VERDICT_TIMER, sender.node_id)
+        self._contacts.record_ack(sender.node_id, now_s - probe.sent_at_s, now_s)
+        self._local_health.adjust_score(-1)
+        if self._probe_results.record_result(
+            sender.node_id, sender.life, ReachKind.ANSWERED, now_s
+        ):
+            self._outbox.add_effect(EvidenceChanged(self._probe_results.change_count))
         known = self._store.member(sender.node_id)
         assert known is not None, "who has just been heard is a member"
         self._store.put_member(
@@ -264,64 +281,64 @@ class Prober:
             if probe.sequence == nack.sequence:
                 probe.nacks += 1
 
-    def on_not_me(self, message: WrongTarget, source: Address) -> None:
+    def on_wrong_target(self, message: WrongTarget, source: GossipAddress) -> None:
         """Note that a target's address belongs to another node now: the target is gone."""
         for node_id, probe in self._pending_probes.items():
             member = self._store.member(node_id)
             is_same_probe = probe.sequence == message.sequence
-            if is_same_probe and member is not None and address_of(member) == source:
-                probe.reach = ReachKind.REFUSED
+            if is_same_probe and member is not None and gossip_address_of(member) == source:
+                probe.tcp_probe_result = ReachKind.REFUSED
 
     def on_tcp_probe_result(self, node_id: NodeId, reach: ReachKind) -> None:
         """Record the result of a TCP connect probe."""
         probe = self._pending_probes.get(node_id)
         if probe is not None and reach is not ReachKind.ANSWERED:
-            probe.reach = reach
+            probe.tcp_probe_result = reach
 
     def _on_indirect_ack(self, ack: Ack, about: NodeId, now_s: float) -> None:
-        self._suspicions.on_indirect_ack(about, ack.life, now_s)
+        self._suspicions.on_indirect_ack(about, ack.boot_number, now_s)
         probe = self._pending_probes.get(about)
         known = self._store.member(about)
         if probe is None or probe.sequence != ack.sequence or known is None:
             return
         probe.is_confirmed_alive = True
-        probe.nacks = probe.asked
-        if (ack.life, ack.incarnation) > (known.life, known.incarnation):
-            rumour = rumour_of(dataclasses.replace(known, state=MemberState.ALIVE))
-            rumour = dataclasses.replace(rumour, life=ack.life, incarnation=ack.incarnation)
-            self._suspicions.apply(rumour, now_s)
+        probe.nacks = probe.helpers_asked
+        if (ack.boot_number, ack.incarnation) > (known.life, known.incarnation):
+            rumour = rumour_from_member(dataclasses.replace(known, state=MemberState.ALIVE))
+            rumour = dataclasses.replace(rumour, life=ack.boot_number, incarnation=ack.incarnation)
+            self._suspicions.apply_rumour(rumour, now_s)
 
     # ---- indirect probes for other nodes
 
-    def on_request(self, request: PingRequest, source: Address, now_s: float) -> None:
+    def on_ping_request(self, request: PingRequest, source: GossipAddress, now_s: float) -> None:
         """Ping a member for a peer."""
-        if len(self._relayed_pings) >= RELAYS_MAX:
+        if len(self._relayed_pings) >= RELAYED_PINGS_MAX:
             oldest = next(iter(self._relayed_pings))
             del self._relayed_pings[oldest]
-            self._outbox.timers.disarm(NACK, str(oldest))
+            self._outbox.timers.disarm(NACK_TIMER, str(oldest))
         sequence = self._outbox.next_sequence()
         self._relayed_pings[sequence] = _RelayedPing(source, request.sequence, request.target)
         self._outbox.send(request.address, Ping(sequence, request.target))
         wait_s = NACK_TIMEOUT_FACTOR * self._parameters.probe_timeout_min_s
-        self._outbox.arm(NACK, str(sequence), now_s + wait_s)
+        self._outbox.arm_timer(NACK_TIMER, str(sequence), now_s + wait_s)
 
-    def on_nack_due(self, key: str) -> None:
+    def on_nack_timer(self, key: str) -> None:
         """Tell the peer that asked that we are alive and the target has not answered."""
         relay = self._relayed_pings.get(int(key))
         if relay is not None:
-            self._outbox.send(relay.asker, Nack(relay.sequence))
+            self._outbox.send(relay.requester, Nack(relay.sequence))
 
     def _relay_ack(self, ack: Ack, sender: Member) -> None:
         relay = self._relayed_pings.get(ack.sequence)
         if relay is None or relay.target != sender.node_id:
             return
         del self._relayed_pings[ack.sequence]
-        self._outbox.timers.disarm(NACK, str(ack.sequence))
+        self._outbox.timers.disarm(NACK_TIMER, str(ack.sequence))
         answer = Ack(relay.sequence, sender.node_id, sender.life, sender.incarnation)
-        self._outbox.send(relay.asker, answer)
+        self._outbox.send(relay.requester, answer)
 
 
-def next_turn(shared_s: float, place: int, count: int, period_s: float) -> tuple[float, int]:
+def next_probe_round(shared_s: float, place: int, count: int, period_s: float) -> tuple[float, int]:
     """Return a node's first turn at a time or after it: when it begins, and its number.
 
     Turns of one number are spread over the period, the last place's first: so the time between two
@@ -338,7 +355,7 @@ def next_turn(shared_s: float, place: int, count: int, period_s: float) -> tuple
     return (number + share) * period_s, number
 
 
-def targets(turn: int, others: int, wanted: int) -> list[int]:
+def probe_ring_offsets(turn: int, others: int, wanted: int) -> list[int]:
     """Return the members that a node probes in a turn, as steps on the ring; 0 is the next one.
 
     The first moves on by one in each turn. All nodes' first ones are different members, so are

@@ -1,7 +1,7 @@
 """Maintains the gossip member list by applying membership updates (rumours) to it.
 
-The roster applies `rumours.precedence`, tracks which members are present and which are dead or have
-left, and returns each change. The core derives timers, broadcasts and effects from that.
+The roster applies `rumours.rumour_precedence`, tracks which members are present and which are dead
+or have left, and returns each change. The core derives timers, broadcasts and effects from that.
 """
 
 from __future__ import annotations
@@ -15,30 +15,30 @@ from typing import Final
 from dray.model import MEMBERS_MAX, Member, MemberState
 from dray.names import NodeId
 from dray.node.gossip.core.facts.store import FactStore
-from dray.node.gossip.core.interface import Address, Rng
+from dray.node.gossip.core.interface import GossipAddress, Rng
 from dray.node.gossip.core.members.rumours import (
-    LIFE_MAX,
+    BOOT_NUMBER_MAX,
     Rumour,
     apply_rumour,
     is_present,
-    precedence,
+    rumour_precedence,
 )
 
-__all__ = ["MEMBERS_KNOWN_MAX", "Change", "Roster", "sample"]
+__all__ = ["KNOWN_MEMBERS_MAX", "MemberChange", "MemberList", "sample_node_ids"]
 
-MEMBERS_KNOWN_MAX: Final = MEMBERS_MAX + MEMBERS_MAX // 4  # present ones, and those remembered
+KNOWN_MEMBERS_MAX: Final = MEMBERS_MAX + MEMBERS_MAX // 4  # present ones, and those remembered
 RING_RECIPIENTS: Final = 2  # ring successors that get each update: one of two datagrams may be lost
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class MemberChange:
     """What a rumour changed. `before` is None for a member that was not known."""
 
     before: Member | None
     after: Member
 
 
-class Roster:
+class MemberList:
     """An index of the other members in the store, split into present and gone."""
 
     def __init__(self, store: FactStore, rng: Rng) -> None:
@@ -52,34 +52,34 @@ class Roster:
         self._forgotten_node_ids: list[NodeId] = []
 
     @property
-    def present(self) -> int:
+    def present_peer_count(self) -> int:
         """How many others are present."""
         return len(self._present_node_ids)
 
-    def sizes(self) -> dict[str, tuple[int, int]]:
+    def state_sizes_and_limits(self) -> dict[str, tuple[int, int]]:
         """Return how large each part is, and how large it may become."""
         return {
-            "members": (len(self._store), MEMBERS_KNOWN_MAX),
-            "present": (len(self._present_node_ids), MEMBERS_KNOWN_MAX),
-            "gone": (len(self._departure_times_s), MEMBERS_KNOWN_MAX),
+            "members": (len(self._store), KNOWN_MEMBERS_MAX),
+            "present": (len(self._present_node_ids), KNOWN_MEMBERS_MAX),
+            "gone": (len(self._departure_times_s), KNOWN_MEMBERS_MAX),
         }
 
-    def place(self, me: NodeId) -> int:
+    def ring_index(self, me: NodeId) -> int:
         """Return this node's index on the ring of present members, which is sorted by id."""
         return bisect_left(self._present_node_ids, me)
 
-    def at_steps(self, me: NodeId, steps: list[int]) -> list[Member]:
+    def members_at_ring_offsets(self, me: NodeId, steps: list[int]) -> list[Member]:
         """Return those present so many steps after this node on the ring; 0 is the next one."""
-        start = self.place(me)
+        start = self.ring_index(me)
         chosen = (
             self._present_node_ids[(start + step) % len(self._present_node_ids)] for step in steps
         )
         members = (self._store.member(node_id) for node_id in chosen)
         return [member for member in members if member is not None]
 
-    def sample(self, count: int, but: NodeId | None = None) -> list[Member]:
+    def sample_members(self, count: int, but: NodeId | None = None) -> list[Member]:
         """Return up to `count` present members in random order, never `but`."""
-        chosen = sample(self._rng, self._present_node_ids, count, but=but)
+        chosen = sample_node_ids(self._rng, self._present_node_ids, count, but=but)
         members = (self._store.member(node_id) for node_id in chosen)
         return [member for member in members if member is not None]
 
@@ -90,18 +90,22 @@ class Roster:
         a digest. On the ring each node that receives news sends it to the next ones, so none is
         missed. At least one of `count` is random, so that news soon reaches the far side.
         """
-        chosen = list(islice(self.alive_from(me), max(0, min(RING_RECIPIENTS, count - 1))))
+        chosen = list(
+            islice(self.iter_alive_successors(me), max(0, min(RING_RECIPIENTS, count - 1)))
+        )
         chosen_ids = {member.node_id for member in chosen}
-        chosen += [member for member in self.sample(count) if member.node_id not in chosen_ids]
+        chosen += [
+            member for member in self.sample_members(count) if member.node_id not in chosen_ids
+        ]
         return chosen[:count]
 
-    def random_dead(self) -> Member | None:
+    def pick_random_dead_member(self) -> Member | None:
         """Return one of those that died without leaving, or None."""
         members = (self._store.member(node_id) for node_id in sorted(self._departure_times_s))
         dead = [m for m in members if m is not None and m.state is MemberState.DEAD]
         return dead[self._rng.randrange(len(dead))] if dead else None
 
-    def present_from(self, node_id: NodeId) -> Iterator[NodeId]:
+    def iter_present_successors(self, node_id: NodeId) -> Iterator[NodeId]:
         """Yield the other present members once, in the order of the ring that follows an id."""
         index = bisect_left(self._present_node_ids, node_id)
         for step in range(len(self._present_node_ids)):
@@ -109,14 +113,14 @@ class Roster:
             if member_id != node_id:
                 yield member_id
 
-    def alive_from(self, node_id: NodeId) -> Iterator[Member]:
-        """Yield those of `present_from` that are alive."""
-        for member_id in self.present_from(node_id):
+    def iter_alive_successors(self, node_id: NodeId) -> Iterator[Member]:
+        """Yield those of `iter_present_successors` that are alive."""
+        for member_id in self.iter_present_successors(node_id):
             member = self._store.member(member_id)
             if member is not None and member.state is MemberState.ALIVE:
                 yield member
 
-    def present_before(self, node_id: NodeId) -> Iterator[NodeId]:
+    def iter_present_predecessors(self, node_id: NodeId) -> Iterator[NodeId]:
         """Yield the other present members once, in the order of the ring that leads to an id."""
         index = bisect_left(self._present_node_ids, node_id)
         for step in range(1, len(self._present_node_ids) + 1):
@@ -124,23 +128,23 @@ class Roster:
             if member_id != node_id:
                 yield member_id
 
-    def is_address_present(self, address: Address) -> bool:
+    def is_address_present(self, address: GossipAddress) -> bool:
         """Return whether a present member has this address."""
         return (address.host, address.port) in self._present_count_by_address
 
-    def take_forgotten(self) -> list[NodeId]:
+    def take_forgotten_node_ids(self) -> list[NodeId]:
         """Return the members that were forgotten since the last call."""
         forgotten, self._forgotten_node_ids = self._forgotten_node_ids, []
         return forgotten
 
-    def expect(self, node_id: NodeId) -> None:
+    def add_placeholder_member(self, node_id: NodeId) -> None:
         """Make an entry for a member that may be unknown, so that a rumour about it can be kept."""
-        if self._store.member(node_id) is None and len(self._store) < MEMBERS_KNOWN_MAX:
+        if self._store.member(node_id) is None and len(self._store) < KNOWN_MEMBERS_MAX:
             member = Member(node_id, "", "", 0, 0, 0, MemberState.LEFT)
             self._store.put_member(member)
             self._departure_times_s[node_id] = 0.0
 
-    def apply(self, rumour: Rumour, now_s: float, *, is_direct: bool) -> Change | None:
+    def apply_rumour(self, rumour: Rumour, now_s: float, *, is_direct: bool) -> MemberChange | None:
         """Apply a rumour about another member if it is news; return what it changed.
 
         For an unknown member it has to contain the address.
@@ -160,15 +164,15 @@ class Roster:
                 rumour.state,
                 state_since_s=now_s,
             )
-        elif precedence(rumour) > precedence(known):
+        elif rumour_precedence(rumour) > rumour_precedence(known):
             after = apply_rumour(known, rumour, now_s, is_direct=is_direct)
         else:
             return None
         self._store.put_member(after)
         self._reindex(known, after, now_s)
-        return Change(known, after)
+        return MemberChange(known, after)
 
-    def adopt(self, me: NodeId) -> None:
+    def load_members_from_store(self, me: NodeId) -> None:
         """Take over the members of the store, all of them present, as the others of `me`."""
         assert not self._present_node_ids, "nobody is known yet"
         self._present_node_ids = sorted(node_id for node_id in self._store if node_id != me)
@@ -177,13 +181,13 @@ class Roster:
             assert member is not None, "the store has what it lists"
             self._adjust_address_count((member.address, member.gossip_port), 1)
 
-    def forget_gone(self, before_s: float) -> None:
+    def forget_departed_members(self, before_s: float) -> None:
         """Forget the members that went before this time, with all their facts."""
         for node_id in [
             node_id for node_id, at_s in self._departure_times_s.items() if at_s < before_s
         ]:
             member = self._store.member(node_id)
-            if member is not None and member.life < LIFE_MAX:  # a removal is permanent
+            if member is not None and member.life < BOOT_NUMBER_MAX:  # a removal is permanent
                 self._forget_member(node_id)
 
     def _reindex(self, before: Member | None, after: Member, now_s: float) -> None:
@@ -211,7 +215,7 @@ class Roster:
         """Return whether one more member can be present; if need be, forget one that is gone."""
         if len(self._present_node_ids) + 1 >= MEMBERS_MAX:
             return False
-        if len(self._store) >= MEMBERS_KNOWN_MAX:
+        if len(self._store) >= KNOWN_MEMBERS_MAX:
             self._forget_member(next(iter(self._departure_times_s)))
         return True
 
@@ -221,7 +225,9 @@ class Roster:
         self._store.forget_member(node_id)
 
 
-def sample(rng: Rng, items: Sequence[NodeId], count: int, *, but: NodeId | None) -> list[NodeId]:
+def sample_node_ids(
+    rng: Rng, items: Sequence[NodeId], count: int, *, but: NodeId | None
+) -> list[NodeId]:
     """Return up to `count` different items, never `but`, in random order. Costs O(count)."""
     chosen: list[NodeId] = []
     swapped: dict[int, int] = {}

@@ -15,21 +15,21 @@ from typing import Final
 
 from dray.model import Member, MemberState, ReachKind
 from dray.names import NodeId
-from dray.node.gossip.core.interface import Address
+from dray.node.gossip.core.interface import GossipAddress
 
 __all__ = [
+    "BOOT_NUMBER_MAX",
     "GOSSIPED_STATES",
     "INCARNATION_MAX",
-    "LIFE_MAX",
     "Rumour",
     "apply_rumour",
     "get_announced_fields",
     "is_present",
-    "precedence",
-    "rumour_of",
+    "rumour_from_member",
+    "rumour_precedence",
 ]
 
-LIFE_MAX: Final = 2**63 - 1
+BOOT_NUMBER_MAX: Final = 2**63 - 1
 INCARNATION_MAX: Final = 2**32 - 1
 
 GOSSIPED_STATES: Final = (
@@ -49,13 +49,13 @@ class Rumour:
 
     Attributes:
         node_id: The member.
-        life: Life that it is about, 1 to `LIFE_MAX`.
+        life: Life that it is about, 1 to `BOOT_NUMBER_MAX`.
         incarnation: Incarnation that it is about, 0 to `INCARNATION_MAX`.
         state: One of `GOSSIPED_STATES`.
         name: The member's name, with ALIVE; else empty.
         address: Where its gossip listens, with ALIVE; else None.
         accuser: With SUSPECT, STALLED and DEAD: who says so, first hand; None: hearsay.
-        reach: What the accuser's probes found.
+        accuser_probe_result: What the accuser's probes found.
     """
 
     node_id: NodeId
@@ -63,12 +63,12 @@ class Rumour:
     incarnation: int
     state: MemberState
     name: str = ""
-    address: Address | None = None
+    address: GossipAddress | None = None
     accuser: NodeId | None = None
-    reach: ReachKind | None = None
+    accuser_probe_result: ReachKind | None = None
 
 
-def precedence(about: Rumour | Member) -> tuple[int, int, int]:
+def rumour_precedence(about: Rumour | Member) -> tuple[int, int, int]:
     """Return the sort key of a claim about a member: the greater wins."""
     return (about.life, about.incarnation, _STATE_RANKS[about.state])
 
@@ -78,7 +78,7 @@ def is_present(member: Member) -> bool:
     return member.state in _PRESENT_STATES
 
 
-def rumour_of(member: Member, *, as_alive: bool = False) -> Rumour:
+def rumour_from_member(member: Member, *, as_alive: bool = False) -> Rumour:
     """Build the rumour that describes a member's current state.
 
     With `as_alive` a suspicion is omitted, so that a node that does not know the member learns its
@@ -91,7 +91,7 @@ def rumour_of(member: Member, *, as_alive: bool = False) -> Rumour:
             member.incarnation,
             MemberState.ALIVE,
             member.name,
-            Address(member.address, member.gossip_port),
+            GossipAddress(member.address, member.gossip_port),
         )
     return Rumour(
         member.node_id,
@@ -99,7 +99,7 @@ def rumour_of(member: Member, *, as_alive: bool = False) -> Rumour:
         member.incarnation,
         member.state,
         accuser=member.heard_from,
-        reach=member.heard_reach,
+        accuser_probe_result=member.heard_reach,
     )
 
 
@@ -133,7 +133,7 @@ def apply_rumour(known: Member, rumour: Rumour, now_s: float, *, is_direct: bool
         state=rumour.state,
         heard_state=known.heard_state if is_direct else rumour.state,
         heard_from=rumour.accuser,
-        heard_reach=rumour.reach,
+        heard_reach=rumour.accuser_probe_result,
         state_since_s=now_s if is_new_state else known.state_since_s,
     )
     if rumour.address is not None:

@@ -18,33 +18,33 @@ from typing import Final
 
 from dray.model import Member, MemberState, ReachKind
 from dray.names import NodeId
-from dray.node.gossip.core.config import Parameters
+from dray.node.gossip.core.config import SwimParameters
 from dray.node.gossip.core.interface import EvidenceChanged, MemberChanged, StartTcpProbe
-from dray.node.gossip.core.members.contacts import Contacts
-from dray.node.gossip.core.members.evidence import Evidence
+from dray.node.gossip.core.members.contacts import ContactTracker
+from dray.node.gossip.core.members.evidence import ProbeResultLog
 from dray.node.gossip.core.members.local_health import LocalHealth
-from dray.node.gossip.core.members.roster import Change
+from dray.node.gossip.core.members.roster import MemberChange
 from dray.node.gossip.core.members.rumours import (
     INCARNATION_MAX,
     Rumour,
     get_announced_fields,
     is_daemon_down,
     is_present,
-    precedence,
-    rumour_of,
+    rumour_from_member,
+    rumour_precedence,
 )
-from dray.node.gossip.core.outbox import Outbox, address_of
+from dray.node.gossip.core.outbox import Outbox, gossip_address_of
 from dray.node.gossip.core.wire.datagrams import encode_rumour
-from dray.node.gossip.core.wire.messages import Ack, Gossip, Ping, Verify
+from dray.node.gossip.core.wire.messages import Ack, PiggybackOnly, Ping, VerifySuspect
 
-__all__ = ["SUSPICION", "VERIFY", "Suspicions", "suspicion_timeout_s"]
+__all__ = ["SUSPICION_TIMER", "VERIFY_TIMER", "SuspicionTracker", "suspicion_timeout_s"]
 
-SUSPICION: Final = "suspicion"
-VERIFY: Final = "verify"
+SUSPICION_TIMER: Final = "suspicion"
+VERIFY_TIMER: Final = "verify"
 ACCUSERS_MAX: Final = 16  # counted of one suspicion
 TCP_RESULT_MAX_AGE_S: Final = 2.5  # how long a TCP probe result stands in for a missing one
 TCP_REPROBE_AFTER_S: Final = 1.0  # an older TCP probe result is refreshed
-SILENT_CHECKS: Final = 2  # of a stalled member's host; then it is declared dead
+STALLED_FAILED_CHECKS_MAX: Final = 2  # of a stalled member's host; then it is declared dead
 STALL_REPORT_INTERVAL_S: Final = (
     4.0  # interval at which a witness reports that a stalled member is heard
 )
@@ -57,50 +57,50 @@ class Suspicion:
     """A suspicion of one (life, incarnation) of a member.
 
     Attributes:
-        life: The suspect's boot number.
+        boot_number: The suspect's boot number.
         incarnation: The suspect's incarnation.
-        since_s: When the suspicion started or was restarted.
+        started_at_s: When the suspicion started or was restarted.
         is_witness: Whether this node verifies it, and may use the short timeout.
-        needed: Confirmations needed for the shortest timeout.
-        chances_left: Pings left before the verdict.
+        confirmations_needed: Confirmations needed for the shortest timeout.
+        final_pings_left: Pings left before the verdict.
         accusers: The first-hand accusers, with their TCP probe results.
-        reach: This node's own TCP probe result.
-        reach_at_s: The time of that result.
-        verify_left: Pings left in this node's verification; None if it is not verifying.
-        verify_since_s: When the verification started.
-        silent_checks: Consecutive failed checks of a stalled member.
+        tcp_probe_result: This node's own TCP probe result.
+        tcp_probed_at_s: The time of that result.
+        verify_pings_left: Pings left in this node's verification; None if it is not verifying.
+        verify_started_at_s: When the verification started.
+        failed_stall_checks: Consecutive failed checks of a stalled member.
         word_at_s: When this node or another witness last heard from a stalled member.
-        vouched_at_s: When this node last reported that to the other witnesses.
+        contact_reported_at_s: When this node last reported that to the other witnesses.
     """
 
-    life: int
+    boot_number: int
     incarnation: int
-    since_s: float
+    started_at_s: float
     is_witness: bool
-    needed: int
-    chances_left: int
+    confirmations_needed: int
+    final_pings_left: int
     accusers: dict[NodeId, ReachKind | None] = field(default_factory=dict)
-    reach: ReachKind | None = None
-    reach_at_s: float = float("-inf")
-    verify_left: int | None = None
-    verify_since_s: float = 0.0
-    silent_checks: int = 0
+    tcp_probe_result: ReachKind | None = None
+    tcp_probed_at_s: float = float("-inf")
+    verify_pings_left: int | None = None
+    verify_started_at_s: float = 0.0
+    failed_stall_checks: int = 0
     last_heard_s: float = float("-inf")
-    vouched_at_s: float = float("-inf")
+    contact_reported_at_s: float = float("-inf")
 
-    def reaches(self) -> set[ReachKind | None]:
+    def all_tcp_probe_results(self) -> set[ReachKind | None]:
         """Return everything that kernel probes found."""
-        return {*self.accusers.values(), self.reach}
+        return {*self.accusers.values(), self.tcp_probe_result}
 
 
-class Suspicions:
+class SuspicionTracker:
     """The suspicions of one core. Called with rumours, timers and the results of probes."""
 
     def __init__(
         self,
         out: Outbox,
-        contacts: Contacts,
-        evidence: Evidence,
+        contacts: ContactTracker,
+        evidence: ProbeResultLog,
         awareness: LocalHealth,
     ) -> None:
         self._outbox = out
@@ -111,17 +111,17 @@ class Suspicions:
         self._contacts = contacts
         self._probe_results = evidence
         self._local_health = awareness
-        self._counters = out.counts
+        self._counters = out.counters
         self._suspicions_by_node: dict[NodeId, Suspicion] = {}
 
     @property
-    def suspects(self) -> int:
+    def suspect_count(self) -> int:
         """How many members are suspect or stalled."""
         return len(self._suspicions_by_node)
 
     # ---- rumours
 
-    def apply(
+    def apply_rumour(
         self, rumour: Rumour, now_s: float, *, is_direct: bool = False, is_own: bool = False
     ) -> None:
         """Apply a rumour if it is news.
@@ -137,35 +137,37 @@ class Suspicions:
             return
         if not is_own and self._is_unconfirmed_death(rumour, now_s):
             rumour = dataclasses.replace(rumour, state=MemberState.SUSPECT)
-        change = self._roster.apply(rumour, now_s, is_direct=is_direct)
+        change = self._roster.apply_rumour(rumour, now_s, is_direct=is_direct)
         if change is None:
             known = self._store.member(rumour.node_id)
-            if known is not None and precedence(known) == precedence(rumour):
-                self._outbox.queue.heard(rumour.node_id)
+            if known is not None and rumour_precedence(known) == rumour_precedence(rumour):
+                self._outbox.broadcast_queue.record_duplicate(rumour.node_id)
             if rumour.state is MemberState.SUSPECT and rumour.accuser is not None:
                 self._add_confirmation(rumour, rumour.accuser, now_s)
             return
-        self._outbox.queue.put(rumour.node_id, encode_rumour(rumour))
+        self._outbox.broadcast_queue.enqueue(rumour.node_id, encode_rumour(rumour))
         self._on_state_change(change, rumour, now_s)
         if change.before is None or get_announced_fields(change.before) != get_announced_fields(
             change.after
         ):
-            self._outbox.add(MemberChanged(change.before, change.after))
+            self._outbox.add_effect(MemberChanged(change.before, change.after))
 
-    def witnesses(self, node_id: NodeId) -> tuple[list[Member], bool]:
+    def find_witnesses(self, node_id: NodeId) -> tuple[list[Member], bool]:
         """Return the other witnesses of a member, and whether this node is one."""
-        chosen = list(islice(self._roster.alive_from(node_id), self._parameters.witnesses))
+        chosen = list(
+            islice(self._roster.iter_alive_successors(node_id), self._parameters.witnesses)
+        )
         if len(chosen) < self._parameters.witnesses:
             return chosen, True
         last = chosen[-1].node_id
         is_witness = (self._own_id < node_id, self._own_id) < (last < node_id, last)
         return (chosen[:-1] if is_witness else chosen), is_witness
 
-    def watched(self) -> set[NodeId]:
+    def witnessed_node_ids(self) -> set[NodeId]:
         """Return the present members that this node is a witness of."""
         watched_ids: set[NodeId] = set()
         between = 0
-        for node_id in self._roster.present_before(self._own_id):
+        for node_id in self._roster.iter_present_predecessors(self._own_id):
             watched_ids.add(node_id)
             member = self._store.member(node_id)
             between += member is not None and member.state is MemberState.ALIVE
@@ -184,9 +186,11 @@ class Suspicions:
         suspicion = self._suspicions_by_node.get(rumour.node_id)
         if rumour.accuser is None and (suspicion is None or not suspicion.accusers):
             return True
-        return self._contacts.heard_within(rumour.node_id, self._parameters.contact_s, now_s)
+        return self._contacts.was_heard_within(
+            rumour.node_id, self._parameters.recent_contact_window_s, now_s
+        )
 
-    def _on_state_change(self, change: Change, rumour: Rumour, now_s: float) -> None:
+    def _on_state_change(self, change: MemberChange, rumour: Rumour, now_s: float) -> None:
         """Start or end a suspicion after a member's state changed."""
         before, after = change.before, change.after
         if before is not None and before.life < after.life:
@@ -202,11 +206,11 @@ class Suspicions:
 
     def _refute_rumour(self, rumour: Rumour) -> None:
         """Refute a rumour about this node, with a higher incarnation."""
-        own_member = self._outbox.me()
+        own_member = self._outbox.own_member()
         is_old = (rumour.life, rumour.incarnation) < (own_member.life, own_member.incarnation)
         if (
             is_old
-            or precedence(rumour) == precedence(own_member)
+            or rumour_precedence(rumour) == rumour_precedence(own_member)
             or own_member.state is MemberState.LEFT
         ):
             return
@@ -215,10 +219,12 @@ class Suspicions:
             self._counters.own += 1
             return
         self._counters.refutations += 1
-        self._local_health.add(1)
+        self._local_health.adjust_score(1)
         own_member = dataclasses.replace(own_member, incarnation=rumour.incarnation + 1)
         self._store.put_member(own_member)
-        self._outbox.queue.put(own_member.node_id, encode_rumour(rumour_of(own_member)))
+        self._outbox.broadcast_queue.enqueue(
+            own_member.node_id, encode_rumour(rumour_from_member(own_member))
+        )
 
     # ---- suspicions
 
@@ -229,31 +235,33 @@ class Suspicions:
         if (
             result is None
             and suspicion is not None
-            and now_s - suspicion.reach_at_s < TCP_RESULT_MAX_AGE_S
+            and now_s - suspicion.tcp_probed_at_s < TCP_RESULT_MAX_AGE_S
         ):
-            result = suspicion.reach  # its kernel has been asked, and answers later than a verdict
-        self.note(member, result or ReachKind.SILENT, now_s)
+            result = (
+                suspicion.tcp_probe_result
+            )  # its kernel has been asked, and answers later than a verdict
+        self.record_probe_result(member, result or ReachKind.SILENT, now_s)
         if member.state is MemberState.ALIVE:
             self._counters.suspicions += 1
             rumour = self._make_accusation(member, MemberState.SUSPECT, reach)
-            self.apply(rumour, now_s, is_own=True)
-            other_witnesses, _ = self.witnesses(member.node_id)
-            message = Verify(member.node_id, member.life, member.incarnation)
+            self.apply_rumour(rumour, now_s, is_own=True)
+            other_witnesses, _ = self.find_witnesses(member.node_id)
+            message = VerifySuspect(member.node_id, member.life, member.incarnation)
             for witness in other_witnesses:
                 self._outbox.send_to_member(witness, message, (encode_rumour(rumour),))
         elif member.state is MemberState.SUSPECT and suspicion is not None:
             self._join_accusers(suspicion, member, reach, now_s)
 
-    def on_verify_request(self, message: Verify, accuser: NodeId, now_s: float) -> None:
+    def on_verify_request(self, message: VerifySuspect, accuser: NodeId, now_s: float) -> None:
         """Probe a suspect as its witness, at the request of its accuser."""
         member = self._store.member(message.target)
         if member is None or message.target == self._own_id:
             return
-        if (message.life, message.incarnation) != (member.life, member.incarnation):
+        if (message.boot_number, message.incarnation) != (member.life, member.incarnation):
             return
         if member.state is MemberState.ALIVE:
             rumour = self._make_accusation(member, MemberState.SUSPECT, None)
-            self.apply(dataclasses.replace(rumour, accuser=accuser), now_s)
+            self.apply_rumour(dataclasses.replace(rumour, accuser=accuser), now_s)
         suspicion = self._suspicions_by_node.get(message.target)
         member = self._store.member(message.target)
         if suspicion is None or member is None or member.state is not MemberState.SUSPECT:
@@ -261,11 +269,11 @@ class Suspicions:
         if not suspicion.is_witness:
             suspicion.is_witness = True
             self._arm_suspicion_timeout(message.target, suspicion, now_s)
-        if suspicion.verify_left is None and self._own_id not in suspicion.accusers:
+        if suspicion.verify_pings_left is None and self._own_id not in suspicion.accusers:
             self._start_verification(suspicion, member, now_s)
 
     def _open_suspicion(self, member: Member, rumour: Rumour, now_s: float) -> None:
-        other_witnesses, is_witness = self.witnesses(member.node_id)
+        other_witnesses, is_witness = self.find_witnesses(member.node_id)
         accuser = rumour.accuser
         is_counted = accuser == self._own_id or any(
             witness.node_id == accuser for witness in other_witnesses
@@ -277,10 +285,10 @@ class Suspicions:
             now_s,
             is_witness,
             min(self._parameters.confirmations, agreeing),
-            self._parameters.last_chances,
+            self._parameters.final_pings,
         )
         if accuser is not None:
-            suspicion.accusers[accuser] = rumour.reach
+            suspicion.accusers[accuser] = rumour.accuser_probe_result
         self._suspicions_by_node[member.node_id] = suspicion
         self._arm_suspicion_timeout(member.node_id, suspicion, now_s)
         if is_witness and accuser != self._own_id:
@@ -292,16 +300,16 @@ class Suspicions:
         member = self._store.member(rumour.node_id)
         if suspicion is None or member is None or member.state is not MemberState.SUSPECT:
             return
-        if (rumour.life, rumour.incarnation) != (suspicion.life, suspicion.incarnation):
+        if (rumour.life, rumour.incarnation) != (suspicion.boot_number, suspicion.incarnation):
             return
         is_known = accuser in suspicion.accusers
-        if is_known and rumour.reach in (None, suspicion.accusers[accuser]):
+        if is_known and rumour.accuser_probe_result in (None, suspicion.accusers[accuser]):
             return
         if not is_known and len(suspicion.accusers) >= ACCUSERS_MAX:
             return
-        suspicion.accusers[accuser] = rumour.reach
+        suspicion.accusers[accuser] = rumour.accuser_probe_result
         if len(suspicion.accusers) <= self._parameters.confirmations + 1:
-            self._outbox.queue.put((rumour.node_id, accuser), encode_rumour(rumour))
+            self._outbox.broadcast_queue.enqueue((rumour.node_id, accuser), encode_rumour(rumour))
         self._arm_suspicion_timeout(rumour.node_id, suspicion, now_s)
 
     def _join_accusers(
@@ -313,79 +321,86 @@ class Suspicions:
             return
         suspicion.accusers[self._own_id] = reach
         item = encode_rumour(self._make_accusation(member, MemberState.SUSPECT, reach))
-        self._outbox.queue.put((member.node_id, self._own_id), item)
-        other_witnesses, _ = self.witnesses(member.node_id)
+        self._outbox.broadcast_queue.enqueue((member.node_id, self._own_id), item)
+        other_witnesses, _ = self.find_witnesses(member.node_id)
         for witness in other_witnesses:
-            self._outbox.send_to_member(witness, Gossip(), (item,))
+            self._outbox.send_to_member(witness, PiggybackOnly(), (item,))
         self._arm_suspicion_timeout(member.node_id, suspicion, now_s)
 
     def _arm_suspicion_timeout(self, node_id: NodeId, suspicion: Suspicion, now_s: float) -> None:
         """Arm the suspicion timeout according to the confirmations so far."""
         parameters = self._parameters
-        timeout_s = parameters.suspicion_s * parameters.suspicion_factor
+        timeout_s = parameters.suspicion_s * parameters.suspicion_timeout_max_factor
         if suspicion.is_witness:
             confirmed = max(0, len(suspicion.accusers) - 1)
-            timeout_s = suspicion_timeout_s(parameters, confirmed, suspicion.needed)
+            timeout_s = suspicion_timeout_s(parameters, confirmed, suspicion.confirmations_needed)
             refused = list(suspicion.accusers.values()).count(ReachKind.REFUSED)
             if refused >= 2:  # a single one may be a restart
-                timeout_s = min(timeout_s, parameters.refused_s)
-                suspicion.chances_left = min(suspicion.chances_left, 1)
-        self._outbox.arm(SUSPICION, node_id, max(now_s, suspicion.since_s + timeout_s))
+                timeout_s = min(timeout_s, parameters.suspicion_timeout_if_refused_s)
+                suspicion.final_pings_left = min(suspicion.final_pings_left, 1)
+        self._outbox.arm_timer(
+            SUSPICION_TIMER, node_id, max(now_s, suspicion.started_at_s + timeout_s)
+        )
 
     def _close_suspicion(self, node_id: NodeId) -> None:
         if self._suspicions_by_node.pop(node_id, None) is not None:
-            self._outbox.timers.disarm(SUSPICION, node_id)
-            self._outbox.timers.disarm(VERIFY, node_id)
+            self._outbox.timers.disarm(SUSPICION_TIMER, node_id)
+            self._outbox.timers.disarm(VERIFY_TIMER, node_id)
 
     # ---- verifying a suspect
 
     def _start_verification(self, suspicion: Suspicion, member: Member, now_s: float) -> None:
-        suspicion.verify_left = self._parameters.verify_pings
-        suspicion.verify_since_s = now_s
+        suspicion.verify_pings_left = self._parameters.verify_pings
+        suspicion.verify_started_at_s = now_s
         self._start_tcp_probe(member)
         self._send_verify_ping(suspicion, member, now_s)
 
-    def on_verify(self, node_id: NodeId, now_s: float) -> None:
+    def on_verify_timer(self, node_id: NodeId, now_s: float) -> None:
         """Continue verifying a suspect: ping again, or conclude."""
         suspicion = self._suspicions_by_node.get(node_id)
         member = self._store.member(node_id)
-        if suspicion is None or member is None or suspicion.verify_left is None:
+        if suspicion is None or member is None or suspicion.verify_pings_left is None:
             return
-        contact = self._contacts.of(node_id)
-        if contact.last_s is not None and contact.last_s >= suspicion.verify_since_s:
-            suspicion.verify_left = None  # it lives, and will refute
-            self.note(member, ReachKind.ANSWERED, now_s)
-        elif not self._local_health.may_judge(now_s):
+        contact = self._contacts.get_or_create(node_id)
+        if (
+            contact.last_heard_at_s is not None
+            and contact.last_heard_at_s >= suspicion.verify_started_at_s
+        ):
+            suspicion.verify_pings_left = None  # it lives, and will refute
+            self.record_probe_result(member, ReachKind.ANSWERED, now_s)
+        elif not self._local_health.may_declare_failures(now_s):
             self._start_verification(suspicion, member, now_s)
-        elif suspicion.verify_left > 0:
+        elif suspicion.verify_pings_left > 0:
             self._send_verify_ping(suspicion, member, now_s)
         else:
-            suspicion.verify_left = None
-            self.note(member, suspicion.reach or ReachKind.SILENT, now_s)
-            self._join_accusers(suspicion, member, suspicion.reach, now_s)
+            suspicion.verify_pings_left = None
+            self.record_probe_result(member, suspicion.tcp_probe_result or ReachKind.SILENT, now_s)
+            self._join_accusers(suspicion, member, suspicion.tcp_probe_result, now_s)
 
     def _send_verify_ping(self, suspicion: Suspicion, member: Member, now_s: float) -> None:
-        assert suspicion.verify_left is not None, "a look has pings left"
+        assert suspicion.verify_pings_left is not None, "a look has pings left"
         self._send_ping(member)
-        suspicion.verify_left -= 1
-        if suspicion.reach is ReachKind.REFUSED:  # then no daemon is there to answer
-            suspicion.verify_left = 0
-        self._outbox.arm(VERIFY, member.node_id, now_s + self._parameters.verify_gap_s)
+        suspicion.verify_pings_left -= 1
+        if suspicion.tcp_probe_result is ReachKind.REFUSED:  # then no daemon is there to answer
+            suspicion.verify_pings_left = 0
+        self._outbox.arm_timer(
+            VERIFY_TIMER, member.node_id, now_s + self._parameters.verify_ping_interval_s
+        )
 
     def on_tcp_probe_result(self, member: Member, reach: ReachKind, now_s: float) -> None:
         """Record the result of a TCP connect probe."""
         suspicion = self._suspicions_by_node.get(member.node_id)
         if suspicion is None:
             if not is_present(member):
-                self.note(member, reach, now_s)
+                self.record_probe_result(member, reach, now_s)
             return
-        suspicion.reach, suspicion.reach_at_s = reach, now_s
+        suspicion.tcp_probe_result, suspicion.tcp_probed_at_s = reach, now_s
         if member.state is MemberState.STALLED:
-            self.note(member, reach, now_s)
+            self.record_probe_result(member, reach, now_s)
             if reach is ReachKind.ANSWERED:
                 self.record_stalled_contact(member, now_s)
         elif self._own_id in suspicion.accusers:
-            self.note(member, reach, now_s)
+            self.record_probe_result(member, reach, now_s)
             self._join_accusers(suspicion, member, reach, now_s)
 
     # ---- stalled members
@@ -396,9 +411,12 @@ class Suspicions:
         if suspicion is None or member.state is not MemberState.STALLED:
             return
         suspicion.last_heard_s = now_s
-        if suspicion.is_witness and now_s - suspicion.vouched_at_s >= STALL_REPORT_INTERVAL_S:
-            suspicion.vouched_at_s = now_s
-            other_witnesses, _ = self.witnesses(member.node_id)
+        if (
+            suspicion.is_witness
+            and now_s - suspicion.contact_reported_at_s >= STALL_REPORT_INTERVAL_S
+        ):
+            suspicion.contact_reported_at_s = now_s
+            other_witnesses, _ = self.find_witnesses(member.node_id)
             for witness in other_witnesses:
                 ack = Ack(0, member.node_id, member.life, member.incarnation)
                 self._outbox.send_to_member(witness, ack)
@@ -406,40 +424,53 @@ class Suspicions:
     def on_indirect_ack(self, node_id: NodeId, life: int, now_s: float) -> None:
         """Note that a member has answered another node: it is alive, but this is no evidence."""
         suspicion = self._suspicions_by_node.get(node_id)
-        if suspicion is not None and suspicion.life == life:
+        if suspicion is not None and suspicion.boot_number == life:
             suspicion.last_heard_s = now_s
 
     # ---- verdicts
 
-    def on_end(self, node_id: NodeId, now_s: float) -> None:
+    def on_suspicion_timer(self, node_id: NodeId, now_s: float) -> None:
         """Handle a suspicion timeout, or the next check of a stalled member."""
         suspicion = self._suspicions_by_node.get(node_id)
         member = self._store.member(node_id)
         if suspicion is None or member is None:
             return
         parameters = self._parameters
-        if not self._local_health.may_judge(now_s):
-            wait_s = self._local_health.suspension_left_s(now_s) + parameters.last_chance_gap_s
-            suspicion.chances_left = max(suspicion.chances_left, 1)
-            self._outbox.arm(SUSPICION, node_id, now_s + wait_s)
-        elif self._contacts.heard_within(node_id, parameters.contact_s, now_s):
+        if not self._local_health.may_declare_failures(now_s):
+            wait_s = (
+                self._local_health.verdict_suspension_remaining_s(now_s)
+                + parameters.final_ping_interval_s
+            )
+            suspicion.final_pings_left = max(suspicion.final_pings_left, 1)
+            self._outbox.arm_timer(SUSPICION_TIMER, node_id, now_s + wait_s)
+        elif self._contacts.was_heard_within(node_id, parameters.recent_contact_window_s, now_s):
             self._send_ping(member)
-            suspicion.chances_left = parameters.last_chances
-            self._outbox.arm(SUSPICION, node_id, now_s + parameters.contact_s / 2)
+            suspicion.final_pings_left = parameters.final_pings
+            self._outbox.arm_timer(
+                SUSPICION_TIMER, node_id, now_s + parameters.recent_contact_window_s / 2
+            )
         elif member.state is MemberState.STALLED:
             self._check_stalled(suspicion, member, now_s)
-        elif suspicion.chances_left > 0:
-            suspicion.chances_left -= 1
+        elif suspicion.final_pings_left > 0:
+            suspicion.final_pings_left -= 1
             self._send_ping(member)
-            if suspicion.reach is None or now_s - suspicion.reach_at_s > TCP_REPROBE_AFTER_S:
+            if (
+                suspicion.tcp_probe_result is None
+                or now_s - suspicion.tcp_probed_at_s > TCP_REPROBE_AFTER_S
+            ):
                 self._start_tcp_probe(member)
-            self._outbox.arm(SUSPICION, node_id, now_s + parameters.last_chance_gap_s)
+            self._outbox.arm_timer(
+                SUSPICION_TIMER, node_id, now_s + parameters.final_ping_interval_s
+            )
         else:
             self._declare_failed(suspicion, member, now_s)
 
     def _declare_failed(self, suspicion: Suspicion, member: Member, now_s: float) -> None:
-        probe_results = suspicion.reaches()
-        if ReachKind.ACCEPTED in probe_results and suspicion.reach is not ReachKind.REFUSED:
+        probe_results = suspicion.all_tcp_probe_results()
+        if (
+            ReachKind.ACCEPTED in probe_results
+            and suspicion.tcp_probe_result is not ReachKind.REFUSED
+        ):
             self._counters.stalls += 1
             rumour = self._make_accusation(member, MemberState.STALLED, ReachKind.ACCEPTED)
         else:
@@ -447,34 +478,41 @@ class Suspicions:
             is_refused = ReachKind.REFUSED in probe_results
             reach = ReachKind.REFUSED if is_refused else ReachKind.SILENT
             rumour = self._make_accusation(member, MemberState.DEAD, reach)
-        self.apply(rumour, now_s, is_own=True)
+        self.apply_rumour(rumour, now_s, is_own=True)
 
     def _start_stall_tracking(self, member: Member, now_s: float) -> None:
-        _, is_witness = self.witnesses(member.node_id)
+        _, is_witness = self.find_witnesses(member.node_id)
         known = self._suspicions_by_node.get(member.node_id)
         is_witness |= known is not None and known.is_witness
         suspicion = Suspicion(member.life, member.incarnation, now_s, is_witness, 0, 0)
         if known is not None:
-            suspicion.reach, suspicion.reach_at_s = known.reach, known.reach_at_s
+            suspicion.tcp_probe_result, suspicion.tcp_probed_at_s = (
+                known.tcp_probe_result,
+                known.tcp_probed_at_s,
+            )
         self._suspicions_by_node[member.node_id] = suspicion
         self._arm_stall_check(suspicion, member, now_s)
 
     def _arm_stall_check(self, suspicion: Suspicion, member: Member, now_s: float) -> None:
         parameters = self._parameters
         is_witness = suspicion.is_witness
-        wait_s = parameters.stalled_check_s if is_witness else parameters.stalled_s
-        self._outbox.arm(SUSPICION, member.node_id, now_s + wait_s)
+        wait_s = (
+            parameters.stalled_check_interval_s if is_witness else parameters.stalled_until_dead_s
+        )
+        self._outbox.arm_timer(SUSPICION_TIMER, member.node_id, now_s + wait_s)
 
     def _check_stalled(self, suspicion: Suspicion, member: Member, now_s: float) -> None:
-        is_gone = suspicion.reach in (ReachKind.SILENT, ReachKind.REFUSED)
-        suspicion.silent_checks = suspicion.silent_checks + 1 if is_gone else 0
-        silent_for_s = now_s - max(suspicion.since_s, suspicion.last_heard_s)
+        is_gone = suspicion.tcp_probe_result in (ReachKind.SILENT, ReachKind.REFUSED)
+        suspicion.failed_stall_checks = suspicion.failed_stall_checks + 1 if is_gone else 0
+        silent_for_s = now_s - max(suspicion.started_at_s, suspicion.last_heard_s)
         share = 1.0 if suspicion.is_witness else NON_WITNESS_STALL_FACTOR
-        longest_s = self._parameters.stalled_s * share
-        if suspicion.silent_checks >= SILENT_CHECKS or silent_for_s >= longest_s:
+        longest_s = self._parameters.stalled_until_dead_s * share
+        if suspicion.failed_stall_checks >= STALLED_FAILED_CHECKS_MAX or silent_for_s >= longest_s:
             self._counters.deaths += 1
-            reach = suspicion.reach or ReachKind.ACCEPTED
-            self.apply(self._make_accusation(member, MemberState.DEAD, reach), now_s, is_own=True)
+            reach = suspicion.tcp_probe_result or ReachKind.ACCEPTED
+            self.apply_rumour(
+                self._make_accusation(member, MemberState.DEAD, reach), now_s, is_own=True
+            )
             return
         self._send_ping(member)
         self._start_tcp_probe(member)
@@ -486,28 +524,28 @@ class Suspicions:
         Other accusers still count; the suspects get their whole time again.
         """
         for node_id, suspicion in sorted(self._suspicions_by_node.items()):
-            suspicion.since_s = now_s
-            suspicion.chances_left = self._parameters.last_chances
+            suspicion.started_at_s = now_s
+            suspicion.final_pings_left = self._parameters.final_pings
             suspicion.accusers.pop(self._own_id, None)
             member = self._store.member(node_id)
             assert member is not None, "only members are suspected"
             if member.state is MemberState.STALLED:
                 self._arm_stall_check(suspicion, member, now_s)
                 continue
-            if suspicion.verify_left is not None or suspicion.is_witness:
+            if suspicion.verify_pings_left is not None or suspicion.is_witness:
                 self._start_verification(suspicion, member, now_s)
             self._arm_suspicion_timeout(node_id, suspicion, now_s)
 
-    def note(self, member: Member, reach: ReachKind, now_s: float) -> None:
+    def record_probe_result(self, member: Member, reach: ReachKind, now_s: float) -> None:
         """Record the result of this node's own probes of a member."""
-        if self._probe_results.note(member.node_id, member.life, reach, now_s):
-            self._outbox.add(EvidenceChanged(self._probe_results.number))
+        if self._probe_results.record_result(member.node_id, member.life, reach, now_s):
+            self._outbox.add_effect(EvidenceChanged(self._probe_results.change_count))
         known = self._store.member(member.node_id)
         if known is not None:
             after = dataclasses.replace(known, seen=reach, seen_at_s=now_s)
             self._store.put_member(after)
             if is_daemon_down(known) is not is_daemon_down(after):
-                self._outbox.add(MemberChanged(known, after))
+                self._outbox.add_effect(MemberChanged(known, after))
 
     # ---- internals
 
@@ -516,9 +554,11 @@ class Suspicions:
 
     def _start_tcp_probe(self, member: Member) -> None:
         ping = Ping(self._outbox.next_sequence(), member.node_id)
-        data = self._outbox.compose_to_member(member, ping)
-        deadline_s = self._parameters.reach_timeout_s
-        self._outbox.add(StartTcpProbe(member.node_id, address_of(member), deadline_s, data))
+        data = self._outbox.encode_message_for_member(member, ping)
+        deadline_s = self._parameters.tcp_probe_timeout_s
+        self._outbox.add_effect(
+            StartTcpProbe(member.node_id, gossip_address_of(member), deadline_s, data)
+        )
 
     def _make_accusation(
         self, member: Member, state: MemberState, reach: ReachKind | None
@@ -529,11 +569,11 @@ class Suspicions:
             member.incarnation,
             state,
             accuser=self._own_id,
-            reach=reach,
+            accuser_probe_result=reach,
         )
 
 
-def suspicion_timeout_s(parameters: Parameters, confirmed: int, needed: int) -> float:
+def suspicion_timeout_s(parameters: SwimParameters, confirmed: int, needed: int) -> float:
     """Return how long after its beginning a suspicion ends, in seconds.
 
     Shrinks from the longest to the shortest time as witnesses agree, the first of them counting
@@ -547,7 +587,7 @@ def suspicion_timeout_s(parameters: Parameters, confirmed: int, needed: int) -> 
     Source: Lifeguard (arXiv 1707.00788), LHA-Suspicion.
     """
     shortest_s = parameters.suspicion_s
-    longest_s = shortest_s * parameters.suspicion_factor
+    longest_s = shortest_s * parameters.suspicion_timeout_max_factor
     if needed < 1:
         return min(longest_s, 2 * shortest_s)
     share = math.log(min(confirmed, needed) + 1) / math.log(needed + 1)

@@ -3,7 +3,7 @@
 The codecs of gossip (`datagrams`, `facts.packing`) share this writer and reader. Integers are
 big-endian or variable-length (7 bits a byte, low bits first); text and bytes are preceded by their
 length. The reader raises `WireError` for whatever is cut short, too large or not canonical; the
-codecs return that as a `Malformed`.
+codecs return that as a `MalformedData`.
 """
 
 from __future__ import annotations
@@ -17,23 +17,23 @@ from dray.errors import InvalidRequest
 from dray.names import ID_BYTES, id_bytes, id_text
 
 __all__ = [
-    "CACHE_ITEMS_MAX",
-    "Malformed",
-    "Reader",
+    "CODEC_CACHE_SIZE",
+    "BinaryReader",
+    "BinaryWriter",
+    "MalformedData",
     "WireError",
-    "Writer",
-    "address_bytes",
-    "address_text",
+    "pack_ip_address",
+    "unpack_ip_address",
 ]
 
-CACHE_ITEMS_MAX: Final = 4_096  # ids and addresses: four times the members gossip is built for
+CODEC_CACHE_SIZE: Final = 4_096  # ids and addresses: four times the members gossip is built for
 UVARINT_BYTES_MAX: Final = 10  # 64 bits, 7 in a byte
 
 _ADDRESS_BYTES_BY_FAMILY: Final = {0: 0, 4: 4, 6: 16}
 
 
 @dataclass(frozen=True, slots=True)
-class Malformed:
+class MalformedData:
     """The result for data that cannot be encoded or decoded; `reason` is a message for users."""
 
     reason: str
@@ -43,7 +43,7 @@ class WireError(Exception):
     """Bytes cannot be read, or a value does not fit its field. Caught inside the codecs."""
 
 
-class Writer:
+class BinaryWriter:
     """Collects the bytes of one value."""
 
     __slots__ = ("_data",)
@@ -54,21 +54,21 @@ class Writer:
     def __len__(self) -> int:
         return len(self._data)
 
-    def take(self) -> bytes:
+    def to_bytes(self) -> bytes:
         """Return what was written."""
         return bytes(self._data)
 
-    def raw(self, data: bytes) -> None:
+    def write_raw(self, data: bytes) -> None:
         """Write bytes whose number the reader knows."""
         self._data += data
 
-    def fixed(self, value: int, size: int) -> None:
+    def write_uint(self, value: int, size: int) -> None:
         """Write an unsigned integer of `size` bytes."""
         if not 0 <= value < 1 << (8 * size):
             raise WireError(f"{value} does not fit {size} bytes")
         self._data += value.to_bytes(size, "big")
 
-    def uvarint(self, value: int) -> None:
+    def write_uvarint(self, value: int) -> None:
         """Write an unsigned integer below 2**64 in as few bytes as it needs."""
         if not 0 <= value < 1 << 64:
             raise WireError(f"{value} is not an unsigned 64-bit number")
@@ -77,31 +77,31 @@ class Writer:
             value >>= 7
         self._data.append(value)
 
-    def blob(self, data: bytes, bytes_max: int) -> None:
+    def write_blob(self, data: bytes, bytes_max: int) -> None:
         """Write bytes with their number before them."""
         if len(data) > bytes_max:
             raise WireError(f"{len(data)} bytes where the limit is {bytes_max}")
-        self.uvarint(len(data))
+        self.write_uvarint(len(data))
         self._data += data
 
-    def text(self, text: str, bytes_max: int) -> None:
+    def write_text(self, text: str, bytes_max: int) -> None:
         """Write text as UTF-8 with its length in bytes before it."""
         try:
             data = text.encode()
         except UnicodeEncodeError as error:
             raise WireError("text with lone surrogates") from error
-        self.blob(data, bytes_max)
+        self.write_blob(data, bytes_max)
 
-    def id(self, text: str) -> None:
+    def write_id(self, text: str) -> None:
         """Write an id (node, task, cluster) in its 16 bytes."""
         self._data += _encode_id(text)
 
-    def address(self, host: str) -> None:
+    def write_ip_address(self, host: str) -> None:
         """Write an IP address; an empty one takes one byte."""
         self._data += _encode_ip_with_family(host)
 
 
-class Reader:
+class BinaryReader:
     """Reads one value from untrusted bytes."""
 
     __slots__ = ("_at", "_data")
@@ -111,20 +111,20 @@ class Reader:
         self._at = 0
 
     @property
-    def left(self) -> int:
+    def remaining_bytes(self) -> int:
         """Bytes not read yet."""
         return len(self._data) - self._at
 
     @property
-    def at(self) -> int:
+    def offset(self) -> int:
         """Bytes read so far."""
         return self._at
 
-    def since(self, start: int) -> bytes:
-        """Return what was read from `start` (an earlier `at`) on."""
+    def bytes_read_since(self, start: int) -> bytes:
+        """Return what was read from `start` (an earlier `offset`) on."""
         return self._data[start : self._at]
 
-    def raw(self, size: int) -> bytes:
+    def read_raw(self, size: int) -> bytes:
         """Read `size` bytes."""
         data = self._data[self._at : self._at + size]
         if len(data) < size:
@@ -132,15 +132,15 @@ class Reader:
         self._at += size
         return data
 
-    def fixed(self, size: int) -> int:
+    def read_uint(self, size: int) -> int:
         """Read an unsigned integer of `size` bytes."""
-        return int.from_bytes(self.raw(size), "big")
+        return int.from_bytes(self.read_raw(size), "big")
 
-    def uvarint(self, value_max: int) -> int:
+    def read_uvarint(self, value_max: int) -> int:
         """Read an unsigned integer of at most `value_max`, in its shortest form only."""
         value = 0
         for index in range(UVARINT_BYTES_MAX):
-            byte = self.fixed(1)
+            byte = self.read_uint(1)
             value |= (byte & 0x7F) << (7 * index)
             if byte < 0x80:
                 if byte == 0 and index > 0:
@@ -150,35 +150,35 @@ class Reader:
                 return value
         raise WireError("a number does not end")
 
-    def blob(self, bytes_max: int) -> bytes:
+    def read_blob(self, bytes_max: int) -> bytes:
         """Read bytes with their number before them."""
-        return self.raw(self.uvarint(bytes_max))
+        return self.read_raw(self.read_uvarint(bytes_max))
 
-    def text(self, bytes_max: int) -> str:
+    def read_text(self, bytes_max: int) -> str:
         """Read UTF-8 text with its length before it."""
         try:
-            return self.blob(bytes_max).decode()
+            return self.read_blob(bytes_max).decode()
         except UnicodeDecodeError as error:
             raise WireError("text is not UTF-8") from error
 
-    def id(self) -> str:
+    def read_id(self) -> str:
         """Read an id in its text form."""
-        return _decode_id(self.raw(ID_BYTES))
+        return _decode_id(self.read_raw(ID_BYTES))
 
-    def address(self) -> str:
+    def read_ip_address(self) -> str:
         """Read an IP address; the empty text stands for none."""
-        family = self.fixed(1)
+        family = self.read_uint(1)
         if family not in _ADDRESS_BYTES_BY_FAMILY:
             raise WireError(f"there is no address family {family}")
-        return _decode_ip(self.raw(_ADDRESS_BYTES_BY_FAMILY[family]))
+        return _decode_ip(self.read_raw(_ADDRESS_BYTES_BY_FAMILY[family]))
 
-    def end(self) -> None:
+    def expect_end(self) -> None:
         """Check that nothing is left."""
-        if self.left:
-            raise WireError(f"{self.left} bytes too many")
+        if self.remaining_bytes:
+            raise WireError(f"{self.remaining_bytes} bytes too many")
 
 
-def address_bytes(host: str) -> bytes:
+def pack_ip_address(host: str) -> bytes:
     """Return the 4 or 16 bytes of an IP address in its canonical text form; none of an empty one.
 
     Raises:
@@ -187,12 +187,12 @@ def address_bytes(host: str) -> bytes:
     return _encode_ip_with_family(host)[1:]
 
 
-def address_text(packed: bytes) -> str:
+def unpack_ip_address(packed: bytes) -> str:
     """Return the text of an address of 4 or 16 bytes."""
     return _decode_ip(packed)
 
 
-@functools.lru_cache(CACHE_ITEMS_MAX)
+@functools.lru_cache(CODEC_CACHE_SIZE)
 def _encode_id(text: str) -> bytes:
     try:
         return id_bytes(text)
@@ -200,12 +200,12 @@ def _encode_id(text: str) -> bytes:
         raise WireError(error.message) from error
 
 
-@functools.lru_cache(CACHE_ITEMS_MAX)
+@functools.lru_cache(CODEC_CACHE_SIZE)
 def _decode_id(data: bytes) -> str:
     return id_text(data)
 
 
-@functools.lru_cache(CACHE_ITEMS_MAX)
+@functools.lru_cache(CODEC_CACHE_SIZE)
 def _encode_ip_with_family(host: str) -> bytes:
     if not host:
         return b"\x00"
@@ -218,7 +218,7 @@ def _encode_ip_with_family(host: str) -> bytes:
     return bytes([address.version]) + address.packed
 
 
-@functools.lru_cache(CACHE_ITEMS_MAX)
+@functools.lru_cache(CODEC_CACHE_SIZE)
 def _decode_ip(packed: bytes) -> str:
     if len(packed) == 4:  # as `ipaddress` writes it, in less time
         return ".".join(map(str, packed))

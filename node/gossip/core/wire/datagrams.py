@@ -25,42 +25,57 @@ from typing import Final
 from dray.model import FactKey, FactVersion, MemberState, ReachKind
 from dray.names import NodeId
 from dray.node.gossip.core.facts.packing import FACT_NAME_BYTES_MAX
-from dray.node.gossip.core.interface import DATAGRAM_BYTES_MAX, STREAM_MESSAGE_BYTES_MAX, Address
-from dray.node.gossip.core.members.rumours import GOSSIPED_STATES, INCARNATION_MAX, LIFE_MAX, Rumour
-from dray.node.gossip.core.wire.binary import CACHE_ITEMS_MAX, Malformed, Reader, WireError, Writer
+from dray.node.gossip.core.interface import (
+    DATAGRAM_BYTES_MAX,
+    STREAM_MESSAGE_BYTES_MAX,
+    GossipAddress,
+)
+from dray.node.gossip.core.members.rumours import (
+    BOOT_NUMBER_MAX,
+    GOSSIPED_STATES,
+    INCARNATION_MAX,
+    Rumour,
+)
+from dray.node.gossip.core.wire.binary import (
+    CODEC_CACHE_SIZE,
+    BinaryReader,
+    BinaryWriter,
+    MalformedData,
+    WireError,
+)
 from dray.node.gossip.core.wire.messages import (
-    BUCKETS,
-    PIECE_BYTES_MAX,
-    PIECES_MAX,
+    DIGEST_BUCKET_COUNT,
+    FRAGMENT_BYTES_MAX,
+    FRAGMENTS_PER_FACT_MAX,
     PULL_ENTRIES_MAX,
     Ack,
     Datagram,
-    FactPiece,
+    FactFragment,
     FactRange,
-    Gossip,
     MemberEntry,
     Message,
     Nack,
+    PiggybackOnly,
     Ping,
     PingRequest,
-    Pull,
+    PullRequest,
     PullRequired,
     PullResponse,
-    Sender,
+    SenderHeader,
     SyncBuckets,
     SyncFacts,
     SyncMembers,
-    Verify,
+    VerifySuspect,
     WrongTarget,
 )
 
 __all__ = [
     "FORMAT_BYTE",
     "HEADER_BYTES",
-    "decode",
-    "decode_streamed",
-    "encode",
-    "encode_piece",
+    "decode_datagram",
+    "decode_stream_message",
+    "encode_datagram",
+    "encode_fact_fragment",
     "encode_rumour",
 ]
 
@@ -74,43 +89,43 @@ _REACH_KINDS_BY_VALUE: Final = {0: None, **{reach.value: reach for reach in Reac
 _RUMOUR_TAG: Final = 1
 _FRAGMENT_TAG: Final = 2
 _HASH_BYTES: Final = 8
-_BUCKET_DIGESTS_STRUCT: Final = struct.Struct(f">{BUCKETS}Q")
+_BUCKET_DIGESTS_STRUCT: Final = struct.Struct(f">{DIGEST_BUCKET_COUNT}Q")
 _MESSAGE_TYPES: Final = (
     Ping,
     Ack,
     PingRequest,
     Nack,
     WrongTarget,
-    Verify,
-    Gossip,
+    VerifySuspect,
+    PiggybackOnly,
     PullRequired,
     SyncBuckets,
     SyncMembers,
     SyncFacts,
-    Pull,
+    PullRequest,
     PullResponse,
 )
-_STREAM_ONLY_TYPES: Final = (Pull, PullResponse)  # never in a datagram
+_STREAM_ONLY_TYPES: Final = (PullRequest, PullResponse)  # never in a datagram
 _TYPE_CODES: Final = {kind: number for number, kind in enumerate(_MESSAGE_TYPES)}
 
 
-def encode(
-    tag: bytes, sender: Sender, digest: int, message: Message, items: Iterable[bytes] = ()
+def encode_datagram(
+    tag: bytes, sender: SenderHeader, digest: int, message: Message, items: Iterable[bytes] = ()
 ) -> bytes:
-    """Return a datagram; `items` come from `encode_rumour` and `encode_piece`.
+    """Return a datagram; `items` come from `encode_rumour` and `encode_fact_fragment`.
 
     The caller keeps it within `DATAGRAM_BYTES_MAX`: without items every message does.
     """
     header, sender_block = _encode_header(tag, sender)
-    writer = Writer()
-    writer.raw(header)
-    writer.fixed(_TYPE_CODES[type(message)], 1)
-    writer.raw(sender_block)
-    writer.fixed(digest, _HASH_BYTES)
+    writer = BinaryWriter()
+    writer.write_raw(header)
+    writer.write_uint(_TYPE_CODES[type(message)], 1)
+    writer.write_raw(sender_block)
+    writer.write_uint(digest, _HASH_BYTES)
     _write_body(writer, message)
     for item in items:
-        writer.raw(item)
-    data = writer.take()
+        writer.write_raw(item)
+    data = writer.to_bytes()
     bytes_max = (
         STREAM_MESSAGE_BYTES_MAX if isinstance(message, _STREAM_ONLY_TYPES) else DATAGRAM_BYTES_MAX
     )
@@ -119,181 +134,193 @@ def encode(
 
 
 @functools.lru_cache(HEADER_CACHE_SIZE)
-def _encode_header(tag: bytes, sender: Sender) -> tuple[bytes, bytes]:
+def _encode_header(tag: bytes, sender: SenderHeader) -> tuple[bytes, bytes]:
     """Return the encoded datagram header and sender block of a sender."""
-    header = Writer()
-    header.fixed(FORMAT_BYTE, 1)
-    header.raw(tag)
-    header.id(sender.node_id)
-    header.fixed(sender.life, 8)
-    body = Writer()
-    body.uvarint(sender.incarnation)
-    body.text(sender.name, NAME_BYTES_MAX)
+    header = BinaryWriter()
+    header.write_uint(FORMAT_BYTE, 1)
+    header.write_raw(tag)
+    header.write_id(sender.node_id)
+    header.write_uint(sender.boot_number, 8)
+    body = BinaryWriter()
+    body.write_uvarint(sender.incarnation)
+    body.write_text(sender.name, NAME_BYTES_MAX)
     _write_address(body, sender.address)
-    sender_block = body.take()
-    return header.take(), bytes((len(sender_block),)) + sender_block
+    sender_block = body.to_bytes()
+    return header.to_bytes(), bytes((len(sender_block),)) + sender_block
 
 
 def encode_rumour(rumour: Rumour) -> bytes:
     """Return a rumour as an item of a datagram."""
-    writer = Writer()
-    writer.id(rumour.node_id)
-    writer.fixed(rumour.life, 8)
-    writer.uvarint(rumour.incarnation)
-    writer.fixed(GOSSIPED_STATES.index(rumour.state), 1)
+    writer = BinaryWriter()
+    writer.write_id(rumour.node_id)
+    writer.write_uint(rumour.life, 8)
+    writer.write_uvarint(rumour.incarnation)
+    writer.write_uint(GOSSIPED_STATES.index(rumour.state), 1)
     if rumour.state is MemberState.ALIVE:
         assert rumour.address is not None, "an ALIVE rumour says where the member is"
-        writer.text(rumour.name, NAME_BYTES_MAX)
+        writer.write_text(rumour.name, NAME_BYTES_MAX)
         _write_address(writer, rumour.address)
     elif rumour.state is not MemberState.LEFT:
         _write_optional_id(writer, rumour.accuser)
-        writer.fixed(rumour.reach.value if rumour.reach is not None else 0, 1)
-    body = writer.take()
+        writer.write_uint(
+            rumour.accuser_probe_result.value if rumour.accuser_probe_result is not None else 0, 1
+        )
+    body = writer.to_bytes()
     return bytes((_RUMOUR_TAG, len(body))) + body
 
 
-def encode_piece(piece: FactPiece) -> bytes:
+def encode_fact_fragment(piece: FactFragment) -> bytes:
     """Return a piece of a fact as an item of a datagram."""
-    writer = Writer()
-    writer.fixed(_FRAGMENT_TAG, 1)
-    writer.id(piece.key.node_id)
-    writer.text(piece.key.name, FACT_NAME_BYTES_MAX)
-    writer.fixed(piece.version.life, 8)
-    writer.uvarint(piece.version.version)
-    writer.fixed(piece.index, 1)
-    writer.fixed(0 if piece.data is None else piece.count, 1)
+    writer = BinaryWriter()
+    writer.write_uint(_FRAGMENT_TAG, 1)
+    writer.write_id(piece.key.node_id)
+    writer.write_text(piece.key.name, FACT_NAME_BYTES_MAX)
+    writer.write_uint(piece.version.life, 8)
+    writer.write_uvarint(piece.version.version)
+    writer.write_uint(piece.index, 1)
+    writer.write_uint(0 if piece.data is None else piece.count, 1)
     if piece.data is not None:
-        writer.blob(piece.data, PIECE_BYTES_MAX)
-    return writer.take()
+        writer.write_blob(piece.data, FRAGMENT_BYTES_MAX)
+    return writer.to_bytes()
 
 
-def decode(data: bytes) -> Datagram | Malformed:
+def decode_datagram(data: bytes) -> Datagram | MalformedData:
     """Decode a datagram. Never raises, and allocates nothing larger than the datagram."""
     if len(data) > DATAGRAM_BYTES_MAX:
-        return Malformed(f"{len(data)} bytes where the limit is {DATAGRAM_BYTES_MAX}")
+        return MalformedData(f"{len(data)} bytes where the limit is {DATAGRAM_BYTES_MAX}")
     datagram = _try_decode(data)
     if isinstance(datagram, Datagram) and isinstance(datagram.message, _STREAM_ONLY_TYPES):
-        return Malformed(f"a {type(datagram.message).__name__} is for streams")
+        return MalformedData(f"a {type(datagram.message).__name__} is for streams")
     return datagram
 
 
-def decode_streamed(data: bytes) -> Datagram | Malformed:
-    """Decode a TCP message; like `decode`, with the larger size limit of streams."""
+def decode_stream_message(data: bytes) -> Datagram | MalformedData:
+    """Decode a TCP message; like `decode_datagram`, with the larger size limit of streams."""
     if len(data) > STREAM_MESSAGE_BYTES_MAX:
-        return Malformed(f"{len(data)} bytes where the limit is {STREAM_MESSAGE_BYTES_MAX}")
+        return MalformedData(f"{len(data)} bytes where the limit is {STREAM_MESSAGE_BYTES_MAX}")
     return _try_decode(data)
 
 
-def _try_decode(data: bytes) -> Datagram | Malformed:
+def _try_decode(data: bytes) -> Datagram | MalformedData:
     try:
-        return _read_datagram(Reader(data))
+        return _read_datagram(BinaryReader(data))
     except WireError as error:
-        return Malformed(str(error))
+        return MalformedData(str(error))
 
 
-def _read_datagram(reader: Reader) -> Datagram:
-    if reader.fixed(1) != FORMAT_BYTE:
+def _read_datagram(reader: BinaryReader) -> Datagram:
+    if reader.read_uint(1) != FORMAT_BYTE:
         raise WireError("unknown format, or not a gossip message")
-    tag = reader.raw(8)
-    start = reader.raw(24)
-    kind = reader.fixed(1)
+    tag = reader.read_raw(8)
+    start = reader.read_raw(24)
+    kind = reader.read_uint(1)
     if kind >= len(_MESSAGE_TYPES):
         raise WireError(f"there is no message of kind {kind}")
-    sender = _decode_sender(start, reader.raw(reader.fixed(1)))
-    digest = reader.fixed(_HASH_BYTES)
+    sender = _decode_sender(start, reader.read_raw(reader.read_uint(1)))
+    digest = reader.read_uint(_HASH_BYTES)
     message = _read_body(_MESSAGE_TYPES[kind], reader)
-    items: list[Rumour | FactPiece] = []
-    while reader.left:
+    items: list[Rumour | FactFragment] = []
+    while reader.remaining_bytes:
         items.append(_read_piggybacked_item(reader))
     return Datagram(tag, sender, digest, message, tuple(items))
 
 
-def _write_body(writer: Writer, message: Message) -> None:
+def _write_body(writer: BinaryWriter, message: Message) -> None:
     match message:
         case Ping():
-            writer.fixed(message.sequence, 4)
+            writer.write_uint(message.sequence, 4)
             _write_optional_id(writer, message.target)
         case Ack():
-            writer.fixed(message.sequence, 4)
-            _write_optional_id(writer, message.about)
-            writer.fixed(message.life, 8)
-            writer.fixed(message.incarnation, 4)
+            writer.write_uint(message.sequence, 4)
+            _write_optional_id(writer, message.indirect_target)
+            writer.write_uint(message.boot_number, 8)
+            writer.write_uint(message.incarnation, 4)
         case PingRequest():
-            writer.fixed(message.sequence, 4)
-            writer.id(message.target)
+            writer.write_uint(message.sequence, 4)
+            writer.write_id(message.target)
             _write_address(writer, message.address)
         case Nack() | WrongTarget():
-            writer.fixed(message.sequence, 4)
-        case Verify():
-            writer.id(message.target)
-            writer.fixed(message.life, 8)
-            writer.uvarint(message.incarnation)
-        case Gossip() | PullRequired():
+            writer.write_uint(message.sequence, 4)
+        case VerifySuspect():
+            writer.write_id(message.target)
+            writer.write_uint(message.boot_number, 8)
+            writer.write_uvarint(message.incarnation)
+        case PiggybackOnly() | PullRequired():
             pass
-        case Pull():
-            _write_optional_id(writer, message.after)
+        case PullRequest():
+            _write_optional_id(writer, message.after_node_id)
             _write_member_entries(writer, message.entries)
         case PullResponse():
-            _write_optional_id(writer, message.until)
+            _write_optional_id(writer, message.until_node_id)
         case SyncBuckets():
-            assert len(message.digests) == BUCKETS, f"{BUCKETS} digests, one a bucket"
-            writer.raw(_BUCKET_DIGESTS_STRUCT.pack(*message.digests))
+            assert len(message.digests) == DIGEST_BUCKET_COUNT, (
+                f"{DIGEST_BUCKET_COUNT} digests, one a bucket"
+            )
+            writer.write_raw(_BUCKET_DIGESTS_STRUCT.pack(*message.digests))
         case SyncMembers():
             _write_sync_members(writer, message)
         case SyncFacts():
             _write_sync_facts(writer, message)
 
 
-def _read_body(kind: type[Message], reader: Reader) -> Message:
+def _read_body(kind: type[Message], reader: BinaryReader) -> Message:
     if kind is Ping:
-        return Ping(reader.fixed(4), _read_optional_id(reader))
+        return Ping(reader.read_uint(4), _read_optional_id(reader))
     if kind is Ack:
-        return Ack(reader.fixed(4), _read_optional_id(reader), reader.fixed(8), reader.fixed(4))
+        return Ack(
+            reader.read_uint(4), _read_optional_id(reader), reader.read_uint(8), reader.read_uint(4)
+        )
     if kind is PingRequest:
-        return PingRequest(reader.fixed(4), NodeId(reader.id()), _read_address(reader))
+        return PingRequest(reader.read_uint(4), NodeId(reader.read_id()), _read_address(reader))
     if kind is Nack:
-        return Nack(reader.fixed(4))
+        return Nack(reader.read_uint(4))
     if kind is WrongTarget:
-        return WrongTarget(reader.fixed(4))
-    if kind is Verify:
-        return Verify(
-            NodeId(reader.id()), _read_boot_number(reader), reader.uvarint(INCARNATION_MAX)
+        return WrongTarget(reader.read_uint(4))
+    if kind is VerifySuspect:
+        return VerifySuspect(
+            NodeId(reader.read_id()),
+            _read_boot_number(reader),
+            reader.read_uvarint(INCARNATION_MAX),
         )
     if kind is PullRequired:
         return PullRequired()
-    if kind is Pull:
-        return Pull(_read_optional_id(reader), _read_member_entries(reader, PULL_ENTRIES_MAX))
+    if kind is PullRequest:
+        return PullRequest(
+            _read_optional_id(reader), _read_member_entries(reader, PULL_ENTRIES_MAX)
+        )
     if kind is PullResponse:
         return PullResponse(_read_optional_id(reader))
     if kind is SyncBuckets:
-        return SyncBuckets(_BUCKET_DIGESTS_STRUCT.unpack(reader.raw(_BUCKET_DIGESTS_STRUCT.size)))
+        return SyncBuckets(
+            _BUCKET_DIGESTS_STRUCT.unpack(reader.read_raw(_BUCKET_DIGESTS_STRUCT.size))
+        )
     if kind is SyncMembers:
         return _read_sync_members(reader)
     if kind is SyncFacts:
         return _read_sync_facts(reader)
-    return Gossip()
+    return PiggybackOnly()
 
 
-def _write_sync_members(writer: Writer, message: SyncMembers) -> None:
-    writer.fixed(message.bucket, 1)
-    writer.fixed(int(message.is_answer), 1)
-    _write_optional_id(writer, message.after)
-    _write_optional_id(writer, message.until)
+def _write_sync_members(writer: BinaryWriter, message: SyncMembers) -> None:
+    writer.write_uint(message.bucket, 1)
+    writer.write_uint(int(message.is_response), 1)
+    _write_optional_id(writer, message.after_node_id)
+    _write_optional_id(writer, message.until_node_id)
     _write_member_entries(writer, message.entries)
 
 
-def _write_member_entries(writer: Writer, entries: tuple[MemberEntry, ...]) -> None:
-    writer.uvarint(len(entries))
+def _write_member_entries(writer: BinaryWriter, entries: tuple[MemberEntry, ...]) -> None:
+    writer.write_uvarint(len(entries))
     for entry in entries:
-        writer.id(entry.node_id)
-        writer.fixed(entry.life, 8)
-        writer.uvarint(entry.incarnation)
-        writer.fixed(entry.facts_digest, _HASH_BYTES)
+        writer.write_id(entry.node_id)
+        writer.write_uint(entry.boot_number, 8)
+        writer.write_uvarint(entry.incarnation)
+        writer.write_uint(entry.facts_digest, _HASH_BYTES)
 
 
-def _read_sync_members(reader: Reader) -> SyncMembers:
-    bucket = reader.fixed(1)
-    if bucket >= BUCKETS:
+def _read_sync_members(reader: BinaryReader) -> SyncMembers:
+    bucket = reader.read_uint(1)
+    if bucket >= DIGEST_BUCKET_COUNT:
         raise WireError(f"there is no bucket {bucket}")
     is_answer = _read_flag(reader)
     after, until = _read_optional_id(reader), _read_optional_id(reader)
@@ -302,92 +329,92 @@ def _read_sync_members(reader: Reader) -> SyncMembers:
     )
 
 
-def _read_member_entries(reader: Reader, count_max: int) -> tuple[MemberEntry, ...]:
+def _read_member_entries(reader: BinaryReader, count_max: int) -> tuple[MemberEntry, ...]:
     return tuple(
         MemberEntry(
-            NodeId(reader.id()),
+            NodeId(reader.read_id()),
             _read_boot_number(reader),
-            reader.uvarint(INCARNATION_MAX),
-            reader.fixed(_HASH_BYTES),
+            reader.read_uvarint(INCARNATION_MAX),
+            reader.read_uint(_HASH_BYTES),
         )
-        for _ in range(reader.uvarint(count_max))
+        for _ in range(reader.read_uvarint(count_max))
     )
 
 
-def _write_sync_facts(writer: Writer, message: SyncFacts) -> None:
-    writer.fixed(int(message.is_answer), 1)
-    writer.uvarint(len(message.ranges))
+def _write_sync_facts(writer: BinaryWriter, message: SyncFacts) -> None:
+    writer.write_uint(int(message.is_response), 1)
+    writer.write_uvarint(len(message.ranges))
     for part in message.ranges:
-        writer.id(part.node_id)
-        writer.fixed(part.life, 8)
-        writer.fixed(part.low, _HASH_BYTES)
-        writer.fixed(part.high, _HASH_BYTES)
-        writer.uvarint(len(part.entries))
-        for name_hash, version in part.entries:
-            writer.fixed(name_hash, _HASH_BYTES)
-            writer.uvarint(version)
+        writer.write_id(part.node_id)
+        writer.write_uint(part.boot_number, 8)
+        writer.write_uint(part.min_name_hash, _HASH_BYTES)
+        writer.write_uint(part.max_name_hash, _HASH_BYTES)
+        writer.write_uvarint(len(part.hashes_and_versions))
+        for name_hash, version in part.hashes_and_versions:
+            writer.write_uint(name_hash, _HASH_BYTES)
+            writer.write_uvarint(version)
 
 
-def _read_sync_facts(reader: Reader) -> SyncFacts:
+def _read_sync_facts(reader: BinaryReader) -> SyncFacts:
     is_answer = _read_flag(reader)
     ranges = tuple(
         FactRange(
-            NodeId(reader.id()),
+            NodeId(reader.read_id()),
             _read_boot_number(reader),
-            reader.fixed(_HASH_BYTES),
-            reader.fixed(_HASH_BYTES),
+            reader.read_uint(_HASH_BYTES),
+            reader.read_uint(_HASH_BYTES),
             tuple(
-                (reader.fixed(_HASH_BYTES), reader.uvarint(_U64_MAX))
-                for _ in range(reader.uvarint(DATAGRAM_BYTES_MAX))
+                (reader.read_uint(_HASH_BYTES), reader.read_uvarint(_U64_MAX))
+                for _ in range(reader.read_uvarint(DATAGRAM_BYTES_MAX))
             ),
         )
-        for _ in range(reader.uvarint(DATAGRAM_BYTES_MAX))
+        for _ in range(reader.read_uvarint(DATAGRAM_BYTES_MAX))
     )
     return SyncFacts(ranges, is_answer)
 
 
-def _read_piggybacked_item(reader: Reader) -> Rumour | FactPiece:
-    item_tag = reader.fixed(1)
+def _read_piggybacked_item(reader: BinaryReader) -> Rumour | FactFragment:
+    item_tag = reader.read_uint(1)
     if item_tag == _RUMOUR_TAG:
-        return _decode_rumour(reader.raw(reader.fixed(1)))
+        return _decode_rumour(reader.read_raw(reader.read_uint(1)))
     if item_tag == _FRAGMENT_TAG:
         return _read_fact_fragment(reader)
     raise WireError(f"unknown item tag {item_tag}")
 
 
-@functools.lru_cache(CACHE_ITEMS_MAX)
+@functools.lru_cache(CODEC_CACHE_SIZE)
 def _decode_rumour(body: bytes) -> Rumour:
-    reader = Reader(body)
+    reader = BinaryReader(body)
     rumour = _read_rumour(reader)
-    reader.end()
+    reader.expect_end()
     return rumour
 
 
-@functools.lru_cache(CACHE_ITEMS_MAX)
-def _decode_sender(start: bytes, rest: bytes) -> Sender:
+@functools.lru_cache(CODEC_CACHE_SIZE)
+def _decode_sender(start: bytes, rest: bytes) -> SenderHeader:
     """Decode the sender; `start` holds the node id and boot number, `rest` the sender block."""
-    reader = Reader(start + rest)
-    sender = Sender(
-        NodeId(reader.id()),
+    reader = BinaryReader(start + rest)
+    sender = SenderHeader(
+        NodeId(reader.read_id()),
         _read_boot_number(reader),
-        reader.uvarint(INCARNATION_MAX),
-        reader.text(NAME_BYTES_MAX),
+        reader.read_uvarint(INCARNATION_MAX),
+        reader.read_text(NAME_BYTES_MAX),
         _read_address(reader),
     )
-    reader.end()
+    reader.expect_end()
     return sender
 
 
-def _read_rumour(reader: Reader) -> Rumour:
-    node_id, life = NodeId(reader.id()), _read_boot_number(reader)
-    incarnation = reader.uvarint(INCARNATION_MAX)
-    state = reader.fixed(1)
+def _read_rumour(reader: BinaryReader) -> Rumour:
+    node_id, life = NodeId(reader.read_id()), _read_boot_number(reader)
+    incarnation = reader.read_uvarint(INCARNATION_MAX)
+    state = reader.read_uint(1)
     if state >= len(GOSSIPED_STATES):
         raise WireError(f"there is no state {state}")
     if GOSSIPED_STATES[state] is MemberState.LEFT:
         return Rumour(node_id, life, incarnation, MemberState.LEFT)
     if GOSSIPED_STATES[state] is not MemberState.ALIVE:
-        accuser, reach = _read_optional_id(reader), reader.fixed(1)
+        accuser, reach = _read_optional_id(reader), reader.read_uint(1)
         if reach not in _REACH_KINDS_BY_VALUE:
             raise WireError(f"there is no reach {reach}")
         return Rumour(
@@ -396,54 +423,54 @@ def _read_rumour(reader: Reader) -> Rumour:
             incarnation,
             GOSSIPED_STATES[state],
             accuser=accuser,
-            reach=_REACH_KINDS_BY_VALUE[reach],
+            accuser_probe_result=_REACH_KINDS_BY_VALUE[reach],
         )
-    name, address = reader.text(NAME_BYTES_MAX), _read_address(reader)
+    name, address = reader.read_text(NAME_BYTES_MAX), _read_address(reader)
     return Rumour(node_id, life, incarnation, MemberState.ALIVE, name, address)
 
 
-def _read_fact_fragment(reader: Reader) -> FactPiece:
-    key = FactKey(NodeId(reader.id()), reader.text(FACT_NAME_BYTES_MAX))
-    version = FactVersion(_read_boot_number(reader), reader.uvarint(_U64_MAX))
-    index, count = reader.fixed(1), reader.fixed(1)
+def _read_fact_fragment(reader: BinaryReader) -> FactFragment:
+    key = FactKey(NodeId(reader.read_id()), reader.read_text(FACT_NAME_BYTES_MAX))
+    version = FactVersion(_read_boot_number(reader), reader.read_uvarint(_U64_MAX))
+    index, count = reader.read_uint(1), reader.read_uint(1)
     if count == 0 and index == 0:
-        return FactPiece(key, version, 0, 1, None)
-    if index >= count or count > PIECES_MAX:
+        return FactFragment(key, version, 0, 1, None)
+    if index >= count or count > FRAGMENTS_PER_FACT_MAX:
         raise WireError(f"there is no piece {index} of {count}")
-    return FactPiece(key, version, index, count, reader.blob(PIECE_BYTES_MAX))
+    return FactFragment(key, version, index, count, reader.read_blob(FRAGMENT_BYTES_MAX))
 
 
-def _write_optional_id(writer: Writer, node_id: NodeId | None) -> None:
-    writer.fixed(int(node_id is not None), 1)
+def _write_optional_id(writer: BinaryWriter, node_id: NodeId | None) -> None:
+    writer.write_uint(int(node_id is not None), 1)
     if node_id is not None:
-        writer.id(node_id)
+        writer.write_id(node_id)
 
 
-def _read_optional_id(reader: Reader) -> NodeId | None:
-    return NodeId(reader.id()) if _read_flag(reader) else None
+def _read_optional_id(reader: BinaryReader) -> NodeId | None:
+    return NodeId(reader.read_id()) if _read_flag(reader) else None
 
 
-def _read_flag(reader: Reader) -> bool:
-    value = reader.fixed(1)
+def _read_flag(reader: BinaryReader) -> bool:
+    value = reader.read_uint(1)
     if value > 1:
         raise WireError(f"{value} is neither yes nor no")
     return bool(value)
 
 
-def _write_address(writer: Writer, address: Address) -> None:
-    writer.address(address.host)
-    writer.fixed(address.port, 2)
+def _write_address(writer: BinaryWriter, address: GossipAddress) -> None:
+    writer.write_ip_address(address.host)
+    writer.write_uint(address.port, 2)
 
 
-def _read_address(reader: Reader) -> Address:
-    host, port = reader.address(), reader.fixed(2)
+def _read_address(reader: BinaryReader) -> GossipAddress:
+    host, port = reader.read_ip_address(), reader.read_uint(2)
     if not host or not port:
         raise WireError("an address without host or port")
-    return Address(host, port)
+    return GossipAddress(host, port)
 
 
-def _read_boot_number(reader: Reader) -> int:
-    life = reader.fixed(8)
-    if not 0 < life <= LIFE_MAX:
+def _read_boot_number(reader: BinaryReader) -> int:
+    life = reader.read_uint(8)
+    if not 0 < life <= BOOT_NUMBER_MAX:
         raise WireError(f"invalid boot number {life}")
     return life

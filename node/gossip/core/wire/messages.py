@@ -12,51 +12,51 @@ from typing import Final, TypeAlias
 
 from dray.model import MEMBERS_MAX, FactKey, FactVersion
 from dray.names import ClusterId, NodeId
-from dray.node.gossip.core.interface import Address
+from dray.node.gossip.core.interface import GossipAddress
 from dray.node.gossip.core.members.rumours import Rumour
 
 __all__ = [
-    "BUCKETS",
-    "PIECES_MAX",
-    "PIECE_BYTES_MAX",
+    "DIGEST_BUCKET_COUNT",
+    "FRAGMENTS_PER_FACT_MAX",
+    "FRAGMENT_BYTES_MAX",
     "PULL_ENTRIES_MAX",
     "Ack",
     "Datagram",
-    "FactPiece",
+    "FactFragment",
     "FactRange",
-    "Gossip",
     "MemberEntry",
     "Message",
     "Nack",
+    "PiggybackOnly",
     "Ping",
     "PingRequest",
-    "Pull",
+    "PullRequest",
     "PullRequired",
     "PullResponse",
-    "Sender",
+    "SenderHeader",
     "SyncBuckets",
     "SyncFacts",
     "SyncMembers",
-    "Verify",
+    "VerifySuspect",
     "WrongTarget",
     "cluster_tag",
 ]
 
-BUCKETS: Final = 64  # member ids by their top 6 bits
-PIECE_BYTES_MAX: Final = 800  # of a fact's value; with the longest name and header it fits
-PIECES_MAX: Final = 32  # 25,600 bytes: above the limit of one value
+DIGEST_BUCKET_COUNT: Final = 64  # member ids by their top 6 bits
+FRAGMENT_BYTES_MAX: Final = 800  # of a fact's value; with the longest name and header it fits
+FRAGMENTS_PER_FACT_MAX: Final = 32  # 25,600 bytes: above the limit of one value
 PULL_ENTRIES_MAX: Final = MEMBERS_MAX + MEMBERS_MAX // 4
 
 
 @dataclass(frozen=True, slots=True)
-class Sender:
+class SenderHeader:
     """The sender of a datagram, which makes it known and refutes older rumours about it."""
 
     node_id: NodeId
-    life: int
+    boot_number: int
     incarnation: int
     name: str
-    address: Address
+    address: GossipAddress
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,14 +73,14 @@ class Ping:
 
 @dataclass(frozen=True, slots=True)
 class Ack:
-    """The response to a `Ping`; with `about`, a helper's report that this member responded.
+    """The response to a `Ping`; with `indirect_target`, a helper's report that this member responded.
 
-    `life` and `incarnation` are then those that the member gave to the helper.
+    `boot_number` and `incarnation` are then those that the member gave to the helper.
     """
 
     sequence: int
-    about: NodeId | None = None
-    life: int = 0
+    indirect_target: NodeId | None = None
+    boot_number: int = 0
     incarnation: int = 0
 
 
@@ -90,7 +90,7 @@ class PingRequest:
 
     sequence: int
     target: NodeId
-    address: Address
+    address: GossipAddress
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,11 +108,11 @@ class WrongTarget:
 
 
 @dataclass(frozen=True, slots=True)
-class Verify:
+class VerifySuspect:
     """A request to a witness to probe a suspected member immediately."""
 
     target: NodeId
-    life: int
+    boot_number: int
     incarnation: int
 
 
@@ -122,7 +122,7 @@ class PullRequired:
 
 
 @dataclass(frozen=True, slots=True)
-class Gossip:
+class PiggybackOnly:
     """A message that only carries piggybacked items."""
 
 
@@ -138,65 +138,66 @@ class MemberEntry:
     """One present member as the sender knows it, and the digest of its facts there."""
 
     node_id: NodeId
-    life: int
+    boot_number: int
     incarnation: int
     facts_digest: int
 
 
 @dataclass(frozen=True, slots=True)
 class SyncMembers:
-    """Second step: all present members of a bucket whose id is above `after` and up to `until`.
+    """Second step: all present members of a bucket whose id is above `after_node_id` and up to `until_node_id`.
 
-    None stands for no bound. `is_answer`: sent in reply to such a list, and not to be replied to
+    None stands for no bound. `is_response`: sent in reply to such a list, and not to be replied to
     with another.
     """
 
     bucket: int
-    after: NodeId | None
-    until: NodeId | None
+    after_node_id: NodeId | None
+    until_node_id: NodeId | None
     entries: tuple[MemberEntry, ...]
-    is_answer: bool
+    is_response: bool
 
 
 @dataclass(frozen=True, slots=True)
 class FactRange:
-    """All facts of one node whose hash is `low` to `high`: (hash, version), by hash. No deleted."""
+    """All facts of one node whose hash is `min_name_hash` to `max_name_hash`: (hash, version), by hash. No deleted."""
 
     node_id: NodeId
-    life: int
-    low: int
-    high: int
-    entries: tuple[tuple[int, int], ...]
+    boot_number: int
+    min_name_hash: int
+    max_name_hash: int
+    hashes_and_versions: tuple[tuple[int, int], ...]
 
 
 @dataclass(frozen=True, slots=True)
 class SyncFacts:
-    """Third step: which facts the sender has of some nodes. `is_answer` as in `SyncMembers`."""
+    """Third step: which facts the sender has of some nodes. `is_response` as in `SyncMembers`."""
 
     ranges: tuple[FactRange, ...]
-    is_answer: bool
+    is_response: bool
 
 
 @dataclass(frozen=True, slots=True)
-class Pull:
-    """A TCP request for the missing state of the members whose id is above `after`.
+class PullRequest:
+    """A TCP request for the missing state of the members whose id is above `after_node_id`.
 
-    `entries`: all present ones there that I know, at most `PULL_ENTRIES_MAX`; none at a join.
+    `hashes_and_versions`: all present ones there that I know, at most `PULL_ENTRIES_MAX`; none at a
+    join.
     """
 
-    after: NodeId | None
+    after_node_id: NodeId | None
     entries: tuple[MemberEntry, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class PullResponse:
-    """One chunk of a pull, covering the members up to `until`; None marks the last chunk."""
+    """One chunk of a pull, covering the members up to `until_node_id`; None marks the last chunk."""
 
-    until: NodeId | None
+    until_node_id: NodeId | None
 
 
 @dataclass(frozen=True, slots=True)
-class FactPiece:
+class FactFragment:
     """One piece of a fact, `index` of `count`; a fact that fits has one.
 
     `data` None: the fact is deleted (then `count` is 1).
@@ -215,13 +216,13 @@ Message: TypeAlias = (
     | PingRequest
     | Nack
     | WrongTarget
-    | Verify
-    | Gossip
+    | VerifySuspect
+    | PiggybackOnly
     | PullRequired
     | SyncBuckets
     | SyncMembers
     | SyncFacts
-    | Pull
+    | PullRequest
     | PullResponse
 )
 
@@ -231,10 +232,10 @@ class Datagram:
     """A decoded datagram. `items` are in the order of the wire."""
 
     cluster_tag: bytes
-    sender: Sender
+    sender: SenderHeader
     digest: int
     message: Message
-    items: tuple[Rumour | FactPiece, ...]
+    items: tuple[Rumour | FactFragment, ...]
 
 
 def cluster_tag(cluster_id: ClusterId) -> bytes:

@@ -2,7 +2,7 @@
 
 A daemon that just started has not yet heard of other nodes' services, which does not mean that
 there are none. The previous entries are kept until gossip has found peers and brought nothing new
-for `QUIET_S`, or for at most `HANDOVER_MAX_S`.
+for `GOSSIP_QUIET_PERIOD_S`, or for at most `HANDOVER_MAX_S`.
 """
 
 from __future__ import annotations
@@ -14,31 +14,31 @@ from typing import Final
 from dray.model import FactView, Member, MemberState
 from dray.names import NodeId
 
-__all__ = ["HANDOVER_MAX_S", "QUIET_S", "Handover"]
+__all__ = ["GOSSIP_QUIET_PERIOD_S", "HANDOVER_MAX_S", "TableHandover"]
 
 HANDOVER_MAX_S: Final = 60.0  # a node that has found no peer by then is alone
-QUIET_S: Final = 2.0  # gossip brings the parts of a full state within one
+GOSSIP_QUIET_PERIOD_S: Final = 2.0  # gossip brings the parts of a full state within one
 
 
 @dataclass(frozen=True, slots=True)
-class Handover:
+class TableHandover:
     """The progress of gossip since this daemon started.
 
     Attributes:
-        begun_s: When it began, monotonic.
-        known: How many members and services the latest view had.
+        started_at_s: When it began, monotonic.
+        member_and_service_counts: How many members and services the latest view had.
         quiet_since_s: Since when no more of them came, monotonic; None: no peer was found yet.
-        longest_s: After which it ends in any case.
+        timeout_s: After which it ends in any case.
     """
 
-    begun_s: float
-    known: tuple[int, int] = (0, 0)
+    started_at_s: float
+    member_and_service_counts: tuple[int, int] = (0, 0)
     quiet_since_s: float | None = None
-    longest_s: float = HANDOVER_MAX_S
+    timeout_s: float = HANDOVER_MAX_S
 
-    def seen(
+    def updated_with_view(
         self, view: FactView, own: NodeId, peers: Collection[NodeId], now_s: float
-    ) -> Handover:
+    ) -> TableHandover:
         """Return the state after a newer view.
 
         Args:
@@ -52,18 +52,18 @@ class Handover:
         has_gossip_data = (
             counts[1] > 0 if not peers else any(_is_live_peer(member, own) for member in members)
         )
-        if not has_gossip_data or counts == self.known:
+        if not has_gossip_data or counts == self.member_and_service_counts:
             return self
-        return replace(self, known=counts, quiet_since_s=now_s)
+        return replace(self, member_and_service_counts=counts, quiet_since_s=now_s)
 
     @property
-    def ends_s(self) -> float:
+    def ends_at_s(self) -> float:
         """When it ends if gossip brings nothing more, monotonic."""
-        deadline_s = self.begun_s + self.longest_s
+        deadline_s = self.started_at_s + self.timeout_s
         return (
             deadline_s
             if self.quiet_since_s is None
-            else min(deadline_s, self.quiet_since_s + QUIET_S)
+            else min(deadline_s, self.quiet_since_s + GOSSIP_QUIET_PERIOD_S)
         )
 
 

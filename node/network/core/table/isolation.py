@@ -11,26 +11,31 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from dray.model import NetworkSpec, ProjectParts, TaskTemplate
-from dray.node.network.core.table.state import Entries, Entry, TableState, network_name
+from dray.node.network.core.table.state import NftEntries, NftEntry, NftTableState, network_set_name
 
-__all__ = ["LocalTask", "derive_mac_address", "local_entries", "local_task"]
+__all__ = [
+    "TaskFirewallInfo",
+    "build_isolation_entries",
+    "build_task_firewall_info",
+    "derive_mac_address",
+]
 
 
 @dataclass(frozen=True, slots=True)
-class LocalTask:
+class TaskFirewallInfo:
     """The data that the nftables table needs about a container on this node.
 
     Attributes:
         address: Its IPv4 address.
         mac_address: Its hardware address.
         networks: Full names of its Compose networks, sorted.
-        may_leave: Whether it may connect to addresses outside the cluster.
+        allows_egress: Whether it may connect to addresses outside the cluster.
     """
 
     address: str
     mac_address: str
     networks: tuple[str, ...]
-    may_leave: bool
+    allows_egress: bool
 
 
 def derive_mac_address(address: str) -> str:
@@ -38,7 +43,9 @@ def derive_mac_address(address: str) -> str:
     return "02:42:" + ":".join(f"{byte:02x}" for byte in ipaddress.IPv4Address(address).packed)
 
 
-def local_task(address: str, template: TaskTemplate, parts: ProjectParts) -> LocalTask:
+def build_task_firewall_info(
+    address: str, template: TaskTemplate, parts: ProjectParts
+) -> TaskFirewallInfo:
     """Return what the table needs of a task.
 
     A network without a specification has its key for a name, as in endpoints, and is not internal.
@@ -53,26 +60,26 @@ def local_task(address: str, template: TaskTemplate, parts: ProjectParts) -> Loc
     mac = next(
         (attachment.mac_address for attachment in template.networks if attachment.mac_address), ""
     )
-    return LocalTask(
+    return TaskFirewallInfo(
         address, (mac or derive_mac_address(address)).lower(), tuple(sorted(names)), may_leave
     )
 
 
-def local_entries(task: LocalTask, tables: TableState) -> Entries:
+def build_isolation_entries(task: TaskFirewallInfo, tables: NftTableState) -> NftEntries:
     """Return a task's entries, which are written before its container starts.
 
     They make it a member of its networks without waiting for gossip.
     """
     address = task.address
     entries = {
-        Entry("locals", address): f"goto {tables.group('to', task.networks)}",
-        Entry("askers", address): f"goto {tables.group('ask', task.networks)}",
-        Entry("sources", f"{address} . {task.mac_address}"): "",
-        Entry("selves", f"{address} . {address}"): "",
-        Entry("known", address): "",
+        NftEntry("locals", address): f"goto {tables.register_network_group('to', task.networks)}",
+        NftEntry("askers", address): f"goto {tables.register_network_group('ask', task.networks)}",
+        NftEntry("sources", f"{address} . {task.mac_address}"): "",
+        NftEntry("selves", f"{address} . {address}"): "",
+        NftEntry("known", address): "",
     }
-    if task.may_leave:
-        entries[Entry("egress", address)] = ""
+    if task.allows_egress:
+        entries[NftEntry("egress", address)] = ""
     for network in task.networks:
-        entries[Entry(network_name(network), address)] = ""
+        entries[NftEntry(network_set_name(network), address)] = ""
     return entries

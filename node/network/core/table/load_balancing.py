@@ -26,34 +26,37 @@ from dray.model import (
 from dray.node.core.usable_endpoints import (
     EndpointStatus,
     classify_endpoint,
-    has_ready,
+    has_ready_endpoint,
     repeat_by_weight,
-    select,
+    select_endpoints,
 )
 from dray.node.network.core.table.ruleset import (
     AFFINITY_BUCKETS,
     BACKENDS_MAX,
-    STATICS_SET,
-    Layout,
+    STATIC_ADDRESSES_SET,
+    AddressLayout,
     backend_map_name,
     picker_chain_name,
 )
-from dray.node.network.core.table.state import Entries, Entry, network_name
+from dray.node.network.core.table.state import NftEntries, NftEntry, network_set_name
 
 __all__ = [
-    "PROTOCOLS",
+    "NFT_PROTOCOL_NAMES",
     "NodePort",
-    "ServiceTable",
+    "ServiceEntries",
+    "addresses_to_keep_in_conntrack",
     "arrange_backends",
-    "flow_addresses",
-    "host_entries",
-    "membership_entries",
-    "published_ports",
-    "service_keys",
-    "service_table",
+    "build_host_port_entries",
+    "build_network_membership_entries",
+    "build_service_entries",
+    "ingress_mode_ports",
+    "service_match_entries",
 ]
 
-PROTOCOLS: Final = {PortProtocol.TCP: "tcp", PortProtocol.UDP: "udp"}  # SCTP is not balanced
+NFT_PROTOCOL_NAMES: Final = {
+    PortProtocol.TCP: "tcp",
+    PortProtocol.UDP: "udp",
+}  # SCTP is not balanced
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -63,36 +66,36 @@ class NodePort:
     Attributes:
         protocol: "tcp" or "udp".
         host_ip: Address of the node; empty: all.
-        number: Port on the node.
-        target: Port in the containers.
+        published_port: Port on the node.
+        target_port: Port in the containers.
     """
 
     protocol: str
     host_ip: str
-    number: int
-    target: int
+    published_port: int
+    target_port: int
 
 
 @dataclass(frozen=True, slots=True)
-class ServiceTable:
+class ServiceEntries:
     """The entries of one service.
 
     Attributes:
-        places: IPv4 addresses of its usable endpoints by place, for the next call.
+        backend_order: IPv4 addresses of its usable endpoints by place, for the next call.
         entries: Its entries.
     """
 
-    places: tuple[str, ...]
-    entries: Entries
+    backend_order: tuple[str, ...]
+    entries: NftEntries
 
 
-def service_table(
+def build_service_entries(
     facts: ServiceFacts,
     views: Sequence[EndpointView],
     ports: Iterable[NodePort],
-    layout: Layout,
+    layout: AddressLayout,
     places: tuple[str, ...] = (),
-) -> ServiceTable:
+) -> ServiceEntries:
     """Return the entries for a service's own addresses and for its ports in ingress mode.
 
     Without a usable endpoint there are no entries, and connections are refused.
@@ -100,45 +103,48 @@ def service_table(
     Args:
         facts: The service as a whole.
         views: All its known endpoints.
-        ports: Those of `published_ports` that this node has claimed. They lead only to containers
-            with an address of the cluster: in the network mode "host" a container listens itself.
+        ports: Those of `ingress_mode_ports` that this node has claimed. They lead only to
+            containers with an address of the cluster: in the network mode "host" a container
+            listens itself.
         layout: The cluster's range.
         places: Addresses by place, as the call before returned them.
     """
-    used = select(views).used
+    used = select_endpoints(views).used
     usable = [view.endpoint.address for view in repeat_by_weight(used) if view.endpoint.address]
     shares = {view.endpoint.address: view.endpoint.share for view in used}
     if all(share is None for share in shares.values()):
         usable = list(dict.fromkeys(usable))  # on the stack of one host they have one address
     arrangement = arrange_backends(places, usable[:BACKENDS_MAX])
     targets = _assign_affinity_buckets(arrangement, shares) if facts.affinity else arrangement
-    entries: dict[Entry, str] = {}
+    entries: dict[NftEntry, str] = {}
     if facts.vip and ":" not in facts.vip:
         entries |= _build_dnat_entries("vip", facts.vip, targets, facts.affinity)
     for _, address in facts.static:
         entries |= _build_dnat_entries("vip", address, targets, facts.affinity)
-    cluster_backends = tuple(filter(layout.holds, arrangement))
+    cluster_backends = tuple(filter(layout.is_cluster_address, arrangement))
     port_backends = (
         _assign_affinity_buckets(cluster_backends, shares) if facts.affinity else cluster_backends
     )
     for port in ports:
-        port_targets = [f"{address} . {port.target}" for address in port_backends]
+        port_targets = [f"{address} . {port.target_port}" for address in port_backends]
         entries |= _build_port_entries(
-            port.protocol, port.host_ip, port.number, port_targets, is_sticky=facts.affinity
+            port.protocol, port.host_ip, port.published_port, port_targets, is_sticky=facts.affinity
         )
-    return ServiceTable(arrangement, entries)
+    return ServiceEntries(arrangement, entries)
 
 
-def service_keys(facts: ServiceFacts | None, ports: Iterable[NodePort]) -> frozenset[Entry]:
+def service_match_entries(
+    facts: ServiceFacts | None, ports: Iterable[NodePort]
+) -> frozenset[NftEntry]:
     """Return the entries that packets for a service match: its addresses and its ports."""
-    keys = {_port_key(port.protocol, port.host_ip, port.number) for port in ports}
+    keys = {_port_key(port.protocol, port.host_ip, port.published_port) for port in ports}
     if facts is not None:
         addresses = (facts.vip, *(address for _, address in facts.static))
         keys |= {("vip", address) for address in addresses if address}
-    return frozenset(Entry(f"{family}s", key) for family, key in keys)
+    return frozenset(NftEntry(f"{family}s", key) for family, key in keys)
 
 
-def host_entries(held: Iterable[tuple[NodePort, str]]) -> Entries:
+def build_host_port_entries(held: Iterable[tuple[NodePort, str]]) -> NftEntries:
     """Return the entries for ports in host mode, which lead to this node's tasks.
 
     Args:
@@ -147,21 +153,21 @@ def host_entries(held: Iterable[tuple[NodePort, str]]) -> Entries:
     addresses: dict[NodePort, list[str]] = {}
     for port, address in held:
         addresses.setdefault(port, []).append(address)
-    entries: dict[Entry, str] = {}
+    entries: dict[NftEntry, str] = {}
     for port, task_addresses in addresses.items():
-        targets = [f"{address} . {port.target}" for address in sorted(task_addresses)]
+        targets = [f"{address} . {port.target_port}" for address in sorted(task_addresses)]
         entries |= _build_port_entries(
-            port.protocol, port.host_ip, port.number, targets, is_sticky=False
+            port.protocol, port.host_ip, port.published_port, targets, is_sticky=False
         )
     return entries
 
 
-def membership_entries(
+def build_network_membership_entries(
     facts: ServiceFacts | None,
     views: Iterable[EndpointView],
     networks: Collection[str],
-    layout: Layout,
-) -> Entries:
+    layout: AddressLayout,
+) -> NftEntries:
     """Return the entries that record a service's addresses as members of its networks.
 
     An address that the file gives the service has them even without endpoints and members of its
@@ -173,29 +179,31 @@ def membership_entries(
         networks: Full names of the Compose networks that containers of this node are on.
         layout: The cluster's range: other addresses are nodes', which need no entry.
     """
-    entries: dict[Entry, str] = {}
+    entries: dict[NftEntry, str] = {}
     vip = facts.vip if facts is not None else ""
     for network, address in facts.static if facts is not None else ():
-        entries[Entry(STATICS_SET, address)] = ""
+        entries[NftEntry(STATIC_ADDRESSES_SET, address)] = ""
         if network in networks:
-            entries[Entry(network_name(network), address)] = ""
+            entries[NftEntry(network_set_name(network), address)] = ""
     for view in views:
         endpoint = view.endpoint
         if not endpoint.address or view.member_state is MemberState.LEFT:
             continue
-        is_inside = layout.holds(endpoint.address)
+        is_inside = layout.is_cluster_address(endpoint.address)
         if is_inside:
-            entries[Entry("known", endpoint.address)] = ""
+            entries[NftEntry("known", endpoint.address)] = ""
         for network in endpoint.networks:
             if network in networks:
                 if is_inside:
-                    entries[Entry(network_name(network), endpoint.address)] = ""
+                    entries[NftEntry(network_set_name(network), endpoint.address)] = ""
                 if vip and ":" not in vip:
-                    entries[Entry(network_name(network), vip)] = ""
+                    entries[NftEntry(network_set_name(network), vip)] = ""
     return entries
 
 
-def flow_addresses(views: Iterable[EndpointView], layout: Layout) -> frozenset[str]:
+def addresses_to_keep_in_conntrack(
+    views: Iterable[EndpointView], layout: AddressLayout
+) -> frozenset[str]:
     """Return the addresses of containers whose connections are kept, draining endpoints included.
 
     They are kept when only the daemon of a node is down. Those to a silent node are kept until
@@ -204,12 +212,14 @@ def flow_addresses(views: Iterable[EndpointView], layout: Layout) -> frozenset[s
     have the same address.
     """
     views = tuple(views)
-    closed_from_status = EndpointStatus.LOST if has_ready(views) else EndpointStatus.GONE
+    closed_from_status = (
+        EndpointStatus.ON_DEAD_NODE if has_ready_endpoint(views) else EndpointStatus.EXCLUDED
+    )
     return frozenset(
         view.endpoint.address
         for view in views
         if view.endpoint.address and classify_endpoint(view)[0] < closed_from_status
-        if layout.holds(view.endpoint.address)
+        if layout.is_cluster_address(view.endpoint.address)
     )
 
 
@@ -265,19 +275,19 @@ def _rendezvous_score(address: str, bucket: int) -> bytes:
     return hashlib.blake2b(f"{bucket} {address}".encode(), digest_size=8).digest()
 
 
-def published_ports(facts: ServiceFacts) -> tuple[NodePort, ...]:
+def ingress_mode_ports(facts: ServiceFacts) -> tuple[NodePort, ...]:
     """Return the ports of a service in ingress mode, which every node publishes."""
     return tuple(
         NodePort(protocol, port.host_ip, port.published, port.target)
         for port in facts.published
         if port.mode is PublishMode.INGRESS and port.published and ":" not in port.host_ip
-        if (protocol := PROTOCOLS.get(port.protocol)) is not None
+        if (protocol := NFT_PROTOCOL_NAMES.get(port.protocol)) is not None
     )
 
 
 def _build_port_entries(
     protocol: str, host_ip: str, number: int, targets: Sequence[str], *, is_sticky: bool
-) -> dict[Entry, str]:
+) -> dict[NftEntry, str]:
     family, key = _port_key(protocol, host_ip, number)
     return _build_dnat_entries(family, key, targets, is_sticky)
 
@@ -290,11 +300,11 @@ def _port_key(protocol: str, host_ip: str, number: int) -> tuple[str, str]:
 
 def _build_dnat_entries(
     family: str, key: str, targets: Sequence[str], is_sticky: bool
-) -> dict[Entry, str]:
+) -> dict[NftEntry, str]:
     if not targets:
         return {}
     picker_chain = picker_chain_name(family, len(targets), is_sticky=is_sticky)
-    entries = {Entry(f"{family}s", key): f"goto {picker_chain}"}
+    entries = {NftEntry(f"{family}s", key): f"goto {picker_chain}"}
     for backend_index, target in enumerate(targets):
-        entries[Entry(backend_map_name(family, backend_index), key)] = target
+        entries[NftEntry(backend_map_name(family, backend_index), key)] = target
     return entries

@@ -13,12 +13,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.node.network.core.table.ruleset import (
-    FAMILIES,
-    STATICS_SET,
+    DNAT_MAP_FAMILIES,
+    STATIC_ADDRESSES_SET,
     backend_map_name,
     picker_chain_name,
 )
-from dray.node.network.core.table.state import Entries, Entry
+from dray.node.network.core.table.state import NftEntries, NftEntry
 
 __all__ = ["PreviousTable"]
 
@@ -32,7 +32,7 @@ _NFT_ELEMENTS_PATTERN: Final = re.compile(r"elements = \{(.*?)\}", re.DOTALL)
 class _BackendList:
     """The backend list of one key."""
 
-    places: tuple[str, ...]
+    backends: tuple[str, ...]
     is_sticky: bool
 
 
@@ -45,14 +45,14 @@ class PreviousTable:
             match[1]: dict(_parse_elements(match[2]))
             for match in _NFT_SET_PATTERN.finditer(listing)
         }
-        self._members = {
-            Entry(name, key): ""
+        self._membership_entries = {
+            NftEntry(name, key): ""
             for name, elements in sets.items()
-            if name in ("known", STATICS_SET) or name.startswith("net_")
+            if name in ("known", STATIC_ADDRESSES_SET) or name.startswith("net_")
             for key in elements
         }
-        self._backend_lists: dict[Entry, _BackendList] = {}
-        for family in FAMILIES:
+        self._backend_lists: dict[NftEntry, _BackendList] = {}
+        for family in DNAT_MAP_FAMILIES:
             for key, verdict in sets.get(f"{family}s", {}).items():
                 pick = re.fullmatch(rf"goto {family}_(pick|stick)_(\d+)", verdict)
                 places = [
@@ -61,27 +61,29 @@ class PreviousTable:
                 ]
                 if pick and all(places):
                     target = _BackendList(tuple(places), pick[1] == "stick")
-                    self._backend_lists[Entry(f"{family}s", key)] = target
+                    self._backend_lists[NftEntry(f"{family}s", key)] = target
 
-    def entries(self) -> Entries:
+    def entries(self) -> NftEntries:
         """Return its entries for the new table."""
-        entries: dict[Entry, str] = dict(self._members)
+        entries: dict[NftEntry, str] = dict(self._membership_entries)
         for entry, target in self._backend_lists.items():
-            family, count = entry.name.removesuffix("s"), len(target.places)
+            family, count = entry.set_name.removesuffix("s"), len(target.backends)
             entries[entry] = f"goto {picker_chain_name(family, count, is_sticky=target.is_sticky)}"
-            for place, backend in enumerate(target.places):
-                entries[Entry(backend_map_name(family, place), entry.key)] = backend
+            for place, backend in enumerate(target.backends):
+                entries[NftEntry(backend_map_name(family, place), entry.key)] = backend
         return entries
 
-    def addresses(self) -> frozenset[str]:
+    def backend_addresses(self) -> frozenset[str]:
         """Return the addresses of the containers that it forwards to."""
         return frozenset(
             _backend_address(place)
             for target in self._backend_lists.values()
-            for place in target.places
+            for place in target.backends
         )
 
-    def drop(self, is_gone: Callable[[str], bool], only: Iterable[Entry] | None = None) -> bool:
+    def drop_backends(
+        self, is_gone: Callable[[str], bool], only: Iterable[NftEntry] | None = None
+    ) -> bool:
         """Leave out containers that have ended; return whether anything changed.
 
         Args:
@@ -94,15 +96,15 @@ class PreviousTable:
         changed = False
         for entry in list(candidates):
             target = self._backend_lists[entry]
-            kept = [place for place in target.places if not is_gone(_backend_address(place))]
-            if len(kept) == len(target.places):
+            kept = [place for place in target.backends if not is_gone(_backend_address(place))]
+            if len(kept) == len(target.backends):
                 continue
             changed = True
             if not kept:
                 del self._backend_lists[entry]
                 continue
             # Spreads the clients of the missing endpoints over the others.
-            count = len(target.places) if target.is_sticky else len(kept)
+            count = len(target.backends) if target.is_sticky else len(kept)
             places = tuple(kept[place % len(kept)] for place in range(count))
             self._backend_lists[entry] = _BackendList(places, target.is_sticky)
         return changed

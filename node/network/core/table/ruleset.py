@@ -29,34 +29,34 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.cluster.ports import TUNNEL_PORT
-from dray.node.network.core.ipam import gateway
+from dray.node.network.core.ipam import gateway_address_of
 
 __all__ = [
     "AFFINITY_BUCKETS",
-    "ARRIVED_SET",
     "BACKENDS_MAX",
     "BASE_CHAINS",
-    "BRIDGE",
-    "FAMILIES",
-    "STATICS_SET",
-    "TABLE",
-    "TUNNEL",
-    "Layout",
+    "BRIDGE_NAME",
+    "CONNECTION_SEEN_SET",
+    "DNAT_MAP_FAMILIES",
+    "NFT_TABLE_NAME",
+    "STATIC_ADDRESSES_SET",
+    "TUNNEL_NAME",
+    "AddressLayout",
     "backend_map_commands",
     "backend_map_name",
     "base_table_commands",
     "conntrack_timeout_commands",
-    "group_chain_commands",
+    "network_group_chain_commands",
     "network_set_commands",
     "picker_chain_commands",
     "picker_chain_name",
 ]
 
-TABLE: Final = "dray"
-BRIDGE: Final = "dray0"
-TUNNEL: Final = "dray-vx"
-STATICS_SET: Final = "statics"  # the set of services' addresses from Compose files
-ARRIVED_SET: Final = "arrived"
+NFT_TABLE_NAME: Final = "dray"
+BRIDGE_NAME: Final = "dray0"
+TUNNEL_NAME: Final = "dray-vx"
+STATIC_ADDRESSES_SET: Final = "statics"  # the set of services' addresses from Compose files
+CONNECTION_SEEN_SET: Final = "arrived"
 BASE_CHAINS: Final = frozenset(
     {
         "balance", "deny", "forward", "inbound", "input", "out", "outbound", "output", "post",
@@ -70,7 +70,7 @@ _AFFINITY_HASH_SEED: Final = (
 )
 
 # By family: type of the key, the packet's key, type of the value, a match that must come first.
-FAMILIES: Final = {
+DNAT_MAP_FAMILIES: Final = {
     "vip": ("ipv4_addr", "ip daddr", "ipv4_addr", ""),
     "pub": (
         "inet_proto . inet_service",
@@ -88,38 +88,38 @@ FAMILIES: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Layout:
+class AddressLayout:
     """The addresses that the table is built around; all CIDR.
 
     Attributes:
         subnet: This node's share of the cluster's range.
         range_cidr: The cluster's range.
         vip_range_cidr: Range of the services' own addresses.
-        closed_ports: TCP ports of nodes that containers may not reach.
+        ports_closed_to_containers: TCP ports of nodes that containers may not reach.
     """
 
     subnet: str
     range_cidr: str
     vip_range_cidr: str
-    closed_ports: tuple[int, ...] = ()
+    ports_closed_to_containers: tuple[int, ...] = ()
 
     @property
     def gateway(self) -> str:
         """The node's own address in its subnet."""
-        return gateway(self.subnet)
+        return gateway_address_of(self.subnet)
 
-    def holds(self, address: str) -> bool:
+    def is_cluster_address(self, address: str) -> bool:
         """Return whether an IPv4 address is in the cluster's container range."""
         first, last = _cidr_bounds(self.range_cidr)
         return first <= _address_to_int(address) <= last
 
-    def is_own(self, address: str) -> bool:
+    def is_local_address(self, address: str) -> bool:
         """Return whether an IPv4 address is one of this node's subnet."""
         first, last = _cidr_bounds(self.subnet)
         return first <= _address_to_int(address) <= last
 
     @property
-    def gateway_interface(self) -> str:
+    def gateway_cidr(self) -> str:
         """That address with the subnet's prefix length, as an interface has it."""
         return f"{self.gateway}/{ipaddress.ip_network(self.subnet).prefixlen}"
 
@@ -135,12 +135,12 @@ def _cidr_bounds(cidr: str) -> tuple[int, int]:
     return int(network[0]), int(network[-1])
 
 
-def base_table_commands(layout: Layout) -> list[str]:
+def base_table_commands(layout: AddressLayout) -> list[str]:
     """Return the commands that recreate the table, without elements."""
     return [
-        f"table ip {TABLE}",
-        f"delete table ip {TABLE}",
-        f"table ip {TABLE} {{",
+        f"table ip {NFT_TABLE_NAME}",
+        f"delete table ip {NFT_TABLE_NAME}",
+        f"table ip {NFT_TABLE_NAME} {{",
         *_set_declarations(),
         *_filter_chains(layout),
         *_raw_chains(layout),
@@ -150,23 +150,26 @@ def base_table_commands(layout: Layout) -> list[str]:
 
 
 def _set_declarations() -> list[str]:
-    addresses = ("peers", "gateways", "known", "egress", STATICS_SET)
+    addresses = ("peers", "gateways", "known", "egress", STATIC_ADDRESSES_SET)
     return [
         *(f"set {name} {{ type ipv4_addr; }}" for name in addresses),
         # For scale to zero: `watched` has containers that may sleep, `held` those that accept no
-        # connections now, and `ARRIVED_SET` those that a client has connected to.
+        # connections now, and `CONNECTION_SEEN_SET` those that a client has connected to.
         "set watched { type ipv4_addr; }",
         "set held { type ipv4_addr; }",
-        f"set {ARRIVED_SET} {{ type ipv4_addr; size 65535; flags dynamic; }}",
+        f"set {CONNECTION_SEEN_SET} {{ type ipv4_addr; size 65535; flags dynamic; }}",
         "set sources { type ipv4_addr . ether_addr; }",
         "set selves { type ipv4_addr . ipv4_addr; }",
         "map locals { type ipv4_addr : verdict; }",
         "map askers { type ipv4_addr : verdict; }",
-        *(f"map {name}s {{ type {key} : verdict; }}" for name, (key, *_) in FAMILIES.items()),
+        *(
+            f"map {name}s {{ type {key} : verdict; }}"
+            for name, (key, *_) in DNAT_MAP_FAMILIES.items()
+        ),
     ]
 
 
-def _filter_chains(layout: Layout) -> list[str]:
+def _filter_chains(layout: AddressLayout) -> list[str]:
     cluster = f"{{ {layout.range_cidr}, {layout.vip_range_cidr} }}"
     return [
         # The kernel limits the rate of ICMP errors, not that of resets.
@@ -180,20 +183,20 @@ def _filter_chains(layout: Layout) -> list[str]:
         "drop",
         "}",
         "chain inbound {",
-        f'iifname "{BRIDGE}" ip saddr . ether saddr != @sources drop',
+        f'iifname "{BRIDGE_NAME}" ip saddr . ether saddr != @sources drop',
         # A service without endpoints, or an address that no node has: `plan` routes both here.
         f"ip daddr != {layout.subnet} goto deny",
         # Published ports are open to everybody, also to containers of other networks.
         f"ct status dnat {_published_match(layout)} accept",
-        f'iifname "{TUNNEL}" ip saddr @gateways accept',  # a peer, also for its published ports
+        f'iifname "{TUNNEL_NAME}" ip saddr @gateways accept',  # a peer, also for its published ports
         f"ip saddr {layout.range_cidr} ip daddr vmap @locals",
         "drop",
         "}",
         "chain outbound {",
         "ip saddr . ether saddr != @sources drop",
-        f'oifname "{TUNNEL}" accept',  # the destination's node decides
+        f'oifname "{TUNNEL_NAME}" accept',  # the destination's node decides
         f"ip daddr {cluster} goto deny",  # no node has that address
-        f"ip daddr @{STATICS_SET} goto deny",  # of another network, or without endpoints
+        f"ip daddr @{STATIC_ADDRESSES_SET} goto deny",  # of another network, or without endpoints
         *(f"ip daddr @peers {closed} goto deny" for closed in _closed_port_matches(layout)),
         "ip saddr @egress accept",
         "goto deny",
@@ -201,36 +204,36 @@ def _filter_chains(layout: Layout) -> list[str]:
         "chain forward {",
         "type filter hook forward priority -5; policy accept;",
         "ct state established,related accept",  # first, as most packets match it
-        f'oifname "{BRIDGE}" goto inbound',
+        f'oifname "{BRIDGE_NAME}" goto inbound',
         # With the node's address as source it would pass for a packet of this node's tunnel.
         f"udp dport {TUNNEL_PORT} ip daddr @peers drop",
-        f'iifname "{BRIDGE}" goto outbound',
-        f'oifname "{TUNNEL}" ct status dnat accept',
-        f'oifname "{TUNNEL}" drop',
-        f'iifname "{TUNNEL}" drop',
+        f'iifname "{BRIDGE_NAME}" goto outbound',
+        f'oifname "{TUNNEL_NAME}" ct status dnat accept',
+        f'oifname "{TUNNEL_NAME}" drop',
+        f'iifname "{TUNNEL_NAME}" drop',
         "}",
         "chain input {",
         "type filter hook input priority -5; policy accept;",
         *(
-            f'iifname {{ "{BRIDGE}", "{TUNNEL}" }} {closed} goto deny'
+            f'iifname {{ "{BRIDGE_NAME}", "{TUNNEL_NAME}" }} {closed} goto deny'
             for closed in _closed_port_matches(layout)
         ),
         "}",
         "chain output {",
         "type filter hook output priority -5; policy accept;",
         # A container that reaches a neighbour through a VIP must not be told to bypass it.
-        f'oifname "{BRIDGE}" icmp type redirect drop',
+        f'oifname "{BRIDGE_NAME}" icmp type redirect drop',
         "}",
     ]
 
 
-def _closed_port_matches(layout: Layout) -> list[str]:
+def _closed_port_matches(layout: AddressLayout) -> list[str]:
     """Return the match of ports on nodes that are closed to containers, if there are any."""
-    ports = ", ".join(map(str, layout.closed_ports))
+    ports = ", ".join(map(str, layout.ports_closed_to_containers))
     return [f"tcp dport {{ {ports} }}"] if ports else []
 
 
-def _raw_chains(layout: Layout) -> list[str]:
+def _raw_chains(layout: AddressLayout) -> list[str]:
     """Return the chains at priority -300, which every packet passes: they have few rules."""
     return [
         "chain raw_inside {",
@@ -247,10 +250,10 @@ def _raw_chains(layout: Layout) -> list[str]:
         "}",
         "chain raw {",
         "type filter hook prerouting priority -300; policy accept;",
-        f'udp dport {TUNNEL_PORT} iifname != "{BRIDGE}" iifname != "{TUNNEL}" '
+        f'udp dport {TUNNEL_PORT} iifname != "{BRIDGE_NAME}" iifname != "{TUNNEL_NAME}" '
         "ip saddr @peers notrack accept",
-        f'iifname vmap {{ "lo" : goto raw_lo, "{BRIDGE}" : goto raw_inside, '
-        f'"{TUNNEL}" : goto raw_tunnel }}',
+        f'iifname vmap {{ "lo" : goto raw_lo, "{BRIDGE_NAME}" : goto raw_inside, '
+        f'"{TUNNEL_NAME}" : goto raw_tunnel }}',
         f"udp dport {TUNNEL_PORT} fib daddr type local drop",
         f"ip saddr {layout.range_cidr} drop",
         f"ip daddr {{ {layout.range_cidr}, {layout.vip_range_cidr} }} drop",
@@ -262,29 +265,29 @@ def _raw_chains(layout: Layout) -> list[str]:
     ]
 
 
-def _nat_chains(layout: Layout) -> list[str]:
+def _nat_chains(layout: AddressLayout) -> list[str]:
     # The gateway's address is left out: it serves DNS, also when a service publishes port 53.
     published = [
         f"fib daddr type local ip daddr != {layout.gateway} "
         "ip daddr . meta l4proto . th dport vmap @ats",
         f"fib daddr type local ip daddr != {layout.gateway} meta l4proto . th dport vmap @pubs",
     ]
-    devices = f'{{ "{BRIDGE}", "{TUNNEL}" }}'
+    devices = f'{{ "{BRIDGE_NAME}", "{TUNNEL_NAME}" }}'
     return [
         "chain balance {",
         "ip daddr vmap @vips",
         "}",
         "chain pre {",
         "type nat hook prerouting priority -105; policy accept;",
-        f'iifname "{BRIDGE}" ip daddr {layout.vip_range_cidr} ip saddr vmap @askers',
-        f'iifname "{BRIDGE}" ip daddr @{STATICS_SET} ip saddr vmap @askers',
+        f'iifname "{BRIDGE_NAME}" ip daddr {layout.vip_range_cidr} ip saddr vmap @askers',
+        f'iifname "{BRIDGE_NAME}" ip daddr @{STATIC_ADDRESSES_SET} ip saddr vmap @askers',
         *published,
         "}",
         # `post` never sees what a container on this bridge sends to one that sleeps: where bridges
         # pass packets to nftables (`br_netfilter`), the hardware address is asked for before that.
         "chain sleeping {",
         "type filter hook prerouting priority -90; policy accept;",
-        f"ct state new ip daddr @watched add @{ARRIVED_SET} {{ ip daddr }}",
+        f"ct state new ip daddr @watched add @{CONNECTION_SEEN_SET} {{ ip daddr }}",
         "ct state new ip daddr @held drop",
         "}",
         "chain out {",
@@ -295,26 +298,26 @@ def _nat_chains(layout: Layout) -> list[str]:
         "chain post {",
         "type nat hook postrouting priority 95; policy accept;",
         # Only a connection's first packet comes here. A dropped one is sent again by its sender.
-        f"ip daddr @watched add @{ARRIVED_SET} {{ ip daddr }}",
+        f"ip daddr @watched add @{CONNECTION_SEEN_SET} {{ ip daddr }}",
         "ip daddr @held drop",
         # A container that reaches itself through a VIP would drop packets from its own address.
         f"ip saddr . ip daddr @selves ct status dnat snat to {layout.gateway}",
         # Replies must come back through this node, which has the translation.
-        f'oifname "{TUNNEL}" ip saddr != {layout.range_cidr} snat to {layout.gateway}',
-        f'oifname "{TUNNEL}" ct status dnat {_published_match(layout)} snat to {layout.gateway}',
+        f'oifname "{TUNNEL_NAME}" ip saddr != {layout.range_cidr} snat to {layout.gateway}',
+        f'oifname "{TUNNEL_NAME}" ct status dnat {_published_match(layout)} snat to {layout.gateway}',
         f"oifname {devices} ip saddr 127.0.0.0/8 snat to {layout.gateway}",
         f"ip saddr {layout.subnet} oifname != {devices} ip daddr != {layout.range_cidr} masquerade",
         "}",
     ]
 
 
-def _published_match(layout: Layout) -> str:
+def _published_match(layout: AddressLayout) -> str:
     """Return the match of packets to published ports, in contrast to services' addresses."""
     original = "ct original ip daddr"
-    return f"{original} != {layout.vip_range_cidr} {original} != @{STATICS_SET}"
+    return f"{original} != {layout.vip_range_cidr} {original} != @{STATIC_ADDRESSES_SET}"
 
 
-def conntrack_timeout_commands(layout: Layout, timeouts_s: Mapping[str, int]) -> list[str]:
+def conntrack_timeout_commands(layout: AddressLayout, timeouts_s: Mapping[str, int]) -> list[str]:
     """Return the commands that shorten how long ended connections of containers are tracked.
 
     The kernel's default is two minutes. When a container ends, Docker deletes the entries of its
@@ -334,20 +337,23 @@ def conntrack_timeout_commands(layout: Layout, timeouts_s: Mapping[str, int]) ->
     published = f"ct status dnat {_published_match(layout)}"
     matches = (
         ("pre", to_cluster),
-        ("pre", f"ip daddr @{STATICS_SET}"),
+        ("pre", f"ip daddr @{STATIC_ADDRESSES_SET}"),
         ("out", to_cluster),
         ("post", f"ip saddr {layout.range_cidr} {published}"),
-        ("post", f'oifname "{BRIDGE}" {published}'),
+        ("post", f'oifname "{BRIDGE_NAME}" {published}'),
     )
     return [
-        f"table ip {TABLE} {{",
+        f"table ip {NFT_TABLE_NAME} {{",
         "ct timeout brief {",
         "protocol tcp",
         "l3proto ip",
         f"policy = {{ {policy} }}",
         "}",
         "}",
-        *(f'insert rule ip {TABLE} {chain} {m} ct timeout set "brief"' for chain, m in matches),
+        *(
+            f'insert rule ip {NFT_TABLE_NAME} {chain} {m} ct timeout set "brief"'
+            for chain, m in matches
+        ),
     ]
 
 
@@ -358,14 +364,14 @@ def backend_map_name(family: str, place: int) -> str:
 
 def backend_map_commands(family: str, place: int) -> list[str]:
     """Return the commands that add the map and chain for one backend index of a family."""
-    key, packet, value, guard = FAMILIES[family]
+    key, packet, value, guard = DNAT_MAP_FAMILIES[family]
     name = backend_map_name(family, place)
     kind = "ip" if " . " in value else ""
     return [
-        f"add map ip {TABLE} {name} {{ type {key} : {value}; }}",
-        f"add chain ip {TABLE} {family}_at_{place}",
-        f"flush chain ip {TABLE} {family}_at_{place}",
-        f"add rule ip {TABLE} {family}_at_{place} "
+        f"add map ip {NFT_TABLE_NAME} {name} {{ type {key} : {value}; }}",
+        f"add chain ip {NFT_TABLE_NAME} {family}_at_{place}",
+        f"flush chain ip {NFT_TABLE_NAME} {family}_at_{place}",
+        f"add rule ip {NFT_TABLE_NAME} {family}_at_{place} "
         f"{guard}dnat {kind} to {packet} map @{name}".replace("  ", " "),
     ]
 
@@ -386,29 +392,32 @@ def picker_chain_commands(family: str, places: int, *, is_sticky: bool) -> list[
     verdicts = ", ".join(f"{place} : goto {family}_at_{place}" for place in range(places))
     rule = f"{index} vmap {{ {verdicts} }}" if places > 1 else f"goto {family}_at_0"
     return [
-        f"add chain ip {TABLE} {name}",
-        f"flush chain ip {TABLE} {name}",
-        f"add rule ip {TABLE} {name} {rule}",
+        f"add chain ip {NFT_TABLE_NAME} {name}",
+        f"flush chain ip {NFT_TABLE_NAME} {name}",
+        f"add rule ip {NFT_TABLE_NAME} {name} {rule}",
     ]
 
 
 def network_set_commands(name: str) -> list[str]:
     """Return the commands that add the set of a Compose network's addresses."""
-    return [f"add set ip {TABLE} {name} {{ type ipv4_addr; }}"]
+    return [f"add set ip {NFT_TABLE_NAME} {name} {{ type ipv4_addr; }}"]
 
 
-def group_chain_commands(name: str, networks: tuple[str, ...]) -> list[str]:
+def network_group_chain_commands(name: str, networks: tuple[str, ...]) -> list[str]:
     """Return the commands that add the chain for containers on these networks.
 
     Args:
-        name: See `TableState.group`.
+        name: See `NftTableState.group`.
         networks: Sets of the networks' addresses.
     """
     is_client_chain = name.startswith("ask_")
     match, verdict = ("daddr", "goto balance") if is_client_chain else ("saddr", "accept")
     return [
-        f"add chain ip {TABLE} {name}",
-        f"flush chain ip {TABLE} {name}",
-        *(f"add rule ip {TABLE} {name} ip {match} @{network} {verdict}" for network in networks),
-        *([] if is_client_chain else [f"add rule ip {TABLE} {name} goto refuse"]),
+        f"add chain ip {NFT_TABLE_NAME} {name}",
+        f"flush chain ip {NFT_TABLE_NAME} {name}",
+        *(
+            f"add rule ip {NFT_TABLE_NAME} {name} ip {match} @{network} {verdict}"
+            for network in networks
+        ),
+        *([] if is_client_chain else [f"add rule ip {NFT_TABLE_NAME} {name} goto refuse"]),
     ]

@@ -1,8 +1,8 @@
 """Diffs the desired nftables entries against the last written ones, as one transaction.
 
-`TableState` collects *entries* (set and map elements) from owners: a service, a task, the peers.
-After applying a transaction the caller calls `written`; after an error it replaces the whole table
-with `rebuild_text`.
+`NftTableState` collects *entries* (set and map elements) from owners: a service, a task, the peers.
+After applying a transaction the caller calls `mark_written`; after an error it replaces the whole
+table with `render_rebuild_transaction`.
 
 If owners want different values for one key (two services publish the same port), the alphabetically
 first owner wins until it releases the key.
@@ -17,45 +17,52 @@ from collections.abc import Iterable, Mapping, Set
 from typing import Final, NamedTuple
 
 from dray.node.network.core.table.ruleset import (
-    FAMILIES,
-    TABLE,
-    Layout,
+    DNAT_MAP_FAMILIES,
+    NFT_TABLE_NAME,
+    AddressLayout,
     backend_map_commands,
     base_table_commands,
-    group_chain_commands,
+    network_group_chain_commands,
     network_set_commands,
     picker_chain_commands,
 )
 
-__all__ = ["ELEMENTS_PER_COMMAND", "Entries", "Entry", "TableState", "group_name", "network_name"]
+__all__ = [
+    "ELEMENTS_PER_COMMAND",
+    "NftEntries",
+    "NftEntry",
+    "NftTableState",
+    "network_group_chain_name",
+    "network_set_name",
+]
 
 ELEMENTS_PER_COMMAND: Final = 1_000
 _DEFERRED_SET_NAME: Final = "known"
 _NAME_HASH_DIGITS: Final = 12  # 48 bits, so that networks do not share a name by chance
 
 
-class Entry(NamedTuple):
+class NftEntry(NamedTuple):
     """A key of one set or map, as nftables writes it.
 
     A tuple, for speed: tens of thousands are hashed with every change.
     """
 
-    name: str
+    set_name: str
     key: str
 
 
-Entries = Mapping[Entry, str]
+NftEntries = Mapping[NftEntry, str]
 """Values by entry; empty text in sets."""
 
 
 @functools.lru_cache(maxsize=1_024)  # called for every endpoint of a changed service
-def network_name(network: str) -> str:
+def network_set_name(network: str) -> str:
     """Return the set that holds the addresses of a Compose network, by its full name."""
     return f"net_{_short_hash(network)}"
 
 
-def group_name(kind: str, networks: Iterable[str]) -> str:
-    """Return the chain for containers on exactly these networks; see `TableState.group`."""
+def network_group_chain_name(kind: str, networks: Iterable[str]) -> str:
+    """Return the chain for containers on exactly these networks; see `NftTableState.register_network_group`."""
     return f"{kind}_{_short_hash(chr(0).join(sorted(networks)))}"
 
 
@@ -63,30 +70,32 @@ def _short_hash(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()[:_NAME_HASH_DIGITS]
 
 
-class TableState:
+class NftTableState:
     """The wanted content of dray's table, and the content that was written last."""
 
-    def __init__(self, layout: Layout) -> None:
+    def __init__(self, layout: AddressLayout) -> None:
         """Start empty, with nothing written."""
         self._layout = layout
-        self._owner_values_by_entry: dict[Entry, dict[str, str]] = {}
-        self._effective_values: dict[Entry, str] = {}  # the value of the first owner
-        self._entries_by_owner: dict[str, Entries] = {}
+        self._owner_values_by_entry: dict[NftEntry, dict[str, str]] = {}
+        self._effective_values: dict[NftEntry, str] = {}  # the value of the first owner
+        self._entries_by_owner: dict[str, NftEntries] = {}
         self._network_sets_by_chain: dict[str, tuple[str, ...]] = {}
-        self._multi_owner_entries: set[Entry] = set()  # wanted by several owners
-        self._dirty_entries: dict[Entry, None] = {}  # since the last write, in order
-        self._deferred_entries: dict[Entry, None] = {}  # left out of a rebuild, for the next write
-        self._applied_values: dict[Entry, str | None] = {}
+        self._multi_owner_entries: set[NftEntry] = set()  # wanted by several owners
+        self._dirty_entries: dict[NftEntry, None] = {}  # since the last write, in order
+        self._deferred_entries: dict[
+            NftEntry, None
+        ] = {}  # left out of a rebuild, for the next write
+        self._applied_values: dict[NftEntry, str | None] = {}
         self._declared_objects: set[str] = set()
-        self._pending_values: dict[Entry, str | None] = {}  # changes in the latest transaction
+        self._pending_values: dict[NftEntry, str | None] = {}  # changes in the latest transaction
         self._pending_objects: set[str] = set()
 
     @property
-    def layout(self) -> Layout:
+    def layout(self) -> AddressLayout:
         """The addresses that the table is built around."""
         return self._layout
 
-    def put(self, owner: str, entries: Entries) -> None:
+    def set_owner_entries(self, owner: str, entries: NftEntries) -> None:
         """Replace all entries of an owner; without any it is forgotten."""
         before = self._entries_by_owner.get(owner, {})
         for entry in sorted(before.keys() - entries.keys()):
@@ -117,20 +126,20 @@ class TableState:
         """Return the owners that have entries."""
         return frozenset(self._entries_by_owner)
 
-    def group(self, kind: str, networks: tuple[str, ...]) -> str:
+    def register_network_group(self, kind: str, networks: tuple[str, ...]) -> str:
         """Return the chain for containers on these Compose networks; it is made when it is used.
 
         Args:
             kind: "to" (who may reach them) or "ask" (which services they may reach).
             networks: Full names.
         """
-        name = group_name(kind, networks)
+        name = network_group_chain_name(kind, networks)
         self._network_sets_by_chain[name] = tuple(
-            network_name(network) for network in sorted(networks)
+            network_set_name(network) for network in sorted(networks)
         )
         return name
 
-    def contested(self) -> dict[Entry, tuple[str, ...]]:
+    def conflicting_entries(self) -> dict[NftEntry, tuple[str, ...]]:
         """Return every entry that owners want with different values, with the owners in order."""
         owners_by_entry = {
             entry: self._owner_values_by_entry[entry] for entry in self._multi_owner_entries
@@ -141,19 +150,19 @@ class TableState:
             if len(set(wanted.values())) > 1
         }
 
-    def value(self, entry: Entry) -> str | None:
+    def effective_value(self, entry: NftEntry) -> str | None:
         """Return what an entry should be; None: it should not be there."""
         return self._effective_values.get(entry)
 
-    def change_text(self) -> str:
+    def render_update_transaction(self) -> str:
         """Return the transaction from what was last written to what is wanted; empty: nothing."""
         return self._diff_commands(self._dirty_entries)
 
-    def rebuild_text(self, layout: Layout | None = None) -> str:
+    def render_rebuild_transaction(self, layout: AddressLayout | None = None) -> str:
         """Return the transaction that replaces the whole table, whatever is there.
 
-        The set `known` is left to the next `change_text`: it has half of the elements, and packets
-        pass without it.
+        The set `known` is left to the next `render_update_transaction`: it has half of the
+        elements, and packets pass without it.
 
         Args:
             layout: New addresses to build it around; None: the same ones.
@@ -161,10 +170,14 @@ class TableState:
         self._layout = layout or self._layout
         self._applied_values, self._declared_objects = {}, set()
         self._deferred_entries = {
-            entry: None for entry in self._owner_values_by_entry if entry.name == _DEFERRED_SET_NAME
+            entry: None
+            for entry in self._owner_values_by_entry
+            if entry.set_name == _DEFERRED_SET_NAME
         }
         self._dirty_entries = {
-            entry: None for entry in self._owner_values_by_entry if entry.name != _DEFERRED_SET_NAME
+            entry: None
+            for entry in self._owner_values_by_entry
+            if entry.set_name != _DEFERRED_SET_NAME
         }
         return (
             "\n".join(base_table_commands(self._layout))
@@ -172,10 +185,10 @@ class TableState:
             + self._diff_commands(self._dirty_entries)
         )
 
-    def _diff_commands(self, entries: Iterable[Entry]) -> str:
+    def _diff_commands(self, entries: Iterable[NftEntry]) -> str:
         deletions: defaultdict[str, list[str]] = defaultdict(list)
         additions: defaultdict[str, list[str]] = defaultdict(list)
-        sent: dict[Entry, str | None] = {}
+        sent: dict[NftEntry, str | None] = {}
         applied, served = self._applied_values, self._effective_values
         for entry in entries:  # tens of thousands
             old, wanted = applied.get(entry), served.get(entry)
@@ -195,7 +208,7 @@ class TableState:
         lines += _element_commands("add", additions)
         return "\n".join(lines) + "\n"
 
-    def written(self) -> None:
+    def mark_written(self) -> None:
         """Record that the latest transaction was applied."""
         self._declared_objects |= self._pending_objects
         self._applied_values |= self._pending_values
@@ -230,7 +243,7 @@ class TableState:
         networks |= {n for target in targets for n in self._network_sets_by_chain.get(target, ())}
         structures = [(name, network_set_commands(name)) for name in sorted(networks)]
         structures += [
-            (target, group_chain_commands(target, self._network_sets_by_chain[target]))
+            (target, network_group_chain_commands(target, self._network_sets_by_chain[target]))
             for target in sorted(targets & self._network_sets_by_chain.keys())
         ]
         pickers = [
@@ -254,19 +267,19 @@ class TableState:
 
 def _parse_picker_name(name: str) -> tuple[str, int, bool]:
     family, kind, count = name.split("_")
-    assert family in FAMILIES, name
+    assert family in DNAT_MAP_FAMILIES, name
     return family, int(count), kind == "stick"
 
 
 def _parse_backend_map_name(name: str) -> tuple[str, int] | None:
     """Return the arguments of `backend_map_name`; None: it is another set."""
     family, _, place = name.partition("_")
-    return (family, int(place)) if family in FAMILIES else None
+    return (family, int(place)) if family in DNAT_MAP_FAMILIES else None
 
 
 def _element_commands(verb: str, elements: Mapping[str, list[str]]) -> list[str]:
     return [
-        f"{verb} element ip {TABLE} {name} {{ {', '.join(keys[at : at + ELEMENTS_PER_COMMAND])} }}"
+        f"{verb} element ip {NFT_TABLE_NAME} {name} {{ {', '.join(keys[at : at + ELEMENTS_PER_COMMAND])} }}"
         for name, keys in elements.items()
         for at in range(0, len(keys), ELEMENTS_PER_COMMAND)
     ]

@@ -9,28 +9,28 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from dray.node.runtime.docker.core.answers import Answer
+from dray.node.runtime.docker.core.answers import EngineJson
 
-__all__ = ["companion_name", "labelled_name", "with_added_labels"]
+__all__ = ["label_volume_name", "labelled_volume_name", "merge_companion_labels"]
 
 _COMPANION_SUFFIX: Final = ".dray-labels"
 
 
-def companion_name(name: str) -> str:
+def label_volume_name(name: str) -> str:
     """Return the name of the volume that stores the labels added to this one."""
     return name + _COMPANION_SUFFIX
 
 
-def labelled_name(name: str) -> str:
+def labelled_volume_name(name: str) -> str:
     """Return the name of the volume whose companion this is; empty: it is no companion."""
     return name.removesuffix(_COMPANION_SUFFIX) if name.endswith(_COMPANION_SUFFIX) else ""
 
 
-def with_added_labels(volumes: Iterable[Answer]) -> list[Answer]:
+def merge_companion_labels(volumes: Iterable[EngineJson]) -> list[EngineJson]:
     """Return the entries of a volume list with the labels of their companions, without those."""
     labels = {volume["Name"]: (volume, volume.get("Labels") or {}) for volume in volumes}
     return [
-        {**volume, "Labels": own | labels.get(companion_name(name), (None, {}))[1]}
+        {**volume, "Labels": own | labels.get(label_volume_name(name), (None, {}))[1]}
         for name, (volume, own) in labels.items()
-        if not labelled_name(name)
+        if not labelled_volume_name(name)
     ]

@@ -9,7 +9,7 @@ from typing import Any, Final, TypeAlias
 
 from dray.cluster.node_attributes import architecture_of
 from dray.model import Health, ResourceLimits, string_map
-from dray.node.runtime.core.last_output import describe_check_failure
+from dray.node.runtime.core.output_tail import describe_check_failure
 from dray.node.runtime.docker.core.create_request import LABEL_TASK_VOLUMES, identity_from_labels
 from dray.node.runtime.interface import (
     Container,
@@ -24,19 +24,19 @@ from dray.node.runtime.interface import (
 
 __all__ = [
     "EVENT_ACTIONS",
-    "Answer",
+    "EngineJson",
     "container_from_inspect",
-    "dropped_settings",
-    "engine_info",
-    "error_in",
     "event_from_json",
-    "health_from_list",
-    "unix_ns_from_text",
+    "extract_stream_error",
+    "find_dropped_settings",
+    "health_from_list_entry",
+    "parse_engine_info",
+    "parse_rfc3339_ns",
     "usage_from_stats",
-    "volume_from_list",
+    "volume_from_json",
 ]
 
-Answer: TypeAlias = Mapping[str, Any]
+EngineJson: TypeAlias = Mapping[str, Any]
 """A JSON object as the engine sent it."""
 
 EVENT_ACTIONS: Final[Mapping[str, RuntimeEventKind]] = {
@@ -76,7 +76,7 @@ _NS_PER_S: Final = 1_000_000_000
 _GO_ZERO_DATE: Final = "0001-01-01"  # Go's zero time
 
 
-def container_from_inspect(data: Answer) -> Container:
+def container_from_inspect(data: EngineJson) -> Container:
     """Parse the response of `GET /containers/{id}/json`."""
     state = data["State"]
     # A status of a later engine that is not known here is derived from the process.
@@ -105,11 +105,11 @@ def container_from_inspect(data: Answer) -> Container:
         ipv4_address=_parse_address(data),
         check_failure=reason,
         volumes=_parse_volumes(data),
-        has_task_volumes=LABEL_TASK_VOLUMES in labels,
+        has_task_scoped_volumes=LABEL_TASK_VOLUMES in labels,
     )
 
 
-def _parse_volumes(data: Answer) -> tuple[MountedVolume, ...]:
+def _parse_volumes(data: EngineJson) -> tuple[MountedVolume, ...]:
     """Return a container's writable volumes. One that was requested by name is not anonymous."""
     host = data.get("HostConfig") or {}
     named = {mount.get("Source") for mount in host.get("Mounts") or ()}
@@ -126,7 +126,7 @@ def _parse_volumes(data: Answer) -> tuple[MountedVolume, ...]:
     )
 
 
-def _parse_health(health_state: Answer) -> tuple[Health, str]:
+def _parse_health(health_state: EngineJson) -> tuple[Health, str]:
     """Return a container's health, and how its check failed if it is unhealthy.
 
     While containerd is unreachable the engine cannot run checks, counts them as failed and reports
@@ -149,7 +149,7 @@ def _parse_health(health_state: Answer) -> tuple[Health, str]:
     return Health.UNHEALTHY, describe_check_failure(exit_code, output)
 
 
-def health_from_list(entry: Answer) -> Health:
+def health_from_list_entry(entry: EngineJson) -> Health:
     """Return a container's health from an entry of `GET /containers/json`.
 
     It is only part of a text there: "Up 2 hours (healthy)".
@@ -160,7 +160,7 @@ def health_from_list(entry: Answer) -> Health:
     return Health.NONE if match is None else _HEALTH_BY_STATUS[match[1]]
 
 
-def _parse_address(data: Answer) -> str:
+def _parse_address(data: EngineJson) -> str:
     networks = (data.get("NetworkSettings") or {}).get("Networks") or {}
     for _, endpoint in sorted(networks.items()):
         if endpoint and endpoint.get("IPAddress"):
@@ -168,7 +168,7 @@ def _parse_address(data: Answer) -> str:
     return ""
 
 
-def unix_ns_from_text(text: str) -> int | None:
+def parse_rfc3339_ns(text: str) -> int | None:
     """Parse an RFC 3339 time to nanoseconds since 1970; None: it is malformed.
 
     The standard library has microseconds only, which do not tell log lines apart.
@@ -183,11 +183,11 @@ def unix_ns_from_text(text: str) -> int | None:
 
 
 def _parse_unix_s(text: str) -> float:
-    unix_ns = None if text.startswith(_GO_ZERO_DATE) else unix_ns_from_text(text)
+    unix_ns = None if text.startswith(_GO_ZERO_DATE) else parse_rfc3339_ns(text)
     return 0.0 if unix_ns is None else unix_ns / _NS_PER_S
 
 
-def event_from_json(data: Answer) -> RuntimeEvent | None:
+def event_from_json(data: EngineJson) -> RuntimeEvent | None:
     """Convert an event of the engine; None: it is of no interest."""
     kind = EVENT_ACTIONS.get(str(data.get("Action", "")).partition(":")[0])
     if kind is None or data.get("Type") != "container":
@@ -200,7 +200,7 @@ def event_from_json(data: Answer) -> RuntimeEvent | None:
     )
 
 
-def usage_from_stats(container_id: str, data: Answer) -> ContainerUsage | None:
+def usage_from_stats(container_id: str, data: EngineJson) -> ContainerUsage | None:
     """Return a container's resource use; None: it does not run."""
     if str(data.get("read", _GO_ZERO_DATE)).startswith(_GO_ZERO_DATE):
         return None
@@ -226,7 +226,7 @@ def usage_from_stats(container_id: str, data: Answer) -> ContainerUsage | None:
     )
 
 
-def error_in(message: Answer) -> str:
+def extract_stream_error(message: EngineJson) -> str:
     """Return the error in a line of a pull or load response; empty if there is none.
 
     API 1.48 deprecates the field `error`.
@@ -234,7 +234,7 @@ def error_in(message: Answer) -> str:
     return str(message.get("error") or (message.get("errorDetail") or {}).get("message") or "")
 
 
-def volume_from_list(data: Answer) -> Volume:
+def volume_from_json(data: EngineJson) -> Volume:
     """Convert a volume, or an entry of their list."""
     return Volume(
         data["Name"],
@@ -245,7 +245,7 @@ def volume_from_list(data: Answer) -> Volume:
     )
 
 
-def engine_info(data: Answer) -> EngineInfo:
+def parse_engine_info(data: EngineJson) -> EngineInfo:
     """Parse the response of `GET /info`."""
     labels = (label.partition("=") for label in data.get("Labels") or ())
     return EngineInfo(
@@ -256,13 +256,13 @@ def engine_info(data: Answer) -> EngineInfo:
         live_restore=bool(data["LiveRestoreEnabled"]),
         cgroup_version=int(data.get("CgroupVersion") or 1),
         cpus=int(data.get("NCPU") or 0),
-        unlimited=missing_limits(data),
+        unsupported_limits=list_unsupported_limits(data),
         images_in_containerd=_uses_external_containerd_store(data),
         labels=string_map({name: value for name, equals, value in labels if equals}),
     )
 
 
-def _uses_external_containerd_store(data: Answer) -> bool:
+def _uses_external_containerd_store(data: EngineJson) -> bool:
     """Return whether images are stored by a containerd that the engine did not start.
 
     Docker 27 and later name its socket; a containerd that the engine started has it below `docker`,
@@ -308,7 +308,7 @@ _LIMIT_SUPPORT_FIELDS: Final = (
 )
 
 
-def dropped_settings(warnings: Iterable[str], limits: ResourceLimits) -> tuple[str, ...]:
+def find_dropped_settings(warnings: Iterable[str], limits: ResourceLimits) -> tuple[str, ...]:
     """Return the settings that a container lacks, by their names in a Compose file.
 
     Args:
@@ -327,6 +327,6 @@ def dropped_settings(warnings: Iterable[str], limits: ResourceLimits) -> tuple[s
     return tuple(dict.fromkeys(keys))
 
 
-def missing_limits(info: Mapping[str, object]) -> tuple[str, ...]:
+def list_unsupported_limits(info: Mapping[str, object]) -> tuple[str, ...]:
     """Return the resources that the engine cannot limit on this host, from `GET /info`."""
     return tuple(what for field, what in _LIMIT_SUPPORT_FIELDS if info.get(field) is False)

@@ -1,7 +1,7 @@
 """Translates a container request into the body of Docker's `POST /containers/create`.
 
-`create_body` maps a `ContainerRequest` to the body of `POST /containers/create`. Each field of the
-spec is mapped, applied by another part of the node, or refused. Docker ignores fields that
+`build_create_body` maps a `ContainerRequest` to the body of `POST /containers/create`. Each field
+of the spec is mapped, applied by another part of the node, or refused. Docker ignores fields that
 it does not know, so values that the engine's API version does not support are refused here.
 """
 
@@ -32,36 +32,39 @@ from dray.node.runtime.interface import (
     ContainerIdentity,
     ContainerNetwork,
     ContainerRequest,
-    Refusal,
+    RefusalKind,
     Refused,
-    is_anonymous,
+    is_plain_anonymous_volume,
 )
 
 __all__ = [
-    "API_OLDEST",
+    "API_VERSION_MIN",
     "LABEL_CLUSTER_ID",
     "LABEL_TASK_VOLUMES",
     "ApiVersion",
     "CreateBody",
-    "Fields",
     "Json",
-    "create_body",
+    "JsonObject",
+    "build_create_body",
+    "build_identity_labels",
     "identity_from_labels",
-    "identity_labels",
+    "list_required_volumes",
     "needs_image_entrypoint",
-    "volumes_needed",
 ]
 
 ApiVersion: TypeAlias = tuple[int, int]
 
-API_OLDEST: Final[ApiVersion] = (1, 41)  # Docker 20.10; what every mapping may rely on
+API_VERSION_MIN: Final[ApiVersion] = (1, 41)  # Docker 20.10; what every mapping may rely on
 # The first API version with each feature, from the Engine API's version history; older engines
 # ignore the fields.
-SINCE_CREATE_MOUNTPOINT: Final[ApiVersion] = (1, 42)
-SINCE_ANNOTATIONS: Final[ApiVersion] = (1, 43)
-SINCE_1_44: Final[ApiVersion] = (1, 44)  # start interval, recursive read-only, MAC a network, CDI
-SINCE_VOLUME_SUBPATH: Final[ApiVersion] = (1, 45)
-SINCE_IMAGE_MOUNT: Final[ApiVersion] = (1, 48)
+CREATE_MOUNTPOINT_API_MIN: Final[ApiVersion] = (1, 42)
+ANNOTATIONS_API_MIN: Final[ApiVersion] = (1, 43)
+API_VERSION_1_44: Final[ApiVersion] = (
+    1,
+    44,
+)  # start interval, recursive read-only, MAC a network, CDI
+VOLUME_SUBPATH_API_MIN: Final[ApiVersion] = (1, 45)
+IMAGE_MOUNT_API_MIN: Final[ApiVersion] = (1, 48)
 
 LABEL_CLUSTER_ID: Final = "dray.cluster-id"
 LABEL_TASK_ID: Final = "dray.task-id"
@@ -70,7 +73,7 @@ LABEL_PROJECT: Final = "dray.project"
 LABEL_SERVICE: Final = "dray.service"
 LABEL_SLOT: Final = "dray.slot"
 LABEL_TASK_VOLUMES: Final = "dray.task-volumes"
-LABELS: Final = frozenset(
+IDENTITY_LABELS: Final = frozenset(
     {LABEL_CLUSTER_ID, LABEL_TASK_ID, LABEL_ATTEMPT, LABEL_PROJECT, LABEL_SERVICE, LABEL_SLOT}
 )
 
@@ -79,7 +82,7 @@ RESOLV_CONF: Final = "/etc/resolv.conf"
 _BIND_RECURSIVE_MODES: Final = frozenset({"", "enabled", "disabled", "writable", "readonly"})
 
 Json: TypeAlias = "bool | int | float | str | Sequence[Json] | Mapping[str, Json] | None"
-Fields: TypeAlias = dict[str, Json]
+JsonObject: TypeAlias = dict[str, Json]
 
 
 _NS_PER_S: Final = 1_000_000_000
@@ -94,10 +97,10 @@ class CreateBody:
     platform: str = ""
 
 
-def create_body(
+def build_create_body(
     request: ContainerRequest,
     *,
-    api: ApiVersion = API_OLDEST,
+    api: ApiVersion = API_VERSION_MIN,
     image_entrypoint: Sequence[str] = (),
     cpus: int = 0,
 ) -> CreateBody | Refused:
@@ -105,13 +108,13 @@ def create_body(
 
     Args:
         request: The container.
-        api: Version of the Engine API, >= `API_OLDEST`.
+        api: Version of the Engine API, >= `API_VERSION_MIN`.
         image_entrypoint: The image's own; needed only if `needs_image_entrypoint(request.spec)`.
         cpus: CPUs of the host; 0: not known.
     """
-    unsupported = tuple(problems(request, api))
+    unsupported = tuple(list_unsupported_settings(request, api))
     if unsupported:
-        return Refused(Refusal.INVALID, f"{request.name}: {'; '.join(unsupported)}"[:500])
+        return Refused(RefusalKind.INVALID, f"{request.name}: {'; '.join(unsupported)}"[:500])
     spec = request.spec
     body = _build_container_config(request, image_entrypoint)
     host = _build_host_config(request, api)
@@ -133,7 +136,7 @@ def needs_image_entrypoint(spec: ContainerSpec) -> bool:
     return spec.command == () and spec.entrypoint is None
 
 
-def volumes_needed(spec: ContainerSpec) -> tuple[str, ...]:
+def list_required_volumes(spec: ContainerSpec) -> tuple[str, ...]:
     """Return the named volumes that must exist: Docker would silently create empty ones."""
     return tuple(
         dict.fromkeys(
@@ -142,7 +145,7 @@ def volumes_needed(spec: ContainerSpec) -> tuple[str, ...]:
     )
 
 
-def identity_labels(identity: ContainerIdentity) -> dict[str, str]:
+def build_identity_labels(identity: ContainerIdentity) -> dict[str, str]:
     """Return the labels with the task that a container belongs to."""
     return {
         LABEL_CLUSTER_ID: identity.cluster_id,
@@ -156,7 +159,7 @@ def identity_labels(identity: ContainerIdentity) -> dict[str, str]:
 
 def identity_from_labels(labels: Mapping[str, str]) -> ContainerIdentity | None:
     """Return the task that a container belongs to; None: its labels are incomplete."""
-    values = {name: labels.get(name, "") for name in LABELS}
+    values = {name: labels.get(name, "") for name in IDENTITY_LABELS}
     numbers = (values[LABEL_ATTEMPT], values[LABEL_SLOT])
     if not all(values.values()) or not all(n.isascii() and n.isdecimal() for n in numbers):
         return None
@@ -174,19 +177,21 @@ def identity_from_labels(labels: Mapping[str, str]) -> ContainerIdentity | None:
 # ---- the body ------------------------------------------------------------------------------------
 
 
-def _drop_empty(**fields: Json) -> Fields:
+def _drop_empty(**fields: Json) -> JsonObject:
     """Return the fields that are neither None nor empty. Zero and False stay."""
     return {name: value for name, value in fields.items() if value not in (None, "", (), {})}
 
 
-def _build_container_config(request: ContainerRequest, image_entrypoint: Sequence[str]) -> Fields:
+def _build_container_config(
+    request: ContainerRequest, image_entrypoint: Sequence[str]
+) -> JsonObject:
     """Return the top level of the body."""
     spec = request.spec
-    extra_labels = {LABEL_TASK_VOLUMES: "true"} if request.has_task_volumes else {}
-    body: Fields = {
+    extra_labels = {LABEL_TASK_VOLUMES: "true"} if request.has_task_scoped_volumes else {}
+    body: JsonObject = {
         "Image": spec.image.reference,
         "Env": _build_env(request.environment, spec.environment),
-        "Labels": {**dict(spec.labels), **identity_labels(request.identity), **extra_labels},
+        "Labels": {**dict(spec.labels), **build_identity_labels(request.identity), **extra_labels},
         "Tty": spec.tty,
         "OpenStdin": spec.stdin_open,
         "StopTimeout": math.ceil(spec.stop_grace_s),
@@ -196,7 +201,7 @@ def _build_container_config(request: ContainerRequest, image_entrypoint: Sequenc
             Hostname=request.hostname or spec.hostname or "",
             Domainname=spec.domainname,
             StopSignal=spec.stop_signal,
-            Volumes={mount.target: {} for mount in spec.mounts if is_anonymous(mount)},
+            Volumes={mount.target: {} for mount in spec.mounts if is_plain_anonymous_volume(mount)},
         ),
     }
     entrypoint = spec.entrypoint
@@ -219,7 +224,7 @@ def _build_env(defaults: StringMap, variables: Sequence[EnvVar]) -> list[str]:
     return [name if value is None else f"{name}={value}" for name, value in values.items()]
 
 
-def _build_healthcheck(check: Healthcheck) -> Fields:
+def _build_healthcheck(check: Healthcheck) -> JsonObject:
     """Return the health check; 0 and an empty test mean the image's own values."""
     match check.kind:
         case HealthcheckKind.INHERIT:
@@ -246,7 +251,7 @@ def _to_nanoseconds(seconds: float | None) -> int | None:
     return None if seconds is None else round(seconds * _NS_PER_S)
 
 
-def _build_host_config(request: ContainerRequest, api: ApiVersion) -> Fields:
+def _build_host_config(request: ContainerRequest, api: ApiVersion) -> JsonObject:
     spec = request.spec
     is_cdi = [("=" in device.source) for device in spec.devices]
     cdi = [device.source for device, named in zip(spec.devices, is_cdi, strict=True) if named]
@@ -295,11 +300,11 @@ def _build_host_config(request: ContainerRequest, api: ApiVersion) -> Fields:
     }
 
 
-def _build_security_fields(security: Security) -> Fields:
+def _build_security_fields(security: Security) -> JsonObject:
     options = [o for o in security.security_opt if o != SYSTEM_PATHS_UNCONFINED]
     # Docker's command line translates this option to these fields; the engine does not know it.
     is_unmasked = len(options) < len(security.security_opt)
-    masks: Fields = {"MaskedPaths": [], "ReadonlyPaths": []} if is_unmasked else {}
+    masks: JsonObject = {"MaskedPaths": [], "ReadonlyPaths": []} if is_unmasked else {}
     return {
         "Privileged": security.privileged,
         "ReadonlyRootfs": security.read_only,
@@ -320,10 +325,10 @@ def _build_security_fields(security: Security) -> Fields:
     }
 
 
-def _build_limit_fields(limits: ResourceLimits) -> Fields:
+def _build_limit_fields(limits: ResourceLimits) -> JsonObject:
     blkio = limits.blkio
     cpus = limits.cpu_millis
-    block: Fields = {}
+    block: JsonObject = {}
     if blkio is not None:
         weights: list[Json] = [
             {"Path": device.path, "Weight": device.rate} for device in blkio.weight_device
@@ -364,12 +369,12 @@ def _build_blkio_rates(rates: Sequence[BlkioDeviceRate]) -> list[Json] | None:
 # ---- file systems --------------------------------------------------------------------------------
 
 
-def _build_mount_fields(request: ContainerRequest, api: ApiVersion) -> Fields:
+def _build_mount_fields(request: ContainerRequest, api: ApiVersion) -> JsonObject:
     mounts: list[Json] = []
     binds: list[str] = []
     tmpfs: dict[str, str] = {}
     for mount in request.spec.mounts:
-        if is_anonymous(mount):
+        if is_plain_anonymous_volume(mount):
             continue  # in `Volumes`: for those in `Mounts` Docker does not track other users
         if mount.kind is MountKind.TMPFS:
             tmpfs[mount.target] = _format_tmpfs_options(mount)
@@ -410,7 +415,7 @@ def _format_tmpfs_options(mount: Mount) -> str:
     return ",".join(options)
 
 
-def _build_mount(mount: Mount, api: ApiVersion) -> Fields:
+def _build_mount(mount: Mount, api: ApiVersion) -> JsonObject:
     shared = _drop_empty(
         Source=mount.source,
         Target=mount.target,
@@ -439,10 +444,10 @@ def _build_mount(mount: Mount, api: ApiVersion) -> Fields:
             assert_never(mount.kind)
 
 
-def _build_bind_options(mount: Mount, api: ApiVersion) -> Fields:
+def _build_bind_options(mount: Mount, api: ApiVersion) -> JsonObject:
     bind = mount.bind
     makes_source = bind is None or bind.create_host_path
-    create = makes_source and api >= SINCE_CREATE_MOUNTPOINT
+    create = makes_source and api >= CREATE_MOUNTPOINT_API_MIN
     if bind is None:
         return _drop_empty(CreateMountpoint=create or None)
     return _drop_empty(
@@ -454,7 +459,7 @@ def _build_bind_options(mount: Mount, api: ApiVersion) -> Fields:
     )
 
 
-def _build_volume_options(mount: Mount) -> Fields:
+def _build_volume_options(mount: Mount) -> JsonObject:
     volume = mount.volume
     if volume is None:
         return {}
@@ -466,15 +471,17 @@ def _build_volume_options(mount: Mount) -> Fields:
 # ---- the network ---------------------------------------------------------------------------------
 
 
-def _add_network(body: Fields, host: Fields, network: ContainerNetwork, api: ApiVersion) -> None:
+def _add_network(
+    body: JsonObject, host: JsonObject, network: ContainerNetwork, api: ApiVersion
+) -> None:
     host["NetworkMode"] = network.name
-    endpoint: Fields = {}
+    endpoint: JsonObject = {}
     ipam = _drop_empty(IPv4Address=network.ipv4_address, IPv6Address=network.ipv6_address)
     if ipam:
         endpoint["IPAMConfig"] = ipam
     if network.mac_address:
         # Newer versions deprecate the old place, older ones do not know the new one.
-        (endpoint if api >= SINCE_1_44 else body)["MacAddress"] = network.mac_address
+        (endpoint if api >= API_VERSION_1_44 else body)["MacAddress"] = network.mac_address
     if endpoint:
         body["NetworkingConfig"] = {"EndpointsConfig": {network.name: endpoint}}
     bindings: dict[str, list[Json]] = {}
@@ -497,22 +504,22 @@ def is_legacy_bind(mount: Mount, api: ApiVersion) -> bool:
     if mount.kind is not MountKind.BIND:
         return False
     if bind is None:
-        return api < SINCE_CREATE_MOUNTPOINT
-    return bool(bind.selinux) or (bind.create_host_path and api < SINCE_CREATE_MOUNTPOINT)
+        return api < CREATE_MOUNTPOINT_API_MIN
+    return bool(bind.selinux) or (bind.create_host_path and api < CREATE_MOUNTPOINT_API_MIN)
 
 
-def problems(request: ContainerRequest, api: ApiVersion) -> Iterator[str]:
+def list_unsupported_settings(request: ContainerRequest, api: ApiVersion) -> Iterator[str]:
     """Yield each setting that this engine would refuse, ignore or misread, as a sentence."""
     spec = request.spec
     for name in (*(v.name for v in spec.environment), *(n for n, _ in request.environment)):
         if not name or "=" in name or "\0" in name:
             yield f"{name!r} is not a valid variable name"
-    for label in sorted(LABELS & {name for name, _ in spec.labels}):
+    for label in sorted(IDENTITY_LABELS & {name for name, _ in spec.labels}):
         yield f"the label {label} is reserved for dray"
-    if spec.annotations and api < SINCE_ANNOTATIONS:
-        yield _describe_old_api("annotations", SINCE_ANNOTATIONS, api)
-    if any("=" in device.source for device in spec.devices) and api < SINCE_1_44:
-        yield _describe_old_api("a CDI device", SINCE_1_44, api)
+    if spec.annotations and api < ANNOTATIONS_API_MIN:
+        yield _describe_old_api("annotations", ANNOTATIONS_API_MIN, api)
+    if any("=" in device.source for device in spec.devices) and api < API_VERSION_1_44:
+        yield _describe_old_api("a CDI device", API_VERSION_1_44, api)
     written = {target for _, target in request.files}
     for file in (*spec.configs, *spec.secrets):
         if file.target not in written:
@@ -537,8 +544,8 @@ def _healthcheck_problems(check: Healthcheck | None, api: ApiVersion) -> Iterato
         yield "a health check with CMD-SHELL takes one string"
     if check.kind is HealthcheckKind.EXEC and not check.command:
         yield "the health check has no command"
-    if check.start_interval_s is not None and api < SINCE_1_44:
-        yield _describe_old_api("the health check's start_interval", SINCE_1_44, api)
+    if check.start_interval_s is not None and api < API_VERSION_1_44:
+        yield _describe_old_api("the health check's start_interval", API_VERSION_1_44, api)
 
 
 def _security_problems(security: Security) -> Iterator[str]:
@@ -585,8 +592,8 @@ def _mount_problems(mount: Mount, api: ApiVersion) -> Iterator[str]:
         case MountKind.BIND:
             yield from _bind_problems(mount, api)
         case MountKind.VOLUME:
-            if mount.volume is not None and mount.volume.subpath and api < SINCE_VOLUME_SUBPATH:
-                yield _describe_old_api("subpath", SINCE_VOLUME_SUBPATH, api)
+            if mount.volume is not None and mount.volume.subpath and api < VOLUME_SUBPATH_API_MIN:
+                yield _describe_old_api("subpath", VOLUME_SUBPATH_API_MIN, api)
             if mount.volume is not None and mount.volume.labels and mount.source:
                 yield "labels are only possible for anonymous volumes"
             if mount.volume is not None and mount.volume.subpath and mount.bind is not None:
@@ -595,8 +602,8 @@ def _mount_problems(mount: Mount, api: ApiVersion) -> Iterator[str]:
             if mount.source or mount.consistency:
                 yield "a tmpfs has no source and no consistency"
         case MountKind.IMAGE:
-            if api < SINCE_IMAGE_MOUNT:
-                yield _describe_old_api("an image mount", SINCE_IMAGE_MOUNT, api)
+            if api < IMAGE_MOUNT_API_MIN:
+                yield _describe_old_api("an image mount", IMAGE_MOUNT_API_MIN, api)
         case MountKind.NPIPE | MountKind.CLUSTER:
             pass
         case _:
@@ -617,8 +624,8 @@ def _bind_problems(mount: Mount, api: ApiVersion) -> Iterator[str]:
     recursive = mount.bind.recursive if mount.bind is not None else ""
     if recursive not in _BIND_RECURSIVE_MODES:
         yield f"recursive is {recursive!r}"
-    if recursive in ("writable", "readonly") and api < SINCE_1_44:
-        yield _describe_old_api(f"recursive: {recursive}", SINCE_1_44, api)
+    if recursive in ("writable", "readonly") and api < API_VERSION_1_44:
+        yield _describe_old_api(f"recursive: {recursive}", API_VERSION_1_44, api)
     if not is_legacy_bind(mount, api):
         return
     if ":" in mount.source or ":" in mount.target:

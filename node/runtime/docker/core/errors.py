@@ -10,9 +10,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from dray.node.runtime.interface import Refusal, Refused
+from dray.node.runtime.interface import RefusalKind, Refused
 
-__all__ = ["MESSAGE_LENGTH_MAX", "classify_pull_error", "one_line", "refused"]
+__all__ = ["MESSAGE_LENGTH_MAX", "classify_engine_error", "classify_pull_error", "to_single_line"]
 
 MESSAGE_LENGTH_MAX: Final = 500
 _HTTP_BAD_REQUEST: Final = 400
@@ -25,37 +25,37 @@ _EXEC_FORMAT_HINT: Final = (
 )
 
 # (pattern, refusal, whether to retry). The first match wins: special cases come first.
-_ERROR_PATTERNS: Final[tuple[tuple[str, Refusal, bool], ...]] = (
-    (r"no space left on device|disk quota exceeded", Refusal.DISK_FULL, True),
-    (r"does not (match|provide) the specified platform", Refusal.WRONG_PLATFORM, False),
-    (r"no matching manifest for|no match for platform", Refusal.WRONG_PLATFORM, False),
-    (r"executable file not found", Refusal.COMMAND_NOT_FOUND, False),
-    (r'exec: "[^"]*": .*no such file or directory', Refusal.COMMAND_NOT_FOUND, False),
-    (r"exec \S+: no such file or directory", Refusal.COMMAND_NOT_FOUND, False),
+_ERROR_PATTERNS: Final[tuple[tuple[str, RefusalKind, bool], ...]] = (
+    (r"no space left on device|disk quota exceeded", RefusalKind.DISK_FULL, True),
+    (r"does not (match|provide) the specified platform", RefusalKind.WRONG_PLATFORM, False),
+    (r"no matching manifest for|no match for platform", RefusalKind.WRONG_PLATFORM, False),
+    (r"executable file not found", RefusalKind.COMMAND_NOT_FOUND, False),
+    (r'exec: "[^"]*": .*no such file or directory', RefusalKind.COMMAND_NOT_FOUND, False),
+    (r"exec \S+: no such file or directory", RefusalKind.COMMAND_NOT_FOUND, False),
     (
         r'exec: "[^"]*": .*(permission denied|is a directory)|exec \S+: permission denied',
-        Refusal.COMMAND_NOT_EXECUTABLE,
+        RefusalKind.COMMAND_NOT_EXECUTABLE,
         False,
     ),
-    (r"exec format error", Refusal.COMMAND_NOT_EXECUTABLE, False),
-    (r"bind source path does not exist", Refusal.MOUNT_MISSING, False),
-    (r"is already in use by container", Refusal.NAME_TAKEN, True),
-    (r"port is already allocated|ports are not available", Refusal.PORT_TAKEN, True),
-    (r"(listen|bind)\b.*address already in use", Refusal.PORT_TAKEN, True),
-    (r"address already in use", Refusal.ADDRESS_TAKEN, True),
+    (r"exec format error", RefusalKind.COMMAND_NOT_EXECUTABLE, False),
+    (r"bind source path does not exist", RefusalKind.MOUNT_MISSING, False),
+    (r"is already in use by container", RefusalKind.NAME_TAKEN, True),
+    (r"port is already allocated|ports are not available", RefusalKind.PORT_TAKEN, True),
+    (r"(listen|bind)\b.*address already in use", RefusalKind.PORT_TAKEN, True),
+    (r"address already in use", RefusalKind.ADDRESS_TAKEN, True),
     (
         r"gathering device information|could not select device driver|unresolvable CDI device",
-        Refusal.DEVICE_MISSING,
+        RefusalKind.DEVICE_MISSING,
         False,
     ),
-    (r"no such volume", Refusal.VOLUME_MISSING, False),
-    (r"network \S+ not found|no such network", Refusal.NETWORK_MISSING, False),
-    (r"no such image", Refusal.IMAGE_NOT_FOUND, False),
+    (r"no such volume", RefusalKind.VOLUME_MISSING, False),
+    (r"network \S+ not found|no such network", RefusalKind.NETWORK_MISSING, False),
+    (r"no such image", RefusalKind.IMAGE_NOT_FOUND, False),
     (
         r"unable to find (user|group)|no matching entries in (passwd|group) file"
         r"|invalid isolation|storage-opt|decoding seccomp profile|^cannot mkdir: .* not a directory"
         r"|sysctl|rlimit|unknown or invalid runtime|is not a shared( or slave)? mount",
-        Refusal.INVALID,
+        RefusalKind.INVALID,
         False,
     ),
 )
@@ -68,52 +68,56 @@ _IMAGE_NAME_PATTERN: Final = re.compile(
     r"\S+/\S{2,}"
 )  # an image's name or an address, but not "i/o"
 # An image may be called "denied" or "eof", so names are removed before these are searched.
-_PULL_ERROR_PATTERNS: Final[tuple[tuple[str, Refusal, bool], ...]] = (
-    (r"no space left on device|disk quota exceeded", Refusal.DISK_FULL, True),
+_PULL_ERROR_PATTERNS: Final[tuple[tuple[str, RefusalKind, bool], ...]] = (
+    (r"no space left on device|disk quota exceeded", RefusalKind.DISK_FULL, True),
     (
         r"no matching manifest for|no match for platform"
         r"|does not (match|provide) the specified platform",
-        Refusal.WRONG_PLATFORM,
+        RefusalKind.WRONG_PLATFORM,
         False,
     ),
     (
         _HTTP_STATUS_PREFIX
         + r"(?:408|425|429|5\d\d)\b|toomanyrequests|too many requests|\brate limit",
-        Refusal.REGISTRY_UNREACHABLE,
+        RefusalKind.REGISTRY_UNREACHABLE,
         True,
     ),
-    (r"no basic auth credentials", Refusal.IMAGE_DENIED, False),
+    (r"no basic auth credentials", RefusalKind.IMAGE_DENIED, False),
     # Docker Hub gives the same response for missing and private repositories.
-    (r"repository does not exist|manifest unknown|name unknown", Refusal.IMAGE_NOT_FOUND, False),
+    (
+        r"repository does not exist|manifest unknown|name unknown",
+        RefusalKind.IMAGE_NOT_FOUND,
+        False,
+    ),
     (
         r"manifest for .* not found|no such image|not found: |unknown blob|"
         + _HTTP_STATUS_PREFIX
         + "404"
         r"|(?s:^unknown: .*\b404 not\b)",  # the page of a proxy, from Docker 25 on
-        Refusal.IMAGE_NOT_FOUND,
+        RefusalKind.IMAGE_NOT_FOUND,
         False,
     ),
     (
         r"unauthorized|authentication required|\bdenied\b|forbidden|"
         + _HTTP_STATUS_PREFIX
         + "40[13]",
-        Refusal.IMAGE_DENIED,
+        RefusalKind.IMAGE_DENIED,
         False,
     ),
-    (r"invalid reference format|cannot parse platform", Refusal.INVALID, False),
+    (r"invalid reference format|cannot parse platform", RefusalKind.INVALID, False),
     (
         r"dial (tcp|unix)|i/o timeout|timeout|connection re(fused|set)|no such host|\beof\b"
         r"|request canceled|server gave http response|x509|tls: |toomanyrequests"
         r"|unexpected http status|server misbehaving|network is unreachable|no route to host",
-        Refusal.REGISTRY_UNREACHABLE,
+        RefusalKind.REGISTRY_UNREACHABLE,
         True,
     ),
-    (r"\bnot found$", Refusal.IMAGE_NOT_FOUND, False),
-    (r"^error from registry: ", Refusal.REGISTRY_UNREACHABLE, True),
+    (r"\bnot found$", RefusalKind.IMAGE_NOT_FOUND, False),
+    (r"^error from registry: ", RefusalKind.REGISTRY_UNREACHABLE, True),
 )
 
 
-def refused(status: int, message: str, *, container_id: str = "") -> Refused:
+def classify_engine_error(status: int, message: str, *, container_id: str = "") -> Refused:
     """Classify the refusal of a create, start or volume call.
 
     Args:
@@ -125,13 +129,13 @@ def refused(status: int, message: str, *, container_id: str = "") -> Refused:
     classified = _match_patterns(_ERROR_PATTERNS, message)
     if classified is not None:
         return classified
-    text = one_line(message)
+    text = to_single_line(message)
     if re.search(r"no such container", message, re.IGNORECASE):
         is_own = bool(container_id) and container_id in message
-        return Refused(Refusal.NOT_FOUND if is_own else Refusal.NETWORK_MISSING, text)
+        return Refused(RefusalKind.NOT_FOUND if is_own else RefusalKind.NETWORK_MISSING, text)
     if "is marked for removal" in message:
-        return Refused(Refusal.NOT_FOUND, text)
-    return Refused(Refusal.INVALID if status == _HTTP_BAD_REQUEST else Refusal.OTHER, text)
+        return Refused(RefusalKind.NOT_FOUND, text)
+    return Refused(RefusalKind.INVALID if status == _HTTP_BAD_REQUEST else RefusalKind.OTHER, text)
 
 
 def classify_pull_error(status: int, message: str) -> Refused:
@@ -145,21 +149,21 @@ def classify_pull_error(status: int, message: str) -> Refused:
         _PULL_ERROR_PATTERNS, message, _IMAGE_NAME_PATTERN.sub("", message)
     )
     if status in _HTTP_DENIED_STATUSES and (classified is None or classified.retryable):
-        return Refused(Refusal.IMAGE_DENIED, one_line(message))
+        return Refused(RefusalKind.IMAGE_DENIED, to_single_line(message))
     if classified is not None:
         return classified
-    kind = Refusal.INVALID if status == _HTTP_BAD_REQUEST else Refusal.OTHER
-    return Refused(kind, one_line(message))
+    kind = RefusalKind.INVALID if status == _HTTP_BAD_REQUEST else RefusalKind.OTHER
+    return Refused(kind, to_single_line(message))
 
 
-def one_line(message: str) -> str:
+def to_single_line(message: str) -> str:
     """Return a message on one line, without runc's ending ": unknown", cut to 500 characters."""
     text = " ".join(message.split()).removesuffix(": unknown")
     return text if len(text) <= MESSAGE_LENGTH_MAX else text[: MESSAGE_LENGTH_MAX - 1] + "…"
 
 
 def _match_patterns(
-    patterns: tuple[tuple[str, Refusal, bool], ...], message: str, searched: str = ""
+    patterns: tuple[tuple[str, RefusalKind, bool], ...], message: str, searched: str = ""
 ) -> Refused | None:
     """Return the refusal of the first pattern found in a message; `searched` replaces its text."""
     for pattern, refusal, retryable in patterns:
@@ -171,5 +175,5 @@ def _match_patterns(
 def _add_exec_format_hint(message: str) -> str:
     """Return a message on one line, with a hint for "exec format error"."""
     if "exec format error" not in message:
-        return one_line(message)
-    return one_line(f"{message} ({_EXEC_FORMAT_HINT})")
+        return to_single_line(message)
+    return to_single_line(f"{message} ({_EXEC_FORMAT_HINT})")

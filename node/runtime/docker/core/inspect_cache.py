@@ -10,9 +10,9 @@ from typing import Final
 
 from dray.node.runtime.interface import Container, ContainerState, RuntimeEvent, RuntimeEventKind
 
-__all__ = ["KEPT_MAX", "InspectCache"]
+__all__ = ["CACHED_CONTAINERS_MAX", "InspectCache"]
 
-KEPT_MAX: Final = 1_024  # containers, twice as many as a node has addresses for
+CACHED_CONTAINERS_MAX: Final = 1_024  # containers, twice as many as a node has addresses for
 _EVENT_HISTORY_MAX: Final = 4_096  # more than come during one request
 
 
@@ -23,22 +23,22 @@ class InspectCache:
         """Make an empty cache."""
         self._entries: OrderedDict[str, tuple[float, Container]] = OrderedDict()
         self._events: deque[tuple[int, RuntimeEvent]] = deque(maxlen=_EVENT_HISTORY_MAX)
-        self._number = 0
+        self._sequence = 0
         self._valid_from_sequence = 0  # before this number events may have been missed
 
-    def asked(self) -> int:
-        """Return a number for a request that is about to be sent, to be passed to `answered`."""
-        return self._number
+    def current_sequence(self) -> int:
+        """Return a number for a request that is about to be sent, to be passed to `store`."""
+        return self._sequence
 
-    def answered(self, asked: int, at_s: float, container: Container) -> None:
+    def store(self, asked: int, at_s: float, container: Container) -> None:
         """Store a result, unless an event for the container has come since the request.
 
         Args:
-            asked: The number that `asked` returned.
+            asked: The number that `current_sequence` returned.
             at_s: When the request was sent, monotonic.
             container: The result.
         """
-        oldest = self._events[0][0] if self._events else self._number
+        oldest = self._events[0][0] if self._events else self._sequence
         if asked < self._valid_from_sequence or asked < oldest - 1:
             return
         for number, event in reversed(self._events):
@@ -48,24 +48,24 @@ class InspectCache:
                 return
         self._entries[container.container_id] = (at_s, container)
         self._entries.move_to_end(container.container_id)
-        if len(self._entries) > KEPT_MAX:
+        if len(self._entries) > CACHED_CONTAINERS_MAX:
             self._entries.popitem(last=False)
 
-    def happened(self, event: RuntimeEvent) -> None:
+    def invalidate_for_event(self, event: RuntimeEvent) -> None:
         """Invalidate the cached result for an event's container."""
-        self._number += 1
-        self._events.append((self._number, event))
+        self._sequence += 1
+        self._events.append((self._sequence, event))
         cached = self._entries.get(event.container_id)
         if cached is not None and _invalidates(event, cached[1]):
             del self._entries[event.container_id]
 
-    def deaf(self) -> None:
+    def invalidate_all(self) -> None:
         """Drop all results: events may have been missed, or will be from now on."""
-        self._number += 1
-        self._valid_from_sequence = self._number
+        self._sequence += 1
+        self._valid_from_sequence = self._sequence
         self._entries.clear()
 
-    def recent(self, container_id: str, since_s: float) -> Container | None:
+    def get_if_fresh(self, container_id: str, since_s: float) -> Container | None:
         """Return the result for a container, if it was requested at or after `since_s`."""
         at_s, container = self._entries.get(container_id, (0.0, None))
         return container if container is not None and at_s >= since_s else None

@@ -7,21 +7,21 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from dray.node.core.volumes import LABEL_VOLUME_KEY, LABEL_VOLUME_PROJECT
-from dray.node.runtime.docker.core.added_labels import with_added_labels
-from dray.node.runtime.docker.core.answers import Answer, volume_from_list
+from dray.node.runtime.docker.core.added_labels import merge_companion_labels
+from dray.node.runtime.docker.core.answers import EngineJson, volume_from_json
 from dray.node.runtime.docker.core.create_request import LABEL_PROJECT, LABEL_SERVICE, LABEL_SLOT
 from dray.views import StorageAnswer, StoredImage, StoredVolume
 
-__all__ = ["storage_from"]
+__all__ = ["build_storage_report"]
 
-USERS_MAX: Final = 10  # of one volume
+CONTAINERS_PER_VOLUME_MAX: Final = 10  # of one volume
 _UNTAGGED_NAME: Final = "<none>"
 
 
-def storage_from(
-    images: Iterable[Answer],
-    volumes: Iterable[Answer],
-    containers: Iterable[Answer],
+def build_storage_report(
+    images: Iterable[EngineJson],
+    volumes: Iterable[EngineJson],
+    containers: Iterable[EngineJson],
     usage: Mapping[str, Any],
 ) -> StorageAnswer:
     """Return what an engine stores.
@@ -60,14 +60,14 @@ def storage_from(
         ),
         tuple(
             _to_stored_volume(volume, sizes, users[volume["Name"]])
-            for volume in with_added_labels(volumes)
+            for volume in merge_companion_labels(volumes)
         ),
         None if "BuildCache" not in usage else sum(int(entry["Size"]) for entry in cache or ()),
     )
 
 
-def _to_stored_volume(data: Answer, sizes: Mapping[str, int], users: list[str]) -> StoredVolume:
-    volume = volume_from_list(data)
+def _to_stored_volume(data: EngineJson, sizes: Mapping[str, int], users: list[str]) -> StoredVolume:
+    volume = volume_from_json(data)
     labels = dict(volume.labels)
     return StoredVolume(
         volume.name,
@@ -76,11 +76,11 @@ def _to_stored_volume(data: Answer, sizes: Mapping[str, int], users: list[str]) 
         labels.get(LABEL_VOLUME_KEY, ""),
         volume.created_unix_s,
         _size_or_none(sizes.get(volume.name, -1)),
-        tuple(sorted(users)[:USERS_MAX]),
+        tuple(sorted(users)[:CONTAINERS_PER_VOLUME_MAX]),
     )
 
 
-def _container_display_name(container: Answer) -> str:
+def _container_display_name(container: EngineJson) -> str:
     """Return the slot of a task's container, or the name of any other one."""
     labels = container.get("Labels") or {}
     if project := labels.get(LABEL_PROJECT):

@@ -10,7 +10,7 @@ from dray.errors import RevisionConflict
 from dray.model import RevisionOutcome, ServiceKey, ServiceRecord
 from dray.names import RequestId
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.scheduler.store.core.staging import Claim
+from dray.scheduler.store.core.staging import KeyReservation
 from dray.scheduler.store.interface import Compare, Operation, Put
 
 __all__ = ["Draft", "WriteContext", "check_revision"]
@@ -24,20 +24,21 @@ class WriteContext:
         request_id: Id of the request.
         now_unix_s: When it was accepted.
         if_revision: Revision that the object must still have; 0: it must not exist; None: any.
-        in_use: Returns the revisions of a service that its tasks run; those are kept, however old.
+        revisions_in_use: Returns the revisions of a service that its tasks run; those are kept,
+            however old.
             None: they are unknown, and no old revision is deleted.
-        by: The calling user; empty: unknown.
-        has_failed: Returns whether all tasks of a service have exited permanently, and one has
-            failed. None: unknown.
+        user: The calling user; empty: unknown.
+        has_service_failed: Returns whether all tasks of a service have exited permanently, and one
+            has failed. None: unknown.
         observed_outcome: Returns a revision's outcome, judged by its tasks. None: unknown.
     """
 
     request_id: RequestId
     now_unix_s: float
     if_revision: int | None = None
-    in_use: Callable[[ServiceKey], Collection[int]] | None = None
-    by: str = ""
-    has_failed: Callable[[ServiceKey], bool] | None = None
+    revisions_in_use: Callable[[ServiceKey], Collection[int]] | None = None
+    user: str = ""
+    has_service_failed: Callable[[ServiceKey], bool] | None = None
     observed_outcome: Callable[[ServiceRecord], RevisionOutcome] | None = None
 
 
@@ -48,22 +49,23 @@ class Draft:
     Attributes:
         compares: The conditions that must still hold.
         operations: The writes; empty: nothing changes.
-        after: The snapshot as it would be afterwards.
+        snapshot_after: The snapshot as it would be afterwards.
         reply: The response, a class of `dray.views`. A `revision` of 0 in it means the commit's.
         project: The project that it changes; empty: none.
-        ahead: Values to store beforehand, which have no effect without this write.
-        claims: Addresses to reserve beforehand.
-        staged: Further writes of any size, which take effect atomically with `operations`.
+        prerequisite_puts: Values to store beforehand, which have no effect without this write.
+        address_claims: Addresses to reserve beforehand.
+        staged_operations: Further writes of any size, which take effect atomically with
+            `operations`.
     """
 
     compares: tuple[Compare, ...]
     operations: tuple[Operation, ...]
-    after: Snapshot
+    snapshot_after: Snapshot
     reply: Any
     project: str = ""
-    ahead: tuple[Put, ...] = ()
-    claims: tuple[Claim, ...] = ()
-    staged: tuple[Operation, ...] = ()
+    prerequisite_puts: tuple[Put, ...] = ()
+    address_claims: tuple[KeyReservation, ...] = ()
+    staged_operations: tuple[Operation, ...] = ()
 
 
 def check_revision(what: str, asked: int | None, found: int) -> None:

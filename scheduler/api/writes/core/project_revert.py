@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from dray.cluster.revisions import has_served, rollback_spec
+from dray.cluster.revisions import build_rollback_spec, may_have_served_traffic
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import (
     RevisionOutcome,
@@ -50,7 +50,7 @@ def revert_project(snapshot: Snapshot, project: str, call: WriteContext) -> Draf
         replace(undo.parts, services=specs),
         undo.contents,
         is_partial=True,
-        removed=frozenset(f"services.{name}" for name in created),
+        removed_paths=frozenset(f"services.{name}" for name in created),
         reverted_from={name: target.revision for name, target in targets.items()},
     )
 
@@ -95,10 +95,14 @@ def _revert_target(snapshot: Snapshot, project: str, entry: ServiceUndo) -> Serv
             f"revision {entry.service_revision} of {name} is no longer kept",
             hint="nothing was changed; deploy the earlier file with `dray up`",
         )
-    if has_served(before, ()):
+    if may_have_served_traffic(before, ()):
         return before
     kept = revisions_of(snapshot, before)
-    served = (record for record in kept if has_served(record, kept) and not record.spec.is_stopped)
+    served = (
+        record
+        for record in kept
+        if may_have_served_traffic(record, kept) and not record.spec.is_stopped
+    )
     target = next(served, before)
     if target.outcome is RevisionOutcome.FAILED:
         raise FailedPrecondition(
@@ -113,6 +117,6 @@ def _reverted_spec(snapshot: Snapshot, entry: ServiceUndo, target: ServiceRecord
     newest = snapshot.services.get(ServiceKey(target.project, entry.service))
     if newest is None:
         return replace(target.spec, dray=replace(target.spec.dray, volume_loss=VolumeLoss.WAIT))
-    spec, mode = rollback_spec(target.spec, newest.spec), newest.spec.mode
+    spec, mode = build_rollback_spec(target.spec, newest.spec), newest.spec.mode
     keeps_replicas = mode.replicas != entry.replicas or spec.is_stopped
     return spec.scaled(mode.replicas) if keeps_replicas and spec.mode.kind is mode.kind else spec

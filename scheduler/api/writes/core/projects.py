@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
-from dray.cluster.revisions import revert_target, rollback_spec
+from dray.cluster.revisions import build_rollback_spec, choose_rollback_revision
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import (
     JOB_KINDS,
@@ -34,10 +34,10 @@ from dray.scheduler.api.core.lookup import (
     find_project,
     find_revision,
     find_service,
-    refuse_damaged,
+    refuse_if_unreadable,
     services_of,
 )
-from dray.scheduler.api.core.outcomes import Outcomes
+from dray.scheduler.api.core.outcomes import RevisionOutcomes
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.api.writes.core.rules.autoscaled_replicas import (
     check_autoscale_bounds,
@@ -51,9 +51,9 @@ from dray.scheduler.api.writes.core.rules.checks import (
 )
 from dray.scheduler.api.writes.core.rules.contents import without_services_and_contents
 from dray.scheduler.api.writes.core.rules.full_names import check_full_names
-from dray.scheduler.api.writes.core.rules.image_pins import with_pins
+from dray.scheduler.api.writes.core.rules.image_pins import with_image_pins
 from dray.scheduler.api.writes.core.rules.published_ports import assign_published_ports
-from dray.scheduler.api.writes.core.rules.undo import undo_of
+from dray.scheduler.api.writes.core.rules.undo import build_undo_record
 from dray.scheduler.api.writes.core.rules.volumes import resolve_volume_names
 from dray.scheduler.api.writes.core.transaction import ReplyMaker, ServiceEdit, project_draft
 from dray.scheduler.store.core.keys import project_key
@@ -73,7 +73,7 @@ from dray.views import (
 __all__ = [
     "ApplyRequest",
     "apply_project",
-    "has_failed",
+    "has_failed_rollout_or_job",
     "remove_project",
     "restart_services",
     "revert_service",
@@ -98,7 +98,7 @@ class ApplyRequest:
         remove_absent_services: Remove services that the project no longer has.
         force_replace: Replace unchanged tasks too.
         is_partial: Everything that `spec` does not mention stays as it is.
-        removed: For a partial apply, what to remove, such as "services.web" or "secrets.pw".
+        removed_paths: For a partial apply, what to remove, such as "services.web" or "secrets.pw".
         reverted_from: If it undoes an apply, the restored revisions by service; else None.
     """
 
@@ -107,7 +107,7 @@ class ApplyRequest:
     remove_absent_services: bool = False
     force_replace: bool = False
     is_partial: bool = False
-    removed: frozenset[str] = frozenset()
+    removed_paths: frozenset[str] = frozenset()
     reverted_from: Mapping[str, int] | None = None
 
 
@@ -132,7 +132,7 @@ def apply_project(
     check_replica_capacity(snapshot, project, wanted.spec.services)
     check_full_names(snapshot, wanted.spec)
     _refuse_if_being_removed(record)
-    services = tuple(services_with_current_replicas(with_pins(wanted.spec, before), before))
+    services = tuple(services_with_current_replicas(with_image_pins(wanted.spec, before), before))
     spec = resolve_volume_names(snapshot, dataclasses.replace(wanted.spec, services=services))
     absent = before.keys() - {service.name for service in spec.services}
     removed = (
@@ -149,9 +149,15 @@ def apply_project(
         forced = _dependents_to_restart(prepared.values(), replaced)
     # An apply retries what has failed. A revert does not: tasks that were rolled back serve.
     if wanted.reverted_from is None:
-        forced |= {name for name in prepared if has_failed(snapshot, ServiceKey(project, name))}
-        if call.has_failed is not None:
-            forced |= {name for name in before if call.has_failed(ServiceKey(project, name))}
+        forced |= {
+            name
+            for name in prepared
+            if has_failed_rollout_or_job(snapshot, ServiceKey(project, name))
+        }
+        if call.has_service_failed is not None:
+            forced |= {
+                name for name in before if call.has_service_failed(ServiceKey(project, name))
+            }
     edits = {
         name: _service_edit(before.get(name), service, effects.get(name), is_forced=name in forced)
         for name, service in prepared.items()
@@ -170,7 +176,7 @@ def apply_project(
         for name, number in wanted.reverted_from.items():
             edits[name] = dataclasses.replace(edits[name], reverted_from=number)
     elif record is not None:
-        undo = undo_of(snapshot, record, after, edits, call)
+        undo = build_undo_record(snapshot, record, after, edits, call)
     after = dataclasses.replace(after, undo=undo)
     return project_draft(
         snapshot, call, after, edits, reply_of or _services_reply_maker(ApplyProjectResponse)
@@ -211,7 +217,7 @@ def _complete_partial_apply(
     """
     if not wanted.is_partial:
         return wanted
-    for path in sorted(wanted.removed):
+    for path in sorted(wanted.removed_paths):
         if path.partition(".")[0] not in _PROJECT_SECTIONS:
             raise InvalidRequest(
                 f"{path!r} is not a part of a project",
@@ -259,7 +265,7 @@ def _refuse_removal_in_use(
 
 def _removed_in_section(wanted: ApplyRequest, section: str) -> frozenset[str]:
     """Return the names that the apply removes from a section."""
-    parts = (path.partition(".") for path in wanted.removed)
+    parts = (path.partition(".") for path in wanted.removed_paths)
     return frozenset(name for path_section, _, name in parts if path_section == section)
 
 
@@ -366,7 +372,7 @@ def _dependents_to_restart(services: Iterable[ServiceSpec], replaced: Iterable[s
     return to_restart
 
 
-def has_failed(snapshot: Snapshot, key: ServiceKey) -> bool:
+def has_failed_rollout_or_job(snapshot: Snapshot, key: ServiceKey) -> bool:
     """Return whether a service's newest rollout was abandoned, or a slot of the job has failed.
 
     A user who then applies the same file has fixed the cause (a missing image, a database that was
@@ -431,7 +437,9 @@ def _specs_in_use(snapshot: Snapshot, project: str, call: WriteContext) -> list[
         rollout = snapshot.rollouts.get(key)
         is_open = rollout is not None and rollout.state is not RolloutState.COMPLETED
         is_rollback_target = is_open and rollout is not None and rollout.from_revision == number
-        if is_rollback_target or (call.in_use is not None and number in call.in_use(key)):
+        if is_rollback_target or (
+            call.revisions_in_use is not None and number in call.revisions_in_use(key)
+        ):
             specs.append(record.spec)
     return specs
 
@@ -619,7 +627,7 @@ def revert_service(
     newest = find_service(snapshot, project, service)
     check_revision(f"service {project}/{service}", call.if_revision, newest.revision)
     older = _choose_revert_target(snapshot, newest, to_revision, call)
-    spec = rollback_spec(with_current_replicas(older.spec, newest.spec), newest.spec)
+    spec = build_rollback_spec(with_current_replicas(older.spec, newest.spec), newest.spec)
     (prepared,) = assign_published_ports(snapshot, project, [spec])
     _check_references(record.spec, prepared)
     changed = service_changes(
@@ -653,7 +661,7 @@ def _choose_revert_target(
     if wanted is not None:
         return find_revision(snapshot, newest, wanted)
     name = f"{newest.project}/{newest.spec.name}"
-    kept = Outcomes(snapshot, call.observed_outcome).history(newest)
+    kept = RevisionOutcomes(snapshot, call.observed_outcome).revision_history(newest)
     rollout = snapshot.rollouts.get(ServiceKey(newest.project, newest.spec.name))
     if rollout is not None and _is_paused_or_in_canary(rollout):
         before = find_revision(snapshot, newest, rollout.from_revision)
@@ -664,7 +672,7 @@ def _choose_revert_target(
             f"service {newest.spec.name} has only revision {newest.revision}",
             hint="there is nothing to go back to",
         )
-    target = revert_target(kept)
+    target = choose_rollback_revision(kept)
     if target is None:
         raise FailedPrecondition(
             f"no earlier revision of {name} that differs from the current one has served",
@@ -705,7 +713,7 @@ def _load_project_for_write(
         RevisionConflict: It has another revision than `call.if_revision`.
         FailedPrecondition: Something that is stored of it cannot be read.
     """
-    refuse_damaged(snapshot, project=project)
+    refuse_if_unreadable(snapshot, project=project)
     revision = snapshot.mod_revisions.get(project_key(project), 0)
     check_revision(f"project {project}", call.if_revision, revision)
     return snapshot.projects.get(project)

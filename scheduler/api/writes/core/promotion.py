@@ -6,7 +6,7 @@ import dataclasses
 
 from dray.errors import FailedPrecondition
 from dray.model import ServiceKey
-from dray.scheduler.api.core.lookup import find_project, find_service, refuse_damaged
+from dray.scheduler.api.core.lookup import find_project, find_service, refuse_if_unreadable
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.api.writes.core.transaction import ServiceEdit, project_draft
 from dray.scheduler.store.core.records import Promotion
@@ -23,7 +23,7 @@ def promote_service(snapshot: Snapshot, project: str, service: str, call: WriteC
         DrayError: The service does not exist, has another revision than `call.if_revision`, or no
             canary update of it is in progress.
     """
-    refuse_damaged(snapshot, project=project)
+    refuse_if_unreadable(snapshot, project=project)
     record, newest = find_project(snapshot, project), find_service(snapshot, project, service)
     check_revision(f"service {project}/{service}", call.if_revision, newest.revision)
     rollout = snapshot.rollouts.get(ServiceKey(project, service))

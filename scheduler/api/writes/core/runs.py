@@ -9,7 +9,7 @@ from dray.convert.wire import SERVICE_SPEC_BYTES_MAX
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound, ResourceExhausted
 from dray.model import JobRun, ServiceKey, ServiceRecord, StoreRevision
 from dray.names import check_label
-from dray.scheduler.api.core.lookup import find_project, find_service, refuse_damaged
+from dray.scheduler.api.core.lookup import find_project, find_service, refuse_if_unreadable
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.api.writes.core.rules.quotas import check_quota
 from dray.scheduler.planning.jobs.runs import apply_run_options, build_run_service, next_run_number
@@ -21,7 +21,7 @@ from dray.views import RunOptions, RunServiceResponse, StopRunResponse
 
 __all__ = ["run_service", "stop_run"]
 
-RUNS_MAX: Final = 100  # of one service at a time
+CONCURRENT_RUNS_MAX: Final = 100  # of one service at a time
 COMMAND_BYTES_MAX: Final = 131_072  # Linux's limit for one argument, applied to all words
 
 
@@ -33,7 +33,7 @@ def run_service(
     Raises:
         DrayError: The service does not exist, or the run is refused.
     """
-    refuse_damaged(snapshot, project=project)
+    refuse_if_unreadable(snapshot, project=project)
     if find_project(snapshot, project).is_removing:
         raise FailedPrecondition(f"project {project} is being removed", hint="deploy it again")
     record = find_service(snapshot, project, service)
@@ -46,7 +46,7 @@ def run_service(
     _check_concurrent_runs(snapshot, job)
     run = JobRun(service, next_run_number(snapshot, job))
     requested = dataclasses.replace(
-        record, spec=apply_run_options(record.spec, options), by=call.by
+        record, spec=apply_run_options(record.spec, options), by=call.user
     )
     run_record = dataclasses.replace(
         build_run_service(requested, run, call.now_unix_s), request_id=call.request_id
@@ -59,7 +59,7 @@ def run_service(
     after = dataclasses.replace(snapshot, services={**snapshot.services, key: run_record})
     compares = [Compare(project_key(project), CompareField.MOD_REVISION, revision)]
     operations: list[Operation] = [_put_run_record(key, run_record)]
-    user = snapshot.users.get(call.by)
+    user = snapshot.users.get(call.user)
     if check_quota(snapshot, after, project, user) and user is not None:
         operations.append(Put(user_key(user.name), encode(user)))
         compares.append(_compare_unchanged(snapshot, user_key(user.name)))
@@ -75,7 +75,7 @@ def stop_run(snapshot: Snapshot, project: str, name: str, call: WriteContext) ->
         DrayError: There is no such run, or it is over.
     """
     find_project(snapshot, project)
-    refuse_damaged(snapshot, project=project)
+    refuse_if_unreadable(snapshot, project=project)
     key = ServiceKey(project, name)
     record = snapshot.services.get(key)
     run = record.spec.dray.run if record is not None else None
@@ -84,7 +84,7 @@ def stop_run(snapshot: Snapshot, project: str, name: str, call: WriteContext) ->
     compares = (_compare_unchanged(snapshot, service_key(key)),)
     if run.stopped:
         return Draft(compares, (), snapshot, StopRunResponse(), project)
-    stopped = dataclasses.replace(run, stopped=f"{call.by or 'a user'} stopped it")
+    stopped = dataclasses.replace(run, stopped=f"{call.user or 'a user'} stopped it")
     dray = dataclasses.replace(record.spec.dray, run=stopped)
     stopped_record = dataclasses.replace(record, spec=dataclasses.replace(record.spec, dray=dray))
     after = dataclasses.replace(snapshot, services={**snapshot.services, key: stopped_record})
@@ -137,8 +137,8 @@ def _check_concurrent_runs(snapshot: Snapshot, job: ServiceKey) -> None:
         if record.project == job.project
     )
     count = sum(run is not None and run.job == job.service for run in runs)
-    if count >= RUNS_MAX:
+    if count >= CONCURRENT_RUNS_MAX:
         raise ResourceExhausted(
-            f"{count} runs of {job.project}/{job.service} are in progress; the limit is {RUNS_MAX}",
+            f"{count} runs of {job.project}/{job.service} are in progress; the limit is {CONCURRENT_RUNS_MAX}",
             hint="see `dray jobs`",
         )

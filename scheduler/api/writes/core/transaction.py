@@ -17,7 +17,7 @@ from functools import cached_property
 from itertools import chain, islice
 from typing import Any, Final
 
-from dray.cluster.revisions import last_served
+from dray.cluster.revisions import last_working_revision
 from dray.convert.wire import SERVICE_SPEC_BYTES_MAX, service_too_large_error
 from dray.errors import InvalidRequest, ResourceExhausted
 from dray.model import (
@@ -30,7 +30,7 @@ from dray.model import (
     StoreRevision,
 )
 from dray.scheduler.api.core.lookup import services_of
-from dray.scheduler.api.core.outcomes import Outcomes
+from dray.scheduler.api.core.outcomes import RevisionOutcomes
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.api.writes.core.rules.addresses import (
     allocate_vip,
@@ -41,8 +41,8 @@ from dray.scheduler.api.writes.core.rules.addresses import (
 from dray.scheduler.api.writes.core.rules.quotas import check_quota
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import (
-    PORTS,
-    Kind,
+    PUBLISHED_PORTS_GUARD_KEY,
+    KeyKind,
     content_key,
     prefix_of,
     project_key,
@@ -53,14 +53,14 @@ from dray.scheduler.store.core.keys import (
 )
 from dray.scheduler.store.core.records import ProjectRecord, RevisionCounter
 from dray.scheduler.store.core.shared_environments import (
-    SHARED_BYTES_MIN,
+    SHARED_ENVIRONMENT_BYTES_MIN,
     EnvironmentEncoder,
     environment_bytes,
     environment_of,
     with_environment,
 )
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.scheduler.store.core.staging import size_of
+from dray.scheduler.store.core.staging import operation_size_bytes
 from dray.scheduler.store.interface import (
     TXN_KEYS_MAX,
     Compare,
@@ -73,7 +73,9 @@ from dray.views import ChangeKind, ServiceChange, SpecChange
 
 __all__ = ["REVISIONS_BYTES_MAX", "ReplyMaker", "ServiceEdit", "project_draft"]
 
-COUNTERS_MAX: Final = 10_000  # services that a project ever had and whose numbers are remembered
+REVISION_COUNTERS_MAX: Final = (
+    10_000  # services that a project ever had and whose numbers are remembered
+)
 REVISIONS_BYTES_MAX: Final = 268_435_456  # of all kept environments of a project, or two revisions
 _OPERATIONS_MAX: Final = TXN_KEYS_MAX - 1  # one stores the response
 _TXN_PAYLOAD_BYTES_MAX: Final = 983_040  # of a transaction's 1 MiB; the rest is for the response
@@ -126,8 +128,8 @@ def project_draft(
             who asks does not allow it.
     """
     write = _ProjectWrite(snapshot, record.spec.name, call)
-    changes = tuple(write.add(name, edits[name]) for name in sorted(edits))
-    return write.draft(record, changes, reply_of)
+    changes = tuple(write.add_edit(name, edits[name]) for name in sorted(edits))
+    return write.build_draft(record, changes, reply_of)
 
 
 class _ProjectWrite:
@@ -136,14 +138,16 @@ class _ProjectWrite:
     def __init__(self, snapshot: Snapshot, project: str, call: WriteContext) -> None:
         self._snapshot = snapshot
         self._project = project
-        self._call = call
+        self._write_context = call
         self._stored_project = snapshot.projects.get(project)
         self._project_revision = snapshot.mod_revisions.get(project_key(project), StoreRevision(0))
         counters = self._stored_project.counters if self._stored_project else ()
         self._last_revision_by_service = {
             counter.service: counter.service_revision for counter in counters
         }
-        self._services: dict[ServiceKey, ServiceRecord | None] = {}  # changed ones; None: removed
+        self._changed_services: dict[
+            ServiceKey, ServiceRecord | None
+        ] = {}  # changed ones; None: removed
         self._encoded_records: dict[
             ServiceKey, bytes | None
         ] = {}  # of new revisions, where it is certain
@@ -152,11 +156,11 @@ class _ProjectWrite:
         ] = {}  # new owners; None: released
         self._has_new_ports = False  # or routes
         self._increases_quota_usage = False
-        self._outcomes = Outcomes(snapshot, call.observed_outcome)
+        self._outcomes = RevisionOutcomes(snapshot, call.observed_outcome)
 
     # --- services ---
 
-    def add(self, name: str, edit: ServiceEdit) -> ServiceChange:
+    def add_edit(self, name: str, edit: ServiceEdit) -> ServiceChange:
         """Add the edit of a service, and return its entry for the response."""
         key = ServiceKey(self._project, name)
         old = self._snapshot.services.get(key)
@@ -165,7 +169,7 @@ class _ProjectWrite:
             number = self._add_revision(key, old, edit, edit.spec)
             return ServiceChange(name, edit.kind, number, before, edit.changes)
         if edit.kind is ChangeKind.REMOVED:
-            self._services[key] = None
+            self._changed_services[key] = None
             if old is not None and old.vip:
                 self._changed_address_owners[old.vip] = None
         return ServiceChange(name, edit.kind, before, before)
@@ -181,15 +185,15 @@ class _ProjectWrite:
             self._project,
             spec,
             number,
-            self._call.now_unix_s,
-            self._call.request_id,
+            self._write_context.now_unix_s,
+            self._write_context.request_id,
             self._assign_vip(key, old.vip if old else "", spec),
             edit.reverted_from,
-            self._call.by,
+            self._write_context.user,
             edit.is_restart,
         )
         self._encoded_records[key] = _validate_and_encode(record)
-        self._services[key] = record
+        self._changed_services[key] = record
         self._has_new_ports |= not _exclusive_claims(spec) <= (
             _exclusive_claims(old.spec) if old else set()
         )
@@ -210,23 +214,25 @@ class _ProjectWrite:
 
     # --- the transaction ---
 
-    def draft(
+    def build_draft(
         self, record: ProjectRecord, changes: tuple[ServiceChange, ...], reply_of: ReplyMaker
     ) -> Draft:
         """Return the whole write."""
         unchanged = Compare(
             project_key(self._project), CompareField.MOD_REVISION, self._project_revision
         )
-        if not self._services and record == self._stored_project:
+        if not self._changed_services and record == self._stored_project:
             reply = reply_of(self._project_revision, changes)
             return Draft((unchanged,), (), self._snapshot, reply, self._project)
-        in_use = self._call.in_use or self._kept_revisions
+        in_use = self._write_context.revisions_in_use or self._kept_revisions
         # An address that was just chosen may be one that was taken for the service before.
-        static = static_address_claims(self._snapshot, self._project, self._services, in_use)
+        static = static_address_claims(
+            self._snapshot, self._project, self._changed_services, in_use
+        )
         self._changed_address_owners = {**static, **self._changed_address_owners}
         written = self._with_metadata(record)
         after = self._resulting_snapshot(written)
-        user = self._snapshot.users.get(self._call.by)
+        user = self._snapshot.users.get(self._write_context.user)
         self._increases_quota_usage = check_quota(self._snapshot, after, self._project, user)
         put = Put(project_key(self._project), encode(written))
         if (
@@ -243,10 +249,12 @@ class _ProjectWrite:
                     "projects"
                 ),
             )
-        environments = EnvironmentEncoder(self._snapshot, self._project, self._services)
+        environments = EnvironmentEncoder(self._snapshot, self._project, self._changed_services)
         services = self._service_writes(environments)
         outdated = chain(self._prune_revisions(after), self._prune_contents(written))
-        guards = [Put(PORTS, self._project.encode())] if self._has_new_ports else []
+        guards = (
+            [Put(PUBLISHED_PORTS_GUARD_KEY, self._project.encode())] if self._has_new_ports else []
+        )
         if user is not None and self._increases_quota_usage:
             guards.append(Put(user_key(user.name), encode(user)))
         operations = (put, *guards, *services, *self._address_writes(self._changed_address_owners))
@@ -256,11 +264,11 @@ class _ProjectWrite:
             after,
             reply_of(0, changes),
             self._project,
-            tuple(environments.ahead),
+            tuple(environments.prerequisite_writes),
         )
         if (
             len(operations) <= _OPERATIONS_MAX
-            and sum(map(size_of, operations)) <= _TXN_PAYLOAD_BYTES_MAX
+            and sum(map(operation_size_bytes, operations)) <= _TXN_PAYLOAD_BYTES_MAX
         ):
             spare = islice(outdated, _OPERATIONS_MAX - len(operations))
             return dataclasses.replace(draft, operations=(*operations, *spare))
@@ -272,13 +280,13 @@ class _ProjectWrite:
             RevisionCounter(name, ServiceRevision(number))
             for name, number in sorted(self._last_revision_by_service.items())
         )
-        if len(counters) > COUNTERS_MAX:
+        if len(counters) > REVISION_COUNTERS_MAX:
             raise ResourceExhausted(
                 f"project {self._project} has had {len(counters)} services; "
-                f"the limit is {COUNTERS_MAX}",
+                f"the limit is {REVISION_COUNTERS_MAX}",
                 hint="use another project",
             )
-        now_unix_s = self._call.now_unix_s
+        now_unix_s = self._write_context.now_unix_s
         return dataclasses.replace(
             record,
             counters=counters,
@@ -286,8 +294,8 @@ class _ProjectWrite:
             if self._stored_project
             else now_unix_s,
             updated_unix_s=now_unix_s,
-            request_id=self._call.request_id,
-            by=self._call.by,
+            request_id=self._write_context.request_id,
+            by=self._write_context.user,
         )
 
     def _split_into_staged(
@@ -298,8 +306,8 @@ class _ProjectWrite:
         Virtual IPs are reserved beforehand, since there may be thousands. Static addresses are
         compared and written with the project, since other writes may request them at any time.
         """
-        new_vips = {record.vip for record in self._services.values() if record is not None}
-        before = map(self._snapshot.services.get, self._services)
+        new_vips = {record.vip for record in self._changed_services.values() if record is not None}
+        before = map(self._snapshot.services.get, self._changed_services)
         released = {old.vip for old in before if old is not None}
         claimed: dict[str, ServiceKey | None] = {}
         freed: dict[str, ServiceKey | None] = {}
@@ -326,20 +334,20 @@ class _ProjectWrite:
             draft,
             compares=(draft.compares[0], *self._guard_compares(static)),
             operations=(*first, *self._address_writes(static)),
-            claims=tuple(
+            address_claims=tuple(
                 (self._address_compare(address), puts[vip_key(address)]) for address in claimed
             ),
-            staged=(*others, *self._address_writes(freed)),
+            staged_operations=(*others, *self._address_writes(freed)),
         )
 
     def _guard_compares(self, addresses: Iterable[str]) -> list[Compare]:
         """Return what must still hold of addresses, of ports, and of the quota."""
         compares = [self._address_compare(address) for address in addresses]
         if self._has_new_ports:  # nobody else has published one since the snapshot
-            last = self._snapshot.mod_revisions.get(PORTS, StoreRevision(0))
-            compares.append(Compare(PORTS, CompareField.MOD_REVISION, last))
+            last = self._snapshot.mod_revisions.get(PUBLISHED_PORTS_GUARD_KEY, StoreRevision(0))
+            compares.append(Compare(PUBLISHED_PORTS_GUARD_KEY, CompareField.MOD_REVISION, last))
         if self._increases_quota_usage:  # its user has changed no other project since the snapshot
-            key = user_key(self._call.by)
+            key = user_key(self._write_context.user)
             last = self._snapshot.mod_revisions.get(key, StoreRevision(0))
             compares.append(Compare(key, CompareField.MOD_REVISION, last))
         return compares
@@ -351,15 +359,15 @@ class _ProjectWrite:
 
     def _service_writes(self, environments: EnvironmentEncoder) -> list[Operation]:
         operations: list[Operation] = []
-        for key, record in self._services.items():
+        for key, record in self._changed_services.items():
             old = self._snapshot.services.get(key)
             if old is not None:  # its tasks still run it, and users may revert to it
-                value = environments.encoded(self._outcomes.judged(old))
+                value = environments.encode_revision(self._outcomes.with_outcome(old))
                 operations.append(Put(revision_key(key, old.revision), value))
             if record is None:
                 operations.append(Delete(service_key(key)))
             else:
-                value = self._encoded_records[key] or environments.encoded(record)
+                value = self._encoded_records[key] or environments.encode_revision(record)
                 operations.append(Put(service_key(key), value))
         return operations
 
@@ -375,10 +383,10 @@ class _ProjectWrite:
         """Return the store as it would be."""
         services = dict(self._snapshot.services)
         revisions = dict(self._snapshot.revisions)
-        for key, record in self._services.items():
+        for key, record in self._changed_services.items():
             old = services.pop(key, None)
             if old is not None:
-                revisions[key, old.revision] = self._outcomes.judged(old)
+                revisions[key, old.revision] = self._outcomes.with_outcome(old)
             if record is not None:
                 services[key] = record
         projects = {**self._snapshot.projects, self._project: written}
@@ -394,7 +402,7 @@ class _ProjectWrite:
         Those beyond the cluster's number, and all of services that are gone; but never one that a
         task runs, that a rollout or a revert would put back, or that a job has ended with.
         """
-        in_use = self._call.in_use
+        in_use = self._write_context.revisions_in_use
         if in_use is None:
             return
         ended: dict[ServiceKey, set[int]] = {}
@@ -424,14 +432,14 @@ class _ProjectWrite:
             return set()
         numbers = {*self._older_revisions[key], *((replaced.revision,) if replaced else ())}
         older = (after.revisions[key, n] for n in sorted(numbers - {newest.revision}, reverse=True))
-        target = last_served([newest, *older])
+        target = last_working_revision([newest, *older])
         return set() if target is None else {target.revision}
 
     def _older_revisions_to_keep(self, key: ServiceKey) -> int:
         """Return how many of the stored older revisions of a service stay."""
-        if self._services.get(key, self._snapshot.services.get(key)) is None:
+        if self._changed_services.get(key, self._snapshot.services.get(key)) is None:
             return 0
-        newest_ones = 2 if self._services.get(key) and key in self._snapshot.services else 1
+        newest_ones = 2 if self._changed_services.get(key) and key in self._snapshot.services else 1
         kept_max = min(
             self._snapshot.cluster.limits.revisions_max, self._revisions_within_size_limit
         )
@@ -474,7 +482,7 @@ class _ProjectWrite:
             content_key(self._project, ref.kind, ref.key, ref.digest)
             for ref in (*before, *written.contents, *undone)
         }
-        prefix = prefix_of(Kind.CONTENT, self._project)
+        prefix = prefix_of(KeyKind.CONTENT, self._project)
         for key in self._snapshot.contents:
             is_old = (
                 self._snapshot.mod_revisions.get(key, self._project_revision)
@@ -496,7 +504,7 @@ def _validate_and_encode(record: ServiceRecord) -> bytes | None:
         field = f"services.{name}.environment"
         raise InvalidRequest(f"{field} has a variable without a name", context={"field": field})
     variables_bytes = environment_bytes(variables)
-    is_small = variables_bytes < SHARED_BYTES_MIN
+    is_small = variables_bytes < SHARED_ENVIRONMENT_BYTES_MIN
     value = encode(record if is_small else with_environment(record, ()))
     size_bytes = len(value) + (0 if is_small else variables_bytes)
     if size_bytes > SERVICE_SPEC_BYTES_MAX:

@@ -6,13 +6,17 @@ import dataclasses
 
 from dray.errors import FailedPrecondition, NotFound
 from dray.model import MountKind, NodeRecord, ServiceKey, StoreRevision, is_in_engine
-from dray.scheduler.api.core.lookup import find_node, refuse_damaged
+from dray.scheduler.api.core.lookup import find_node, refuse_if_unreadable
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.planning.placement.constraints.eligibility import (
     ineligibility_reason,
     may_be_eligible,
 )
-from dray.scheduler.planning.reconcile.data.copies import Nodes, next_pin, volume_label
+from dray.scheduler.planning.reconcile.data.copies import (
+    NodeObservations,
+    pin_volume_to_node,
+    volume_display_name,
+)
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
@@ -51,7 +55,7 @@ def move_volume(
     volume: str,
     node: str,
     call: WriteContext,
-    observed: Nodes | None = None,
+    observed: NodeObservations | None = None,
 ) -> Draft:
     """Pin a volume to the node that has its data now.
 
@@ -70,7 +74,7 @@ def move_volume(
         FailedPrecondition: Its data is not on a node; a service that mounts it cannot run on the
             node, or has tasks that may write to the old copy; or the node has a stale copy.
     """
-    refuse_damaged(snapshot, project=project)
+    refuse_if_unreadable(snapshot, project=project)
     target = find_node(snapshot, node)
     node_id = target.node_id
     record = snapshot.projects.get(project)
@@ -90,18 +94,23 @@ def move_volume(
                 raise volume_in_use_error(task.slot.service_key)
     old = snapshot.volume_pins.get(VolumeKey(project, volume))
     if old is not None and any(copy.node_id == node_id for copy in old.stale_copies):
-        name, label = target.name, volume_label(snapshot, old)
+        name, label = target.name, volume_display_name(snapshot, old)
         raise FailedPrecondition(
             f"{name} has a stale copy of volume {label}",
             hint=f"remove it with `dray volume rm {label} --node {name}`, or use it with "
             f"`dray volume recover {label} --from {name}`",
         )
-    pin = next_pin(snapshot, VolumeKey(project, volume), node_id, call.now_unix_s, is_made=True)
+    pin = pin_volume_to_node(
+        snapshot, VolumeKey(project, volume), node_id, call.now_unix_s, is_made=True
+    )
     return pin_draft(snapshot, pin, MoveVolumeResponse())
 
 
 def _check_placement(
-    snapshot: Snapshot, services: frozenset[ServiceKey], target: NodeRecord, observed: Nodes
+    snapshot: Snapshot,
+    services: frozenset[ServiceKey],
+    target: NodeRecord,
+    observed: NodeObservations,
 ) -> None:
     """Refuse a node that a service's constraints, platforms or tolerations exclude.
 

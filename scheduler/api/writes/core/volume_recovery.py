@@ -14,7 +14,7 @@ from typing import Final
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import ServiceKey
 from dray.names import NodeId, check_project_name
-from dray.scheduler.api.core.lookup import find_node, refuse_damaged
+from dray.scheduler.api.core.lookup import find_node, refuse_if_unreadable
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.api.writes.core.volume_moves import (
     pin_draft,
@@ -22,27 +22,32 @@ from dray.scheduler.api.writes.core.volume_moves import (
     volume_in_use_error,
 )
 from dray.scheduler.planning.reconcile.data.copies import (
-    Nodes,
+    NodeObservations,
     current_copy,
     is_copy_gone,
     is_node_lost,
-    next_pin,
-    node_label,
     nodes_with_stale_copy,
-    volume_label,
+    pin_volume_to_node,
+    pinned_node_name,
+    volume_display_name,
 )
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import could_expand_to
 from dray.views import RecoverVolumeResponse
 
-__all__ = ["recover_volume", "recovery_notes"]
+__all__ = ["lost_volume_warnings", "recover_volume"]
 
 _LISTED_VOLUMES_MAX: Final = 10  # volumes in one message
 
 
 def recover_volume(
-    snapshot: Snapshot, nodes: Nodes, project: str, volume: str, node: str, call: WriteContext
+    snapshot: Snapshot,
+    nodes: NodeObservations,
+    project: str,
+    volume: str,
+    node: str,
+    call: WriteContext,
 ) -> Draft:
     """Give up the lost copy of a volume, or make the copy on a node the current one.
 
@@ -58,7 +63,7 @@ def recover_volume(
         DrayError: The volume or the copy does not exist, the current copy is not lost, or a
             service runs on it.
     """
-    refuse_damaged(snapshot, project=check_project_name(project))
+    refuse_if_unreadable(snapshot, project=check_project_name(project))
     old = _find_pin(snapshot, nodes, project, volume)
     if node:
         pin = _choose_copy(snapshot, nodes, old, find_node(snapshot, node).node_id, call)
@@ -68,12 +73,14 @@ def recover_volume(
         snapshot.nodes[node_id].name for node_id in nodes_with_stale_copy(snapshot, nodes, pin)
     )
     reply = RecoverVolumeResponse(
-        volume=pin.volume, previous_node=node_label(snapshot, old), stale_nodes=tuple(stale)
+        volume=pin.volume, previous_node=pinned_node_name(snapshot, old), stale_nodes=tuple(stale)
     )
     return pin_draft(snapshot, pin, reply)
 
 
-def recovery_notes(snapshot: Snapshot, nodes: Nodes, project: str) -> Iterator[str]:
+def lost_volume_warnings(
+    snapshot: Snapshot, nodes: NodeObservations, project: str
+) -> Iterator[str]:
     """Yield the volumes of a project that still wait for a lost node."""
     waiting = (
         pin
@@ -81,7 +88,7 @@ def recovery_notes(snapshot: Snapshot, nodes: Nodes, project: str) -> Iterator[s
         if is_node_lost(snapshot, nodes, pin.node_id) and not (pin.is_given_up or pin.is_removed)
     )
     for pin in islice(waiting, _LISTED_VOLUMES_MAX):
-        label, node = volume_label(snapshot, pin), node_label(snapshot, pin)
+        label, node = volume_display_name(snapshot, pin), pinned_node_name(snapshot, pin)
         yield f"volume {label} is still lost with {node}: `dray volume recover {label}`"
 
 
@@ -90,7 +97,7 @@ def _volume_pins_of(snapshot: Snapshot, project: str) -> list[VolumePin]:
     return sorted((pin for pin in pins if not pin.export), key=lambda pin: pin.volume)
 
 
-def _find_pin(snapshot: Snapshot, nodes: Nodes, project: str, volume: str) -> VolumePin:
+def _find_pin(snapshot: Snapshot, nodes: NodeObservations, project: str, volume: str) -> VolumePin:
     """Return the pin that a user names; of the volumes of several replicas, the only lost one."""
     record, pins = snapshot.projects.get(project), _volume_pins_of(snapshot, project)
     names = {spec.key: spec.name for spec in record.spec.volumes} if record else {}
@@ -98,36 +105,38 @@ def _find_pin(snapshot: Snapshot, nodes: Nodes, project: str, volume: str) -> Vo
     matches = [pin for pin in pins if pin.volume == name or could_expand_to(name, pin.volume)]
     matches = matches or [pin for pin in pins if pin.volume == f"{project}_{volume}"]
     if not matches:
-        known = ", ".join(volume_label(snapshot, pin) for pin in pins[:_LISTED_VOLUMES_MAX])
+        known = ", ".join(volume_display_name(snapshot, pin) for pin in pins[:_LISTED_VOLUMES_MAX])
         raise NotFound(
             f"project {project} has no volume {volume} on any node",
             hint=f"it has: {known}" if known else "see `dray volume ls`",
         )
     matches = [pin for pin in matches if is_node_lost(snapshot, nodes, pin.node_id)] or matches
     if len(matches) > 1:
-        choices = ", ".join(volume_label(snapshot, pin) for pin in matches[:_LISTED_VOLUMES_MAX])
+        choices = ", ".join(
+            volume_display_name(snapshot, pin) for pin in matches[:_LISTED_VOLUMES_MAX]
+        )
         raise InvalidRequest(
             f"each replica has its own volume {project}/{volume}", hint=f"name one of: {choices}"
         )
     return matches[0]
 
 
-def _abandon_lost_copy(snapshot: Snapshot, nodes: Nodes, pin: VolumePin) -> VolumePin:
+def _abandon_lost_copy(snapshot: Snapshot, nodes: NodeObservations, pin: VolumePin) -> VolumePin:
     if pin.is_removed:
         return pin
     if is_node_lost(snapshot, nodes, pin.node_id):
         return replace(pin, is_given_up=True)
     if is_copy_gone(snapshot, nodes, pin.volume, current_copy(snapshot, pin)):
         return replace(pin, is_made=False, is_removed=True)
-    label = volume_label(snapshot, pin)
+    label = volume_display_name(snapshot, pin)
     raise FailedPrecondition(
-        f"volume {label} is not lost: it is on {node_label(snapshot, pin)}, which is not down",
+        f"volume {label} is not lost: it is on {pinned_node_name(snapshot, pin)}, which is not down",
         hint=f"to use a stale copy instead: `dray volume recover {label} --from NODE`",
     )
 
 
 def _choose_copy(
-    snapshot: Snapshot, nodes: Nodes, pin: VolumePin, node_id: NodeId, call: WriteContext
+    snapshot: Snapshot, nodes: NodeObservations, pin: VolumePin, node_id: NodeId, call: WriteContext
 ) -> VolumePin:
     if node_id == pin.node_id and not pin.is_removed:
         return replace(pin, is_given_up=False)
@@ -135,7 +144,7 @@ def _choose_copy(
     if node_id not in stale:
         names = ", ".join(sorted(snapshot.nodes[other].name for other in stale))
         raise FailedPrecondition(
-            f"{snapshot.nodes[node_id].name} has no copy of volume {volume_label(snapshot, pin)}",
+            f"{snapshot.nodes[node_id].name} has no copy of volume {volume_display_name(snapshot, pin)}",
             hint=f"stale copies are on: {names}" if names else "no node has a stale copy",
         )
     assignment = snapshot.assignments.get(pin.node_id)
@@ -145,9 +154,11 @@ def _choose_copy(
             if task.slot.service_key in users:
                 raise volume_in_use_error(task.slot.service_key)
     node = nodes.get(node_id)
-    is_absent = node is not None and node.has_all_volumes and pin.volume not in node.volumes
+    is_absent = (
+        node is not None and node.has_reported_all_volumes and pin.volume not in node.volumes
+    )
     key = VolumeKey(pin.project, pin.volume)
-    return next_pin(snapshot, key, node_id, call.now_unix_s, is_made=not is_absent)
+    return pin_volume_to_node(snapshot, key, node_id, call.now_unix_s, is_made=not is_absent)
 
 
 def _services_using(snapshot: Snapshot, pin: VolumePin) -> set[ServiceKey]:

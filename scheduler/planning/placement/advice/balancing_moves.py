@@ -17,7 +17,7 @@ from collections.abc import Set as AbstractSet
 from typing import Final
 
 from dray.model import ServiceKey, ServiceSpec
-from dray.scheduler.planning.placement.advice.moves import Move, is_movable, replacement_group
+from dray.scheduler.planning.placement.advice.moves import Move, build_replacement_group, is_movable
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cluster import ClusterView
 from dray.scheduler.planning.placement.columns.request import TaskGroup
@@ -25,15 +25,15 @@ from dray.scheduler.planning.placement.fill import place_group, replicas_per_nod
 from dray.scheduler.planning.placement.node import PlacementNode
 from dray.scheduler.planning.placement.placement_state import PlacementState
 
-__all__ = ["BENEFIT_RATIO_MIN", "plan_balancing_moves"]
+__all__ = ["BENEFIT_TO_DISRUPTION_RATIO_MIN", "plan_balancing_moves"]
 
-BENEFIT_RATIO_MIN: Final = 0.5
+BENEFIT_TO_DISRUPTION_RATIO_MIN: Final = 0.5
 """The minimum ratio of a move's share of the benefit to its share of the disruption."""
 
 SERVICES_TRIED_MAX: Final = 16
 """Services of one node that are tried, the best first."""
 
-TARGET_BATCH_SIZES: Final = (1, 8, 64)
+TARGET_NODE_BATCH_SIZES: Final = (1, 8, 64)
 """How many of the emptiest nodes are tried in each attempt, before all nodes are."""
 
 
@@ -48,13 +48,13 @@ def plan_balancing_moves(
         unmovable: Services that are not moved.
     """
     balancer = _Balancer(cluster, unmovable)
-    before = float(balancer.loads().max(initial=0.0))
+    before = float(balancer.load_by_node().max(initial=0.0))
     moves: list[Move] = []
     while len(moves) < budget_moves and (
-        move := balancer.move_for_spread() or balancer.move_for_load()
+        move := balancer.next_move_to_spread_replicas() or balancer.next_move_to_balance_load()
     ):
         moves.append(move)
-    return tuple(moves), (before, float(balancer.loads().max(initial=0.0)))
+    return tuple(moves), (before, float(balancer.load_by_node().max(initial=0.0)))
 
 
 class _Balancer:
@@ -70,7 +70,9 @@ class _Balancer:
             [_used_cpu_and_memory(node) for node in view.nodes]
         ).reshape(-1, 2)
         self._load_reduction_min = (
-            BENEFIT_RATIO_MIN * float(self.loads().sum()) / max(view.tasks, 1)
+            BENEFIT_TO_DISRUPTION_RATIO_MIN
+            * float(self.load_by_node().sum())
+            / max(view.task_count, 1)
         )
         self._is_node_exhausted = np.array(
             [not movable for movable in self._movable_tasks_by_node], dtype=np.bool_
@@ -78,14 +80,14 @@ class _Balancer:
         self._services_to_spread = sorted(self._find_services_to_spread(), reverse=True)
         self._task_group_by_service: dict[ServiceKey, TaskGroup] = {}
 
-    def loads(self) -> NDArray[np.float64]:
+    def load_by_node(self) -> NDArray[np.float64]:
         """Return the larger of each node's used shares of CPU and memory: float64[n_nodes]."""
         loads: NDArray[np.float64] = (self._used_resources / np.maximum(self._capacity, 1)).max(
             axis=1, initial=0.0
         )
         return loads
 
-    def move_for_spread(self) -> Move | None:
+    def next_move_to_spread_replicas(self) -> Move | None:
         """Move a replica off a node with more than its share of them."""
         while self._services_to_spread:
             service = self._services_to_spread[-1]
@@ -102,10 +104,10 @@ class _Balancer:
             self._services_to_spread.pop()
         return None
 
-    def move_for_load(self) -> Move | None:
+    def next_move_to_balance_load(self) -> Move | None:
         """Move a task off the fullest node that has one for which that is worth it."""
         while not self._is_node_exhausted.all():
-            loads = self.loads()
+            loads = self.load_by_node()
             source = int(np.where(self._is_node_exhausted, -1.0, loads).argmax())
             load_max = loads[source] - self._load_reduction_min  # of the fuller node afterwards
             if loads[self._view.accepts_new].min(initial=np.inf) >= load_max:
@@ -128,7 +130,7 @@ class _Balancer:
         """Yield the services with more than their share of replicas on a node."""
         for service in {service for movable in self._movable_tasks_by_node for service in movable}:
             replicas = self._view.services[service].mode.replicas
-            count_max = max(self._view.replicas[service].values())
+            count_max = max(self._view.replica_counts[service].values())
             if replicas > 1 and count_max > replicas_per_node_target(replicas):
                 yield service
 
@@ -140,7 +142,7 @@ class _Balancer:
             load = self._task_load_by_node(self._service_spec(service))
             after = max(loads[source] - load[source], loads[emptiest] + load[emptiest])
             if load[source] >= self._load_reduction_min:
-                counts = self._placement_state.replicas[service]
+                counts = self._placement_state.replica_counts[service]
                 beside = counts.get(emptiest, 0) - counts.get(source, 0)
                 ranked.append((round(float(after), 6), beside, service))
         return [service for _, _, service in sorted(ranked)[:SERVICES_TRIED_MAX]]
@@ -152,18 +154,20 @@ class _Balancer:
         allowed = allowed & self._view.accepts_new
         allowed[source] = False
         rows = np.flatnonzero(allowed)
-        rows = rows[np.argsort(self.loads()[rows], kind="stable")]
-        group = self._task_group_by_service.get(service) or replacement_group(
+        rows = rows[np.argsort(self.load_by_node()[rows], kind="stable")]
+        group = self._task_group_by_service.get(service) or build_replacement_group(
             service, self._service_spec(service), 1
         )
         self._task_group_by_service[service] = group
         for count in dict.fromkeys(
-            min(size, len(rows)) for size in (*TARGET_BATCH_SIZES, len(rows))
+            min(size, len(rows)) for size in (*TARGET_NODE_BATCH_SIZES, len(rows))
         ):
             among = np.zeros(len(allowed), dtype=np.bool_)
             among[rows[:count]] = True
-            with self._placement_state.only(self._placement_state.ask(group), among):
-                placed_rows = place_group(self._placement_state, group).rows if count else []
+            with self._placement_state.restrict_to_nodes(
+                self._placement_state.request_for(group), among
+            ):
+                placed_rows = place_group(self._placement_state, group).node_rows if count else []
             if placed_rows:
                 self._record_move(group, source, placed_rows[0])
                 nodes = self._view.nodes
@@ -172,7 +176,7 @@ class _Balancer:
 
     def _record_move(self, group: TaskGroup, source: int, target: int) -> None:
         """Count a task on its new node, and no longer on the old one."""
-        self._placement_state.release(group, source)
+        self._placement_state.release_task(group, source)
         amounts = np.array(group.spec.task.reservations.counted)
         self._used_resources[source] -= amounts
         self._used_resources[target] += amounts
@@ -194,7 +198,7 @@ class _Balancer:
     def _replica_counts_by_node(self, service: ServiceKey) -> NDArray[np.int64]:
         """Return the replicas of a service on each node: int64[n_nodes]."""
         counts = np.zeros(len(self._view.nodes), dtype=np.int64)
-        for row, count in self._placement_state.replicas[service].items():
+        for row, count in self._placement_state.replica_counts[service].items():
             counts[row] = count
         return counts
 
@@ -207,12 +211,12 @@ def _movable_tasks(
     Tasks with GPUs stay, since their devices may be unknown. So do those of a service of which the
     node runs several revisions: it is being updated.
     """
-    if not node.accepts_new:
+    if not node.is_schedulable:
         return {}
-    shares = Counter(tasks.service for tasks in node.running)
+    shares = Counter(tasks.service for tasks in node.running_tasks)
     return {
         tasks.service: tasks.count
-        for tasks in node.running
+        for tasks in node.running_tasks
         if is_movable(tasks, unmovable)
         and tasks.reservations.gpu is None
         and shares[tasks.service] == 1
@@ -221,7 +225,7 @@ def _movable_tasks(
 
 def _used_cpu_and_memory(node: PlacementNode) -> tuple[int, int]:
     """Return the CPU and memory that a node's tasks count toward its load."""
-    used = [(tasks.count, tasks.reservations.counted) for tasks in node.running]
+    used = [(tasks.count, tasks.reservations.counted) for tasks in node.running_tasks]
     return (
         sum(count * amounts[0] for count, amounts in used),
         sum(count * amounts[1] for count, amounts in used),

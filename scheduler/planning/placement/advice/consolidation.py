@@ -20,15 +20,15 @@ from typing import Final
 
 from dray.model import GLOBAL_KINDS, ServiceKey, ServiceSpec
 from dray.names import NodeId
-from dray.scheduler.planning.placement.advice.balancing_moves import BENEFIT_RATIO_MIN
+from dray.scheduler.planning.placement.advice.balancing_moves import BENEFIT_TO_DISRUPTION_RATIO_MIN
 from dray.scheduler.planning.placement.advice.moves import (
     Move,
+    build_replacement_group,
     is_movable,
     node_loads,
-    replacement_group,
 )
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
-from dray.scheduler.planning.placement.columns.cluster import ClusterView, update_view
+from dray.scheduler.planning.placement.columns.cluster import ClusterView, update_cluster_view
 from dray.scheduler.planning.placement.fill import replicas_per_domain_max
 from dray.scheduler.planning.placement.node import PlacementNode, RunningTasks
 from dray.scheduler.planning.placement.placement_state import PlacementState
@@ -37,7 +37,7 @@ from dray.scheduler.planning.placement.solve import place
 
 __all__ = ["plan_consolidation"]
 
-EXTRA_NODES_MAX: Final = 16
+EXTRA_NODES_TRIED_MAX: Final = 16
 """Single nodes that are tried after the longest prefix."""
 
 
@@ -45,14 +45,14 @@ EXTRA_NODES_MAX: Final = 16
 class _Consolidation:
     """Moves that empty a set of rows, and the price of these nodes."""
 
-    rows: frozenset[int]
+    emptied_rows: frozenset[int]
     moves: tuple[Move, ...]
-    price: float
+    saved_price: float
 
     @property
-    def worth(self) -> tuple[float, int]:
+    def preference_key(self) -> tuple[float, int]:
         """A higher price is better, then fewer moves."""
-        return (self.price, -len(self.moves))
+        return (self.saved_price, -len(self.moves))
 
 
 _NO_MOVES: Final = _Consolidation(frozenset(), (), 0.0)
@@ -82,11 +82,15 @@ def plan_consolidation(
     ]
     if prices.min(initial=np.inf) < prices.max(initial=0.0):
         orders.append(lambda row: (float(tasks[row]) / max(float(prices[row]), 1e-9), 0.0))
-    search = _Search(cluster, budget_moves, prices, tasks)
+    search = _ConsolidationSearch(cluster, budget_moves, prices, tasks)
     best = _NO_MOVES
     for order in orders:
-        best = max(best, search.longest(sorted(rows, key=order)), key=lambda plan: plan.worth)
-    emptied = tuple(cluster.nodes[row].node_id for row in sorted(best.rows))
+        best = max(
+            best,
+            search.empty_most_nodes(sorted(rows, key=order)),
+            key=lambda plan: plan.preference_key,
+        )
+    emptied = tuple(cluster.nodes[row].node_id for row in sorted(best.emptied_rows))
     after = node_loads(cluster, _free_capacity_after_moves(cluster, best.moves))
     return best.moves, emptied, (float(loads.max(initial=0.0)), float(after.max(initial=0.0)))
 
@@ -95,7 +99,7 @@ def _tasks_to_move(node: PlacementNode) -> list[RunningTasks]:
     """Return the tasks that must move before a node can be shut down."""
     return [
         tasks
-        for tasks in node.running
+        for tasks in node.running_tasks
         if tasks.spec is None or tasks.spec.mode.kind not in GLOBAL_KINDS
     ]
 
@@ -109,15 +113,17 @@ def _rows_worth_emptying(prices: NDArray[np.float64], tasks: NDArray[np.int64]) 
     in_use = tasks > 0
     savings = prices / max(float(prices[in_use].sum()), 1e-9)
     disruption = tasks / max(int(tasks.sum()), 1)
-    return np.flatnonzero(in_use & (savings >= BENEFIT_RATIO_MIN * disruption)).tolist()
+    return np.flatnonzero(
+        in_use & (savings >= BENEFIT_TO_DISRUPTION_RATIO_MIN * disruption)
+    ).tolist()
 
 
 def _can_empty_node(node: PlacementNode, unmovable: AbstractSet[ServiceKey]) -> bool:
-    may_go = node.accepts_new and not node.is_manager
+    may_go = node.is_schedulable and not node.is_manager
     return may_go and all(is_movable(tasks, unmovable) for tasks in _tasks_to_move(node))
 
 
-class _Search:
+class _ConsolidationSearch:
     """Looks for the best set of nodes to close."""
 
     def __init__(
@@ -133,7 +139,7 @@ class _Search:
         self._task_counts = tasks
         self._emptied_nodes_max = _emptiable_nodes_upper_bound(cluster, tasks)
 
-    def longest(self, order: Sequence[int]) -> _Consolidation:
+    def empty_most_nodes(self, order: Sequence[int]) -> _Consolidation:
         """Return the longest prefix of an order that can be closed, with single nodes added."""
         sizes = np.cumsum([0, *(int(self._task_counts[row]) for row in order)])
         within = int(np.searchsorted(sizes, self._moves_max, side="right")) - 1
@@ -145,19 +151,19 @@ class _Search:
                 high = middle - 1
             else:
                 low, best = middle, plan
-        for row in order[low : low + EXTRA_NODES_MAX]:
+        for row in order[low : low + EXTRA_NODES_TRIED_MAX]:
             size = len(best.moves) + int(self._task_counts[row])
-            if size <= self._moves_max and len(best.rows) < self._emptied_nodes_max:
-                best = self._try_emptying_nodes([*best.rows, row]) or best
+            if size <= self._moves_max and len(best.emptied_rows) < self._emptied_nodes_max:
+                best = self._try_emptying_nodes([*best.emptied_rows, row]) or best
         return best
 
     def _try_emptying_nodes(self, rows: Sequence[int]) -> _Consolidation | None:
         """Return the moves that empty these rows together; None if they cannot be emptied."""
         cluster, closing = self._cluster, frozenset(rows)
         cordoned = [
-            replace(node, accepts_new=False)
+            replace(node, is_schedulable=False)
             for row, node in enumerate(cluster.nodes)
-            if node.accepts_new and (row in closing or not self._task_counts[row])
+            if node.is_schedulable and (row in closing or not self._task_counts[row])
         ]
         sources: dict[tuple[ServiceKey, int], list[NodeId]] = {}
         specs: dict[tuple[ServiceKey, int], ServiceSpec] = {}
@@ -169,14 +175,17 @@ class _Search:
                 sources.setdefault(key, []).extend([node.node_id] * tasks.count)
                 specs[key] = tasks.spec
         groups = [
-            replacement_group(key[0], specs[key], len(listed)) for key, listed in sources.items()
+            build_replacement_group(key[0], specs[key], len(listed))
+            for key, listed in sources.items()
         ]
-        result = place(update_view(cluster, cordoned), groups)
+        result = place(update_cluster_view(cluster, cordoned), groups)
         if result.unplaced or not self._keeps_replicas_spread(specs, result.groups):
             return None
         moves: list[Move] = []
         placed = list(zip(result.groups, sources.values(), strict=True))
-        for group, listed in (placed[turn] for turn in result.turns):  # in the order of placement
+        for group, listed in (
+            placed[turn] for turn in result.group_order
+        ):  # in the order of placement
             gpu_ids = group.gpu_ids or ((),) * len(listed)
             moves += [
                 Move(group.service, source, target, devices)
@@ -194,7 +203,7 @@ class _Search:
         wanted = {key[0]: spec.mode.replicas for key, spec in specs.items()}
         return all(
             wanted[service] <= 1
-            or count + self._cluster.replicas[service].get(node_id, 0)
+            or count + self._cluster.replica_counts[service].get(node_id, 0)
             <= replicas_per_domain_max(wanted[service])
             for (service, node_id), count in arriving.items()
         )
@@ -220,10 +229,13 @@ def _free_capacity_after_moves(cluster: ClusterView, moves: Iterable[Move]) -> N
     """Return the free amounts after the moves."""
     state = PlacementState(cluster)
     for move in moves:
-        source, target = cluster.rows[move.from_node], cluster.rows[move.to_node]
-        running = cluster.nodes[source].running
+        source, target = (
+            cluster.row_by_node_id[move.from_node],
+            cluster.row_by_node_id[move.to_node],
+        )
+        running = cluster.nodes[source].running_tasks
         spec = next(tasks.spec for tasks in running if tasks.service == move.service and tasks.spec)
-        request = state.ask(replacement_group(move.service, spec, 1))
-        state.board.free[source] += request.amounts
-        state.board.free[target] -= request.amounts
-    return state.board.free
+        request = state.request_for(build_replacement_group(move.service, spec, 1))
+        state.capacity_table.free[source] += request.amounts
+        state.capacity_table.free[target] -= request.amounts
+    return state.capacity_table.free

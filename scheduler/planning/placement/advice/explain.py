@@ -18,21 +18,33 @@ from dray.model import (
     SlotKey,
 )
 from dray.scheduler.planning.placement.advice.smallest_change import (
-    RESOURCE_REASONS,
+    RESOURCE_SHORTAGE_REASONS,
     reduce_reservation,
     suggest_replicas_per_node,
 )
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
-from dray.scheduler.planning.placement.constraints.conditions import first_reasons, resource_reason
+from dray.scheduler.planning.placement.constraints.conditions import (
+    first_refusal_reasons,
+    refusal_reason_for_resource,
+)
 from dray.scheduler.planning.placement.constraints.eligibility import constraint_matcher
-from dray.scheduler.planning.placement.constraints.filters import Mask
-from dray.scheduler.planning.placement.node import RESOURCES, TASKS_COLUMN, PlacementNode
+from dray.scheduler.planning.placement.constraints.filters import ConditionMask
+from dray.scheduler.planning.placement.node import (
+    BUILTIN_RESOURCE_NAMES,
+    TASK_COUNT_COLUMN,
+    PlacementNode,
+)
 from dray.scheduler.planning.placement.placement_state import PlacementState
-from dray.scheduler.planning.placement.result import NearestNode, RefusalReason, Shortage, Unplaced
+from dray.scheduler.planning.placement.result import (
+    ClosestFittingNode,
+    RefusalReason,
+    ResourceShortage,
+    UnplacedSlots,
+)
 from dray.units import format_bytes, format_cpus
 
-__all__ = ["explain"]
+__all__ = ["explain_unplaced_slots"]
 
 _MIB: Final = 1024**2
 _LABEL_VALUES_SHOWN_MAX: Final = 5  # of a label, in a sentence
@@ -40,9 +52,12 @@ _NEEDS_LARGER_NODE: Final = "only a node with more free capacity"
 _RESERVATIONS_KEY: Final = "deploy.resources.reservations"
 
 
-def explain(
-    placement_state: PlacementState, group: TaskGroup, masks: list[Mask], slots: tuple[SlotKey, ...]
-) -> Unplaced:
+def explain_unplaced_slots(
+    placement_state: PlacementState,
+    group: TaskGroup,
+    masks: list[ConditionMask],
+    slots: tuple[SlotKey, ...],
+) -> UnplacedSlots:
     """Return why these slots cannot be placed.
 
     Args:
@@ -52,9 +67,9 @@ def explain(
         slots: The slots without a node.
     """
     nodes = placement_state.view.nodes
-    reasons, counts = first_reasons(masks, len(nodes))
+    reasons, counts = first_refusal_reasons(masks, len(nodes))
     if not nodes:
-        return Unplaced(slots, (), None, "the cluster has no nodes: add one with `dray join`")
+        return UnplacedSlots(slots, (), None, "the cluster has no nodes: add one with `dray join`")
     summary = ", ".join(f"{count.reason.value} ({count.nodes})" for count in counts)
     of_nodes = "the only node" if len(nodes) == 1 else f"all {len(nodes)} nodes"
     nearest = _find_closest_fitting_node(placement_state, group, masks, reasons)
@@ -62,46 +77,49 @@ def explain(
     advice = (
         f"{group.service.service} was refused by {of_nodes}: {summary}. {nearest.name} {change}"
     )
-    if placement_state.ask(group).gpu is not None and not placement_state.view.gpu_free.size:
+    if (
+        placement_state.request_for(group).gpu is not None
+        and not placement_state.view.gpu_free.size
+    ):
         none = "the only node has none" if len(nodes) == 1 else f"none of the {len(nodes)} nodes"
         has_one = "" if len(nodes) == 1 else " has one"
         advice = f"{group.service.service} needs a GPU, and {none}{has_one}"
-    return Unplaced(slots, tuple(counts), nearest, advice)
+    return UnplacedSlots(slots, tuple(counts), nearest, advice)
 
 
 def _find_closest_fitting_node(
     placement_state: PlacementState,
     group: TaskGroup,
-    masks: list[Mask],
+    masks: list[ConditionMask],
     reasons: NDArray[np.int64],
-) -> NearestNode:
+) -> ClosestFittingNode:
     """Return the node that fails the fewest conditions, then has the smallest shortage.
 
     For a pinned group it is always its own node, since no change would let another one take it.
     """
-    request = placement_state.ask(group)
+    request = placement_state.request_for(group)
     n_nodes = len(placement_state.view.nodes)
     failed = np.zeros(n_nodes, dtype=np.int64)
     for reason, mask in masks:
-        if reason not in RESOURCE_REASONS and reason is not RefusalReason.GANG:
+        if reason not in RESOURCE_SHORTAGE_REASONS and reason is not RefusalReason.GANG:
             failed += ~mask
     lacking = _relative_shortage(placement_state, request)
     row = int(np.lexsort((lacking, failed))[0])
     if group.pinned_to is not None:
-        row = placement_state.view.rows.get(group.pinned_to, row)
+        row = placement_state.view.row_by_node_id.get(group.pinned_to, row)
     shortages = _resource_shortages(placement_state, request, row)
     first = list(RefusalReason)[int(reasons[row])] if failed[row] else None
     node = placement_state.view.nodes[row]
-    return NearestNode(node.node_id, node.name, first, shortages)
+    return ClosestFittingNode(node.node_id, node.name, first, shortages)
 
 
 def _relative_shortage(
     placement_state: PlacementState, request: TaskRequest
 ) -> NDArray[np.float64]:
     """Return the shortage of each node, summed over resources as parts of the request."""
-    free = placement_state.board.free
+    free = placement_state.capacity_table.free
     lacking = np.zeros(len(free))
-    for column in request.columns:
+    for column in request.requested_columns:
         amount = float(request.amounts[column])
         lacking += np.maximum(1 - np.maximum(free[:, column].astype(np.float64), 0) / amount, 0)
     if request.gpu is not None:
@@ -114,7 +132,7 @@ def _relative_shortage(
 def _usable_gpu_millis(placement_state: PlacementState, request: TaskRequest) -> NDArray[np.int64]:
     """Return the most that each node's GPUs offer of the request: int64[n_nodes]."""
     assert request.gpu is not None
-    devices = np.maximum(placement_state.board.usable_devices(request, slice(None)), 0)
+    devices = np.maximum(placement_state.capacity_table.usable_gpu_millis(request, slice(None)), 0)
     if request.gpu.millis_per_gpu == GPU_MILLIS_WHOLE:
         whole: NDArray[np.int64] = (devices == GPU_MILLIS_WHOLE).sum(axis=1) * GPU_MILLIS_WHOLE
         return whole
@@ -124,22 +142,22 @@ def _usable_gpu_millis(placement_state: PlacementState, request: TaskRequest) ->
 
 def _resource_shortages(
     placement_state: PlacementState, request: TaskRequest, row: int
-) -> tuple[Shortage, ...]:
+) -> tuple[ResourceShortage, ...]:
     view = placement_state.view
-    free = placement_state.board.free[row]
+    free = placement_state.capacity_table.free[row]
     shortages = [
-        Shortage(
-            resource_reason(column),
+        ResourceShortage(
+            refusal_reason_for_resource(column),
             int(request.amounts[column]),
             max(int(free[column]), 0),
-            view.resources[column] if column >= len(RESOURCES) else "",
+            view.resource_names[column] if column >= len(BUILTIN_RESOURCE_NAMES) else "",
         )
-        for column in request.columns
-        if column != TASKS_COLUMN and free[column] < request.amounts[column]
+        for column in request.requested_columns
+        if column != TASK_COUNT_COLUMN and free[column] < request.amounts[column]
     ]
-    known = set(view.resources[len(RESOURCES) :])
+    known = set(view.resource_names[len(BUILTIN_RESOURCE_NAMES) :])
     shortages += [
-        Shortage(RefusalReason.GENERIC, generic.quantity, 0, generic.kind)
+        ResourceShortage(RefusalReason.GENERIC_RESOURCE, generic.quantity, 0, generic.kind)
         for generic in request.spec.task.reservations.generic
         if generic.kind not in known
     ]
@@ -147,19 +165,19 @@ def _resource_shortages(
         requested = request.gpu.count * request.gpu.millis_per_gpu
         usable = int(_usable_gpu_millis(placement_state, request)[row])
         if usable < requested:
-            shortages.append(Shortage(RefusalReason.GPU, requested, usable))
+            shortages.append(ResourceShortage(RefusalReason.GPU, requested, usable))
     return tuple(shortages)
 
 
 def _suggest_change(
     placement_state: PlacementState,
     group: TaskGroup,
-    masks: list[Mask],
-    nearest: NearestNode,
+    masks: list[ConditionMask],
+    nearest: ClosestFittingNode,
     waiting: int,
 ) -> str:
     """Return what prevents the nearest node from taking the tasks, and what would change that."""
-    node = placement_state.view.nodes[placement_state.view.rows[nearest.node_id]]
+    node = placement_state.view.nodes[placement_state.view.row_by_node_id[nearest.node_id]]
     if nearest.reason is None and nearest.shortages:
         lacks = " and ".join(_format_shortage(shortage) for shortage in nearest.shortages)
         reduction = _suggest_smaller_reservation(placement_state, group, masks, nearest, waiting)
@@ -167,8 +185,8 @@ def _suggest_change(
     if nearest.reason is None:
         return "would fit, but x-dray.gang requires all of the project's tasks to fit at once"
     if nearest.reason is RefusalReason.REPLICAS_PER_NODE:
-        have = placement_state.replicas[group.service].get(
-            placement_state.view.rows[node.node_id], 0
+        have = placement_state.replica_counts[group.service].get(
+            placement_state.view.row_by_node_id[node.node_id], 0
         )
         most, fits = suggest_replicas_per_node(placement_state, group, masks, waiting)
         line = f"deploy.placement.max_replicas_per_node: {most}"
@@ -181,8 +199,8 @@ def _suggest_change(
 def _suggest_smaller_reservation(
     placement_state: PlacementState,
     group: TaskGroup,
-    masks: list[Mask],
-    nearest: NearestNode,
+    masks: list[ConditionMask],
+    nearest: ClosestFittingNode,
     waiting: int,
 ) -> str:
     """Return the lines of the file with which the waiting tasks, or some of them, would fit."""
@@ -196,10 +214,14 @@ def _suggest_smaller_reservation(
     if not reduced.amount:
         return f"{_NEEDS_LARGER_NODE} would fit"
     line = _format_reservation(shortage, reduced.amount)
-    if reduced.others:
-        part = "" if reduced.fits == waiting else f" {reduced.fits} of the {waiting} that wait"
-        return f"{line} for each of the {waiting + reduced.others} replicas would fit{part}"
-    return f"{line} would fit{_format_fit_count(reduced.fits, waiting)}"
+    if reduced.running_task_count:
+        part = (
+            ""
+            if reduced.fitting_task_count == waiting
+            else f" {reduced.fitting_task_count} of the {waiting} that wait"
+        )
+        return f"{line} for each of the {waiting + reduced.running_task_count} replicas would fit{part}"
+    return f"{line} would fit{_format_fit_count(reduced.fitting_task_count, waiting)}"
 
 
 def _format_fit_count(fits: int, waiting: int) -> str:
@@ -209,24 +231,24 @@ def _format_fit_count(fits: int, waiting: int) -> str:
     return f" all {waiting}" if fits == waiting else f" {fits} of {waiting}"
 
 
-def _format_shortage(shortage: Shortage) -> str:
+def _format_shortage(shortage: ResourceShortage) -> str:
     """Return the free and the requested amount, in words."""
     match shortage.reason:
         case RefusalReason.CPU:
-            free, requested = format_cpus(shortage.free), format_cpus(shortage.asked)
+            free, requested = format_cpus(shortage.free), format_cpus(shortage.requested)
             return f"{free} {'CPU' if free == '1' else 'CPUs'} free (needs {requested})"
         case RefusalReason.MEMORY | RefusalReason.DISK:
-            free, requested = _format_size(shortage.free), format_bytes(shortage.asked)
+            free, requested = _format_size(shortage.free), format_bytes(shortage.requested)
             return f"{free} {shortage.reason.value} free (needs {requested})"
         case RefusalReason.GPU:
-            free, requested = format_cpus(shortage.free), format_cpus(shortage.asked)
+            free, requested = format_cpus(shortage.free), format_cpus(shortage.requested)
             return f"{free} suitable {'GPU' if free == '1' else 'GPUs'} free (needs {requested})"
         case _:
-            name = shortage.kind or shortage.reason.value
-            return f"{shortage.free} {name} free (needs {shortage.asked})"
+            name = shortage.generic_resource_name or shortage.reason.value
+            return f"{shortage.free} {name} free (needs {shortage.requested})"
 
 
-def _format_reservation(shortage: Shortage, amount: int) -> str:
+def _format_reservation(shortage: ResourceShortage, amount: int) -> str:
     """Return the line of the Compose file that requests a smaller amount."""
     match shortage.reason:
         case RefusalReason.CPU:
@@ -238,11 +260,13 @@ def _format_reservation(shortage: Shortage, amount: int) -> str:
         case RefusalReason.PIDS:
             return f"deploy.resources.limits.pids: {amount}"
         case RefusalReason.GPU:
-            if shortage.asked < GPU_MILLIS_WHOLE:
+            if shortage.requested < GPU_MILLIS_WHOLE:
                 return f"x-dray.gpu.fraction: {format_cpus(amount)}"
             return f"x-dray.gpu.count: {amount // GPU_MILLIS_WHOLE}"
         case _:
-            return f"{_RESERVATIONS_KEY}.generic_resources: {shortage.kind} {amount}"
+            return (
+                f"{_RESERVATIONS_KEY}.generic_resources: {shortage.generic_resource_name} {amount}"
+            )
 
 
 def _format_size(size_bytes: int) -> str:
@@ -263,30 +287,32 @@ def _describe_failed_condition(
         case RefusalReason.PLATFORM:
             platform = f"{node.platform.os}/{node.platform.architecture}"
             return f"it is {platform}; use an image for it, and set platform: {platform}"
-        case RefusalReason.RELEASE:
+        case RefusalReason.OUTDATED_NODE_VERSION:
             lacks = "run singletons" if group.spec.dray.singleton else "expand {{…}} placeholders"
             return f"it runs an older release, which cannot {lacks}; upgrade dray there"
         case RefusalReason.PINNED_ELSEWHERE if group.spec.mode.kind in GLOBAL_KINDS:
             return "this task of a global service belongs to another node"
         case RefusalReason.PINNED_ELSEWHERE if _is_excluded_by_data(group, node):
             return _describe_data_exclusion(group)
-        case RefusalReason.PINNED_ELSEWHERE if group.household is not None:
+        case RefusalReason.PINNED_ELSEWHERE if group.colocation_group is not None:
             return "services that share volumes with it are, or will be, on another node"
-        case RefusalReason.HOUSEHOLD:
-            assert group.household is not None
-            names = ", ".join(service.service for service, _, _ in group.household.tasks)
+        case RefusalReason.COLOCATION_GROUP_TOO_LARGE:
+            assert group.colocation_group is not None
+            names = ", ".join(service.service for service, _, _ in group.colocation_group.tasks)
             return f"it lacks the capacity for all services that share volumes: {names}"
         case RefusalReason.PINNED_ELSEWHERE:
             return "it does not have the volume's data; see `dray volume ls`"
         case RefusalReason.AFFINITY:
             return "x-dray.affinity, x-dray.anti_affinity or network_mode excludes it"
         case RefusalReason.PORT:
-            ports = ", ".join(str(use.first) for use in placement_state.ask(group).ports)
+            ports = ", ".join(
+                str(use.first) for use in placement_state.request_for(group).required_host_ports
+            )
             return (
                 f"a host port is already in use (the service needs {ports}); mode: ingress "
                 "lets tasks share a port"
             )
-        case RefusalReason.TASKS:
+        case RefusalReason.NO_FREE_ADDRESS:
             return "its subnet has no free address; add a node"
         case RefusalReason.NOT_READY:
             return f"{node.not_ready_reason or 'it is not ready'}; see `dray node ls`"
@@ -306,7 +332,7 @@ def _describe_failed_condition(
 
 
 def _is_excluded_by_data(group: TaskGroup, node: PlacementNode) -> bool:
-    return group.among is not None and node.node_id not in group.among
+    return group.allowed_nodes is not None and node.node_id not in group.allowed_nodes
 
 
 def _describe_data_exclusion(group: TaskGroup) -> str:
@@ -324,9 +350,9 @@ def _describe_failed_constraints(
 ) -> str:
     """Return the constraints that the node fails, the existing values, and what would help."""
     reasons = []
-    row = placement_state.view.rows[node.node_id]
+    row = placement_state.view.row_by_node_id[node.node_id]
     for constraint in group.spec.placement.constraints:
-        column = placement_state.view.attributes.codes(constraint.key)
+        column = placement_state.view.attributes.encode_attribute(constraint.key)
         sign = "==" if constraint.op is ConstraintOp.EQUAL else "!="
         text = f"{constraint.key} {sign} {constraint.value}"
         if column is None:

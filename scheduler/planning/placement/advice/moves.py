@@ -12,7 +12,7 @@ from dray.scheduler.planning.placement.columns.cluster import ClusterView
 from dray.scheduler.planning.placement.columns.request import TaskGroup
 from dray.scheduler.planning.placement.node import RunningTasks
 
-__all__ = ["Move", "is_movable", "node_loads", "replacement_group"]
+__all__ = ["Move", "build_replacement_group", "is_movable", "node_loads"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,7 @@ class Move:
 def is_movable(tasks: RunningTasks, unmovable: AbstractSet[ServiceKey]) -> bool:
     """Return whether these running tasks may be moved; `unmovable` lists services that stay."""
     spec = tasks.spec
-    if spec is None or tasks.pinned or tasks.ending or spec.dray.singleton:
+    if spec is None or tasks.is_pinned_by_volume or tasks.stopping_count or spec.dray.singleton:
         return False
     return spec.mode.kind is ServiceModeKind.REPLICATED and tasks.service not in unmovable
 
@@ -50,7 +50,7 @@ def node_loads(cluster: ClusterView, free: NDArray[np.int64]) -> NDArray[np.floa
     return shares
 
 
-def replacement_group(service: ServiceKey, spec: ServiceSpec, count: int) -> TaskGroup:
+def build_replacement_group(service: ServiceKey, spec: ServiceSpec, count: int) -> TaskGroup:
     """Return a group of successors of running tasks; the numbers of its slots are arbitrary."""
     slots = tuple(
         SlotKey(service.project, service.service, number) for number in range(1, count + 1)

@@ -37,13 +37,13 @@ class MovePlan:
 
     Attributes:
         moves: The moves.
-        emptied: Nodes that lose all their tasks, but those of global services.
+        emptied_nodes: Nodes that lose all their tasks, but those of global services.
         load_max_before: The highest load of a node: the larger of its shares of CPU and memory.
         load_max_after: The same after all moves.
     """
 
     moves: tuple[Move, ...]
-    emptied: tuple[NodeId, ...]
+    emptied_nodes: tuple[NodeId, ...]
     load_max_before: float
     load_max_after: float
 
@@ -66,7 +66,7 @@ def plan_moves(
         unmovable: Further services that are not moved.
     """
     cluster = replace(
-        cluster, lineage=ViewCache(), position=0, drift=0
+        cluster, cache=ViewCache(), cache_position=0, tasks_changed_since_cached=0
     )  # leaves the caller's cache untouched
     if goal is MoveGoal.REBALANCE:
         moves, loads = plan_balancing_moves(cluster, budget_moves, unmovable)

@@ -19,36 +19,36 @@ from dray.scheduler.planning.placement.columns.cluster import UNLIMITED, reserva
 from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
 from dray.scheduler.planning.placement.constraints.affinity import (
     evaluate_affinities,
-    port_capacity,
+    host_port_capacity,
 )
-from dray.scheduler.planning.placement.constraints.conditions import resource_reason
-from dray.scheduler.planning.placement.constraints.filters import Mask
-from dray.scheduler.planning.placement.node import RESOURCES
+from dray.scheduler.planning.placement.constraints.conditions import refusal_reason_for_resource
+from dray.scheduler.planning.placement.constraints.filters import ConditionMask
+from dray.scheduler.planning.placement.node import BUILTIN_RESOURCE_NAMES
 from dray.scheduler.planning.placement.placement_state import PlacementState
-from dray.scheduler.planning.placement.result import RefusalReason, Shortage
+from dray.scheduler.planning.placement.result import RefusalReason, ResourceShortage
 
 __all__ = [
-    "RESOURCE_REASONS",
+    "RESOURCE_SHORTAGE_REASONS",
     "ReducedReservation",
     "reduce_reservation",
     "suggest_replicas_per_node",
 ]
 
-RESOURCE_REASONS: Final = frozenset(
+RESOURCE_SHORTAGE_REASONS: Final = frozenset(
     {
         RefusalReason.CPU,
         RefusalReason.MEMORY,
         RefusalReason.DISK,
         RefusalReason.PIDS,
         RefusalReason.GPU,
-        RefusalReason.GENERIC,
+        RefusalReason.GENERIC_RESOURCE,
     }
 )
 """Refusal reasons that a smaller reservation could resolve."""
 
 _BYTE_SIZED_RESOURCES: Final = frozenset({RefusalReason.MEMORY, RefusalReason.DISK})
 _MIB: Final = 1024**2
-_REASONS_IGNORED_FOR_RESERVATION: Final = RESOURCE_REASONS | {RefusalReason.GANG}
+_REASONS_IGNORED_FOR_RESERVATION: Final = RESOURCE_SHORTAGE_REASONS | {RefusalReason.GANG}
 _REASONS_IGNORED_FOR_REPLICA_LIMIT: Final = frozenset(
     {RefusalReason.REPLICAS_PER_NODE, RefusalReason.GANG}
 )
@@ -60,20 +60,21 @@ class ReducedReservation:
 
     Attributes:
         amount: In the resource's unit; thousandths of GPUs. 0: no amount is small enough.
-        fits: Number of pending tasks that fit.
-        others: Number of running tasks that would have to use the smaller amount as well.
+        fitting_task_count: Number of pending tasks that fit.
+        running_task_count: Number of running tasks that would have to use the smaller amount as
+            well.
     """
 
     amount: int
-    fits: int
-    others: int = 0
+    fitting_task_count: int
+    running_task_count: int = 0
 
 
 def reduce_reservation(
     placement_state: PlacementState,
     group: TaskGroup,
-    masks: list[Mask],
-    shortage: Shortage,
+    masks: list[ConditionMask],
+    shortage: ResourceShortage,
     waiting: int,
 ) -> ReducedReservation:
     """Return the largest amount with which all pending tasks fit, or else at least one.
@@ -85,26 +86,30 @@ def reduce_reservation(
         shortage: The only shortage of the nearest node, which has some of the resource.
         waiting: Tasks of the group that find no room.
     """
-    request = placement_state.ask(group)
+    request = placement_state.request_for(group)
     affinity = evaluate_affinities(placement_state, group, request)
-    if affinity is not None and (affinity.caps or affinity.needs_seed):
+    if affinity is not None and (affinity.domain_limits or affinity.needs_first_task_placed):
         return ReducedReservation(
             shortage.free, 1
         )  # where one goes decides where the others may go
     counts = _FitCounter(placement_state, group, request, masks, shortage, waiting)
-    amount = _largest_sufficient_amount(lambda less: counts.fits(less) == waiting, shortage)
+    amount = _largest_sufficient_amount(
+        lambda less: counts.count_fitting_tasks(less) == waiting, shortage
+    )
     if amount:
-        return ReducedReservation(amount, waiting, counts.others)
-    amount = _largest_sufficient_amount(lambda less: counts.fits(less) > 0, shortage)
-    return ReducedReservation(amount, counts.fits(amount) if amount else 0, counts.others)
+        return ReducedReservation(amount, waiting, counts.running_task_count)
+    amount = _largest_sufficient_amount(lambda less: counts.count_fitting_tasks(less) > 0, shortage)
+    return ReducedReservation(
+        amount, counts.count_fitting_tasks(amount) if amount else 0, counts.running_task_count
+    )
 
 
-def _largest_sufficient_amount(is_enough: Callable[[int], bool], shortage: Shortage) -> int:
+def _largest_sufficient_amount(is_enough: Callable[[int], bool], shortage: ResourceShortage) -> int:
     """Return the largest amount below the requested one that is small enough; 0: none is."""
     unit = _MIB if shortage.reason in _BYTE_SIZED_RESOURCES and shortage.free >= _MIB else 1
-    if shortage.reason is RefusalReason.GPU and shortage.asked >= GPU_MILLIS_WHOLE:
+    if shortage.reason is RefusalReason.GPU and shortage.requested >= GPU_MILLIS_WHOLE:
         unit = GPU_MILLIS_WHOLE
-    low, high = 0, -(-shortage.asked // unit)  # the requested amount is too much
+    low, high = 0, -(-shortage.requested // unit)  # the requested amount is too much
     while high - low > 1:
         middle = (low + high) // 2
         low, high = (middle, high) if is_enough(middle * unit) else (low, middle)
@@ -121,8 +126,8 @@ class _FitCounter:
         placement_state: PlacementState,
         group: TaskGroup,
         request: TaskRequest,
-        masks: list[Mask],
-        shortage: Shortage,
+        masks: list[ConditionMask],
+        shortage: ResourceShortage,
         waiting: int,
     ) -> None:
         replaceable, returned = _replaceable_tasks(placement_state, group, request)
@@ -131,8 +136,8 @@ class _FitCounter:
         )
         rows = np.flatnonzero(is_open | (replaceable > 0))
         self._pending_task_count = waiting
-        self.others = int(replaceable.sum())
-        free = placement_state.board.free[rows]
+        self.running_task_count = int(replaceable.sum())
+        free = placement_state.capacity_table.free[rows]
         free = np.where(free == UNLIMITED, UNLIMITED, np.maximum(free + returned[rows], 0))
         most = _count_fits_by_other_resources(
             placement_state, request, rows, free, shortage, replaceable[rows]
@@ -140,7 +145,7 @@ class _FitCounter:
         if per_node_max := request.spec.placement.replicas_per_node_max:
             have = _replicas_per_node(placement_state, group)[rows] - replaceable[rows]
             most = np.minimum(most, np.maximum(per_node_max - have, 0))
-        most = np.minimum(most, waiting + self.others)
+        most = np.minimum(most, waiting + self.running_task_count)
         self._fitting_tasks_max_by_node = np.where(
             is_open[rows], most, np.minimum(most, replaceable[rows])
         )
@@ -148,14 +153,14 @@ class _FitCounter:
             placement_state, request, rows, free, shortage
         )
 
-    def fits(self, amount: int) -> int:
+    def count_fitting_tasks(self, amount: int) -> int:
         """Return the number of pending tasks that fit if each task reserves this amount."""
         held = np.minimum(self._fit_counter_for_amount(amount), self._fitting_tasks_max_by_node)
-        return min(max(int(held.sum()) - self.others, 0), self._pending_task_count)
+        return min(max(int(held.sum()) - self.running_task_count, 0), self._pending_task_count)
 
 
 def suggest_replicas_per_node(
-    placement_state: PlacementState, group: TaskGroup, masks: list[Mask], waiting: int
+    placement_state: PlacementState, group: TaskGroup, masks: list[ConditionMask], waiting: int
 ) -> tuple[int, int]:
     """Return a higher `max_replicas_per_node`, and the number of waiting tasks that would fit.
 
@@ -167,13 +172,13 @@ def suggest_replicas_per_node(
         masks: Every condition of one of its tasks.
         waiting: Tasks of the group that find no room.
     """
-    request = placement_state.ask(group)
+    request = placement_state.request_for(group)
     current_limit = request.spec.placement.replicas_per_node_max
     is_open = np.logical_and.reduce(
         [mask for reason, mask in masks if reason not in _REASONS_IGNORED_FOR_REPLICA_LIMIT]
     )
     rows = np.flatnonzero(is_open)
-    free = np.maximum(placement_state.board.free[rows], 0)
+    free = np.maximum(placement_state.capacity_table.free[rows], 0)
     none = np.zeros(len(rows), dtype=np.int64)
     most = np.minimum(
         _count_fits_by_other_resources(placement_state, request, rows, free, None, none), waiting
@@ -184,7 +189,7 @@ def suggest_replicas_per_node(
         return min(int(np.clip(per_node_max - have, 0, most).sum()), waiting)
 
     affinity = evaluate_affinities(placement_state, group, request)
-    if affinity is not None and (affinity.caps or affinity.needs_seed):
+    if affinity is not None and (affinity.domain_limits or affinity.needs_first_task_placed):
         return current_limit + 1, 1  # where one goes decides where the others may go
     enough = (
         limit
@@ -198,7 +203,7 @@ def suggest_replicas_per_node(
 def _replicas_per_node(placement_state: PlacementState, group: TaskGroup) -> NDArray[np.int64]:
     """Return the number of the service's tasks on each node: int64[n_nodes]."""
     have = np.zeros(len(placement_state.view.nodes), dtype=np.int64)
-    for row, count in placement_state.replicas[group.service].items():
+    for row, count in placement_state.replica_counts[group.service].items():
         have[row] = count
     return have
 
@@ -208,7 +213,7 @@ def _count_fits_by_other_resources(
     request: TaskRequest,
     rows: NDArray[np.intp],
     free: NDArray[np.int64],
-    shortage: Shortage | None,
+    shortage: ResourceShortage | None,
     own: NDArray[np.int64],
 ) -> NDArray[np.int64]:
     """Return the number of tasks that each row holds by all other resources: int64[n_rows].
@@ -222,11 +227,11 @@ def _count_fits_by_other_resources(
         own: int64[n_rows], tasks that have their ports and devices already.
     """
     most = np.full(len(rows), UNLIMITED, dtype=np.int64)
-    for column in request.columns:
+    for column in request.requested_columns:
         if shortage is None or not _is_shortage_column(placement_state, column, shortage):
             most = np.minimum(most, free[:, column] // request.amounts[column])
-    if request.ports:
-        ports = port_capacity(placement_state, request)[rows]
+    if request.required_host_ports:
+        ports = host_port_capacity(placement_state, request)[rows]
         most = np.minimum(most, np.where(ports < UNLIMITED - own, ports + own, ports))
     if request.gpu is not None and (shortage is None or shortage.reason is not RefusalReason.GPU):
         millis = request.gpu.count * request.gpu.millis_per_gpu
@@ -245,23 +250,23 @@ def _replaceable_tasks(
     pending tasks are their replacements.
     """
     counts = np.zeros(len(placement_state.view.nodes), dtype=np.int64)
-    returned = np.zeros((len(counts), len(placement_state.view.resources)), dtype=np.int64)
+    returned = np.zeros((len(counts), len(placement_state.view.resource_names)), dtype=np.int64)
     if group.spec.task.reservations.gpu is not None:
         return counts, returned
     stays = group.spec.update.order is UpdateOrder.START_FIRST
-    leaving = Counter(group.leaving)
-    for row, count in placement_state.replicas[group.service].items():
+    leaving = Counter(group.leaving_task_nodes)
+    for row, count in placement_state.replica_counts[group.service].items():
         node = placement_state.view.nodes[row]
-        run = [running for running in node.running if running.service == group.service]
+        run = [running for running in node.running_tasks if running.service == group.service]
         placed = max(count - sum(tasks.count for tasks in run), 0)
         counts[row], returned[row] = placed, placed * request.amounts
-        moving = max(leaving[node.node_id] - sum(tasks.ending for tasks in run), 0)
+        moving = max(leaving[node.node_id] - sum(tasks.stopping_count for tasks in run), 0)
         for tasks in () if stays else run:
-            live = tasks.count - tasks.ending
+            live = tasks.count - tasks.stopping_count
             left, moving = max(live - moving, 0), max(moving - live, 0)
             counts[row] += left
             returned[row] += left * reservation_row(
-                tasks.reservations, placement_state.view.resources
+                tasks.reservations, placement_state.view.resource_names
             )
     return counts, returned
 
@@ -271,13 +276,15 @@ def _fit_counter_for_amount(
     request: TaskRequest,
     rows: NDArray[np.intp],
     free: NDArray[np.int64],
-    shortage: Shortage,
+    shortage: ResourceShortage,
 ) -> Callable[[int], NDArray[np.int64]]:
     """Return a function from an amount to the number of tasks that each row holds with it."""
     if shortage.reason is RefusalReason.GPU:
         return _fit_counter_for_gpus(placement_state, request, rows)
     [column] = (
-        index for index in request.columns if _is_shortage_column(placement_state, index, shortage)
+        index
+        for index in request.requested_columns
+        if _is_shortage_column(placement_state, index, shortage)
     )
     return lambda amount: np.asarray(free[:, column] // amount, dtype=np.int64)
 
@@ -287,14 +294,21 @@ def _fit_counter_for_gpus(
 ) -> Callable[[int], NDArray[np.int64]]:
     """Return a function from thousandths of GPUs to the number of tasks that each row holds."""
     assert request.gpu is not None
-    devices = np.maximum(placement_state.board.usable_devices(request, rows), 0)
+    devices = np.maximum(placement_state.capacity_table.usable_gpu_millis(request, rows), 0)
     if request.gpu.millis_per_gpu < GPU_MILLIS_WHOLE:  # of one device
         return lambda amount: np.asarray((devices // amount).sum(axis=1), dtype=np.int64)
     whole = (devices == GPU_MILLIS_WHOLE).sum(axis=1) * GPU_MILLIS_WHOLE
     return lambda amount: np.asarray(whole // amount, dtype=np.int64)
 
 
-def _is_shortage_column(placement_state: PlacementState, column: int, shortage: Shortage) -> bool:
+def _is_shortage_column(
+    placement_state: PlacementState, column: int, shortage: ResourceShortage
+) -> bool:
     """Return whether a column is the resource of a shortage."""
-    kind = placement_state.view.resources[column] if column >= len(RESOURCES) else ""
-    return (resource_reason(column), kind) == (shortage.reason, shortage.kind)
+    kind = (
+        placement_state.view.resource_names[column] if column >= len(BUILTIN_RESOURCE_NAMES) else ""
+    )
+    return (refusal_reason_for_resource(column), kind) == (
+        shortage.reason,
+        shortage.generic_resource_name,
+    )

@@ -8,7 +8,7 @@ from __future__ import annotations
 import importlib
 from typing import TYPE_CHECKING
 
-__all__ = ["NDArray", "load", "np"]
+__all__ = ["NDArray", "np", "preload_numpy"]
 
 
 class _LazyNumpy:
@@ -28,6 +28,6 @@ else:
     NDArray = None  # for annotations alone
 
 
-def load() -> None:
+def preload_numpy() -> None:
     """Import numpy now, so that the first plan does not wait for it."""
     importlib.import_module("numpy")

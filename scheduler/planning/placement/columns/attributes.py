@@ -21,17 +21,17 @@ class NodeAttributes:
 
     Attributes:
         nodes: The nodes, row by row.
-        masks: Computed conditions on these attributes by key, at most `CACHED_MASKS_MAX`.
+        cached_values: Computed conditions on these attributes by key, at most `CACHED_MASKS_MAX`.
     """
 
     def __init__(self, nodes: Sequence[PlacementNode]) -> None:
         """Keep the nodes."""
         self.nodes = nodes
-        self.masks: dict[Hashable, Any] = {}
+        self.cached_values: dict[Hashable, Any] = {}
         self._encoded_by_attribute: dict[str, tuple[NDArray[np.intp], dict[str | None, int]]] = {}
         self._prices_by_label: dict[str, NDArray[np.float64]] = {}
 
-    def codes(self, key: str) -> tuple[NDArray[np.intp], dict[str | None, int]] | None:
+    def encode_attribute(self, key: str) -> tuple[NDArray[np.intp], dict[str | None, int]] | None:
         """Return a code for the value of each node, intp[n_nodes], and the code of each value.
 
         None if there is no such attribute. A node without the label has the value None.
@@ -48,17 +48,21 @@ class NodeAttributes:
         self._encoded_by_attribute[key] = column
         return column
 
-    def mask(self, key: Hashable, test: Callable[[PlacementNode], bool]) -> NDArray[np.bool_]:
+    def cached_node_mask(
+        self, key: Hashable, test: Callable[[PlacementNode], bool]
+    ) -> NDArray[np.bool_]:
         """Return the result of a test for each node, bool[n_nodes], computed once for each key."""
-        mask: NDArray[np.bool_] | None = self.masks.get(key)
+        mask: NDArray[np.bool_] | None = self.cached_values.get(key)
         if mask is None:
             mask = np.array([test(node) for node in self.nodes], dtype=np.bool_)
-            self.keep(key, mask)
+            self.cache_value(key, mask)
         return mask
 
-    def keep(self, key: Hashable, value: object) -> None:
+    def cache_value(self, key: Hashable, value: object) -> None:
         """Cache a value that depends only on the attributes, evicting the oldest entries."""
-        self.masks = _trim_to_newest_entries({**self.masks, key: value}, CACHED_MASKS_MAX)
+        self.cached_values = _trim_to_newest_entries(
+            {**self.cached_values, key: value}, CACHED_MASKS_MAX
+        )
 
     def prices(self, label: str) -> NDArray[np.float64]:
         """Return each node's price: float64[n_nodes].

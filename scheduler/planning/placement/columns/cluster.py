@@ -18,28 +18,28 @@ from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.attributes import NodeAttributes
 from dray.scheduler.planning.placement.columns.view_cache import ViewCache
 from dray.scheduler.planning.placement.node import (
-    RESOURCES,
+    BUILTIN_RESOURCE_NAMES,
+    HostPortRange,
     NodeClass,
     NodeRows,
     PlacementNode,
     PlacementRules,
-    PortUse,
     RunningTasks,
     TaskKind,
     has_required_anti_affinity,
     host_ports,
-    kind_of,
-    kind_row,
+    resource_amounts_of_kind,
+    task_kind_of,
 )
 
 __all__ = [
     "UNLIMITED",
     "ClusterView",
-    "NodeCounts",
-    "cluster_view",
+    "TaskCountsByNode",
+    "build_cluster_view",
     "reservation_row",
     "subtract_demand",
-    "update_view",
+    "update_cluster_view",
 ]
 
 UNLIMITED: Final = 2**63 - 1  # the largest signed 64-bit integer
@@ -52,57 +52,58 @@ _PERCENT: Final = 100
 _Dtype = TypeVar("_Dtype", bound="np.generic")
 _Key = TypeVar("_Key", bound=Hashable)
 
-NodeCounts: TypeAlias = Mapping[NodeId, int]
+TaskCountsByNode: TypeAlias = Mapping[NodeId, int]
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ClusterView:
-    """An immutable view of the cluster; `update_view` returns an updated one.
+    """An immutable view of the cluster; `update_cluster_view` returns an updated one.
 
     Attributes:
         nodes: The nodes, sorted by id; row i of every column is `nodes[i]`.
         rules: The operator's placement rules.
-        rows: Row of each node.
-        resources: Names of the resource columns: `RESOURCES`, then generic ones.
-        capacity: int64[n_nodes, n_resources], in the units of `RESOURCES`, or counts.
+        row_by_node_id: Row of each node.
+        resource_names: Names of the resource columns: `BUILTIN_RESOURCE_NAMES`, then generic ones.
+        capacity: int64[n_nodes, n_resources], in the units of `BUILTIN_RESOURCE_NAMES`, or counts.
         free: int64[n_nodes, n_resources]; negative when a node shrank below what it runs,
             `UNLIMITED` where the node is not limited.
         gpu_free: int64[n_nodes, n_devices], thousandths; -1 where the node has no such device.
-        gpu_model: int64[n_nodes, n_devices], index into `models`; 0 where there is no device.
-        models: GPU models, sorted.
+        gpu_model: int64[n_nodes, n_devices], index into `gpu_model_names`; 0 where there is no
+            device.
+        gpu_model_names: GPU models, sorted.
         accepts_new: bool[n_nodes].
-        replicas: Task counts of each service by node; zero counts are absent.
+        replica_counts: Task counts of each service by node; zero counts are absent.
         services: The specifications of running services, as far as known.
-        repellers: Those of them with a required anti-affinity.
-        ports: Task counts of each host port, by node.
-        kinds: Number of running tasks of each kind.
-        tasks: Number of all running tasks.
+        anti_affinity_services: Those of them with a required anti-affinity.
+        host_port_counts: Task counts of each host port, by node.
+        task_counts_by_kind: Number of running tasks of each kind.
+        task_count: Number of all running tasks.
         attributes: The node attributes that constraints and taints test, as columns.
-        lineage: The cache shared with the views that this one was derived from.
-        position: The index of this view in that cache's sequence of views.
-        drift: Tasks added or removed since the cache was created.
+        cache: The cache shared with the views that this one was derived from.
+        cache_position: The index of this view in that cache's sequence of views.
+        tasks_changed_since_cached: Tasks added or removed since the cache was created.
     """
 
     nodes: NodeRows
     rules: PlacementRules
-    rows: Mapping[NodeId, int]
-    resources: tuple[str, ...]
+    row_by_node_id: Mapping[NodeId, int]
+    resource_names: tuple[str, ...]
     capacity: NDArray[np.int64]
     free: NDArray[np.int64]
     gpu_free: NDArray[np.int64]
     gpu_model: NDArray[np.int64]
-    models: tuple[str, ...]
+    gpu_model_names: tuple[str, ...]
     accepts_new: NDArray[np.bool_]
-    replicas: Mapping[ServiceKey, NodeCounts]
+    replica_counts: Mapping[ServiceKey, TaskCountsByNode]
     services: Mapping[ServiceKey, ServiceSpec]
-    repellers: Mapping[ServiceKey, ServiceSpec]
-    ports: Mapping[PortUse, NodeCounts]
-    kinds: Mapping[TaskKind, int]
-    tasks: int
+    anti_affinity_services: Mapping[ServiceKey, ServiceSpec]
+    host_port_counts: Mapping[HostPortRange, TaskCountsByNode]
+    task_counts_by_kind: Mapping[TaskKind, int]
+    task_count: int
     attributes: NodeAttributes
-    lineage: ViewCache = field(default_factory=ViewCache)
-    position: int = 0
-    drift: int = 0
+    cache: ViewCache = field(default_factory=ViewCache)
+    cache_position: int = 0
+    tasks_changed_since_cached: int = 0
 
 
 def subtract_demand(free: NDArray[np.int64], demand: NDArray[np.int64]) -> NDArray[np.int64]:
@@ -111,7 +112,7 @@ def subtract_demand(free: NDArray[np.int64], demand: NDArray[np.int64]) -> NDArr
 
 
 def reservation_row(
-    reservations: ResourceReservations, resources: tuple[str, ...] = RESOURCES
+    reservations: ResourceReservations, resources: tuple[str, ...] = BUILTIN_RESOURCE_NAMES
 ) -> NDArray[np.int64]:
     """Return the amounts that one task takes, int64[n_resources]; unknown resources are left out.
 
@@ -119,10 +120,10 @@ def reservation_row(
         reservations: What the task reserves.
         resources: Names of the columns.
     """
-    return np.array(kind_row(kind_of(reservations), resources), dtype=np.int64)
+    return np.array(resource_amounts_of_kind(task_kind_of(reservations), resources), dtype=np.int64)
 
 
-def cluster_view(
+def build_cluster_view(
     nodes: Sequence[PlacementNode], rules: PlacementRules | None = None
 ) -> ClusterView:
     """Return the columns of these nodes, sorted by node id; no two have the same id."""
@@ -131,13 +132,13 @@ def cluster_view(
     rows = {node.node_id: row for row, node in enumerate(ordered)}
     assert len(rows) == len(ordered), "a node is there twice"
     generic = sorted({resource.kind for node in ordered for resource in node.capacity.generic})
-    resources = (*RESOURCES, *generic)
+    resources = (*BUILTIN_RESOURCE_NAMES, *generic)
     models = tuple(sorted({gpu.model for node in ordered for gpu in node.capacity.gpus}))
     n_devices = max((len(node.capacity.gpus) for node in ordered), default=0)
-    columns = _Columns(ordered, rules, resources, models, n_devices)
-    totals = _Totals({}, {}, {}, {}, {}, 0)
+    columns = _ResourceColumns(ordered, rules, resources, models, n_devices)
+    totals = _TaskTotals({}, {}, {}, {}, {}, 0)
     for node in ordered:
-        totals.count(node.node_id, node.running, 1)
+        totals.add_tasks(node.node_id, node.running_tasks, 1)
     held = NodeRows(ordered)
     return ClusterView(
         held,
@@ -149,18 +150,18 @@ def cluster_view(
         columns.gpu_free,
         columns.gpu_model,
         models,
-        np.array([node.accepts_new for node in ordered], dtype=np.bool_),
-        totals.replicas,
+        np.array([node.is_schedulable for node in ordered], dtype=np.bool_),
+        totals.replica_counts,
         totals.services,
-        totals.repellers,
-        totals.ports,
-        totals.kinds,
-        totals.tasks,
+        totals.anti_affinity_services,
+        totals.host_port_counts,
+        totals.task_counts_by_kind,
+        totals.task_count,
         NodeAttributes(held),
     )
 
 
-def update_view(
+def update_cluster_view(
     view: ClusterView, changed: Iterable[PlacementNode], removed: Iterable[NodeId] = ()
 ) -> ClusterView:
     """Return the next view, with some nodes changed, at a cost that grows with the changes.
@@ -177,39 +178,43 @@ def update_view(
     removed_ids = set(removed)
     if (
         removed_ids
-        or not updated.keys() <= view.rows.keys()
+        or not updated.keys() <= view.row_by_node_id.keys()
         or not _has_columns_for(view, updated.values())
     ):
         kept = {node.node_id: node for node in view.nodes if node.node_id not in removed_ids}
-        return cluster_view(list({**kept, **updated}.values()), view.rules)
+        return build_cluster_view(list({**kept, **updated}.values()), view.rules)
     change = _compute_delta(view, updated)
     cache, position = ViewCache(), 0
-    drift = view.drift + change.turnover
-    if change.same_attributes:
-        cache, position = view.lineage.record_update(view.position, change.rows, drift, view.tasks)
+    drift = view.tasks_changed_since_cached + change.changed_task_count
+    if change.has_same_attributes:
+        cache, position = view.cache.record_update(
+            view.cache_position, change.changed_rows, drift, view.task_count
+        )
     accepts_new = view.accepts_new.copy()
-    accepts_new[change.rows] = [change.nodes[row].accepts_new for row in change.rows]
-    recomputed = [change.nodes[row] for row in change.anew]
+    accepts_new[change.changed_rows] = [
+        change.nodes[row].is_schedulable for row in change.changed_rows
+    ]
+    recomputed = [change.nodes[row] for row in change.rows_to_recompute]
     capacity, free, gpu_free, gpu_model = _recompute_rows(view, change.free, recomputed)
-    totals = change.tally
+    totals = change.totals
     return ClusterView(
         change.nodes,
         view.rules,
-        view.rows,
-        view.resources,
+        view.row_by_node_id,
+        view.resource_names,
         capacity,
         free,
         gpu_free,
         gpu_model,
-        view.models,
+        view.gpu_model_names,
         accepts_new,
-        totals.replicas,
+        totals.replica_counts,
         totals.services,
-        totals.repellers,
-        totals.ports,
-        totals.kinds,
-        totals.tasks,
-        view.attributes if change.same_attributes else NodeAttributes(change.nodes),
+        totals.anti_affinity_services,
+        totals.host_port_counts,
+        totals.task_counts_by_kind,
+        totals.task_count,
+        view.attributes if change.has_same_attributes else NodeAttributes(change.nodes),
         cache,
         position,
         drift if position else 0,
@@ -221,35 +226,36 @@ class _ViewDelta:
     """The difference between two views with the same nodes and columns.
 
     Attributes:
-        rows: intp[n], the changed rows, ascending.
+        changed_rows: intp[n], the changed rows, ascending.
         nodes: All nodes of the next view.
-        free: int64[n_nodes, n_resources], correct except for the rows in `anew`.
-        anew: Rows to compute again: their hardware may have changed, or amounts were clipped.
-        tally: The sums of the next view.
-        turnover: Number of tasks that came or went.
-        same_attributes: What constraints and taints are about is unchanged.
+        free: int64[n_nodes, n_resources], correct except for the rows in `rows_to_recompute`.
+        rows_to_recompute: Rows to compute again: their hardware may have changed, or amounts were
+            clipped.
+        totals: The sums of the next view.
+        changed_task_count: Number of tasks that came or went.
+        has_same_attributes: What constraints and taints are about is unchanged.
     """
 
-    rows: NDArray[np.intp]
+    changed_rows: NDArray[np.intp]
     nodes: NodeRows
     free: NDArray[np.int64]
-    anew: tuple[int, ...]
-    tally: _Totals
-    turnover: int
-    same_attributes: bool
+    rows_to_recompute: tuple[int, ...]
+    totals: _TaskTotals
+    changed_task_count: int
+    has_same_attributes: bool
 
 
 def _compute_delta(view: ClusterView, updated: Mapping[NodeId, PlacementNode]) -> _ViewDelta:
     """Return the difference that changed nodes make to a view."""
-    changed = {view.rows[node_id]: node for node_id, node in updated.items()}
+    changed = {view.row_by_node_id[node_id]: node for node_id, node in updated.items()}
     rows = sorted(changed)
-    totals = _Totals(
-        dict(view.replicas),
+    totals = _TaskTotals(
+        dict(view.replica_counts),
         dict(view.services),
-        dict(view.repellers),
-        dict(view.ports),
-        dict(view.kinds),
-        view.tasks,
+        dict(view.anti_affinity_services),
+        dict(view.host_port_counts),
+        dict(view.task_counts_by_kind),
+        view.task_count,
     )
     same_attributes = True
     turnover = 0
@@ -258,17 +264,17 @@ def _compute_delta(view: ClusterView, updated: Mapping[NodeId, PlacementNode]) -
     for row in rows:
         old, new = view.nodes[row], changed[row]
         same_attributes &= _attribute_fingerprint(old) == _attribute_fingerprint(new)
-        removed, added = _diff_running_tasks(old.running, new.running)
-        turnover += totals.replace(new.node_id, removed, added)
+        removed, added = _diff_running_tasks(old.running_tasks, new.running_tasks)
+        turnover += totals.replace_tasks(new.node_id, removed, added)
         is_same = old.capacity == new.capacity and old.labels == new.labels
-        amounts = _adjust_free_capacity(free[row].tolist(), removed, added, view.resources)
+        amounts = _adjust_free_capacity(free[row].tolist(), removed, added, view.resource_names)
         if is_same and amounts is not None and not new.capacity.gpus:
             free[row] = amounts
         else:
             anew.append(row)
     return _ViewDelta(
         np.array(rows, dtype=np.intp),
-        view.nodes.replaced(changed),
+        view.nodes.with_replaced_rows(changed),
         free,
         tuple(anew),
         totals,
@@ -320,7 +326,7 @@ def _adjust_free_capacity(
     """Return the free amounts with other tasks; None if they were or would be clipped."""
     for sign, shares in ((1, removed), (-1, added)):
         for tasks in shares:
-            amounts = kind_row(kind_of(tasks.reservations), resources)
+            amounts = resource_amounts_of_kind(task_kind_of(tasks.reservations), resources)
             free = [
                 have if have == UNLIMITED else have + sign * tasks.count * amount
                 for have, amount in zip(free, amounts, strict=True)
@@ -345,8 +351,10 @@ def _recompute_rows(
     """
     if not nodes:
         return view.capacity, free, view.gpu_free, view.gpu_model
-    columns = _Columns(nodes, view.rules, view.resources, view.models, view.gpu_free.shape[1])
-    rows = np.array([view.rows[node.node_id] for node in nodes], dtype=np.intp)
+    columns = _ResourceColumns(
+        nodes, view.rules, view.resource_names, view.gpu_model_names, view.gpu_free.shape[1]
+    )
+    rows = np.array([view.row_by_node_id[node.node_id] for node in nodes], dtype=np.intp)
     free[rows] = columns.free
     return (
         _with_replaced_rows(view.capacity, rows, columns.capacity),
@@ -373,8 +381,8 @@ def _attribute_fingerprint(node: PlacementNode) -> tuple[object, ...]:
         node.is_manager,
         node.address,
         node.engine_labels,
-        node.knows_placeholders,
-        node.guards_singletons,
+        node.supports_placeholders,
+        node.supports_singletons,
         node.availability,
     )
 
@@ -382,16 +390,16 @@ def _attribute_fingerprint(node: PlacementNode) -> tuple[object, ...]:
 def _has_columns_for(view: ClusterView, nodes: Iterable[PlacementNode]) -> bool:
     """Return whether the view has columns for all hardware of these nodes."""
     for node in nodes:
-        if not {resource.kind for resource in node.capacity.generic} <= set(view.resources):
+        if not {resource.kind for resource in node.capacity.generic} <= set(view.resource_names):
             return False
-        if not {gpu.model for gpu in node.capacity.gpus} <= set(view.models):
+        if not {gpu.model for gpu in node.capacity.gpus} <= set(view.gpu_model_names):
             return False
         if len(node.capacity.gpus) > view.gpu_free.shape[1]:
             return False
     return True
 
 
-class _Columns:
+class _ResourceColumns:
     """The columns of some nodes, in their order: see `ClusterView`."""
 
     def __init__(
@@ -430,17 +438,26 @@ def _capacity_row(
     limited_max = UNLIMITED - 1
     name = next((value for key, value in node.labels if key == class_label), "")
     node_class = classes.get(name, NodeClass()) if classes else NodeClass()
-    reserve = node_class.reserve
+    reserve = node_class.system_reserved
     generic = {resource.kind: resource.quantity for resource in capacity.generic}
-    cpu = max(capacity.cpu_millis - reserve.cpu_millis, 0) * node_class.cpu_percent // _PERCENT
-    memory = max(capacity.memory_bytes - reserve.memory_bytes, 0) * node_class.memory_percent
+    cpu = (
+        max(capacity.cpu_millis - reserve.cpu_millis, 0)
+        * node_class.cpu_overcommit_percent
+        // _PERCENT
+    )
+    memory = (
+        max(capacity.memory_bytes - reserve.memory_bytes, 0) * node_class.memory_overcommit_percent
+    )
     return [
         min(cpu, limited_max),
         min(memory // _PERCENT, limited_max),
         _capacity_after_reserve(capacity.disk_bytes, reserve.disk_bytes),
         _capacity_after_reserve(capacity.pids, reserve.pids),
         capacity.tasks_max,
-        *(min(generic.get(kind, 0), limited_max) for kind in resources[len(RESOURCES) :]),
+        *(
+            min(generic.get(kind, 0), limited_max)
+            for kind in resources[len(BUILTIN_RESOURCE_NAMES) :]
+        ),
     ]
 
 
@@ -457,11 +474,13 @@ def _free_amounts(
     demands: list[list[int]] = []
     entries: list[tuple[int, int, int]] = []
     for row, node in enumerate(nodes):
-        for tasks in node.running:
+        for tasks in node.running_tasks:
             number = numbers.get(id(tasks.reservations))
             if number is None:
                 number = numbers[id(tasks.reservations)] = len(demands)
-                demands.append(kind_row(kind_of(tasks.reservations), resources))
+                demands.append(
+                    resource_amounts_of_kind(task_kind_of(tasks.reservations), resources)
+                )
             entries.append((row, number, tasks.count))
     if not entries:
         return capacity.copy()
@@ -488,7 +507,7 @@ def _free_gpu_millis(node: PlacementNode) -> list[int]:
     free = [GPU_MILLIS_WHOLE] * len(gpus)
     number = {gpu.id: index for index, gpu in enumerate(gpus)}
     unassigned: list[GpuRequest] = []
-    for tasks in node.running:
+    for tasks in node.running_tasks:
         request = tasks.reservations.gpu
         if request is None:
             continue
@@ -516,66 +535,71 @@ def _free_gpu_millis(node: PlacementNode) -> list[int]:
 
 
 @dataclass(slots=True)
-class _Totals:
+class _TaskTotals:
     """Sums over nodes that are not columns; mappings shared with other views are copied first."""
 
-    replicas: dict[ServiceKey, NodeCounts]
+    replica_counts: dict[ServiceKey, TaskCountsByNode]
     services: dict[ServiceKey, ServiceSpec]
-    repellers: dict[ServiceKey, ServiceSpec]
-    ports: dict[PortUse, NodeCounts]
-    kinds: dict[TaskKind, int]
-    tasks: int
-    owned: set[object] = field(default_factory=set)
-    known: dict[int, tuple[TaskKind, ResourceReservations]] = field(default_factory=dict)
+    anti_affinity_services: dict[ServiceKey, ServiceSpec]
+    host_port_counts: dict[HostPortRange, TaskCountsByNode]
+    task_counts_by_kind: dict[TaskKind, int]
+    task_count: int
+    copied_keys: set[object] = field(default_factory=set)
+    kind_by_reservations_id: dict[int, tuple[TaskKind, ResourceReservations]] = field(
+        default_factory=dict
+    )
 
-    def replace(
+    def replace_tasks(
         self, node_id: NodeId, removed: Sequence[RunningTasks], added: Sequence[RunningTasks]
     ) -> int:
         """Replace running tasks of a node; return the net number of changed tasks, by kind."""
         change: dict[TaskKind, int] = {}
         for sign, shares in ((-1, removed), (1, added)):
-            self.count(node_id, shares, sign)
+            self.add_tasks(node_id, shares, sign)
             for tasks in shares:
                 kind = self._cached_task_kind(tasks.reservations)
                 change[kind] = change.get(kind, 0) + tasks.count * sign
         return sum(map(abs, change.values()))
 
-    def count(self, node_id: NodeId, shares: Sequence[RunningTasks], sign: int) -> None:
+    def add_tasks(self, node_id: NodeId, shares: Sequence[RunningTasks], sign: int) -> None:
         """Add (1) or subtract (-1) tasks of a node."""
         for tasks in shares:
             count = tasks.count * sign
-            self.tasks += count
+            self.task_count += count
             kind = self._cached_task_kind(tasks.reservations)
-            self.kinds[kind] = self.kinds.get(kind, 0) + count
-            if not self.kinds[kind]:
-                del self.kinds[kind]
-            self._add_to_node_count(self.replicas, tasks.service, node_id, count)
+            self.task_counts_by_kind[kind] = self.task_counts_by_kind.get(kind, 0) + count
+            if not self.task_counts_by_kind[kind]:
+                del self.task_counts_by_kind[kind]
+            self._add_to_node_count(self.replica_counts, tasks.service, node_id, count)
             if tasks.spec is None:
                 continue
             self.services.pop(tasks.service, None)
-            self.repellers.pop(tasks.service, None)
-            if tasks.service in self.replicas:
+            self.anti_affinity_services.pop(tasks.service, None)
+            if tasks.service in self.replica_counts:
                 self.services[tasks.service] = tasks.spec
                 if has_required_anti_affinity(tasks.spec):
-                    self.repellers[tasks.service] = tasks.spec
+                    self.anti_affinity_services[tasks.service] = tasks.spec
             if tasks.spec.ports:
                 for use in host_ports(tasks.spec):
-                    self._add_to_node_count(self.ports, use, node_id, count)
+                    self._add_to_node_count(self.host_port_counts, use, node_id, count)
 
     def _cached_task_kind(self, reservations: ResourceReservations) -> TaskKind:
-        cached = self.known.get(id(reservations))
+        cached = self.kind_by_reservations_id.get(id(reservations))
         if cached is None:
-            cached = self.known[id(reservations)] = (kind_of(reservations), reservations)
+            cached = self.kind_by_reservations_id[id(reservations)] = (
+                task_kind_of(reservations),
+                reservations,
+            )
         return cached[0]
 
     def _add_to_node_count(
-        self, counts: dict[_Key, NodeCounts], key: _Key, node_id: NodeId, count: int
+        self, counts: dict[_Key, TaskCountsByNode], key: _Key, node_id: NodeId, count: int
     ) -> None:
         """Add to one count; zero counts are removed."""
         by_node = counts.get(key)
-        if by_node is None or key not in self.owned:
+        if by_node is None or key not in self.copied_keys:
             by_node = counts[key] = dict(by_node or {})
-            self.owned.add(key)
+            self.copied_keys.add(key)
         assert isinstance(by_node, dict)
         total = by_node.get(node_id, 0) + count
         if total:
@@ -584,4 +608,4 @@ class _Totals:
             del by_node[node_id]
             if not by_node:
                 del counts[key]
-                self.owned.discard(key)
+                self.copied_keys.discard(key)

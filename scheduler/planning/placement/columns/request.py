@@ -21,9 +21,9 @@ from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cluster import ClusterView, reservation_row
 from dray.scheduler.planning.placement.constraints.eligibility import attribute_reader
-from dray.scheduler.planning.placement.node import PortUse, host_ports, kind_of
+from dray.scheduler.planning.placement.node import HostPortRange, host_ports, task_kind_of
 from dray.scheduler.planning.placement.result import RefusalReason
-from dray.scheduler.planning.placement.score import Demand
+from dray.scheduler.planning.placement.score import TaskDemand
 
 __all__ = [
     "GPU_MODELS_MAX",
@@ -45,15 +45,15 @@ class ColocationGroup:
     Attributes:
         name: Identifies the co-location group.
         tasks: All its tasks, including those that start later: service, specification, count.
-        home: The node that has the data; None: there is no data yet, so any node that fits all
-            tasks will do.
-        among: The only possible nodes, or None.
+        data_node_id: The node that has the data; None: there is no data yet, so any node that fits
+            all tasks will do.
+        allowed_nodes: The only possible nodes, or None.
     """
 
     name: str
     tasks: tuple[tuple[ServiceKey, ServiceSpec, int], ...] = field(hash=False)
-    home: NodeId | None = None
-    among: frozenset[NodeId] | None = None
+    data_node_id: NodeId | None = None
+    allowed_nodes: frozenset[NodeId] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,11 +67,11 @@ class TaskGroup:
         replicas_wanted: All tasks that the service will have when everything is placed.
         pinned_to: The only possible node (it has a volume's data), or None.
         project_policy: Stands for the service's policy INHERIT; INHERIT here means BINPACK.
-        gang: Groups with the same name are placed together or not at all; empty: no gang.
-        leaving: Nodes of the service's tasks that end or are replaced by these ones: they do not
-            count when replicas are kept apart.
-        household: The tasks that it shares a node with, or None.
-        among: The only possible nodes (they have mounted its network data), or None.
+        gang_name: Groups with the same name are placed together or not at all; empty: no gang.
+        leaving_task_nodes: Nodes of the service's tasks that end or are replaced by these ones:
+            they do not count when replicas are kept apart.
+        colocation_group: The tasks that it shares a node with, or None.
+        allowed_nodes: The only possible nodes (they have mounted its network data), or None.
     """
 
     service: ServiceKey
@@ -80,10 +80,10 @@ class TaskGroup:
     replicas_wanted: int
     pinned_to: NodeId | None = None
     project_policy: PackingPolicy = PackingPolicy.INHERIT
-    gang: str = ""
-    leaving: tuple[NodeId, ...] = ()
-    household: ColocationGroup | None = None
-    among: frozenset[NodeId] | None = None
+    gang_name: str = ""
+    leaving_task_nodes: tuple[NodeId, ...] = ()
+    colocation_group: ColocationGroup | None = None
+    allowed_nodes: frozenset[NodeId] | None = None
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -93,33 +93,33 @@ class TaskRequest:
     Attributes:
         spec: The service.
         amounts: int64[n_resources], the amounts that one task takes.
-        floor: int64[n_resources], the free amounts that a node needs: the lowest number where the
-            task takes nothing, so that a deficit there does not matter.
-        columns: Resources of which it takes some; that of tasks is always among them.
+        free_amounts_min: int64[n_resources], the free amounts that a node needs: the lowest number
+            where the task takes nothing, so that a deficit there does not matter.
+        requested_columns: Resources of which it takes some; that of tasks is always among them.
         demand: The same for the score and the choice of devices.
         gpu: GPUs, or None.
-        model_ok: bool[n_models], the usable models; None: any.
+        allowed_gpu_models: bool[n_models], the usable models; None: any.
         policy: BINPACK or SPREAD.
-        ports: Ports of the node.
-        rules: Affinities.
-        refused: Reasons why no node can take it.
-        fixed: Key of its conditions on nodes' attributes.
-        key: Key of its ranking of nodes: groups with equal keys share one.
+        required_host_ports: Ports of the node.
+        affinities: Affinities.
+        unsatisfiable_reasons: Reasons why no node can take it.
+        attribute_mask_key: Key of its conditions on nodes' attributes.
+        ranking_key: Key of its ranking of nodes: groups with equal keys share one.
     """
 
     spec: ServiceSpec
     amounts: NDArray[np.int64]
-    floor: NDArray[np.int64]
-    columns: tuple[int, ...]
-    demand: Demand
+    free_amounts_min: NDArray[np.int64]
+    requested_columns: tuple[int, ...]
+    demand: TaskDemand
     gpu: GpuRequest | None
-    model_ok: NDArray[np.bool_] | None
+    allowed_gpu_models: NDArray[np.bool_] | None
     policy: PackingPolicy
-    ports: tuple[PortUse, ...]
-    rules: tuple[Affinity, ...]
-    refused: tuple[RefusalReason, ...]
-    fixed: Hashable
-    key: Hashable
+    required_host_ports: tuple[HostPortRange, ...]
+    affinities: tuple[Affinity, ...]
+    unsatisfiable_reasons: tuple[RefusalReason, ...]
+    attribute_mask_key: Hashable
+    ranking_key: Hashable
 
 
 def build_request(
@@ -127,7 +127,7 @@ def build_request(
 ) -> TaskRequest:
     """Return the requests of a service's tasks."""
     reservations = spec.task.reservations
-    amounts = reservation_row(reservations, view.resources)
+    amounts = reservation_row(reservations, view.resource_names)
     gpu = reservations.gpu
     policy = spec.dray.policy
     if policy is PackingPolicy.INHERIT:
@@ -151,21 +151,23 @@ def build_request(
         amounts,
         np.where(amounts > 0, amounts, np.iinfo(np.int64).min),
         tuple(int(column) for column in np.flatnonzero(amounts)),
-        gpu_demand(view.models, gpu, amounts),
+        gpu_demand(view.gpu_model_names, gpu, amounts),
         gpu,
-        np.array([model in models for model in view.models], dtype=np.bool_) if models else None,
+        np.array([model in models for model in view.gpu_model_names], dtype=np.bool_)
+        if models
+        else None,
         policy,
         tuple(host_ports(spec)),
         _affinity_rules(spec),
         refused,
         fixed,
-        (fixed, kind_of(reservations), policy),
+        (fixed, task_kind_of(reservations), policy),
     )
 
 
 def gpu_demand(
     models: tuple[str, ...], gpu: GpuRequest | None, amounts: NDArray[np.int64]
-) -> Demand:
+) -> TaskDemand:
     """Return a task's requests as the score uses them.
 
     Args:
@@ -174,10 +176,10 @@ def gpu_demand(
         amounts: int64[n], of the resources that the score uses.
     """
     if gpu is None:
-        return Demand(amounts)
+        return TaskDemand(amounts)
     known = {min(code, GPU_MODELS_MAX) for code, name in enumerate(models) if name in gpu.models}
     bits = sum(1 << code for code in known) if gpu.models else -1
-    return Demand(amounts, gpu.count, gpu.millis_per_gpu, bits)
+    return TaskDemand(amounts, gpu.count, gpu.millis_per_gpu, bits)
 
 
 def _affinity_rules(spec: ServiceSpec) -> tuple[Affinity, ...]:
@@ -204,6 +206,6 @@ def _unsatisfiable_reasons(view: ClusterView, spec: ServiceSpec) -> tuple[Refusa
         ),
         RefusalReason.AFFINITY: spec.task.network_mode is NetworkMode.CONTAINER,
         RefusalReason.GPU: gpu is not None and not 1 <= gpu.millis_per_gpu <= GPU_MILLIS_WHOLE,
-        RefusalReason.GENERIC: not generic <= set(view.resources),
+        RefusalReason.GENERIC_RESOURCE: not generic <= set(view.resource_names),
     }
     return tuple(reason for reason, is_refused in applies.items() if is_refused)

@@ -31,11 +31,11 @@ class CachedColumns:
 
     Attributes:
         columns: The columns; the caller that takes them owns them, and changes them in place.
-        position: The position of the view.
+        view_position: The position of the view.
     """
 
     columns: tuple[NDArray[Any], ...]
-    position: int
+    view_position: int
 
 
 class ViewCache:
@@ -44,39 +44,41 @@ class ViewCache:
     Thread-safe: columns are taken out by one thread at a time, in a single step.
 
     Attributes:
-        changes: Rows that differ between view i and view i + 1.
+        changed_rows_by_update: Rows that differ between view i and view i + 1.
         scoring: The mix that the columns were scored by, or None.
-        asks: The requests of services, by the id of their specification; at most
+        task_requests: The requests of services, by the id of their specification; at most
             `CACHED_REQUESTS_MAX`.
     """
 
     def __init__(self) -> None:
         """Begin with one view."""
-        self.changes: list[NDArray[np.intp]] = []
+        self.changed_rows_by_update: list[NDArray[np.intp]] = []
         self.scoring: Any = None
-        self.asks: OrderedDict[Hashable, Any] = OrderedDict()
+        self.task_requests: OrderedDict[Hashable, Any] = OrderedDict()
         self._columns: OrderedDict[Hashable, CachedColumns] = OrderedDict()
 
     def record_update(
         self, position: int, rows: NDArray[np.intp], drift: int, tasks: int
     ) -> tuple[ViewCache, int]:
-        """Record an update to the view at `position`; return the next view's cache and position.
+        """Record an update to the view at `view_position`; return the next view's cache and position.
 
         A new cache starts when too many tasks have changed for the task mix to stay valid, or when
         the view already has a successor.
         """
-        is_newest = position == len(self.changes)
+        is_newest = position == len(self.changed_rows_by_update)
         if (
             not is_newest
             or position >= CACHED_VIEWS_MAX
             or drift * _CHANGED_TASKS_RESET_DIVISOR > tasks
         ):
             return ViewCache(), 0
-        self.changes.append(rows)
+        self.changed_rows_by_update.append(rows)
         return self, position + 1
 
-    def take(self, key: Hashable, position: int) -> tuple[CachedColumns, NDArray[np.intp]] | None:
-        """Check out cached columns for a view; others cannot use them until `keep` returns them.
+    def check_out_columns(
+        self, key: Hashable, position: int
+    ) -> tuple[CachedColumns, NDArray[np.intp]] | None:
+        """Check out cached columns for a view; others cannot use them until `store_columns` returns them.
 
         Args:
             key: Their key.
@@ -89,12 +91,12 @@ class ViewCache:
         cached = self._columns.pop(key, None)
         if cached is None:
             return None
-        first, last = sorted((cached.position, position))
+        first, last = sorted((cached.view_position, position))
         if first == last:
             return cached, np.zeros(0, dtype=np.intp)
-        return cached, np.concatenate(self.changes[first:last])
+        return cached, np.concatenate(self.changed_rows_by_update[first:last])
 
-    def keep(self, key: Hashable, columns: CachedColumns) -> None:
+    def store_columns(self, key: Hashable, columns: CachedColumns) -> None:
         """Cache columns, evicting the oldest entry if the cache is full."""
         self._columns[key] = columns
         if len(self._columns) > CACHED_RANKINGS_MAX:
@@ -102,6 +104,6 @@ class ViewCache:
 
     def cache_request(self, key: Hashable, request: object) -> None:
         """Cache a service's requests, evicting the oldest entry if the cache is full."""
-        self.asks[key] = request
-        if len(self.asks) > CACHED_REQUESTS_MAX:
-            self.asks.popitem(last=False)
+        self.task_requests[key] = request
+        if len(self.task_requests) > CACHED_REQUESTS_MAX:
+            self.task_requests.popitem(last=False)

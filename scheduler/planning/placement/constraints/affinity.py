@@ -9,32 +9,32 @@ from dray.cluster.node_attributes import NODE_LABELS
 from dray.model import Affinity, AffinityTarget, ServiceKey, ServiceSpec
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
-from dray.scheduler.planning.placement.node import PortUse
+from dray.scheduler.planning.placement.node import HostPortRange
 from dray.scheduler.planning.placement.placement_state import PlacementState
 
 __all__ = [
     "AffinityEffect",
-    "DomainLimit",
+    "TopologyDomainLimit",
     "evaluate_affinities",
     "has_anti_affinity_to",
-    "named_service",
-    "port_capacity",
-    "ports_fit",
+    "host_port_capacity",
+    "host_ports_fit_on_one_node",
+    "parse_service_reference",
     "topology_domains",
 ]
 
 
 @dataclass(frozen=True, slots=True)
-class DomainLimit:
+class TopologyDomainLimit:
     """A limit on the tasks of the group's service in each domain.
 
     Attributes:
-        codes: intp[n_nodes], the domain of each node; -1: in none, not capped.
-        most: Tasks in one domain.
+        domain_by_node: intp[n_nodes], the domain of each node; -1: in none, not capped.
+        tasks_max: Tasks in one domain.
     """
 
-    codes: NDArray[np.intp]
-    most: int
+    domain_by_node: NDArray[np.intp]
+    tasks_max: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,39 +42,40 @@ class AffinityEffect:
     """The effect on nodes of a group's affinities, and of other services' affinities about it.
 
     Attributes:
-        allowed: bool[n_nodes], where the group may run.
-        cost: int64[n_nodes], the weights of preferences that are not met; None: no preferences.
-        caps: Domains that may hold only a limited number of its own tasks.
-        spreads: intp[n_nodes] each: domains over which its own tasks should be spread.
-        needs_seed: Its tasks should be together, and there is none yet: the first one decides
-            where.
+        allowed_nodes: bool[n_nodes], where the group may run.
+        preference_cost: int64[n_nodes], the weights of preferences that are not met; None: no
+            preferences.
+        domain_limits: Domains that may hold only a limited number of its own tasks.
+        spread_domains: intp[n_nodes] each: domains over which its own tasks should be spread.
+        needs_first_task_placed: Its tasks should be together, and there is none yet: the first one
+            decides where.
     """
 
-    allowed: NDArray[np.bool_]
-    cost: NDArray[np.int64] | None
-    caps: tuple[DomainLimit, ...]
-    spreads: tuple[NDArray[np.intp], ...]
-    needs_seed: bool
+    allowed_nodes: NDArray[np.bool_]
+    preference_cost: NDArray[np.int64] | None
+    domain_limits: tuple[TopologyDomainLimit, ...]
+    spread_domains: tuple[NDArray[np.intp], ...]
+    needs_first_task_placed: bool
 
 
 def evaluate_affinities(
     placement_state: PlacementState, group: TaskGroup, request: TaskRequest
 ) -> AffinityEffect | None:
     """Return the effect of affinities on a group; None: there are none."""
-    if not request.rules and not placement_state.repellers:
+    if not request.affinities and not placement_state.anti_affinity_services:
         return None
     evaluator = _AffinityEvaluator(placement_state, group)
-    for rule in request.rules:
-        evaluator.apply(rule)
-    for service, spec in placement_state.repellers.items():
+    for rule in request.affinities:
+        evaluator.apply_own_rule(rule)
+    for service, spec in placement_state.anti_affinity_services.items():
         if service != group.service:
-            evaluator.keep_away(service, spec)
+            evaluator.apply_anti_affinity_of(service, spec)
     return AffinityEffect(
-        evaluator.allowed,
-        evaluator.cost if evaluator.has_cost else None,
-        tuple(evaluator.caps),
-        tuple(evaluator.spreads),
-        evaluator.needs_seed,
+        evaluator.allowed_nodes,
+        evaluator.preference_cost if evaluator.has_preferences else None,
+        tuple(evaluator.domain_limits),
+        tuple(evaluator.spread_domains),
+        evaluator.needs_first_task_placed,
     )
 
 
@@ -88,7 +89,7 @@ def topology_domains(placement_state: PlacementState, topology: str) -> NDArray[
     if not topology:
         return np.arange(len(placement_state.view.nodes))
     key = topology if topology.startswith("node.") else NODE_LABELS + topology
-    column = placement_state.view.attributes.codes(key)
+    column = placement_state.view.attributes.encode_attribute(key)
     if column is None:
         return np.full(len(placement_state.view.nodes), -1)
     codes, numbers = column
@@ -102,17 +103,17 @@ class _AffinityEvaluator:
         n_nodes = len(placement_state.view.nodes)
         self._placement_state = placement_state
         self._group = group
-        self.allowed = np.ones(n_nodes, dtype=np.bool_)
-        self.cost = np.zeros(n_nodes, dtype=np.int64)
-        self.has_cost = False
-        self.caps: list[DomainLimit] = []
-        self.spreads: list[NDArray[np.intp]] = []
-        self.needs_seed = False
+        self.allowed_nodes = np.ones(n_nodes, dtype=np.bool_)
+        self.preference_cost = np.zeros(n_nodes, dtype=np.int64)
+        self.has_preferences = False
+        self.domain_limits: list[TopologyDomainLimit] = []
+        self.spread_domains: list[NDArray[np.intp]] = []
+        self.needs_first_task_placed = False
 
-    def apply(self, rule: Affinity) -> None:
+    def apply_own_rule(self, rule: Affinity) -> None:
         """Apply one affinity of the group."""
         if rule.target is AffinityTarget.NODE_LABEL:
-            column = self._placement_state.view.attributes.codes(NODE_LABELS + rule.key)
+            column = self._placement_state.view.attributes.encode_attribute(NODE_LABELS + rule.key)
             assert column is not None
             codes, numbers = column
             self._apply_match_mask(rule, codes == numbers.get(rule.value, -1))
@@ -122,30 +123,30 @@ class _AffinityEvaluator:
         if rule.anti and is_self:
             codes = topology_domains(self._placement_state, rule.topology)
             if rule.required:
-                self.caps.append(DomainLimit(codes, 1))
+                self.domain_limits.append(TopologyDomainLimit(codes, 1))
             else:
-                self.spreads.append(np.where(codes < 0, codes.max(initial=0) + 1, codes))
+                self.spread_domains.append(np.where(codes < 0, codes.max(initial=0) + 1, codes))
             targets.discard(self._group.service)
         matching = self._nodes_in_same_domain(targets, rule.topology)
         if (
             is_self
             and not rule.anti
-            and not any(self._placement_state.replicas[service] for service in targets)
+            and not any(self._placement_state.replica_counts[service] for service in targets)
         ):
-            self.needs_seed = True
+            self.needs_first_task_placed = True
             return
         self._apply_match_mask(rule, matching)
 
-    def keep_away(self, service: ServiceKey, spec: ServiceSpec) -> None:
+    def apply_anti_affinity_of(self, service: ServiceKey, spec: ServiceSpec) -> None:
         """Apply the anti-affinities that another service requires against the group's."""
         for rule in spec.dray.affinities:
             if rule.anti and rule.required and _does_rule_target_group(rule, service, self._group):
-                self.allowed &= ~self._nodes_in_same_domain({service}, rule.topology)
+                self.allowed_nodes &= ~self._nodes_in_same_domain({service}, rule.topology)
 
     def _target_services(self, rule: Affinity) -> Iterable[ServiceKey]:
         """Return the services that an affinity is about."""
         if rule.target is AffinityTarget.SERVICE:
-            return [named_service(rule.key, self._group.service.project)]
+            return [parse_service_reference(rule.key, self._group.service.project)]
         state = self._placement_state
         specs = {**state.view.services, **state.services, self._group.service: self._group.spec}
         label = (rule.key, rule.value)
@@ -155,7 +156,9 @@ class _AffinityEvaluator:
         self, services: Iterable[ServiceKey], topology: str
     ) -> NDArray[np.bool_]:
         """Return the nodes in a domain with a task of these services: bool[n_nodes]."""
-        rows = [row for service in services for row in self._placement_state.replicas[service]]
+        rows = [
+            row for service in services for row in self._placement_state.replica_counts[service]
+        ]
         codes = topology_domains(self._placement_state, topology)
         present = np.zeros(int(codes.max(initial=-1)) + 2, dtype=np.bool_)  # the last is for -1
         present[codes[rows]] = True
@@ -164,10 +167,10 @@ class _AffinityEvaluator:
 
     def _apply_match_mask(self, rule: Affinity, matching: NDArray[np.bool_]) -> None:
         if rule.required:
-            self.allowed &= ~matching if rule.anti else matching
+            self.allowed_nodes &= ~matching if rule.anti else matching
         else:
-            self.has_cost = True
-            self.cost += np.where(matching == rule.anti, rule.weight, 0)
+            self.has_preferences = True
+            self.preference_cost += np.where(matching == rule.anti, rule.weight, 0)
 
 
 def has_anti_affinity_to(group: TaskGroup, other: TaskGroup) -> bool:
@@ -181,36 +184,36 @@ def has_anti_affinity_to(group: TaskGroup, other: TaskGroup) -> bool:
 def _does_rule_target_group(rule: Affinity, of: ServiceKey, group: TaskGroup) -> bool:
     """Return whether an affinity of one service is about another one."""
     if rule.target is AffinityTarget.SERVICE:
-        return named_service(rule.key, of.project) == group.service
+        return parse_service_reference(rule.key, of.project) == group.service
     is_label = rule.target is AffinityTarget.SERVICE_LABEL
     return is_label and (rule.key, rule.value) in group.spec.labels
 
 
-def named_service(key: str, project: str) -> ServiceKey:
+def parse_service_reference(key: str, project: str) -> ServiceKey:
     """Return the service that an affinity names: "web", or "shop/web" of another project."""
     other, slash, name = key.partition("/")
     return ServiceKey(other, name) if slash else ServiceKey(project, key)
 
 
-def port_capacity(placement_state: PlacementState, request: TaskRequest) -> NDArray[np.int64]:
+def host_port_capacity(placement_state: PlacementState, request: TaskRequest) -> NDArray[np.int64]:
     """Return for how many more tasks each node has free ports: int64[n_nodes].
 
     A task takes one unknown port of a range, so all ports of a range that others use count as
     taken.
     """
     capacity = np.full(len(placement_state.view.nodes), np.iinfo(np.int64).max)
-    for use in request.ports:
+    for use in request.required_host_ports:
         free_ports = np.full(len(capacity), use.last - use.first + 1, dtype=np.int64)
-        for other in placement_state.ports.known():
+        for other in placement_state.host_port_counts.all_keys():
             if _do_ports_overlap(use, other):
-                for row, count in placement_state.ports[other].items():
+                for row, count in placement_state.host_port_counts[other].items():
                     free_ports[row] -= count
-        ports_per_task = sum(_do_ports_overlap(use, other) for other in request.ports)
+        ports_per_task = sum(_do_ports_overlap(use, other) for other in request.required_host_ports)
         np.minimum(capacity, np.maximum(free_ports, 0) // ports_per_task, out=capacity)
     return capacity
 
 
-def ports_fit(uses: Sequence[PortUse]) -> bool:
+def host_ports_fit_on_one_node(uses: Sequence[HostPortRange]) -> bool:
     """Return whether one node has enough ports for all of these at once."""
     return all(
         sum(_do_ports_overlap(use, other) for other in uses) <= use.last - use.first + 1
@@ -218,7 +221,7 @@ def ports_fit(uses: Sequence[PortUse]) -> bool:
     )
 
 
-def _do_ports_overlap(use: PortUse, other: PortUse) -> bool:
+def _do_ports_overlap(use: HostPortRange, other: HostPortRange) -> bool:
     is_same_address = not use.host_ip or not other.host_ip or use.host_ip == other.host_ip
     is_near = use.first <= other.last and other.first <= use.last
     return use.protocol == other.protocol and is_same_address and is_near

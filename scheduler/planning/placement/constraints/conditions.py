@@ -10,14 +10,14 @@ from dray.scheduler.planning.placement.columns.cluster import ClusterView
 from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
 from dray.scheduler.planning.placement.constraints.affinity import (
     evaluate_affinities,
-    port_capacity,
+    host_port_capacity,
 )
-from dray.scheduler.planning.placement.constraints.filters import Mask
-from dray.scheduler.planning.placement.node import RESOURCES, TASKS_COLUMN
-from dray.scheduler.planning.placement.placement_state import PlacementState, devices_fit
+from dray.scheduler.planning.placement.constraints.filters import ConditionMask
+from dray.scheduler.planning.placement.node import BUILTIN_RESOURCE_NAMES, TASK_COUNT_COLUMN
+from dray.scheduler.planning.placement.placement_state import PlacementState, has_enough_gpus
 from dray.scheduler.planning.placement.result import RefusalCount, RefusalReason
 
-__all__ = ["condition_masks", "first_reasons", "resource_reason"]
+__all__ = ["first_refusal_reasons", "placement_condition_masks", "refusal_reason_for_resource"]
 
 _POSITION_BY_REASON: Final = {reason: position for position, reason in enumerate(RefusalReason)}
 _REASON_BY_RESOURCE_COLUMN: Final = (
@@ -25,50 +25,56 @@ _REASON_BY_RESOURCE_COLUMN: Final = (
     RefusalReason.MEMORY,
     RefusalReason.DISK,
     RefusalReason.PIDS,
-    RefusalReason.TASKS,
+    RefusalReason.NO_FREE_ADDRESS,
 )
 
 
-def resource_reason(column: int) -> RefusalReason:
+def refusal_reason_for_resource(column: int) -> RefusalReason:
     """Return the reason that stands for a resource column."""
-    return _REASON_BY_RESOURCE_COLUMN[column] if column < len(RESOURCES) else RefusalReason.GENERIC
+    return (
+        _REASON_BY_RESOURCE_COLUMN[column]
+        if column < len(BUILTIN_RESOURCE_NAMES)
+        else RefusalReason.GENERIC_RESOURCE
+    )
 
 
-def condition_masks(
+def placement_condition_masks(
     placement_state: PlacementState, group: TaskGroup, request: TaskRequest
-) -> list[Mask]:
+) -> list[ConditionMask]:
     """Return every condition that nodes must meet now to take one task of the group."""
     view = placement_state.view
     masks = _schedulability_masks(view)
     if group.pinned_to is not None:
         pinned = np.zeros(len(view.nodes), dtype=np.bool_)
-        if group.pinned_to in view.rows:
-            pinned[view.rows[group.pinned_to]] = True
+        if group.pinned_to in view.row_by_node_id:
+            pinned[view.row_by_node_id[group.pinned_to]] = True
         masks.append((RefusalReason.PINNED_ELSEWHERE, pinned))
-    if group.among is not None:
-        masks.append((RefusalReason.PINNED_ELSEWHERE, placement_state.rows_of(group.among)))
-    masks += placement_state.fixed(request).masks
+    if group.allowed_nodes is not None:
+        masks.append(
+            (RefusalReason.PINNED_ELSEWHERE, placement_state.node_mask(group.allowed_nodes))
+        )
+    masks += placement_state.attribute_masks_for(request).masks
     masks += _masks_from_other_tasks(placement_state, group, request)
-    free = placement_state.board.free
-    masks.append((RefusalReason.TASKS, free[:, TASKS_COLUMN] >= 1))
+    free = placement_state.capacity_table.free
+    masks.append((RefusalReason.NO_FREE_ADDRESS, free[:, TASK_COUNT_COLUMN] >= 1))
     masks += [
-        (resource_reason(column), free[:, column] >= request.amounts[column])
-        for column in request.columns
-        if column != TASKS_COLUMN
+        (refusal_reason_for_resource(column), free[:, column] >= request.amounts[column])
+        for column in request.requested_columns
+        if column != TASK_COUNT_COLUMN
     ]
     if request.gpu is not None:
-        devices = placement_state.board.usable_devices(request, slice(None))
-        enough = devices_fit(devices, request.gpu.count, request.gpu.millis_per_gpu)
+        devices = placement_state.capacity_table.usable_gpu_millis(request, slice(None))
+        enough = has_enough_gpus(devices, request.gpu.count, request.gpu.millis_per_gpu)
         masks.append((RefusalReason.GPU, enough))
     return masks
 
 
-def _schedulability_masks(view: ClusterView) -> list[Mask]:
+def _schedulability_masks(view: ClusterView) -> list[ConditionMask]:
     """Split `accepts_new` by cause, so that a healthy paused node is not called "not ready"."""
-    unpaused = view.attributes.mask(
+    unpaused = view.attributes.cached_node_mask(
         "unpaused", lambda node: node.availability is not Availability.PAUSE
     )
-    undrained = view.attributes.mask(
+    undrained = view.attributes.cached_node_mask(
         "undrained", lambda node: node.availability is not Availability.DRAIN
     )
     ready = view.accepts_new.copy()
@@ -83,30 +89,32 @@ def _schedulability_masks(view: ClusterView) -> list[Mask]:
 
 def _masks_from_other_tasks(
     placement_state: PlacementState, group: TaskGroup, request: TaskRequest
-) -> list[Mask]:
+) -> list[ConditionMask]:
     """Return the conditions that depend on where other tasks are."""
-    masks: list[Mask] = []
+    masks: list[ConditionMask] = []
     n_nodes = len(placement_state.view.nodes)
     replicas = np.zeros(n_nodes, dtype=np.int64)
-    for row, count in placement_state.replicas[group.service].items():
+    for row, count in placement_state.replica_counts[group.service].items():
         replicas[row] = count
     per_node_max = request.spec.placement.replicas_per_node_max
     if per_node_max:
         masks.append((RefusalReason.REPLICAS_PER_NODE, replicas < per_node_max))
     affinity = evaluate_affinities(placement_state, group, request)
     if affinity is not None:
-        allowed = affinity.allowed.copy()
-        for cap in affinity.caps:
-            have = np.bincount(cap.codes + 1, replicas, minlength=2)
+        allowed = affinity.allowed_nodes.copy()
+        for cap in affinity.domain_limits:
+            have = np.bincount(cap.domain_by_node + 1, replicas, minlength=2)
             have[0] = 0
-            allowed &= have[cap.codes + 1] < cap.most
+            allowed &= have[cap.domain_by_node + 1] < cap.tasks_max
         masks.append((RefusalReason.AFFINITY, allowed))
-    if request.ports:
-        masks.append((RefusalReason.PORT, port_capacity(placement_state, request) >= 1))
+    if request.required_host_ports:
+        masks.append((RefusalReason.PORT, host_port_capacity(placement_state, request) >= 1))
     return masks
 
 
-def first_reasons(masks: list[Mask], n_nodes: int) -> tuple[NDArray[np.int64], list[RefusalCount]]:
+def first_refusal_reasons(
+    masks: list[ConditionMask], n_nodes: int
+) -> tuple[NDArray[np.int64], list[RefusalCount]]:
     """Return the first reason of each node, and the number of nodes by reason.
 
     Args:

@@ -41,8 +41,8 @@ __all__ = [
     "ineligibility_reason",
     "is_eligible",
     "may_be_eligible",
-    "tolerates",
-    "wanted_platforms",
+    "required_platforms",
+    "tolerates_taints",
 ]
 
 AttributeReader: TypeAlias = Callable[[PlacementNode], str | None]
@@ -124,7 +124,7 @@ def ineligibility_reason(
     The text follows the node's name. The arguments are those of `is_eligible`.
     """
     constraints: Collection[PlacementConstraint] = spec.placement.constraints
-    wanted = wanted_platforms(spec)
+    wanted = required_platforms(spec)
     if not (constraints or record.taints or wanted):
         return ""  # nearly all services, on nearly all nodes
     taints = tuple(
@@ -153,7 +153,7 @@ def ineligibility_reason(
         if not fits_platform(info.platform, platforms):
             return f"does not have the platform {' or '.join(platforms)}"
     for taint in taints:
-        if not tolerates(spec.dray.tolerations, (taint,)):
+        if not tolerates_taints(spec.dray.tolerations, (taint,)):
             return f"has the taint {taint.key}, which the service does not tolerate"
     return ""
 
@@ -176,9 +176,9 @@ def may_be_eligible(spec: ServiceSpec, record: NodeRecord) -> bool:
         labels=record.labels,
         is_manager=record.is_manager,
     )
-    return all(_is_constraint_met(constraint, node) for constraint in constraints) and tolerates(
-        spec.dray.tolerations, record.taints
-    )
+    return all(
+        _is_constraint_met(constraint, node) for constraint in constraints
+    ) and tolerates_taints(spec.dray.tolerations, record.taints)
 
 
 def _needs_engine_info(constraint: PlacementConstraint) -> bool:
@@ -193,7 +193,7 @@ def _is_constraint_met(constraint: PlacementConstraint, node: PlacementNode) -> 
     return constraint_matcher(constraint)(read(node))
 
 
-def wanted_platforms(spec: ServiceSpec) -> list[tuple[str, ...]]:
+def required_platforms(spec: ServiceSpec) -> list[tuple[str, ...]]:
     """Return lists of platforms; a node must have one of each list."""
     image_platform = spec.task.container.image.platform
     lists = [spec.placement.platforms, (image_platform,) if image_platform else ()]
@@ -218,6 +218,6 @@ def _matches_platform(
     )
 
 
-def tolerates(tolerations: tuple[Toleration, ...], taints: tuple[Taint, ...]) -> bool:
+def tolerates_taints(tolerations: tuple[Toleration, ...], taints: tuple[Taint, ...]) -> bool:
     """Return whether each taint is tolerated."""
     return all(taint.is_tolerated(tolerations) for taint in taints)

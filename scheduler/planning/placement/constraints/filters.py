@@ -16,15 +16,15 @@ from dray.scheduler.planning.placement.columns.request import TaskRequest
 from dray.scheduler.planning.placement.constraints.eligibility import (
     constraint_matcher,
     fits_platform,
-    tolerates,
-    wanted_platforms,
+    required_platforms,
+    tolerates_taints,
 )
 from dray.scheduler.planning.placement.node import PlacementNode
 from dray.scheduler.planning.placement.result import RefusalReason
 
-__all__ = ["AttributeMasks", "Mask", "attribute_masks"]
+__all__ = ["AttributeMasks", "ConditionMask", "attribute_masks"]
 
-Mask: TypeAlias = "tuple[RefusalReason, NDArray[np.bool_]]"
+ConditionMask: TypeAlias = "tuple[RefusalReason, NDArray[np.bool_]]"
 """A reason, and bool[n_nodes]: True where the condition holds."""
 
 
@@ -34,47 +34,52 @@ class AttributeMasks:
 
     Attributes:
         masks: One by one.
-        all: bool[n_nodes], where all of them hold.
+        eligible_nodes: bool[n_nodes], where all of them hold.
     """
 
-    masks: tuple[Mask, ...]
-    all: NDArray[np.bool_]
+    masks: tuple[ConditionMask, ...]
+    eligible_nodes: NDArray[np.bool_]
 
 
 def attribute_masks(attributes: NodeAttributes, request: TaskRequest) -> AttributeMasks:
     """Return the conditions on labels, platforms and taints."""
-    result: AttributeMasks | None = attributes.masks.get(request.fixed)
+    result: AttributeMasks | None = attributes.cached_values.get(request.attribute_mask_key)
     if result is None:
-        masks = tuple(_compute_condition_masks(attributes, request.spec, request.refused))
+        masks = tuple(
+            _compute_condition_masks(attributes, request.spec, request.unsatisfiable_reasons)
+        )
         everywhere = np.ones(len(attributes.nodes), dtype=np.bool_)
         for _, mask in masks:
             everywhere &= mask
         result = AttributeMasks(masks, everywhere)
-        attributes.keep(request.fixed, result)
+        attributes.cache_value(request.attribute_mask_key, result)
     return result
 
 
 def _compute_condition_masks(
     attributes: NodeAttributes, spec: ServiceSpec, refused: tuple[RefusalReason, ...]
-) -> list[Mask]:
+) -> list[ConditionMask]:
     masks = [
         (RefusalReason.CONSTRAINT, _constraint_mask(attributes, constraint))
         for constraint in spec.placement.constraints
     ]
     masks += [
-        (RefusalReason.PLATFORM, attributes.mask(("platform", wanted), _platform_predicate(wanted)))
-        for wanted in wanted_platforms(spec)
+        (
+            RefusalReason.PLATFORM,
+            attributes.cached_node_mask(("platform", wanted), _platform_predicate(wanted)),
+        )
+        for wanted in required_platforms(spec)
     ]
     if spec.task.container.placeholders:
-        known = attributes.mask("placeholders", lambda node: node.knows_placeholders)
-        masks.append((RefusalReason.RELEASE, known))
+        known = attributes.cached_node_mask("placeholders", lambda node: node.supports_placeholders)
+        masks.append((RefusalReason.OUTDATED_NODE_VERSION, known))
     if spec.dray.singleton:
-        guarding = attributes.mask("singletons", lambda node: node.guards_singletons)
-        masks.append((RefusalReason.RELEASE, guarding))
-    if not attributes.mask("untainted", lambda node: not node.taints).all():
+        guarding = attributes.cached_node_mask("singletons", lambda node: node.supports_singletons)
+        masks.append((RefusalReason.OUTDATED_NODE_VERSION, guarding))
+    if not attributes.cached_node_mask("untainted", lambda node: not node.taints).all():
         tolerations = spec.dray.tolerations
-        tolerated = attributes.mask(
-            ("taints", tolerations), lambda node: tolerates(tolerations, node.taints)
+        tolerated = attributes.cached_node_mask(
+            ("taints", tolerations), lambda node: tolerates_taints(tolerations, node.taints)
         )
         masks.append((RefusalReason.TAINT, tolerated))
     nowhere = np.zeros(len(attributes.nodes), dtype=np.bool_)
@@ -86,7 +91,7 @@ def _constraint_mask(
     attributes: NodeAttributes, constraint: PlacementConstraint
 ) -> NDArray[np.bool_]:
     """Return where a constraint holds; one about an unknown attribute holds nowhere."""
-    column = attributes.codes(constraint.key)
+    column = attributes.encode_attribute(constraint.key)
     if column is None:
         return np.zeros(len(attributes.nodes), dtype=np.bool_)
     codes, numbers = column

@@ -19,15 +19,15 @@ from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.request import ColocationGroup
 from dray.scheduler.planning.reconcile.actions import Action, CreateTask, MoveTask
 from dray.scheduler.planning.reconcile.data.volumes import (
-    external_pins,
+    external_volume_pins,
     first_task_node,
-    is_lost,
-    is_on_network,
-    local_pins,
+    is_node_down_or_removed,
+    is_on_network_file_system,
+    local_volume_pins,
     nodes_with_network_data,
     nodes_without_copy,
-    released_pins,
-    volume_keys,
+    pinning_volume_keys,
+    pins_to_restart_empty,
 )
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
@@ -43,15 +43,15 @@ class _VolumeGroup:
 
     Attributes:
         volumes: Their keys.
-        tasks: Number of tasks of each service that mounts one.
-        homes: Nodes that have some of the data.
-        among: Nodes that have their network data mounted, and no stale copy; None: any.
+        task_counts: Number of tasks of each service that mounts one.
+        data_nodes: Nodes that have some of the data.
+        allowed_nodes: Nodes that have their network data mounted, and no stale copy; None: any.
     """
 
     volumes: set[VolumeKey] = field(default_factory=set)
-    tasks: Counter[ServiceKey] = field(default_factory=Counter)
-    homes: set[NodeId] = field(default_factory=set)
-    among: frozenset[NodeId] | None = None
+    task_counts: Counter[ServiceKey] = field(default_factory=Counter)
+    data_nodes: set[NodeId] = field(default_factory=set)
+    allowed_nodes: frozenset[NodeId] | None = None
 
 
 class ColocationGroups:
@@ -66,7 +66,7 @@ class ColocationGroups:
             tuple[ServiceKey, ServiceRevision, int], frozenset[NodeId] | None
         ] = {}
 
-    def named(self, actions: Iterable[Action]) -> Iterator[Action]:
+    def annotate_new_tasks(self, actions: Iterable[Action]) -> Iterator[Action]:
         """Yield the actions, adding the co-location group and allowed nodes to new tasks."""
         for action in actions:
             if not isinstance(action, CreateTask | MoveTask):
@@ -91,9 +91,9 @@ class ColocationGroups:
         has_slot_data = record.spec.task.container.placeholders
         kind = (service, action.service_revision, action.slot.slot if has_slot_data else 0)
         if kind not in self._network_data_nodes_cache:
-            keys = volume_keys(self._context, service, record.spec)
+            keys = pinning_volume_keys(self._context, service, record.spec)
             if has_slot_data:
-                keys += volume_keys(self._context, service, record.spec, action.slot.slot)
+                keys += pinning_volume_keys(self._context, service, record.spec, action.slot.slot)
             self._network_data_nodes_cache[kind] = nodes_with_network_data(self._context, keys)
         return self._network_data_nodes_cache[kind]
 
@@ -105,7 +105,11 @@ class ColocationGroups:
             self._groups_by_project[project] = _find_groups(self._context, services)
         known = self._groups_by_project[project]
         group = next((known[volume] for volume in action.pins if volume in known), None)
-        if group is None or group.home is None or not is_lost(self._context, group.home):
+        if (
+            group is None
+            or group.data_node_id is None
+            or not is_node_down_or_removed(self._context, group.data_node_id)
+        ):
             return group
         spec = self._context.snapshot.services[action.slot.service_key].spec
         return None if spec.dray.volume_loss is VolumeLoss.ACCEPT else group
@@ -120,11 +124,16 @@ def _find_groups(
     for key, spec in specs.items():
         if spec.mode.kind not in GLOBAL_KINDS:  # each of their nodes has data of its own
             for mounted, count, items in _required_volumes(context, key, spec):
-                volumes = [volume for volume in mounted if not is_on_network(context, volume)]
+                volumes = [
+                    volume for volume in mounted if not is_on_network_file_system(context, volume)
+                ]
                 if not volumes:
                     continue
-                pins = [*local_pins(context, volumes), *external_pins(context, key, spec)]
-                released = released_pins(context, key, pins)
+                pins = [
+                    *local_volume_pins(context, volumes),
+                    *external_volume_pins(context, key, spec),
+                ]
+                released = pins_to_restart_empty(context, key, pins)
                 homes = _nodes_holding_data(context, pins, released, items)
                 if len(homes) <= 1:  # with data on several nodes it cannot run anyway
                     among = nodes_with_network_data(context, mounted)
@@ -138,12 +147,12 @@ def _find_groups(
                     )
     groups: dict[VolumeKey, ColocationGroup] = {}
     for part in {id(part): part for part in parts.values()}.values():
-        if len(part.homes) > 1 or (not part.homes and part.tasks.total() < 2):
+        if len(part.data_nodes) > 1 or (not part.data_nodes and part.task_counts.total() < 2):
             continue
         first = min(part.volumes)
-        tasks = tuple((key, specs[key], part.tasks[key]) for key in sorted(+part.tasks))
-        home = next(iter(part.homes), None)
-        group = ColocationGroup(f"{first.project}/{first.volume}", tasks, home, part.among)
+        tasks = tuple((key, specs[key], part.task_counts[key]) for key in sorted(+part.task_counts))
+        home = next(iter(part.data_nodes), None)
+        group = ColocationGroup(f"{first.project}/{first.volume}", tasks, home, part.allowed_nodes)
         groups.update(dict.fromkeys(part.volumes, group))
     return groups
 
@@ -155,15 +164,15 @@ def _required_volumes(
 
     Slots that have only per-slot data need not share a node.
     """
-    held = context.held.get(key, {})
+    held = context.assigned_tasks.get(key, {})
     all_tasks = [item for items in held.values() for item in items]
-    shared = volume_keys(context, key, spec)
+    shared = pinning_volume_keys(context, key, spec)
     at_once = spec.mode.parallel_max or spec.mode.replicas
     if not spec.task.container.placeholders:
         yield shared, at_once, all_tasks
         return
     slots = range(1, spec.mode.replicas + 1)
-    per_slot = {slot: volume_keys(context, key, spec, slot) for slot in slots}
+    per_slot = {slot: pinning_volume_keys(context, key, spec, slot) for slot in slots}
     if shared:
         yield (
             [*shared, *(volume for keys in per_slot.values() for volume in keys)],
@@ -197,9 +206,13 @@ def _merge_volume_groups(
     for part in touched:
         if part is not merged:
             merged.volumes |= part.volumes
-            merged.tasks += part.tasks
-            merged.homes |= part.homes
-            if part.among is not None:
-                merged.among = part.among if merged.among is None else merged.among & part.among
+            merged.task_counts += part.task_counts
+            merged.data_nodes |= part.data_nodes
+            if part.allowed_nodes is not None:
+                merged.allowed_nodes = (
+                    part.allowed_nodes
+                    if merged.allowed_nodes is None
+                    else merged.allowed_nodes & part.allowed_nodes
+                )
             parts.update(dict.fromkeys(part.volumes, merged))
     parts.update(dict.fromkeys(volumes, merged))

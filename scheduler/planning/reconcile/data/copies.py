@@ -23,26 +23,26 @@ from dray.views import StoredVolume
 
 __all__ = [
     "RECOVER_COMMAND",
-    "Nodes",
+    "NodeObservations",
     "current_copy",
     "is_copy_gone",
+    "is_known_to_have_no_copy",
     "is_node_lost",
-    "may_start_empty",
-    "next_pin",
-    "node_label",
     "nodes_with_stale_copy",
+    "pin_after_copy_removed",
+    "pin_volume_to_node",
+    "pinned_node_name",
     "stale_copy_on",
-    "volume_label",
-    "with_generation",
-    "without_copy",
+    "volume_display_name",
+    "with_copy_generation",
 ]
 
 RECOVER_COMMAND: Final = "dray volume recover"  # named by each note about a lost volume
-COPIES_MAX: Final = 64  # recorded for one volume; older ones are known only by reports
-Nodes: TypeAlias = Mapping[NodeId, NodeObservation]
+STALE_COPIES_MAX: Final = 64  # recorded for one volume; older ones are known only by reports
+NodeObservations: TypeAlias = Mapping[NodeId, NodeObservation]
 
 
-def next_pin(
+def pin_volume_to_node(
     snapshot: Snapshot, key: VolumeKey, node_id: NodeId, now_unix_s: float, *, is_made: bool = False
 ) -> VolumePin:
     """Return the pin that makes a node's copy the current one; the replaced copy becomes stale."""
@@ -56,7 +56,9 @@ def next_pin(
         old.stale_copies if old.is_removed else (*old.stale_copies, current_copy(snapshot, old))
     )
     stale = [copy for copy in copies if not _is_copy_on_node(snapshot, copy, node_id)]
-    return replace(pin, generation=old.generation + 1, stale_copies=tuple(stale[-COPIES_MAX:]))
+    return replace(
+        pin, generation=old.generation + 1, stale_copies=tuple(stale[-STALE_COPIES_MAX:])
+    )
 
 
 def current_copy(snapshot: Snapshot, pin: VolumePin) -> VolumeCopy:
@@ -83,24 +85,28 @@ def _is_copy_on_node(snapshot: Snapshot, copy: VolumeCopy, node_id: NodeId) -> b
     )
 
 
-def is_copy_gone(snapshot: Snapshot, nodes: Nodes, volume: str, copy: VolumeCopy) -> bool:
+def is_copy_gone(
+    snapshot: Snapshot, nodes: NodeObservations, volume: str, copy: VolumeCopy
+) -> bool:
     """Return whether the node of a copy reports that it no longer has it."""
     is_registered = copy.node_id in snapshot.nodes
     node_id = copy.node_id if is_registered else snapshot.node_names.get(copy.node_name)
     node = None if node_id is None else nodes.get(node_id)
     if node is None or node.condition is not NodeCondition.READY:
         return False
-    return copy.is_made and node.has_all_volumes and volume not in node.volumes
+    return copy.is_made and node.has_reported_all_volumes and volume not in node.volumes
 
 
-def is_node_lost(snapshot: Snapshot, nodes: Nodes, node_id: NodeId) -> bool:
+def is_node_lost(snapshot: Snapshot, nodes: NodeObservations, node_id: NodeId) -> bool:
     """Return whether a node is down or was removed."""
     node = nodes.get(node_id)
     is_down = node is not None and node.condition is NodeCondition.DOWN
     return is_down or node_id not in snapshot.nodes
 
 
-def nodes_with_stale_copy(snapshot: Snapshot, nodes: Nodes, pin: VolumePin) -> list[NodeId]:
+def nodes_with_stale_copy(
+    snapshot: Snapshot, nodes: NodeObservations, pin: VolumePin
+) -> list[NodeId]:
     """Return the registered nodes, other than the pin's, that have or may have a copy."""
     return [
         node_id
@@ -109,7 +115,9 @@ def nodes_with_stale_copy(snapshot: Snapshot, nodes: Nodes, pin: VolumePin) -> l
     ]
 
 
-def _may_have_copy(snapshot: Snapshot, nodes: Nodes, pin: VolumePin, node_id: NodeId) -> bool:
+def _may_have_copy(
+    snapshot: Snapshot, nodes: NodeObservations, pin: VolumePin, node_id: NodeId
+) -> bool:
     node = nodes.get(node_id)
     if node is not None and pin.volume in node.volumes:
         return True
@@ -123,15 +131,17 @@ def _may_have_copy(snapshot: Snapshot, nodes: Nodes, pin: VolumePin, node_id: No
     )
 
 
-def may_start_empty(snapshot: Snapshot, nodes: Nodes, pin: VolumePin, node_id: NodeId) -> bool:
+def is_known_to_have_no_copy(
+    snapshot: Snapshot, nodes: NodeObservations, pin: VolumePin, node_id: NodeId
+) -> bool:
     """Return whether a node is known to have no copy. Nodes report volumes, but not paths."""
     node = nodes.get(node_id)
-    is_known = pin.volume.startswith("/") or (node is not None and node.has_all_volumes)
+    is_known = pin.volume.startswith("/") or (node is not None and node.has_reported_all_volumes)
     return is_known and not _may_have_copy(snapshot, nodes, pin, node_id)
 
 
-def without_copy(
-    snapshot: Snapshot, nodes: Nodes, pin: VolumePin, node_id: NodeId
+def pin_after_copy_removed(
+    snapshot: Snapshot, nodes: NodeObservations, pin: VolumePin, node_id: NodeId
 ) -> VolumePin | None:
     """Return a pin after a user has removed a node's copy; None: no copy is left to remember."""
     stale = tuple(
@@ -144,7 +154,7 @@ def without_copy(
     return None if pin.is_removed and not stale and not others else pin
 
 
-def with_generation(snapshot: Snapshot, node_id: NodeId, volume: StoredVolume) -> StoredVolume:
+def with_copy_generation(snapshot: Snapshot, node_id: NodeId, volume: StoredVolume) -> StoredVolume:
     """Return a volume that a node has listed, with its generation and whether it is stale."""
     pin = snapshot.volume_pins.get(VolumeKey(volume.project, volume.name))
     if pin is None:
@@ -156,7 +166,7 @@ def with_generation(snapshot: Snapshot, node_id: NodeId, volume: StoredVolume) -
     return replace(volume, is_stale=not volume.users)  # a global service has one on each node
 
 
-def volume_label(snapshot: Snapshot, pin: VolumePin) -> str:
+def volume_display_name(snapshot: Snapshot, pin: VolumePin) -> str:
     """Return a volume's name as commands take it, such as "shop/pgdata"."""
     record = snapshot.projects.get(pin.project)
     keys = (
@@ -167,6 +177,6 @@ def volume_label(snapshot: Snapshot, pin: VolumePin) -> str:
     return f"{pin.project}/{next(keys, pin.volume)}"
 
 
-def node_label(snapshot: Snapshot, pin: VolumePin) -> str:
+def pinned_node_name(snapshot: Snapshot, pin: VolumePin) -> str:
     """Return the name of the node with a pin's current copy, also after it was removed."""
     return current_copy(snapshot, pin).node_name or pin.node_id

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 
 from dray.model import NetworkMount
 from dray.names import NodeId
-from dray.scheduler.planning.reconcile.inputs.observed import Observed
+from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
 
 __all__ = ["NetworkFileSystems", "export_at"]
 
@@ -14,20 +14,20 @@ __all__ = ["NetworkFileSystems", "export_at"]
 class NetworkFileSystems:
     """The network file systems of all nodes, at the time of one plan."""
 
-    def __init__(self, observed: Observed) -> None:
+    def __init__(self, observed: ObservedState) -> None:
         """Keep the reports; they are indexed at the first lookup."""
         self._observed = observed
         self._nodes_by_mounts: dict[tuple[NetworkMount, ...], list[NodeId]] | None = None
         self._exports_by_path: dict[str, Mapping[str, frozenset[NodeId]]] = {}
 
-    def place(self, node_id: NodeId, path: str) -> str | None:
+    def export_at_node_path(self, node_id: NodeId, path: str) -> str | None:
         """Return the export at a node's path; empty if the path is local, None if unknown."""
         node = self._observed.nodes.get(node_id)
         if node is None or node.info is None:
             return None
         return export_at(node.info.capacity.mounts, path)
 
-    def nodes(self, path: str) -> Mapping[str, frozenset[NodeId]]:
+    def nodes_by_export(self, path: str) -> Mapping[str, frozenset[NodeId]]:
         """Return the nodes that have a network file system at a path, by export."""
         if self._nodes_by_mounts is None:
             self._nodes_by_mounts = {}

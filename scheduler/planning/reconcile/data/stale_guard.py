@@ -13,11 +13,11 @@ from dray.names import NodeId
 from dray.scheduler.planning.reconcile.actions import Action, ActionReason, CreateTask, MoveTask
 from dray.scheduler.planning.reconcile.data.copies import stale_copy_on
 from dray.scheduler.planning.reconcile.data.volumes import (
-    is_lost,
-    local_pins,
+    is_node_down_or_removed,
+    local_volume_pins,
     may_have_per_slot_data,
     nodes_without_copy,
-    released_pins,
+    pins_to_restart_empty,
     task_volume_keys,
 )
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
@@ -39,35 +39,37 @@ class StaleCopyGuard:
         self._projects_to_check = {
             pin.project
             for pin in context.snapshot.volume_pins.values()
-            if pin.stale_copies or pin.is_removed or is_lost(context, pin.node_id)
+            if pin.stale_copies or pin.is_removed or is_node_down_or_removed(context, pin.node_id)
         }
         self._pins_cache: dict[tuple[ServiceKey, ServiceRevision, int], list[VolumePin]] = {}
 
-    def correct(self, key: ServiceKey, plan: ServicePlan) -> None:
+    def correct_plan(self, key: ServiceKey, plan: ServicePlan) -> None:
         """Stop tasks on stale copies, and keep new tasks away from them."""
         if key.project not in self._projects_to_check:
             return
         context = self._context
-        held = context.held.get(key, {}).values()
+        held = context.assigned_tasks.get(key, {}).values()
         stale = [item for items in held for item in items if self._is_task_on_stale_copy(item)]
-        ending = {action.task_id for action in plan.ends}
+        ending = {action.task_id for action in plan.stop_actions}
         is_singleton = context.snapshot.services[key].spec.dray.singleton
         others = [item for item in stale if item.task.task_id not in ending]
-        plan.ends += stop_or_forget_tasks(
+        plan.stop_actions += stop_or_forget_tasks(
             context, others, ActionReason.STALE_DATA, is_singleton=is_singleton
         )
         stale_ids = {item.task.task_id for item in stale}
         begins = (
             self._restrict_to_data_nodes(action)
-            for action in plan.begins
+            for action in plan.start_actions
             if not (isinstance(action, MoveTask) and action.old_task_id in stale_ids)
         )
-        plan.begins = [action for action in begins if action is not None]
+        plan.start_actions = [action for action in begins if action is not None]
 
     def _is_task_on_stale_copy(self, item: AssignedTask) -> bool:
         """Return whether a task has a stale copy, or waits for one that a user has given up."""
         context, slot = self._context, item.task.slot
-        is_waiting = is_lost(context, item.node_id) and not context.is_given_up(item)
+        is_waiting = is_node_down_or_removed(context, item.node_id) and not context.is_given_up(
+            item
+        )
         return any(
             pin.is_given_up and is_waiting
             if pin.node_id == item.node_id
@@ -82,7 +84,7 @@ class StaleCopyGuard:
         assert isinstance(action, CreateTask | MoveTask), action
         context, key, slot = self._context, action.slot.service_key, action.slot.slot
         pins = self._volume_pins_of_slot(key, action.service_revision, slot)
-        released = released_pins(context, key, pins, slot)
+        released = pins_to_restart_empty(context, key, pins, slot)
         homes: set[NodeId | None] = {pin.node_id for pin in pins if pin not in released}
         homes = (homes | {action.pinned_to}) - {None}
         home = next(iter(homes), None)
@@ -104,5 +106,5 @@ class StaleCopyGuard:
         kind = (key, revision, slot if may_have_per_slot_data(record.spec) else 0)
         if kind not in self._pins_cache:
             keys = task_volume_keys(self._context, key, record.spec, slot)
-            self._pins_cache[kind] = local_pins(self._context, keys)
+            self._pins_cache[kind] = local_volume_pins(self._context, keys)
         return self._pins_cache[kind]

@@ -37,81 +37,82 @@ from dray.model import (
 )
 from dray.names import NodeId
 from dray.scheduler.planning.placement.constraints.eligibility import is_eligible
-from dray.scheduler.planning.reconcile.actions import Note, VerdictChange, VerdictPut
+from dray.scheduler.planning.reconcile.actions import StatusNote, StoreVerdict, VerdictChange
 from dray.scheduler.planning.reconcile.data.copies import (
     RECOVER_COMMAND,
     is_copy_gone,
+    is_known_to_have_no_copy,
     is_node_lost,
-    may_start_empty,
-    next_pin,
-    node_label,
     nodes_with_stale_copy,
+    pin_volume_to_node,
+    pinned_node_name,
     stale_copy_on,
-    volume_label,
+    volume_display_name,
 )
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.templates.swarm import (
-    Placeholders,
+    PlaceholderValues,
     TemplateProblem,
     ValueScope,
-    fill,
+    expand_placeholders,
     has_placeholders,
     value_scope,
 )
 
 __all__ = [
-    "LOSS_GRACE_S",
-    "Pinning",
-    "external_pins",
+    "VOLUME_LOSS_GRACE_S",
+    "VolumePinning",
+    "compute_volume_pinning",
+    "external_volume_pins",
     "first_task_node",
-    "is_local",
-    "is_lost",
-    "is_on_network",
-    "local_pins",
+    "is_local_volume",
+    "is_node_down_or_removed",
+    "is_on_network_file_system",
+    "local_volume_pins",
     "may_have_per_slot_data",
     "nodes_with_network_data",
     "nodes_without_copy",
     "per_slot_pinnings",
-    "pinning_of",
-    "released_pins",
+    "pinning_volume_keys",
+    "pins_to_restart_empty",
     "task_volume_keys",
-    "volume_keys",
     "volume_name_for_slot",
 ]
 
-LOSS_GRACE_S: Final = 30.0  # after the failover delay, so that a short outage loses no data
+VOLUME_LOSS_GRACE_S: Final = 30.0  # after the failover delay, so that a short outage loses no data
 _NETWORK_FS_TYPES: Final = frozenset(
     {"nfs", "nfs4", "cifs"}
 )  # `type` of the local driver's options
 
 
 @dataclass(frozen=True, slots=True)
-class Pinning:
+class VolumePinning:
     """The node that a service's data ties it to, and the resulting pin changes.
 
     Attributes:
         node_id: The only possible node; None: any, so far.
-        pins: Volumes to pin to the node of the next task: new ones, and released ones.
-        is_open: The data has no node yet: one task goes first.
+        volumes_to_pin: Volumes to pin to the node of the next task: new ones, and released ones.
+        is_node_undecided: The data has no node yet: one task goes first.
         is_unsatisfiable: Its volumes are on different nodes, or only stale copies are left.
-        is_shared: Some data is on a network file system, where two tasks would both write to it.
-        verdicts: Changes of volume pins.
+        has_network_data: Some data is on a network file system, where two tasks would both write to
+            it.
+        pin_changes: Changes of volume pins.
         notes: Remarks for users.
     """
 
     node_id: NodeId | None = None
-    pins: tuple[VolumeKey, ...] = ()
-    is_open: bool = False
+    volumes_to_pin: tuple[VolumeKey, ...] = ()
+    is_node_undecided: bool = False
     is_unsatisfiable: bool = False
-    is_shared: bool = False
-    verdicts: tuple[VerdictChange, ...] = ()
-    notes: tuple[Note, ...] = ()
+    has_network_data: bool = False
+    pin_changes: tuple[VerdictChange, ...] = ()
+    notes: tuple[StatusNote, ...] = ()
 
 
-def volume_keys(
+def pinning_volume_keys(
     context: PlanningContext, service: ServiceKey, spec: ServiceSpec, slot: int = 0
 ) -> list[VolumeKey]:
     """Return the volumes and paths whose data pins a service, in order, each once.
@@ -130,11 +131,13 @@ def volume_keys(
         if mount.kind is MountKind.BIND:
             if is_everywhere(mount.source):
                 continue
-            is_own = _must_spread_over_nodes(spec) and not context.network.nodes(mount.source)
+            is_own = _must_spread_over_nodes(
+                spec
+            ) and not context.network_file_systems.nodes_by_export(mount.source)
             (slot_paths if is_own else names).append(mount.source)
         elif mount.kind is MountKind.VOLUME and mount.source:
             volume = volumes.get(mount.source)
-            if volume is None or is_local(volume):
+            if volume is None or is_local_volume(volume):
                 names.append(volume.name if volume else f"{service.project}_{mount.source}")
     if spec.task.container.placeholders:
         wanted = ValueScope.SLOT if slot else ValueScope.SERVICE
@@ -155,9 +158,11 @@ def task_volume_keys(
 ) -> list[VolumeKey]:
     """Return all volumes and paths whose data pins the task of a slot."""
     slot_keys = (
-        volume_keys(context, service, spec, slot) if slot and may_have_per_slot_data(spec) else []
+        pinning_volume_keys(context, service, spec, slot)
+        if slot and may_have_per_slot_data(spec)
+        else []
     )
-    return [*volume_keys(context, service, spec), *slot_keys]
+    return [*pinning_volume_keys(context, service, spec), *slot_keys]
 
 
 def may_have_per_slot_data(spec: ServiceSpec) -> bool:
@@ -174,8 +179,8 @@ def volume_name_for_slot(name: str, service: ServiceKey, spec: ServiceSpec, slot
     """Return the name of a volume, or a path, as the tasks of a slot have it."""
     if not spec.task.container.placeholders or not has_placeholders(name):
         return name
-    values = Placeholders(service.project, service.service, spec.labels, slot)
-    filled = fill(name, values.given)
+    values = PlaceholderValues(service.project, service.service, spec.labels, slot)
+    filled = expand_placeholders(name, values.root_value)
     return (
         name if isinstance(filled, TemplateProblem) else filled
     )  # the node reports an invalid template
@@ -187,7 +192,7 @@ def per_slot_pinnings(
     spec: ServiceSpec,
     wanted: Mapping[int, NodeId | None],
     held: Mapping[int, list[AssignedTask]],
-) -> dict[int, Pinning]:
+) -> dict[int, VolumePinning]:
     """Return where each slot must run because of data that only it has; empty: there is none.
 
     Args:
@@ -197,49 +202,49 @@ def per_slot_pinnings(
         wanted: Its slots, with the node that holds the data which they share.
         held: Its tasks by slot.
     """
-    if not may_have_per_slot_data(spec) or not volume_keys(context, service, spec, 1):
+    if not may_have_per_slot_data(spec) or not pinning_volume_keys(context, service, spec, 1):
         return {}
     pinnings = {}
     for slot, node_id in wanted.items():
-        pinning = pinning_of(context, service, spec, held.get(slot, ()), slot)
+        pinning = compute_volume_pinning(context, service, spec, held.get(slot, ()), slot)
         if node_id is not None and pinning.node_id is not None and node_id != pinning.node_id:
             here, there = context.node_name(pinning.node_id), context.node_name(node_id)
             message = (
                 f"the data of replica {slot} is on {here}, and the data that all replicas share "
                 f"is on {there}: it cannot run until both are on one node"
             )
-            note = Note(f"{service.project}/{service.service}", message)
-            pinning = Pinning(pinning.node_id, is_unsatisfiable=True, notes=(note,))
+            note = StatusNote(f"{service.project}/{service.service}", message)
+            pinning = VolumePinning(pinning.node_id, is_unsatisfiable=True, notes=(note,))
         pinnings[slot] = pinning
     return pinnings
 
 
-def pinning_of(
+def compute_volume_pinning(
     context: PlanningContext,
     service: ServiceKey,
     spec: ServiceSpec,
     items: Iterable[AssignedTask],
     slot: int = 0,
-) -> Pinning:
+) -> VolumePinning:
     """Return where a service, or one slot of it, must run because of its data.
 
     `items` are its tasks. With `slot`, only that slot's own data counts; otherwise shared data.
     """
-    keys = volume_keys(context, service, spec, slot)
-    foreign = [] if slot else external_pins(context, service, spec)
+    keys = pinning_volume_keys(context, service, spec, slot)
+    foreign = [] if slot else external_volume_pins(context, service, spec)
     if not keys and not foreign:
-        return Pinning()
+        return VolumePinning()
     stored = context.snapshot.volume_pins
     known, moved = _refresh_exports(context, [stored[key] for key in keys if key in stored])
     local = [pin for pin in known if not pin.export]
     verdicts = (*_pin_updates(context, local), *moved)
-    released = released_pins(context, service, [*local, *foreign], slot)
+    released = pins_to_restart_empty(context, service, [*local, *foreign], slot)
     kept = [pin for pin in (*local, *foreign) if pin not in released]
     notes = tuple(dict.fromkeys(_unavailable_volume_notes(context, service, kept)))
     nodes = sorted({pin.node_id for pin in kept})
     if len(nodes) > 1:
         notes = (_split_data_note(context, service, kept), *notes)
-        return Pinning(is_unsatisfiable=True, verdicts=verdicts, notes=notes)
+        return VolumePinning(is_unsatisfiable=True, pin_changes=verdicts, notes=notes)
     renewed = {VolumeKey(pin.project, pin.volume) for pin in released}
     open_keys = tuple(key for key in keys if key not in stored or key in renewed)
     is_shared = len(local) < len(known)
@@ -249,22 +254,31 @@ def pinning_of(
         node_id = node_id if nodes or node_id in empty else None
         if node_id not in empty and (nodes or not _is_any_node_eligible(context, spec, empty)):
             notes += tuple(_cannot_start_empty_note(context, service, pin) for pin in released)
-            return Pinning(
-                node_id, open_keys, is_unsatisfiable=True, verdicts=verdicts, notes=notes
+            return VolumePinning(
+                node_id, open_keys, is_unsatisfiable=True, pin_changes=verdicts, notes=notes
             )
     if node_id is None:
         is_open = bool(open_keys)
-        return Pinning(pins=open_keys, is_open=is_open, is_shared=is_shared, verdicts=verdicts)
+        return VolumePinning(
+            volumes_to_pin=open_keys,
+            is_node_undecided=is_open,
+            has_network_data=is_shared,
+            pin_changes=verdicts,
+        )
     fresh = [
-        _with_reported_export(context, next_pin(context.snapshot, key, node_id, context.now_unix_s))
+        _with_reported_export(
+            context, pin_volume_to_node(context.snapshot, key, node_id, context.now_unix_s)
+        )
         for key in open_keys
         if any(item.node_id == node_id for item in items) and _is_mount_known(context, node_id, key)
     ]
-    verdicts += tuple(VerdictPut(pin, "its task is there") for pin in fresh)
+    verdicts += tuple(StoreVerdict(pin, "its task is there") for pin in fresh)
     is_shared |= any(pin.export for pin in fresh)
     if not nodes and len(fresh) == len(open_keys) and all(pin.export for pin in fresh):
-        return Pinning(is_shared=True, verdicts=verdicts)
-    return Pinning(node_id, open_keys, is_shared=is_shared, verdicts=verdicts, notes=notes)
+        return VolumePinning(has_network_data=True, pin_changes=verdicts)
+    return VolumePinning(
+        node_id, open_keys, has_network_data=is_shared, pin_changes=verdicts, notes=notes
+    )
 
 
 def _refresh_exports(
@@ -273,20 +287,20 @@ def _refresh_exports(
     """Return the pins with the exports that nodes report, and the writes for those that changed."""
     refreshed = [_with_reported_export(context, pin) for pin in pins]
     return refreshed, [
-        VerdictPut(new, "it is on a network file system")
+        StoreVerdict(new, "it is on a network file system")
         for old, new in zip(pins, refreshed, strict=True)
         if old != new
     ]
 
 
-def local_pins(context: PlanningContext, keys: Iterable[VolumeKey]) -> list[VolumePin]:
+def local_volume_pins(context: PlanningContext, keys: Iterable[VolumeKey]) -> list[VolumePin]:
     """Return the stored pins of those volumes and paths whose data is on one node."""
     stored = context.snapshot.volume_pins
     pins = (_with_reported_export(context, stored[key]) for key in keys if key in stored)
     return [pin for pin in pins if not pin.export]
 
 
-def released_pins(
+def pins_to_restart_empty(
     context: PlanningContext, service: ServiceKey, pins: Sequence[VolumePin], slot: int = 0
 ) -> list[VolumePin]:
     """Return those of a task's pins whose volumes start empty with its next task.
@@ -294,7 +308,9 @@ def released_pins(
     Lost copies are released together or not at all: with one of them the task waits anyway.
     """
     removed = [pin for pin in pins if pin.is_removed and pin.project == service.project]
-    lost = [pin for pin in pins if pin not in removed and is_lost(context, pin.node_id)]
+    lost = [
+        pin for pin in pins if pin not in removed and is_node_down_or_removed(context, pin.node_id)
+    ]
     is_released = all(
         pin.project == service.project
         and (pin.is_given_up or _may_abandon_lost_volume(context, service, pin, slot))
@@ -310,10 +326,11 @@ def _may_abandon_lost_volume(
         context, service, pin, slot
     ):
         return False
-    failover_unix_s = context.failover_at(pin.node_id, service)
+    failover_unix_s = context.failover_due_unix_s(pin.node_id, service)
     is_removed = not context.is_registered(pin.node_id)
     return is_removed or (
-        failover_unix_s is not None and context.has_passed(failover_unix_s + LOSS_GRACE_S)
+        failover_unix_s is not None
+        and context.has_passed_else_wake_at(failover_unix_s + VOLUME_LOSS_GRACE_S)
     )
 
 
@@ -337,7 +354,7 @@ def _service_refusing_volume_loss(
         for key in sharing:
             if not _accepts_volume_loss(context, key):
                 return key
-            others = local_pins(context, mounted.pop(key))
+            others = local_volume_pins(context, mounted.pop(key))
             volumes |= {VolumeKey(other.project, other.volume) for other in others}
     return None
 
@@ -355,7 +372,7 @@ def nodes_without_copy(context: PlanningContext, pins: Collection[VolumePin]) ->
     return frozenset(
         node_id
         for node_id in snapshot.nodes
-        if all(may_start_empty(snapshot, nodes, pin, node_id) for pin in pins)
+        if all(is_known_to_have_no_copy(snapshot, nodes, pin, node_id) for pin in pins)
         and not any(stale_copy_on(snapshot, pin, node_id) for pin in siblings)
     )
 
@@ -367,7 +384,9 @@ def _is_any_node_eligible(
     return any(
         is_eligible(spec, context.snapshot.nodes[node_id], node.info, has_task=True)
         for node_id in node_ids
-        if context.accepts_new(node_id) and (node := context.node(node_id)) and node.info
+        if context.is_schedulable(node_id)
+        and (node := context.node_observation(node_id))
+        and node.info
     )
 
 
@@ -380,9 +399,9 @@ def nodes_with_network_data(
     """
     common: frozenset[NodeId] | None = None
     for key in keys:
-        if not is_on_network(context, key):
+        if not is_on_network_file_system(context, key):
             continue
-        by_place = context.network.nodes(key.volume)
+        by_place = context.network_file_systems.nodes_by_export(key.volume)
         pin = context.snapshot.volume_pins.get(key)
         if pin is None:
             nodes = frozenset(node_id for node_ids in by_place.values() for node_id in node_ids)
@@ -392,13 +411,13 @@ def nodes_with_network_data(
     return common
 
 
-def is_on_network(context: PlanningContext, key: VolumeKey) -> bool:
+def is_on_network_file_system(context: PlanningContext, key: VolumeKey) -> bool:
     """Return whether data is on a network file system, so that it pins nothing to one node."""
     if not _is_bind_mount(key):
         return False
     pin = context.snapshot.volume_pins.get(key)
     if pin is None:
-        return bool(context.network.nodes(key.volume))
+        return bool(context.network_file_systems.nodes_by_export(key.volume))
     return bool(_with_reported_export(context, pin).export)
 
 
@@ -409,7 +428,10 @@ def _is_bind_mount(key: VolumeKey) -> bool:
 
 def _is_mount_known(context: PlanningContext, node_id: NodeId, key: VolumeKey) -> bool:
     """Return whether the node has reported whether this path is local or a network mount."""
-    return not _is_bind_mount(key) or context.network.place(node_id, key.volume) is not None
+    return (
+        not _is_bind_mount(key)
+        or context.network_file_systems.export_at_node_path(node_id, key.volume) is not None
+    )
 
 
 def _with_reported_export(context: PlanningContext, pin: VolumePin) -> VolumePin:
@@ -419,10 +441,10 @@ def _with_reported_export(context: PlanningContext, pin: VolumePin) -> VolumePin
     """
     if not pin.volume.startswith("/"):
         return pin
-    export = context.network.place(pin.node_id, pin.volume)
+    export = context.network_file_systems.export_at_node_path(pin.node_id, pin.volume)
     if not export or export == pin.export:
         return pin
-    if pin.export and context.network.nodes(pin.volume).get(pin.export):
+    if pin.export and context.network_file_systems.nodes_by_export(pin.volume).get(pin.export):
         return pin  # others still have it: this node has mounted something else
     return replace(pin, export=export)
 
@@ -436,7 +458,7 @@ def _node_for_new_data(
     return home if nodes is None or home in nodes else None
 
 
-def external_pins(
+def external_volume_pins(
     context: PlanningContext, service: ServiceKey, spec: ServiceSpec
 ) -> list[VolumePin]:
     """Return the pins of a service's external volumes that other projects have created.
@@ -462,13 +484,13 @@ def external_pins(
     return [pin for _, pins in sorted(by_volume.items()) if len(pins) == 1 for pin in pins.values()]
 
 
-def is_local(volume: VolumeSpec) -> bool:
+def is_local_volume(volume: VolumeSpec) -> bool:
     """Return whether a volume's data is on one node; external volumes do not count."""
     is_shared = dict(volume.driver_opts).get("type", "") in _NETWORK_FS_TYPES
     return not volume.external and volume.driver in ("", "local") and not is_shared
 
 
-def is_lost(context: PlanningContext, node_id: NodeId) -> bool:
+def is_node_down_or_removed(context: PlanningContext, node_id: NodeId) -> bool:
     """Return whether a node is down or was removed, and its data with it."""
     return is_node_lost(context.snapshot, context.observed.nodes, node_id)
 
@@ -486,63 +508,72 @@ def _pin_updates(context: PlanningContext, pins: list[VolumePin]) -> Iterator[Ve
         node = nodes.get(pin.node_id)
         is_reported = node is not None and pin.volume in node.volumes
         if is_reported and not pin.is_made and not pin.is_removed:
-            yield VerdictPut(replace(pin, is_made=True), "its node has it")
+            yield StoreVerdict(replace(pin, is_made=True), "its node has it")
         elif pin.is_given_up and node is not None and node.condition is NodeCondition.READY:
-            yield VerdictPut(replace(pin, is_given_up=False), "its node is back")
+            yield StoreVerdict(replace(pin, is_given_up=False), "its node is back")
         elif pin.stale_copies:
             left = [c for c in pin.stale_copies if not is_copy_gone(snapshot, nodes, pin.volume, c)]
             if len(left) < len(pin.stale_copies):
-                yield VerdictPut(replace(pin, stale_copies=tuple(left)), "a stale copy is gone")
+                yield StoreVerdict(replace(pin, stale_copies=tuple(left)), "a stale copy is gone")
 
 
-def _split_data_note(context: PlanningContext, service: ServiceKey, pins: list[VolumePin]) -> Note:
-    where = ", ".join(f"{pin.volume} on {node_label(context.snapshot, pin)}" for pin in pins)
+def _split_data_note(
+    context: PlanningContext, service: ServiceKey, pins: list[VolumePin]
+) -> StatusNote:
+    where = ", ".join(f"{pin.volume} on {pinned_node_name(context.snapshot, pin)}" for pin in pins)
     message = f"its data is on different nodes ({where}): move it to one node, or it cannot run"
-    return Note(f"{service.project}/{service.service}", message)
+    return StatusNote(f"{service.project}/{service.service}", message)
 
 
 def _unavailable_volume_notes(
     context: PlanningContext, service: ServiceKey, pins: list[VolumePin]
-) -> Iterator[Note]:
+) -> Iterator[StatusNote]:
     """Yield the notes of a service whose data is out of reach."""
     subject = f"{service.project}/{service.service}"
     for pin in pins:
-        if is_lost(context, pin.node_id) and not pin.is_given_up:
-            label = volume_label(context.snapshot, pin)
+        if is_node_down_or_removed(context, pin.node_id) and not pin.is_given_up:
+            label = volume_display_name(context.snapshot, pin)
             message = f"{service.service} needs volume {label}, {_describe_location(context, pin)}"
             if _accepts_volume_loss(context, service):
                 other = _service_refusing_volume_loss(context, service, pin, 0)
                 message += (
                     f"; {other.service} shares its volumes and does not accept their loss"
                     if other
-                    else f"; it starts empty if the node stays down for {LOSS_GRACE_S:.0f} s"
+                    else f"; it starts empty if the node stays down for {VOLUME_LOSS_GRACE_S:.0f} s"
                 )
-            yield Note(subject, f"{message}. Options: {RECOVER_COMMAND} {label}")
+            yield StatusNote(subject, f"{message}. Options: {RECOVER_COMMAND} {label}")
         elif context.is_drained(pin.node_id):
             name = context.node_name(pin.node_id)
-            label = volume_label(context.snapshot, pin)
+            label = volume_display_name(context.snapshot, pin)
             message = f"volume {label} keeps {service.service} on {name}, which is being drained"
-            yield Note(subject, f"{message}. Options: dray volume move {label} NODE")
+            yield StatusNote(subject, f"{message}. Options: dray volume move {label} NODE")
 
 
 def _describe_location(context: PlanningContext, pin: VolumePin) -> str:
     if pin.is_removed:
         return "whose current copy was removed"
     state = "down" if context.is_registered(pin.node_id) else "removed"
-    return f"which is on {node_label(context.snapshot, pin)} ({state})"
+    return f"which is on {pinned_node_name(context.snapshot, pin)} ({state})"
 
 
-def _cannot_start_empty_note(context: PlanningContext, service: ServiceKey, pin: VolumePin) -> Note:
+def _cannot_start_empty_note(
+    context: PlanningContext, service: ServiceKey, pin: VolumePin
+) -> StatusNote:
     """Return the note of a service that may start empty, but has no node for it."""
     snapshot = context.snapshot
-    label = volume_label(snapshot, pin)
+    label = volume_display_name(snapshot, pin)
     message = f"{service.service} needs volume {label}, {_describe_location(context, pin)}, "
     message += "and no suitable node can start it empty"
     stale = nodes_with_stale_copy(snapshot, context.observed.nodes, pin)
     if stale:
-        stale.sort(key=lambda node_id: (is_lost(context, node_id), context.node_name(node_id)))
+        stale.sort(
+            key=lambda node_id: (
+                is_node_down_or_removed(context, node_id),
+                context.node_name(node_id),
+            )
+        )
         name = context.node_name(stale[0])
         message += f": {name} has a stale copy. Options: {RECOVER_COMMAND} {label} --from {name}"
         if not pin.volume.startswith("/"):
             message += f", or dray volume rm {label} --node {name}"
-    return Note(f"{service.project}/{service.service}", message)
+    return StatusNote(f"{service.project}/{service.service}", message)

@@ -6,11 +6,11 @@ from typing import Final
 
 from dray.model import Availability, FaultKind, NodeCondition
 from dray.names import NodeId
-from dray.scheduler.planning.reconcile.damage import has_damaged_assignment
-from dray.scheduler.planning.reconcile.inputs.observed import Observed
+from dray.scheduler.planning.reconcile.damage import has_corrupt_assignment
+from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["accepts_new", "not_ready_reason"]
+__all__ = ["is_node_schedulable", "not_ready_reason"]
 
 _REASON_BY_CONDITION: Final = {
     NodeCondition.ISOLATED: "no other node can reach it",
@@ -27,14 +27,14 @@ _REASON_BY_BLOCKING_FAULT: Final = {
 }
 
 
-def accepts_new(snapshot: Snapshot, observed: Observed, node_id: NodeId) -> bool:
+def is_node_schedulable(snapshot: Snapshot, observed: ObservedState, node_id: NodeId) -> bool:
     """Return whether a node may get new tasks, by its condition, availability and faults."""
     record = snapshot.nodes.get(node_id)
     is_active = record is not None and record.availability is Availability.ACTIVE
     return is_active and not not_ready_reason(snapshot, observed, node_id)
 
 
-def not_ready_reason(snapshot: Snapshot, observed: Observed, node_id: NodeId) -> str:
+def not_ready_reason(snapshot: Snapshot, observed: ObservedState, node_id: NodeId) -> str:
     """Return why a node could not take new tasks even if it were active; empty: it could."""
     node = observed.nodes.get(node_id)
     if node is None:
@@ -43,9 +43,9 @@ def not_ready_reason(snapshot: Snapshot, observed: Observed, node_id: NodeId) ->
         return _REASON_BY_CONDITION[node.condition]
     if node.is_leaving:
         return "it is leaving the cluster"
-    if node.unread:
+    if node.unreadable_report_error:
         return "the leader cannot read its reports"
-    if has_damaged_assignment(snapshot, node_id):
+    if has_corrupt_assignment(snapshot, node_id):
         return "its stored assignment cannot be read"
     for fault in node.faults:
         if reason := _REASON_BY_BLOCKING_FAULT.get(fault.kind):

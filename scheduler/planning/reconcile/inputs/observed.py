@@ -21,7 +21,7 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId
 
-__all__ = ["NodeObservation", "Observed", "is_ready"]
+__all__ = ["NodeObservation", "ObservedState", "is_attempt_ready"]
 
 _CONNECTED_CONDITIONS = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
 
@@ -32,70 +32,72 @@ class NodeObservation:
 
     Attributes:
         condition: By the table in docs/concepts/architecture.md.
-        since_unix_s: When it entered the condition.
+        condition_since_unix_s: When it entered the condition.
         info: From its last Hello; None: it has not connected in this term.
         usage: Its last reported usage, or None.
         faults: Its faults.
         is_leaving: It leaves permanently, and waits for its tasks to move.
-        has_all_attempts: It has reported all its attempts in its current incarnation.
+        has_reported_all_attempts: It has reported all its attempts in its current incarnation.
         volumes: Names of its Docker volumes that belong to projects.
         volume_keys: (project, key in the file) of those that dray created, by name.
-        has_all_volumes: It has reported all of them in this term.
-        unread: Why one of its reports cannot be read, which blocks new tasks; empty: all can.
-        refused: Why it refused its last assignment; empty: it accepted it.
-        lapses_unix_s: When its singleton leases expire, by the wall clock; 0: it is reachable.
-        has_lapsed: Its singleton leases have expired, so no singleton runs there.
+        has_reported_all_volumes: It has reported all of them in this term.
+        unreadable_report_error: Why one of its reports cannot be read, which blocks new tasks;
+            empty: all can.
+        assignment_rejection: Why it refused its last assignment; empty: it accepted it.
+        singleton_lease_expiry_unix_s: When its singleton leases expire, by the wall clock; 0: it is
+            reachable.
+        has_singleton_lease_expired: Its singleton leases have expired, so no singleton runs there.
         is_catching_up: It has reconnected, and has not reported its tasks again yet.
-        engine_away_since_unix_s: Since when its Docker Engine has not responded, by the leader's
-            clock; 0: it responds.
+        engine_unresponsive_since_unix_s: Since when its Docker Engine has not responded, by the
+            leader's clock; 0: it responds.
         anonymous_volumes: The slots that have anonymous volumes on it, with the time of their last
             use in Unix seconds; 0: no container with them has started yet.
     """
 
     condition: NodeCondition
-    since_unix_s: float
+    condition_since_unix_s: float
     info: NodeInfo | None = None
     usage: NodeUsage | None = None
     faults: tuple[Fault, ...] = ()
     is_leaving: bool = False
-    has_all_attempts: bool = False
+    has_reported_all_attempts: bool = False
     volumes: frozenset[str] = frozenset()
     volume_keys: Mapping[str, tuple[str, str]] = field(default_factory=dict)
-    has_all_volumes: bool = False
-    unread: str = ""
-    refused: str = ""
-    lapses_unix_s: float = 0.0
-    has_lapsed: bool = False
+    has_reported_all_volumes: bool = False
+    unreadable_report_error: str = ""
+    assignment_rejection: str = ""
+    singleton_lease_expiry_unix_s: float = 0.0
+    has_singleton_lease_expired: bool = False
     is_catching_up: bool = False
-    engine_away_since_unix_s: float = 0.0
+    engine_unresponsive_since_unix_s: float = 0.0
     anonymous_volumes: Mapping[SlotKey, float] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
-class Observed:
+class ObservedState:
     """The reports of all nodes.
 
     Attributes:
         nodes: Nodes by id. An absent node is unknown: nothing follows from its silence.
         attempts: The newest attempt of each task. An absent task is unknown: neither running nor
             ended.
-        requests: What the cluster's proxies have answered, by service and revision. The counts may
-            fall when another scheduler leads or a machine restarts.
-        clock_steps: How often the leader's wall clock was set in this term.
+        request_counts: What the cluster's proxies have answered, by service and revision. The
+            counts may fall when another scheduler leads or a machine restarts.
+        clock_jump_count: How often the leader's wall clock was set in this term.
         is_clock_set_back: Whether the last of these steps went back.
         usage: The last measurements of each task. A change of them starts no round.
     """
 
     nodes: Mapping[NodeId, NodeObservation] = field(default_factory=dict)
     attempts: Mapping[TaskId, AttemptReport] = field(default_factory=dict)
-    requests: Mapping[ServiceKey, Mapping[ServiceRevision, RequestCounts]] = field(
+    request_counts: Mapping[ServiceKey, Mapping[ServiceRevision, RequestCounts]] = field(
         default_factory=dict
     )
-    clock_steps: int = 0
+    clock_jump_count: int = 0
     is_clock_set_back: bool = False
     usage: Mapping[TaskId, TaskUsage] = field(default_factory=dict)
 
-    def serves(self, node_id: NodeId, task_id: TaskId) -> bool:
+    def is_task_serving(self, node_id: NodeId, task_id: TaskId) -> bool:
         """Return whether a task was reported as running and healthy, on a node that is up."""
         attempt, node = self.attempts.get(task_id), self.nodes.get(node_id)
         if attempt is None:
@@ -104,9 +106,9 @@ class Observed:
             node.condition not in _CONNECTED_CONDITIONS or node.is_catching_up
         ):
             return False
-        return is_ready(attempt)
+        return is_attempt_ready(attempt)
 
 
-def is_ready(attempt: AttemptReport) -> bool:
+def is_attempt_ready(attempt: AttemptReport) -> bool:
     """Return whether a container runs, and has passed its health check if it has one."""
     return attempt.state is AttemptState.RUNNING and attempt.health in (Health.NONE, Health.HEALTHY)

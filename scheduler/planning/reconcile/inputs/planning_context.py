@@ -21,18 +21,20 @@ from dray.model import (
     ServiceRevision,
 )
 from dray.names import IdFactory, NodeId, TaskId
-from dray.scheduler.planning.reconcile.damage import damage_of
+from dray.scheduler.planning.reconcile.damage import find_corrupt_records
 from dray.scheduler.planning.reconcile.data.network_data import NetworkFileSystems
-from dray.scheduler.planning.reconcile.inputs.accepting_nodes import accepts_new
-from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation, Observed
+from dray.scheduler.planning.reconcile.inputs.accepting_nodes import is_node_schedulable
+from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation, ObservedState
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
 from dray.scheduler.planning.reconcile.moves import leaving_tasks
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["SINGLETON_MARGIN_S", "AssignedTask", "PlanningContext"]
+__all__ = ["SINGLETON_FAILOVER_WAIT_S", "AssignedTask", "PlanningContext"]
 
-SINGLETON_MARGIN_S = GRANT_S + 2.0  # the minimum wait for a singleton; 2 s allow for clock drift
-ENGINE_GRACE_S = 10.0  # a restart of the Docker Engine takes less
+SINGLETON_FAILOVER_WAIT_S = (
+    GRANT_S + 2.0
+)  # the minimum wait for a singleton; 2 s allow for clock drift
+ENGINE_UNRESPONSIVE_GRACE_S = 10.0  # a restart of the Docker Engine takes less
 
 
 class PlanningContext:
@@ -41,38 +43,40 @@ class PlanningContext:
     def __init__(
         self,
         snapshot: Snapshot,
-        observed: Observed,
+        observed: ObservedState,
         now_unix_s: float,
         ids: IdFactory,
         held: Mapping[ServiceKey, Mapping[int, list[AssignedTask]]] | None = None,
     ) -> None:
-        """Index the assignments, unless `held` already does."""
+        """Index the assignments, unless `assigned_tasks` already does."""
         self.snapshot = snapshot
         self.observed = observed
         self.now_unix_s = now_unix_s
         self.ids = ids
         self.wake_at_unix_s: float | None = None
-        self.project = ""  # the one being planned; empty: none
-        self.timed: set[str] = set()
-        self.held = TaskIndex(snapshot) if held is None else held
-        self.damage = damage_of(snapshot)
-        self.network = NetworkFileSystems(observed)
+        self.current_project = ""  # the one being planned; empty: none
+        self.projects_with_wakeup: set[str] = set()
+        self.assigned_tasks = TaskIndex(snapshot) if held is None else held
+        self.corrupt_records = find_corrupt_records(snapshot)
+        self.network_file_systems = NetworkFileSystems(observed)
         self._equivalence_cache: dict[
             tuple[ServiceKey, ServiceRevision, ServiceRevision], bool
         ] = {}
-        self.leaving = leaving_tasks(snapshot.moves, self.held, self.has_ended)
+        self.departures_by_task = leaving_tasks(
+            snapshot.moves, self.assigned_tasks, self.has_exited_or_is_lost
+        )
         self._runs_by_job: dict[ServiceKey, list[ServiceRecord]] | None = None
 
-    def wake_at(self, at_unix_s: float) -> None:
+    def request_wakeup_at(self, at_unix_s: float) -> None:
         """Request the next plan of the project at that time at the latest."""
-        self.timed.add(self.project)
+        self.projects_with_wakeup.add(self.current_project)
         if self.wake_at_unix_s is None or at_unix_s < self.wake_at_unix_s:
             self.wake_at_unix_s = at_unix_s
 
-    def has_passed(self, at_unix_s: float) -> bool:
+    def has_passed_else_wake_at(self, at_unix_s: float) -> bool:
         """Return whether a time has come; if not, request a plan for then."""
         if self.now_unix_s < at_unix_s:
-            self.wake_at(at_unix_s)
+            self.request_wakeup_at(at_unix_s)
         return self.now_unix_s >= at_unix_s
 
     def new_task_id(self) -> TaskId:
@@ -81,7 +85,7 @@ class PlanningContext:
 
     # ---- nodes
 
-    def node(self, node_id: NodeId) -> NodeObservation | None:
+    def node_observation(self, node_id: NodeId) -> NodeObservation | None:
         """Return the reports of a node; None: it is unknown."""
         return self.observed.nodes.get(node_id)
 
@@ -96,17 +100,20 @@ class PlanningContext:
 
     def is_down(self, node_id: NodeId) -> bool:
         """Return whether a node is down."""
-        node = self.node(node_id)
+        node = self.node_observation(node_id)
         return node is not None and node.condition is NodeCondition.DOWN
 
-    def failover_at(self, node_id: NodeId, service: ServiceKey) -> float | None:
+    def failover_due_unix_s(self, node_id: NodeId, service: ServiceKey) -> float | None:
         """Return when a service stops waiting for a node; None: the node is not down."""
-        node = self.node(node_id)
+        node = self.node_observation(node_id)
         if node is None or node.condition is not NodeCondition.DOWN:
             return None
         # The stored verdict survives a failover. A time in the future comes from a wrong clock.
         verdict = self.snapshot.node_verdicts.get(node_id)
-        times = (node.since_unix_s, verdict.down_since_unix_s if verdict else node.since_unix_s)
+        times = (
+            node.condition_since_unix_s,
+            verdict.down_since_unix_s if verdict else node.condition_since_unix_s,
+        )
         since_unix_s = min((at_s for at_s in times if at_s <= self.now_unix_s), default=0.0)
         record = self.snapshot.services.get(service)
         if record is None or node.is_leaving:
@@ -118,33 +125,35 @@ class PlanningContext:
 
     def is_failover_due(self, node_id: NodeId, service: ServiceKey) -> bool:
         """Return whether a node has been down for a service's failover delay."""
-        due_unix_s = self.failover_at(node_id, service)
-        return due_unix_s is not None and self.has_passed(due_unix_s)
+        due_unix_s = self.failover_due_unix_s(node_id, service)
+        return due_unix_s is not None and self.has_passed_else_wake_at(due_unix_s)
 
     def is_engine_unavailable(self, node_id: NodeId) -> bool:
-        """Return whether a node's Docker Engine has not responded for `ENGINE_GRACE_S`."""
-        node = self.node(node_id)
-        since_unix_s = node.engine_away_since_unix_s if node is not None else 0.0
-        return since_unix_s > 0 and self.has_passed(since_unix_s + ENGINE_GRACE_S)
+        """Return whether a node's Docker Engine has not responded for `ENGINE_UNRESPONSIVE_GRACE_S`."""
+        node = self.node_observation(node_id)
+        since_unix_s = node.engine_unresponsive_since_unix_s if node is not None else 0.0
+        return since_unix_s > 0 and self.has_passed_else_wake_at(
+            since_unix_s + ENGINE_UNRESPONSIVE_GRACE_S
+        )
 
     def is_isolated(self, node_id: NodeId) -> bool:
         """Return whether a node's peers cannot reach it."""
-        node = self.node(node_id)
+        node = self.node_observation(node_id)
         return node is not None and node.condition is NodeCondition.ISOLATED
 
     def is_drained(self, node_id: NodeId) -> bool:
         """Return whether a node must be emptied: it is being drained, or is leaving."""
-        record, node = self.snapshot.nodes.get(node_id), self.node(node_id)
+        record, node = self.snapshot.nodes.get(node_id), self.node_observation(node_id)
         is_asked = record is not None and record.availability is Availability.DRAIN
         return is_asked or (node is not None and node.is_leaving)
 
-    def accepts_new(self, node_id: NodeId) -> bool:
+    def is_schedulable(self, node_id: NodeId) -> bool:
         """Return whether a node may get new tasks."""
-        return accepts_new(self.snapshot, self.observed, node_id)
+        return is_node_schedulable(self.snapshot, self.observed, node_id)
 
     # ---- tasks
 
-    def attempt(self, item: AssignedTask) -> AttemptReport | None:
+    def latest_attempt(self, item: AssignedTask) -> AttemptReport | None:
         """Return the newest attempt of a task; None: unknown."""
         return self.observed.attempts.get(item.task.task_id)
 
@@ -158,48 +167,52 @@ class PlanningContext:
         """
         if self.is_registered(item.node_id):
             if is_singleton:
-                return self.has_lapsed(item.node_id)
+                return self.has_singleton_lease_expired(item.node_id)
             return self.is_down(item.node_id) and (
                 item.task.stop or self.is_failover_due(item.node_id, item.task.slot.service_key)
             )
         verdict = self.snapshot.node_verdicts.get(item.node_id)
         if verdict is None or not is_singleton:
             return True
-        return self.has_passed((verdict.down_since_unix_s or self.now_unix_s) + SINGLETON_MARGIN_S)
+        return self.has_passed_else_wake_at(
+            (verdict.down_since_unix_s or self.now_unix_s) + SINGLETON_FAILOVER_WAIT_S
+        )
 
-    def has_lapsed(self, node_id: NodeId) -> bool:
+    def has_singleton_lease_expired(self, node_id: NodeId) -> bool:
         """Return whether a node has been unreachable for so long that its singletons have stopped.
 
         A node of an older release never stops them, even during its upgrade, so it must also be
         down.
         """
-        node = self.node(node_id)
-        if node is None or not node.has_lapsed:
+        node = self.node_observation(node_id)
+        if node is None or not node.has_singleton_lease_expired:
             return False
         has_guard = node.info is None or node.info.guards_singletons
         return has_guard or node.condition is NodeCondition.DOWN
 
-    def has_ended(self, item: AssignedTask, *, is_singleton: bool = False) -> bool:
+    def has_exited_or_is_lost(self, item: AssignedTask, *, is_singleton: bool = False) -> bool:
         """Return whether a task is lost, or its end was reported and its node will not restart it.
 
         False if that is unknown.
         """
-        return self.is_given_up(item, is_singleton=is_singleton) or self.has_reported_end(item)
+        return self.is_given_up(item, is_singleton=is_singleton) or self.has_reported_final_exit(
+            item
+        )
 
-    def has_reported_end(self, item: AssignedTask) -> bool:
+    def has_reported_final_exit(self, item: AssignedTask) -> bool:
         """Return whether a task's end was reported, and its node will not restart it."""
-        attempt = self.attempt(item)
+        attempt = self.latest_attempt(item)
         if attempt is None or attempt.next_attempt_unix_s > 0:
             return False
         return attempt.state in TERMINAL_ATTEMPT_STATES
 
-    def serves(self, item: AssignedTask) -> bool:
+    def is_task_serving(self, item: AssignedTask) -> bool:
         """Return whether a task was reported as running and healthy, on a node that is up."""
-        return self.observed.serves(item.node_id, item.task.task_id)
+        return self.observed.is_task_serving(item.node_id, item.task.task_id)
 
     # ---- revisions
 
-    def runs_of(self, job: ServiceKey) -> list[ServiceRecord]:
+    def unfinished_runs_of(self, job: ServiceKey) -> list[ServiceRecord]:
         """Return the unfinished runs of a job."""
         if self._runs_by_job is None:  # built lazily, so only clusters with such jobs pay for it
             self._runs_by_job = {}
@@ -238,8 +251,11 @@ class PlanningContext:
             return True
         if not self.are_revisions_equivalent(service, task_revision, revision):
             return False
-        attempt, record = self.attempt(item), self.snapshot.service_revision(service, revision)
-        if attempt is None or record is None or not self.has_reported_end(item):
+        attempt, record = (
+            self.latest_attempt(item),
+            self.snapshot.service_revision(service, revision),
+        )
+        if attempt is None or record is None or not self.has_reported_final_exit(item):
             return True
         is_success = attempt.state is AttemptState.COMPLETED
         has_exited = is_success or attempt.state is AttemptState.FAILED

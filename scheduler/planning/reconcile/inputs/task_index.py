@@ -59,12 +59,12 @@ class TaskIndex(Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]):
         """Number of tasks."""
         return sum(map(len, self._slot_by_task_id_shards))
 
-    def of_service(self, key: ServiceKey) -> list[AssignedTask]:
+    def tasks_of_service(self, key: ServiceKey) -> list[AssignedTask]:
         """Return the tasks of a service by slot; none if there is no such service."""
         slots = self._tasks_by_service.get(key, {})
         return [item for number in sorted(slots) for item in slots[number]]
 
-    def task(self, task_id: TaskId) -> AssignedTask | None:
+    def find_task(self, task_id: TaskId) -> AssignedTask | None:
         """Return a task by its id; None: no node is assigned it."""
         slot = self.slot_of(task_id)
         items = [] if slot is None else self._tasks_by_service[slot.service_key][slot.slot]
@@ -94,7 +94,7 @@ class TaskIndex(Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]):
         self._unshared_services, self._unshared_shards = {}, set()
         return copied
 
-    def behind(self, snapshot: Snapshot) -> list[NodeId]:
+    def outdated_nodes(self, snapshot: Snapshot) -> list[NodeId]:
         """Return the nodes whose indexed assignments differ from a snapshot's."""
         seen = self._indexed_assignments
         gone = sorted(seen.keys() - snapshot.assignments.keys())
@@ -115,7 +115,7 @@ class TaskIndex(Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]):
             node_ids: Only these nodes, to take in a large one in parts; None: all.
         """
         touched: set[ServiceKey] = set()
-        for node_id in self.behind(snapshot) if node_ids is None else node_ids:
+        for node_id in self.outdated_nodes(snapshot) if node_ids is None else node_ids:
             before, after = (
                 self._indexed_assignments.pop(node_id, None),
                 snapshot.assignments.get(node_id),

@@ -6,11 +6,11 @@ from typing import Final
 
 from dray.model import Health, PortProtocol, ServiceKey, ServiceRecord, ServiceSpec
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
-from dray.scheduler.planning.rollout import Traffic
+from dray.scheduler.planning.rollout import CanaryInputs
 from dray.scheduler.planning.rollout.canary import split_request_counts
-from dray.scheduler.planning.rollout.evidence import TaskEvidence
+from dray.scheduler.planning.rollout.evidence import CanaryTaskHealth
 
-__all__ = ["traffic_of"]
+__all__ = ["gather_canary_inputs"]
 
 PORT_REPORT_TIMEOUT_S: Final = (
     30.0  # after a task's start; a node of an older release never measures
@@ -18,13 +18,13 @@ PORT_REPORT_TIMEOUT_S: Final = (
 _EPHEMERAL_PORT_MIN: Final = 32_768  # Linux picks ports from here on at random
 
 
-def traffic_of(context: PlanningContext, record: ServiceRecord) -> Traffic | None:
+def gather_canary_inputs(context: PlanningContext, record: ServiceRecord) -> CanaryInputs | None:
     """Return a service's request counts and promotion state; None without canary updates."""
     if record.spec.dray.canary is None or not record.spec.mode.replicas:
         return None
     key = ServiceKey(record.project, record.spec.name)
     old, new = split_request_counts(
-        context.observed.requests.get(key, {}),
+        context.observed.request_counts.get(key, {}),
         lambda revision: context.are_revisions_equivalent(key, revision, record.revision),
     )
     project = context.snapshot.projects.get(record.project)
@@ -38,7 +38,7 @@ def traffic_of(context: PlanningContext, record: ServiceRecord) -> Traffic | Non
         0,
     )
     waits = _outdated_node_message(context)
-    return Traffic(
+    return CanaryInputs(
         old,
         new,
         bool(record.spec.dray.ingress),
@@ -48,18 +48,20 @@ def traffic_of(context: PlanningContext, record: ServiceRecord) -> Traffic | Non
     )
 
 
-def _collect_canary_task_health(context: PlanningContext, record: ServiceRecord) -> TaskEvidence:
+def _collect_canary_task_health(
+    context: PlanningContext, record: ServiceRecord
+) -> CanaryTaskHealth:
     """Return what nodes report of the new tasks that serve, compared with the old ones."""
     key = ServiceKey(record.project, record.spec.name)
     rollout = context.snapshot.rollouts.get(key)
     if rollout is None or rollout.canary is None or not rollout.canary.step:
-        return TaskEvidence()
+        return CanaryTaskHealth()
     old_ports: set[int] = set()
     new_ports: list[set[int]] = []
     is_unmeasured = is_healthy = has_replied = False
-    for task in (task for tasks in context.held.get(key, {}).values() for task in tasks):
-        attempt, usage = context.attempt(task), context.observed.usage.get(task.task.task_id)
-        if attempt is None or task.task.stop or not context.serves(task):
+    for task in (task for tasks in context.assigned_tasks.get(key, {}).values() for task in tasks):
+        attempt, usage = context.latest_attempt(task), context.observed.usage.get(task.task.task_id)
+        if attempt is None or task.task.stop or not context.is_task_serving(task):
             continue
         revision = task.task.service_revision
         if context.are_revisions_equivalent(key, revision, record.revision):
@@ -76,7 +78,7 @@ def _collect_canary_task_health(context: PlanningContext, record: ServiceRecord)
             old_ports.update(usage.listening_ports)
     needed = _ports_used_by_clients(record.spec, old_ports)
     closed = min((port for ports in new_ports for port in needed - ports), default=0)
-    return TaskEvidence(closed, is_unmeasured and bool(needed), is_healthy, has_replied)
+    return CanaryTaskHealth(closed, is_unmeasured and bool(needed), is_healthy, has_replied)
 
 
 def _ports_used_by_clients(spec: ServiceSpec, old_ports: set[int]) -> set[int]:
@@ -94,7 +96,7 @@ def _ports_used_by_clients(spec: ServiceSpec, old_ports: set[int]) -> set[int]:
 def _outdated_node_message(context: PlanningContext) -> str:
     """Return a message naming a node that is too old to split traffic; empty if there is none."""
     for node_id, record in sorted(context.snapshot.nodes.items()):
-        node = context.node(node_id)
+        node = context.node_observation(node_id)
         if node is not None and node.info and not node.info.knows_shares:
             return f"waits: node {record.name} runs an older release of dray without canary updates"
     return ""

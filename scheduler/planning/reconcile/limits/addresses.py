@@ -13,7 +13,7 @@ from dray.model import ServiceKey, ServiceRevision, ServiceSpec
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RolloutState
 
-__all__ = ["foreign_addresses", "needed_addresses", "static_addresses"]
+__all__ = ["addresses_taken_by_other_services", "needed_static_addresses", "static_addresses"]
 
 
 def static_addresses(spec: ServiceSpec) -> frozenset[str]:
@@ -23,7 +23,7 @@ def static_addresses(spec: ServiceSpec) -> frozenset[str]:
     )
 
 
-def needed_addresses(
+def needed_static_addresses(
     snapshot: Snapshot, key: ServiceKey, in_use: Collection[int]
 ) -> dict[str, ServiceRevision]:
     """Return the static addresses that a service needs now, with the newest revision of each.
@@ -47,7 +47,7 @@ def needed_addresses(
     return needed | dict.fromkeys(static_addresses(newest.spec), newest.revision)
 
 
-def foreign_addresses(
+def addresses_taken_by_other_services(
     snapshot: Snapshot, key: ServiceKey, spec: ServiceSpec
 ) -> list[tuple[str, ServiceKey]]:
     """Return the addresses of an older revision that now belong to other services, with those."""

@@ -11,18 +11,18 @@ from typing import Final
 from dray.model import ServiceSpec
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 
-__all__ = ["TASK_BOUND_MIN", "task_capacity_bound"]
+__all__ = ["TASK_CAPACITY_BOUND_MIN", "task_capacity_bound"]
 
-TASK_BOUND_MIN: Final = 1_000  # this many new tasks are tried without checking capacity
-OVERCOMMIT_MAX: Final = 10  # the largest overcommit factor of a node class
+TASK_CAPACITY_BOUND_MIN: Final = 1_000  # this many new tasks are tried without checking capacity
+OVERCOMMIT_FACTOR_MAX: Final = 10  # the largest overcommit factor of a node class
 
 
 def task_capacity_bound(context: PlanningContext, spec: ServiceSpec) -> int:
-    """Return an upper bound on the tasks that fit in the empty cluster, from `TASK_BOUND_MIN`."""
+    """Return an upper bound on the tasks that fit in the empty cluster, from `TASK_CAPACITY_BOUND_MIN`."""
     reserved = spec.task.reservations
     bound = 0
     for node_id in context.snapshot.nodes:
-        node = context.node(node_id)
+        node = context.node_observation(node_id)
         if node is None or node.info is None:  # it may yet connect
             bound += context.snapshot.cluster.limits.tasks_per_node_max
             continue
@@ -32,7 +32,9 @@ def task_capacity_bound(context: PlanningContext, spec: ServiceSpec) -> int:
             (capacity.memory_bytes, reserved.memory_bytes),
         )
         fits = [
-            OVERCOMMIT_MAX * available // requested for available, requested in amounts if requested
+            OVERCOMMIT_FACTOR_MAX * available // requested
+            for available, requested in amounts
+            if requested
         ]
         bound += max(0, min([capacity.tasks_max, *fits]))
-    return max(TASK_BOUND_MIN, bound)
+    return max(TASK_CAPACITY_BOUND_MIN, bound)

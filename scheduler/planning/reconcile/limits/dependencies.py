@@ -25,7 +25,7 @@ from dray.model import (
 from dray.scheduler.planning.reconcile.inputs.planning_context import AssignedTask, PlanningContext
 from dray.views import RolloutState
 
-__all__ = ["unmet_dependency", "unmet_for_update"]
+__all__ = ["unmet_dependency_for_start", "unmet_dependency_for_update"]
 
 _STARTED_STATES = frozenset({AttemptState.RUNNING, AttemptState.COMPLETED})
 _FAILED_ROLLOUT_STATES = frozenset(
@@ -33,7 +33,7 @@ _FAILED_ROLLOUT_STATES = frozenset(
 )
 
 
-def unmet_dependency(context: PlanningContext, record: ServiceRecord) -> str:
+def unmet_dependency_for_start(context: PlanningContext, record: ServiceRecord) -> str:
     """Return what a service without tasks, or a changed job, waits for; empty: nothing.
 
     Args:
@@ -59,7 +59,7 @@ def unmet_dependency(context: PlanningContext, record: ServiceRecord) -> str:
     )
 
 
-def unmet_for_update(context: PlanningContext, record: ServiceRecord) -> str:
+def unmet_dependency_for_update(context: PlanningContext, record: ServiceRecord) -> str:
     """Return what the update of a running service waits for; empty: nothing.
 
     Args:
@@ -155,7 +155,8 @@ def _describe_pending_update(
     live = _live_tasks(context, key)
     new = [task for task in live if context.matches_revision(task, other.revision)]
     has_old = any(
-        not context.matches_revision(task, other.revision) and not context.has_reported_end(task)
+        not context.matches_revision(task, other.revision)
+        and not context.has_reported_final_exit(task)
         for task in live
     )
     rollout = context.snapshot.rollouts.get(key)
@@ -199,7 +200,7 @@ def _describe_unmet_condition(
 def _meets_condition(
     context: PlanningContext, task: AssignedTask, condition: DependencyCondition
 ) -> bool:
-    attempt = context.attempt(task)
+    attempt = context.latest_attempt(task)
     if attempt is None:
         return False
     if condition is DependencyCondition.HEALTHY:
@@ -210,7 +211,7 @@ def _meets_condition(
 
 
 def _service_tasks(context: PlanningContext, key: ServiceKey) -> list[AssignedTask]:
-    return [task for tasks in context.held.get(key, {}).values() for task in tasks]
+    return [task for tasks in context.assigned_tasks.get(key, {}).values() for task in tasks]
 
 
 def _live_tasks(context: PlanningContext, key: ServiceKey) -> list[AssignedTask]:
@@ -223,7 +224,7 @@ def _live_tasks(context: PlanningContext, key: ServiceKey) -> list[AssignedTask]
 
 
 def _lacks_health_check(context: PlanningContext, tasks: list[AssignedTask]) -> bool:
-    attempts = [attempt for task in tasks if (attempt := context.attempt(task))]
+    attempts = [attempt for task in tasks if (attempt := context.latest_attempt(task))]
     running = [attempt for attempt in attempts if attempt.state is AttemptState.RUNNING]
     return bool(running) and all(attempt.health is Health.NONE for attempt in running)
 
@@ -249,7 +250,7 @@ def _has_dependency_failed(context: PlanningContext, other: ServiceKey) -> bool:
         for task in _service_tasks(context, other)
         if context.matches_revision(task, record.revision)
     ]
-    attempts = [attempt for task in tasks if (attempt := context.attempt(task))]
+    attempts = [attempt for task in tasks if (attempt := context.latest_attempt(task))]
     return any(
         attempt.state in (AttemptState.FAILED, AttemptState.REJECTED)
         or attempt.attempt > 1

@@ -39,7 +39,7 @@ def slots_over_budget(
         if is_disrupted(context, items):
             disturbed += 1
         elif any(
-            context.is_drained(item.node_id) or item.task.task_id in context.leaving
+            context.is_drained(item.node_id) or item.task.task_id in context.departures_by_task
             for item in items
             if not item.task.stop
         ):
@@ -50,4 +50,4 @@ def slots_over_budget(
 def is_disrupted(context: PlanningContext, items: Iterable[AssignedTask]) -> bool:
     """Return whether a slot with these tasks does not serve, or is being moved."""
     live = [item for item in items if not item.task.stop]
-    return len(live) != 1 or not context.serves(live[0])
+    return len(live) != 1 or not context.is_task_serving(live[0])

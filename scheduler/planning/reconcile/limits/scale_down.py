@@ -12,10 +12,10 @@ from dray.names import TaskId
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 
-__all__ = ["find_stand_ins"]
+__all__ = ["surplus_tasks_to_keep"]
 
 
-def find_stand_ins(
+def surplus_tasks_to_keep(
     context: PlanningContext, wanted: Collection[int], held: Mapping[int, list[AssignedTask]]
 ) -> set[TaskId]:
     """Return the surplus tasks that keep running: one for each wanted slot that does not serve.
@@ -28,7 +28,7 @@ def find_stand_ins(
         for number in sorted(held)
         if number not in wanted
         for item in held[number]
-        if not item.task.stop and context.serves(item)
+        if not item.task.stop and context.is_task_serving(item)
     ]
     return set(serving[:lacking])
 
@@ -36,6 +36,6 @@ def find_stand_ins(
 def _is_slot_unavailable(context: PlanningContext, items: list[AssignedTask]) -> bool:
     """Return whether a slot has tasks, of which none serves, sleeps or has completed."""
     live = [item for item in items if not item.task.stop]
-    attempts = [attempt for item in live if (attempt := context.attempt(item))]
+    attempts = [attempt for item in live if (attempt := context.latest_attempt(item))]
     has_completed = any(attempt.state is AttemptState.COMPLETED for attempt in attempts)
-    return bool(live) and not has_completed and not any(map(context.serves, live))
+    return bool(live) and not has_completed and not any(map(context.is_task_serving, live))

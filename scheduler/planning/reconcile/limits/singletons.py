@@ -13,11 +13,15 @@ __all__ = ["singleton_wait_messages"]
 
 def singleton_wait_messages(context: PlanningContext, key: ServiceKey) -> Iterator[str]:
     """Yield why no other task of a singleton may start yet, and until when."""
-    for items in context.held.get(key, {}).values():
+    for items in context.assigned_tasks.get(key, {}).values():
         for item in items:
-            node = context.node(item.node_id)
-            if node is not None and node.lapses_unix_s and not node.has_lapsed:
-                until = datetime.fromtimestamp(node.lapses_unix_s, UTC)
+            node = context.node_observation(item.node_id)
+            if (
+                node is not None
+                and node.singleton_lease_expiry_unix_s
+                and not node.has_singleton_lease_expired
+            ):
+                until = datetime.fromtimestamp(node.singleton_lease_expiry_unix_s, UTC)
                 name = context.node_name(item.node_id)
                 yield (
                     f"node {name} is unreachable and may run the task until {until:%H:%M:%S} UTC: "

@@ -9,12 +9,16 @@ from typing import Any, Final
 
 import pytest
 
-from dray.cli.compose.build_command import build_command, order_builds, select_builds
-from dray.cli.compose.docker_client import local_images
+from dray.cli.compose.build_command import (
+    make_build_command,
+    order_builds_by_dependency,
+    select_builds,
+)
+from dray.cli.compose.docker_client import inspect_local_images
 from dray.cli.compose.images import build_images
 from dray.cli.context import Context
 from dray.compose import Build, Loaded
-from dray.compose.treatment.lookup import ROWS, Treatment
+from dray.compose.treatment.lookup import KEY_SUPPORT_TABLE, SupportStatus
 from dray.errors import FailedPrecondition
 from dray.model import ProjectSpec
 from tests.builders import a_service
@@ -65,15 +69,15 @@ _INSIDE: Final = {"secrets[].source", "secrets[].target", "ulimits.*.soft", "uli
 
 def _command(**options: Any) -> tuple[str, ...]:
     build = Build("web", "shop-web", {"context": "/src", **options})
-    return build_command(build, _SECRETS, {"web": "shop-web", "db": "shop-db"}).command
+    return make_build_command(build, _SECRETS, {"web": "shop-web", "db": "shop-db"}).command
 
 
 def test_every_key_of_a_build_is_tried() -> None:
     """The table above has every key that the client carries out."""
     keys = {
         row.path.removeprefix(_PREFIX)
-        for row in ROWS
-        if row.treatment is Treatment.HONOURED and row.path.startswith(_PREFIX)
+        for row in KEY_SUPPORT_TABLE
+        if row.status is SupportStatus.SUPPORTED and row.path.startswith(_PREFIX)
     }
     assert keys == set(TOLD) | _INSIDE
 
@@ -106,7 +110,7 @@ def test_a_dockerfile_of_a_remote_context_is_named_as_it_is() -> None:
 def test_an_inline_dockerfile_is_read_from_standard_input() -> None:
     """No file of it is written."""
     build = Build("web", "shop-web", {"context": "/src", "dockerfile_inline": "FROM scratch"})
-    command = build_command(build, {}, {}, platform="linux/arm64")
+    command = make_build_command(build, {}, {}, platform="linux/arm64")
     assert command.stdin == "FROM scratch"
     assert "linux/arm64" in command.command
 
@@ -135,14 +139,14 @@ def test_an_engine_that_hangs_is_told(docker: Path, monkeypatch: pytest.MonkeyPa
     docker.write_text("#!/bin/sh\nexec sleep 60\n")
     monkeypatch.setattr("dray.cli.compose.docker_client.ENGINE_TIMEOUT_S", 0.1)
     with pytest.raises(FailedPrecondition, match=r"local images: .* not respond within 0\.1 s"):
-        local_images(["shop-web"])
+        inspect_local_images(["shop-web"])
 
 
 def test_why_the_docker_command_cannot_connect_is_reported(docker: Path) -> None:
     """Only that command knows the context, and what is wrong with it."""
     docker.write_text("#!/bin/sh\necho 'context \"prod\" not found' >&2; exit 1\n")
     with pytest.raises(FailedPrecondition, match='Docker Engine: context "prod" not found'):
-        local_images(["shop-web"])
+        inspect_local_images(["shop-web"])
 
 
 def test_what_others_build_on_is_built_first() -> None:
@@ -150,8 +154,11 @@ def test_what_others_build_on_is_built_first() -> None:
     base = {"additional_contexts": {"base": "service:zbase"}}
     circle = {"additional_contexts": {"web": "service:web"}}
     builds = [Build("other", "o", {}), Build("web", "w", base), Build("zbase", "z", circle)]
-    assert [each.service for each in order_builds(builds, {"web"})] == ["zbase", "web"]
-    assert len(order_builds(builds, {"web", "other", "zbase"})) == 3
+    assert [each.service for each in order_builds_by_dependency(builds, {"web"})] == [
+        "zbase",
+        "web",
+    ]
+    assert len(order_builds_by_dependency(builds, {"web", "other", "zbase"})) == 3
 
 
 def test_what_is_built() -> None:

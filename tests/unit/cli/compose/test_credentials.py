@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from dray.access.registry_logins import credentials_of
+from dray.access.registry_logins import read_registry_credentials
 from dray.errors import FailedPrecondition
 from dray.images import names_registry, registry_of
 
@@ -18,7 +18,7 @@ AUTH = {"auth": "dTpw"}
 
 def _found(folder: Path, config: Any, *registries: str) -> dict[str, Any]:
     (folder / "config.json").write_text(json.dumps(config))
-    given = credentials_of(registries, {"DOCKER_CONFIG": str(folder)})
+    given = read_registry_credentials(registries, {"DOCKER_CONFIG": str(folder)})
     return {registry: json.loads(entry) for registry, entry in given.items()}
 
 
@@ -51,14 +51,14 @@ def test_entries_are_found_by_host(tmp_path: Path) -> None:
 
 def test_no_file_is_no_credentials(tmp_path: Path) -> None:
     """A machine where nobody logged in."""
-    assert credentials_of(["docker.io"], {"HOME": str(tmp_path)}) == {}
+    assert read_registry_credentials(["docker.io"], {"HOME": str(tmp_path)}) == {}
 
 
 def test_a_malformed_file_is_named(tmp_path: Path) -> None:
     """The message says which file."""
     (tmp_path / "config.json").write_text("{")
     with pytest.raises(FailedPrecondition, match=r"config\.json cannot be read"):
-        credentials_of(["docker.io"], {"DOCKER_CONFIG": str(tmp_path)})
+        read_registry_credentials(["docker.io"], {"DOCKER_CONFIG": str(tmp_path)})
 
 
 def test_a_helper_is_asked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -119,7 +119,7 @@ def test_only_the_registries_that_are_asked_for_can_fail(tmp_path: Path) -> None
     with pytest.raises(FailedPrecondition, match=r"config\.json .* for broken\.example"):
         _found(tmp_path, config, "broken.example")
     (tmp_path / "config.json").write_text("\n")
-    assert credentials_of(["registry.example"], {"DOCKER_CONFIG": str(tmp_path)}) == {}
+    assert read_registry_credentials(["registry.example"], {"DOCKER_CONFIG": str(tmp_path)}) == {}
 
 
 @pytest.mark.parametrize(
@@ -139,7 +139,7 @@ def test_the_variable_counts_before_the_file(
     (tmp_path / "config.json").write_text(json.dumps({"auths": {"registry.example": AUTH}}))
     environment = {"DOCKER_CONFIG": str(tmp_path), "DOCKER_AUTH_CONFIG": json.dumps(variable)}
     warnings: list[str] = []
-    found = credentials_of(["registry.example"], environment, warnings.append)
+    found = read_registry_credentials(["registry.example"], environment, warnings.append)
     assert json.loads(found["registry.example"]) == {"auth": expected}
     assert told in "".join(warnings)
     assert bool(told) is bool(warnings)
@@ -187,7 +187,10 @@ def test_a_helper_that_fails_is_told(
     monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
     (tmp_path / "config.json").write_text('{"credsStore": "mine"}')
     told: list[str] = []
-    assert credentials_of(["docker.io"], {"DOCKER_CONFIG": str(tmp_path)}, told.append) == {}
+    assert (
+        read_registry_credentials(["docker.io"], {"DOCKER_CONFIG": str(tmp_path)}, told.append)
+        == {}
+    )
     assert len(told) == warnings
     assert all(said in text for text in told)
 

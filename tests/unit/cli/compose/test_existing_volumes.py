@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.compose.existing_volumes import check_old_data
+from dray.cli.compose.existing_volumes import check_existing_compose_volumes
 from dray.errors import FailedPrecondition, NotFound
 from dray.model import (
     ConstraintOp,
@@ -55,14 +55,14 @@ def with_volume(placement: Placement = HERE) -> ServiceSpec:
 def docker(monkeypatch: pytest.MonkeyPatch) -> None:
     """This machine's Docker has one volume of the project."""
     monkeypatch.setattr(
-        "dray.cli.compose.docker_client.compose_volumes", lambda _: frozenset({"shop_data"})
+        "dray.cli.compose.docker_client.list_compose_volumes", lambda _: frozenset({"shop_data"})
     )
 
 
 async def check(cluster: Cluster, service: ServiceSpec, volume: str = "shop_data") -> None:
     """Do what `dray up` does first."""
     project = ProjectSpec("shop", (service,), volumes=(VolumeSpec("data", volume),))
-    await check_old_data(cluster, project)  # type: ignore[arg-type]
+    await check_existing_compose_volumes(cluster, project)  # type: ignore[arg-type]
 
 
 async def test_a_database_does_not_begin_empty_elsewhere() -> None:

@@ -11,7 +11,11 @@ import pytest
 
 import dray.cli.compose.image_transfer
 from dray.cli.compose.docker_client import LocalImage, _parse_inspection
-from dray.cli.compose.image_transfer import images_to_send, send_images, with_content_references
+from dray.cli.compose.image_transfer import (
+    select_images_to_send,
+    send_images,
+    with_content_references,
+)
 from dray.compose import Build
 from dray.errors import Unavailable
 from dray.images import is_sent, sent_reference
@@ -38,7 +42,7 @@ def test_only_images_without_a_registry_are_sent() -> None:
     builds = tuple(Build("web", image, {}) for image in ("web:1", "example.com/web:1", "gone:1"))
     digest = "sha256:fe"
     images = {"web:1": LocalImage(ID), "example.com/web:1": LocalImage(ID, digest)}
-    assert images_to_send(builds, images) == {"web:1-dray-0123456789ab": ID}
+    assert select_images_to_send(builds, images) == {"web:1-dray-0123456789ab": ID}
     services = []
     for image in ("web:1", "example.com/web:1", "busybox"):
         service = a_service()
@@ -89,20 +93,20 @@ def test_a_build_that_comes_to_the_same_is_the_same_image() -> None:
     again = _shown(
         "sha256:bb", "containerd", Created="", Config={"Env": ["PATH=/bin"], "Cmd": ["sh"]}
     )
-    assert first.content == _parse_inspection("web", again).content != ""
+    assert first.content_digest == _parse_inspection("web", again).content_digest != ""
     for field, value in (
         ("Architecture", "arm64"),
         ("RootFS", {"Type": "layers", "Layers": ["sha256:1df5"]}),
         ("Config", {"Cmd": ["sh"]}),
     ):
         other = _parse_inspection("web", _shown("sha256:aa", "containerd", **{field: value}))
-        assert other.content != first.content, field
+        assert other.content_digest != first.content_digest, field
     assert _parse_inspection("web", _shown("sha256:aa", "overlay2")) == LocalImage(
         "sha256:aa", "sha256:fe"
     )
     builds = (Build("web", "web", {}),)
-    assert images_to_send(builds, {"web": first}) == {
-        sent_reference("web", first.content): "sha256:aa"
+    assert select_images_to_send(builds, {"web": first}) == {
+        sent_reference("web", first.content_digest): "sha256:aa"
     }
 
 

@@ -8,16 +8,16 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.compose.local_files import read_source
+from dray.cli.compose.local_files import read_mount_source
 from dray.cli.compose.local_mounts import (
-    DIRECTORY_FILES_MAX,
+    COPIED_DIRECTORY_FILES_MAX,
     LocalFile,
-    LocalFiles,
-    Source,
-    SourceKind,
-    with_copies,
+    LocalMountSources,
+    MountSource,
+    MountSourceKind,
+    replace_mounts_with_copies,
 )
-from dray.cli.compose.mount_check import cluster_facts
+from dray.cli.compose.mount_check import build_cluster_facts
 from dray.cli.compose.mount_plan import ClusterFacts, MountPlan, plan_mounts
 from dray.compose import Loaded, LoadRequest, load
 from dray.files import DiskFiles
@@ -48,9 +48,11 @@ def planned(
     found: Loaded, cluster: ClusterFacts = REMOTE, **options: object
 ) -> tuple[MountPlan, ProjectSpec]:
     """Return the plan of a project, and the project that `dray up` applies."""
-    files = LocalFiles(os.path.dirname(found.used_files[0]), read_source, found.local_sources)
+    files = LocalMountSources(
+        os.path.dirname(found.used_files[0]), read_mount_source, found.local_sources
+    )
     plan = plan_mounts(found.project, found.config, files, cluster, **options)
-    return plan, with_copies(found.project, files, plan.copied)
+    return plan, replace_mounts_with_copies(found.project, files, plan.copied_mounts)
 
 
 def web_of(folder: Path, *volumes: str, others: str = "[]") -> ContainerSpec:
@@ -203,7 +205,7 @@ def test_a_folder_that_is_too_much_is_refused(tmp_path: Path) -> None:
         assert bool(refusal(tmp_path, "./site:/site:ro")) is (mount.kind is MountKind.BIND)
         return mount.kind is MountKind.BIND
 
-    for number in range(DIRECTORY_FILES_MAX):
+    for number in range(COPIED_DIRECTORY_FILES_MAX):
         (folder / str(number)).write_text("x")
     assert not stays()
     (folder / "more").write_text("x")
@@ -242,7 +244,7 @@ def test_a_file_outside_the_project_directory_travels(tmp_path: Path, source: st
     found = loaded(tmp_path / "deploy", f"{source}:/a.conf:ro", f"{tmp_path}/srv:/srv:ro")
     (tmp_path / "deploy" / "link").symlink_to("../home/a.conf")
     plan, project = planned(found)
-    assert plan.copied == {("web", "/a.conf")}
+    assert plan.copied_mounts == {("web", "/a.conf")}
     assert [config.content for config in project.configs] == [b"port=1"]
 
 
@@ -251,7 +253,10 @@ def test_a_writable_directory_needs_a_way_out(tmp_path: Path) -> None:
     write(tmp_path / "conf" / ".gitkeep", "")
     assert not refusal(tmp_path, "./conf:/conf")
     write(tmp_path / "conf" / "a")
-    host1, host2 = ClusterFacts(own_node=("host1",)), ClusterFacts(own_node=("host2",))
+    host1, host2 = (
+        ClusterFacts(local_node_identifiers=("host1",)),
+        ClusterFacts(local_node_identifiers=("host2",)),
+    )
     (problem,) = planned(loaded(tmp_path, "./conf:/conf"), host1)[0].refusals
     assert "node.hostname == host1" in problem.hint
     pinned = loaded(tmp_path, "./conf:/conf", more=ON_HOST1)
@@ -274,7 +279,7 @@ def test_a_deployed_mount_is_neither_refused_nor_replaced(tmp_path: Path, volume
     plan, project = planned(found, ClusterFacts(found.project))
     assert (project, plan.refusals) == (found.project, [])
     recreated = planned(found, ClusterFacts(found.project), is_recreated=True)[0]
-    assert bool(recreated.copied) is (volume == "../a:/x:ro")
+    assert bool(recreated.copied_mounts) is (volume == "../a:/x:ro")
 
 
 def test_a_reader_keeps_what_a_deployed_service_wrote(tmp_path: Path) -> None:
@@ -284,7 +289,10 @@ def test_a_reader_keeps_what_a_deployed_service_wrote(tmp_path: Path) -> None:
     reader = loaded(tmp_path, "./certs:/certs:ro")
     assert planned(reader, ClusterFacts(before))[1] == reader.project
     asked = loaded(tmp_path, "./certs:/certs:ro", others="['./certs:/out:ro']")
-    assert planned(asked, ClusterFacts(before))[0].copied == {("web", "/certs"), ("zoo", "/out")}
+    assert planned(asked, ClusterFacts(before))[0].copied_mounts == {
+        ("web", "/certs"),
+        ("zoo", "/out"),
+    }
 
 
 def test_another_checkout_does_not_start_with_empty_data(tmp_path: Path) -> None:
@@ -307,10 +315,10 @@ def test_overlapping_paths_need_one_node(tmp_path: Path) -> None:
 def test_a_cluster_of_this_machine_mounts_the_files_themselves(tmp_path: Path) -> None:
     """But for a global service, which would find nothing on a node that joins."""
     write(tmp_path / "a")
-    local = ClusterFacts(has_one_node=True, is_local=True)
+    local = ClusterFacts(has_one_node=True, is_only_this_host=True)
     assert planned(loaded(tmp_path, "./a:/a:ro", ".:/src"), local)[0] == MountPlan()
     everywhere = loaded(tmp_path, "./a:/a:ro", more="deploy: {mode: global}")
-    assert planned(everywhere, local)[0].copied
+    assert planned(everywhere, local)[0].copied_mounts
 
 
 def test_which_node_this_machine_is() -> None:
@@ -318,19 +326,24 @@ def test_which_node_this_machine_is() -> None:
     info = an_info()
     node = dataclasses.replace(a_node_view(0), info=info)
     here = (info.advertise_address,)
-    assert cluster_facts([node], None, info.boot_id, (), is_direct=True).is_local
-    assert not cluster_facts([node], None, "other", here, is_direct=True).is_local
-    assert not cluster_facts([node], None, info.boot_id, (), is_direct=False).own_node
+    assert build_cluster_facts([node], None, info.boot_id, (), is_direct=True).is_only_this_host
+    assert not build_cluster_facts([node], None, "other", here, is_direct=True).is_only_this_host
+    assert not build_cluster_facts(
+        [node], None, info.boot_id, (), is_direct=False
+    ).local_node_identifiers
     for nodes, is_direct in (([node], False), ([node, a_node_view(1)], True)):
-        facts = cluster_facts(nodes, None, info.boot_id, here, is_direct=is_direct)
-        assert (facts.own_node[0], facts.is_local) == (info.name, False)
+        facts = build_cluster_facts(nodes, None, info.boot_id, here, is_direct=is_direct)
+        assert (facts.local_node_identifiers[0], facts.is_only_this_host) == (info.name, False)
 
 
 def test_a_system_socket_in_the_project_directory_is_the_nodes_own():
     """A project in /run can mount Docker's socket; its own files there are still copied."""
     sources = {
-        "/run/docker.sock": Source(SourceKind.OTHER),
-        "/run/app.conf": Source(SourceKind.FILE, {"": LocalFile(b"x", 0o644)}),
+        "/run/docker.sock": MountSource(MountSourceKind.OTHER),
+        "/run/app.conf": MountSource(MountSourceKind.FILE, {"": LocalFile(b"x", 0o644)}),
     }
-    files = LocalFiles("/run", sources.__getitem__)
-    assert [files.is_local(Mount(MountKind.BIND, path, "/x")) for path in sources] == [False, True]
+    files = LocalMountSources("/run", sources.__getitem__)
+    assert [files.is_local_bind_mount(Mount(MountKind.BIND, path, "/x")) for path in sources] == [
+        False,
+        True,
+    ]

@@ -162,7 +162,7 @@ async def test_nothing_else_keeps_it_from_going_on(
     answer: DrayError | str, told: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The image is then fetched when its task begins, as ever."""
-    monkeypatch.setattr("dray.cli.compose.prepull.ALL_WITHIN_S", 0.05)
+    monkeypatch.setattr("dray.cli.compose.prepull.PREPULL_TIMEOUT_S", 0.05)
     said = await fetch(Nodes("n1", answers={"n1": answer}))
     _, _, rest = said.partition("\n")
     assert rest.startswith(told)

@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 
-from dray.cli.swarm.core.compose_files import StackFiles, stack_files
-from dray.cli.swarm.core.listing import SwarmSnapshot, group_into_stacks
+from dray.cli.swarm.core.compose_files import StackFiles, generate_stack_files
 from dray.cli.swarm.core.node_mapping import match_nodes
+from dray.cli.swarm.core.snapshot import SwarmSnapshot, group_into_stacks
 from dray.compose import Loaded, LoadRequest, load
-from dray.compose.canonical.yaml_output import yaml_text
-from dray.docker_api.core.names import known_names
-from dray.docker_api.core.service_requests import new_service
-from dray.docker_api.core.values import Json, object_id
+from dray.compose.canonical.yaml_output import dump_config_yaml
+from dray.docker_api.core.names import index_resource_names
+from dray.docker_api.core.service_requests import parse_service_request
+from dray.docker_api.core.values import Json, derive_object_id
 from dray.model import ProjectSpec
 from tests.unit.cli.swarm.builders import (
     a_file,
@@ -37,8 +37,10 @@ class Files:
 
     def __init__(self, files: StackFiles) -> None:
         """Write them."""
-        self.content = {PATH: yaml_text(files.compose).encode()}
-        self.content |= {f"/swarm/shop/{name}": each for name, each in files.configs.items()}
+        self.content = {PATH: dump_config_yaml(files.compose_file).encode()}
+        self.content |= {
+            f"/swarm/shop/{name}": each for name, each in files.config_contents_by_path.items()
+        }
 
     def read(self, path: str, bytes_max: int) -> bytes | None:
         """Return a file's content."""
@@ -60,7 +62,9 @@ def loaded(files: StackFiles) -> ProjectSpec:
 def written(listing: SwarmSnapshot, *ended: str, strangers: Sequence[str] = ()) -> StackFiles:
     """Return the first stack's files."""
     known = match_nodes(listing.nodes, ())
-    return stack_files(group_into_stacks(listing.services)[0], listing, known, ended, strangers)
+    return generate_stack_files(
+        group_into_stacks(listing.services)[0], listing, known, ended, strangers
+    )
 
 
 def test_a_service_with_everything_comes_to_the_same() -> None:
@@ -73,7 +77,7 @@ def test_a_service_with_everything_comes_to_the_same() -> None:
     listing = SwarmSnapshot(
         ({"ID": "1", "Spec": spec},),
         networks=tuple(
-            {"Id": object_id("network", name), "Name": name, "Labels": labels}
+            {"Id": derive_object_id("network", name), "Name": name, "Labels": labels}
             for name, labels in (
                 ("shop_default", {"com.docker.stack.namespace": "shop"}),
                 ("edge", {}),
@@ -84,9 +88,9 @@ def test_a_service_with_everything_comes_to_the_same() -> None:
     )
     files = written(listing)
     project = loaded(files)
-    known = known_names([PROJECT, ProjectSpec("x", networks=(PROJECT.networks[1],))])
-    known["networks"] |= {object_id("network", "edge"): "edge"}
-    assert project.services == (new_service("web", spec, NAMES, known).service,)
+    known = index_resource_names([PROJECT, ProjectSpec("x", networks=(PROJECT.networks[1],))])
+    known["networks"] |= {derive_object_id("network", "edge"): "edge"}
+    assert project.services == (parse_service_request("web", spec, NAMES, known).service,)
     assert [(each.key, each.content) for each in project.configs] == [("cfg", b"a: $b\n")]
     assert [(each.name, each.external) for each in project.secrets] == [("shop_pw", True)]
     external = {each.name: each.external for each in project.networks}
@@ -119,7 +123,7 @@ SHOP = SwarmSnapshot(
 
 def test_a_small_stack_is_a_small_file(check_text: Any) -> None:
     """It reads like one that somebody has written."""
-    check_text(yaml_text(written(SHOP).compose))
+    check_text(dump_config_yaml(written(SHOP).compose_file))
     loaded(written(SHOP))
 
 
@@ -184,9 +188,13 @@ def test_what_was_stopped_to_move_stays_where_its_data_is(
     service = a_listed_service("shop_db", "shop", container={"Mounts": [a_mount("shop_data")]})
     before = {"shop_db": tuple(f"id-{each}" for each in homes)}
     listing = SwarmSnapshot(
-        (service,), (), NODES, (a_network("shop_default", "shop"),), held=before
+        (service,),
+        (),
+        NODES,
+        (a_network("shop_default", "shop"),),
+        data_nodes_by_suspended_service=before,
     )
-    found = written(listing, strangers=["n9"]).compose
+    found = written(listing, strangers=["n9"]).compose_file
     told = found["services"]["db"]["deploy"]["placement"]["constraints"]
     assert told == [f"node.hostname {each}" for each in held]
     assert found["volumes"]["data"] == {"external": True, "name": "shop_data"}
@@ -257,7 +265,7 @@ def test_what_has_ended_is_not_started() -> None:
     """It is in the file all the same."""
     files = written(SHOP, "db")
     assert [each.name for each in loaded(files).services] == ["web"]
-    assert files.compose["services"]["db"]["profiles"] == ["ended"]
+    assert files.compose_file["services"]["db"]["profiles"] == ["ended"]
 
 
 def test_names_of_machines_are_those_of_dray() -> None:

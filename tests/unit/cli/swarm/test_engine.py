@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from dray.cli.swarm.core.suspension import original_service, stopped_spec
+from dray.cli.swarm.core.suspension import build_suspended_spec, restore_original_spec
 from dray.cli.swarm.reading import read_swarm
 from dray.cli.swarm.secrets import extract_secrets
 from dray.cli.swarm.swarm_services import SwarmServices
-from dray.docker_api.core.answers.log_frames import frame
+from dray.docker_api.core.answers.log_frames import encode_frame
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.host.engine_client import EngineClient
 from tests.fakes.scripted_engine import Response, ScriptedEngine
@@ -45,7 +45,9 @@ class FakeEngine(EngineClient):
             "POST /services/create": {"ID": "made"},
             "GET /tasks": [[TASK], []],
             "POST /containers/c1/exec": {"Id": "e1"},
-            "POST /exec/e1/start": frame(2, b"noise") + frame(1, b"pa$$") + frame(1, b"\x00\n"),
+            "POST /exec/e1/start": encode_frame(2, b"noise")
+            + encode_frame(1, b"pa$$")
+            + encode_frame(1, b"\x00\n"),
             "GET /exec/e1/json": {"ExitCode": 0},
         } | {name.replace("_", " ", 1): answer for name, answer in answers.items()}
         self.asked: list[str] = []
@@ -122,7 +124,7 @@ async def test_a_swarm_is_read() -> None:
     """Stopped services as they were, and networks of the engine by name."""
     attached = {"Networks": [{"Target": "own"}, {"Target": "shop_default"}]}
     service = a_listed_service("shop_db", "shop", template=attached)
-    held = service | {"Spec": stopped_spec(service["Spec"], ["n2"])}
+    held = service | {"Spec": build_suspended_spec(service["Spec"], ["n2"])}
     engine = FakeEngine(
         **{
             "GET_/services": [held],
@@ -133,7 +135,7 @@ async def test_a_swarm_is_read() -> None:
     )
     listing = await read_swarm(engine)
     spec = listing.services[0]["Spec"]
-    assert listing.held == {"shop_db": ("n2",)}
+    assert listing.data_nodes_by_suspended_service == {"shop_db": ("n2",)}
     assert spec["Mode"] == {"Replicated": {"Replicas": 1}}
     assert [each["Target"] for each in spec["TaskTemplate"]["Networks"]] == ["host", "shop_default"]
     assert [each["Name"] for each in listing.networks] == ["shop_default", "host"]
@@ -168,7 +170,7 @@ async def test_what_is_stopped_goes_on_where_its_data_is() -> None:
     sent = engine.sent[engine.asked.index("POST /services/db/update")]
     stopped = {"Spec": json.loads(sent[sent.index(b"{") :])}
     assert stopped["Spec"]["Mode"] == {"Replicated": {"Replicas": 0}}
-    again = original_service(stopped)["Spec"]["TaskTemplate"]
+    again = restore_original_spec(stopped)["Spec"]["TaskTemplate"]
     assert again["Placement"]["Constraints"] == ["node.id == id-n2"]
 
 

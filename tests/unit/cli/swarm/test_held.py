@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from dray.cli.swarm.core.suspension import (
+    build_suspended_spec,
+    get_saved_data_nodes,
     is_suspended,
-    original_service,
-    saved_data_nodes,
-    stopped_spec,
+    restore_original_spec,
 )
 from dray.docker_api.core.values import Json
 from tests.unit.cli.swarm.builders import a_listed_service
@@ -24,9 +24,9 @@ def test_a_stopped_service_comes_back(
 ) -> None:
     """Nothing of it is lost, whoever reads it next."""
     service = a_listed_service("shop_db", "shop", Mode=mode)
-    held = service | {"Spec": stopped_spec(service["Spec"])}
+    held = service | {"Spec": build_suspended_spec(service["Spec"])}
     assert (is_suspended(service), is_suspended(held)) == (False, True)
-    assert original_service(held) == service == original_service(service)
+    assert restore_original_spec(held) == service == restore_original_spec(service)
     assert held["Spec"]["Mode"].get("Replicated", {}).get("Replicas") == replicas
     placement = held["Spec"]["TaskTemplate"].get("Placement", {})
     assert placement.get("Constraints") == constraints
@@ -38,8 +38,8 @@ def test_it_comes_back_where_its_data_is(mode: Json) -> None:
     placed = {"Placement": {"Constraints": ["node.role == worker"]}}
     service = a_listed_service("shop_db", "shop", template=placed, Mode=mode)
     for _ in range(2):
-        held = service | {"Spec": stopped_spec(service["Spec"], ["n2"], ["node.id == n2"])}
-        assert saved_data_nodes(held) == ("n2",)
-        service = original_service(held)
+        held = service | {"Spec": build_suspended_spec(service["Spec"], ["n2"], ["node.id == n2"])}
+        assert get_saved_data_nodes(held) == ("n2",)
+        service = restore_original_spec(held)
         constraints = service["Spec"]["TaskTemplate"]["Placement"]["Constraints"]
         assert constraints == ["node.role == worker", "node.id == n2"]

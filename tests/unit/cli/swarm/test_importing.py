@@ -11,8 +11,8 @@ import pytest
 
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
-from dray.cli.swarm.core.plan import Plan
-from dray.cli.swarm.importing import make_plan, select_steps
+from dray.cli.swarm.core.plan import MigrationPlan
+from dray.cli.swarm.importing import select_steps, write_migration_plan
 from dray.cli.swarm.output_directory import freeze_stack_files
 from dray.docker_api.core.values import Json
 from dray.errors import FailedPrecondition
@@ -26,13 +26,13 @@ def a_context(**environment: str) -> Context:
     return Context(settings, io.StringIO(), io.StringIO())
 
 
-def planned(folder: Path, *services: Json, **environment: str) -> Plan:
+def planned(folder: Path, *services: Json, **environment: str) -> MigrationPlan:
     """Run the command on a Swarm with some services."""
     stacks = {each["Spec"]["Name"].partition("_")[0] for each in services}
     networks = [a_network(f"{each}_default", each) for each in stacks]
     answers = {"GET_/services": list(services), "GET_/networks": networks, "GET_/tasks": [[]]}
     engine: Any = FakeEngine(**answers)
-    making = make_plan(folder / "swarm", a_context(**environment), engine, ())
+    making = write_migration_plan(folder / "swarm", a_context(**environment), engine, ())
     return asyncio.run(making)[1]
 
 

@@ -149,7 +149,7 @@ async def moved(
     context = Context(CliSettings(), io.StringIO(), io.StringIO())
     both: Any = world
     try:
-        await Migrator(both, both, context, Clock(), 5.0).move(step)
+        await Migrator(both, both, context, Clock(), 5.0).migrate_step(step)
     except DrayError as error:
         return error
     return None

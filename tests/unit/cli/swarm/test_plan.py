@@ -6,15 +6,15 @@ from typing import Any
 
 import pytest
 
-from dray.cli.swarm.core.listing import SwarmSnapshot, group_into_stacks
 from dray.cli.swarm.core.node_mapping import match_nodes
 from dray.cli.swarm.core.plan import (
+    MigrationPlan,
     MigrationStrategy,
-    Plan,
     ServiceMigration,
-    WrittenStack,
+    StackFileInfo,
     plan_migration,
 )
+from dray.cli.swarm.core.snapshot import SwarmSnapshot, group_into_stacks
 from dray.cli.views.swarm import SwarmPlanView
 from dray.docker_api.core.values import Json
 from dray.model import Availability, NodeCondition
@@ -31,10 +31,10 @@ from tests.unit.cli.swarm.builders import (
 NODES = tuple(map(a_swarm_node, ("n1", "n2", "n3")))
 
 
-def planned(listing: SwarmSnapshot, *nodes: Node) -> Plan:
+def planned(listing: SwarmSnapshot, *nodes: Node) -> MigrationPlan:
     """Return the plan of a Swarm whose files are written."""
     found = group_into_stacks(listing.services)
-    written = {each.project: WrittenStack(f"{each.project}/compose.yaml") for each in found}
+    written = {each.project: StackFileInfo(f"{each.project}/compose.yaml") for each in found}
     return plan_migration(listing, found, match_nodes(listing.nodes, nodes), written)
 
 
@@ -77,7 +77,7 @@ def test_two_never_write_where_one_did(
     mount: Json, nodes: tuple[str, ...], move: MigrationStrategy
 ) -> None:
     """Replicas that share data already bear one more."""
-    assert moved(*on(*nodes), container=mounting(mount))[0].move is move
+    assert moved(*on(*nodes), container=mounting(mount))[0].strategy is move
 
 
 @pytest.mark.parametrize("mode", ["ingress", "host"])
@@ -85,13 +85,13 @@ def test_ports_are_taken_over(mode: str) -> None:
     """So nothing pauses for them."""
     port = {"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080, "PublishMode": mode}
     found, _ = moved(*on("n1"), endpoint={"Ports": [port]})
-    assert (found.move, found.ports) == (MigrationStrategy.BESIDE, ("8080/tcp",))
+    assert (found.strategy, found.ports) == (MigrationStrategy.BESIDE, ("8080/tcp",))
 
 
 def test_the_network_of_a_machine_pauses() -> None:
     """Both containers would listen on the same ports."""
     found, _ = moved(*on("n1"), template={"Networks": [{"Target": "host"}]})
-    assert found.move is MigrationStrategy.PAUSED
+    assert found.strategy is MigrationStrategy.PAUSED
 
 
 JOB = {"ReplicatedJob": {"TotalCompletions": 1}}
@@ -115,7 +115,7 @@ def test_what_has_done_its_work_is_not_run_again(
     spec = {"Mode": mode} if mode else {}
     policy = {"RestartPolicy": {"Condition": condition}}
     found, problems = moved(*on("n1", state=state, wanted="complete"), template=policy, **spec)
-    assert (found.move, bool(problems)) == (move, is_in_the_way)
+    assert (found.strategy, bool(problems)) == (move, is_in_the_way)
 
 
 def test_volumes_of_single_replicas_are_not_left_behind() -> None:
@@ -135,9 +135,9 @@ def test_a_service_scaled_to_0_does_not_lose_its_data(
 ) -> None:
     """The Swarm has forgotten where that is: dray is not to guess."""
     service = a_listed_service("shop_db", "shop", container=mounting(a_mount("data")))
-    listing = SwarmSnapshot((service,), (), NODES, held=held)
+    listing = SwarmSnapshot((service,), (), NODES, data_nodes_by_suspended_service=held)
     placed = frozenset({"db"}) if is_placed else frozenset()
-    written = {"shop": WrittenStack("shop/compose.yaml", placed=placed)}
+    written = {"shop": StackFileInfo("shop/compose.yaml", node_constrained_services=placed)}
     plan = plan_migration(
         listing, group_into_stacks(listing.services), match_nodes(NODES, ()), written
     )

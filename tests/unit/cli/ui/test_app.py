@@ -68,7 +68,7 @@ async def shown(kind: PageKind = PageKind.PROJECTS) -> AsyncIterator[Shown]:
 
 def test_without_textual_one_line_says_how_to_get_it(monkeypatch, capsys) -> None:
     """It is an extra of the package."""
-    monkeypatch.setattr("dray.cli.commands.ui.is_installed", lambda: False)
+    monkeypatch.setattr("dray.cli.commands.ui.is_textual_installed", lambda: False)
     assert main(["ui"], {}) == 2
     (line,) = capsys.readouterr().err.splitlines()
     assert "-m pip install 'textual" in line

@@ -17,10 +17,12 @@ from tests.screen.cluster import HEADER, NOW_S, shop
 def a_session(kind: PageKind = PageKind.PROJECTS, project: str = "") -> Session:
     """Return a session that knows the shop's cluster."""
     session = Session(project, kind)
-    session.cluster.take(WatchResponse(HEADER, is_complete=True, changes=tuple(shop())), NOW_S)
+    session.cluster.apply_response(
+        WatchResponse(HEADER, is_complete=True, changes=tuple(shop())), NOW_S
+    )
     session.refresh()
     for _ in range(20):
-        session.sample()
+        session.record_usage_sample()
     return session
 
 
@@ -38,7 +40,7 @@ def test_pages(keys: str, check_text) -> None:
     """From the projects arrow keys lead to the unhealthy task; digits lead to the other pages."""
     session = a_session()
     for key in keys.split():
-        session.press(key)
+        session.handle_key(key)
     check_text(picture(session))
 
 
@@ -48,7 +50,7 @@ def test_every_page_fits_every_terminal(kind: PageKind) -> None:
     for width, height in ((200, 50), (150, 20), (80, 24), (50, 12), (20, 4), (1, 1)):
         session = a_session(kind)
         for key in ("", "/", "w", "enter", ":"):
-            session.press(key)
+            session.handle_key(key)
             lines = render_frame(session, width, height, NOW_S)
             assert len(lines) == height
             assert width < 50 or all(display_width(line.text) <= width for line in lines)
@@ -57,8 +59,8 @@ def test_every_page_fits_every_terminal(kind: PageKind) -> None:
 def test_texts_of_users_do_not_reach_the_terminal() -> None:
     """A reason may have any characters; what a terminal would obey is left out."""
     session = a_session(PageKind.TASKS)
-    key, task = next(iter(session.cluster.shown.tasks.items()))
-    session.cluster.shown.tasks[key] = replace(task, reason="\x1b[2J\x07gone\nnext\u202e")
+    key, task = next(iter(session.cluster.displayed.tasks.items()))
+    session.cluster.displayed.tasks[key] = replace(task, reason="\x1b[2J\x07gone\nnext\u202e")
     session.refresh()
     shown = "".join(picture(session, 200))
     assert "gone next" in shown

@@ -4,9 +4,21 @@ from __future__ import annotations
 
 import pytest
 
-from dray.cli.ui.core.changes import Restart, Scale, SetAvailability, scale_question
+from dray.cli.ui.core.changes import (
+    RestartServices,
+    ScaleServices,
+    SetAvailability,
+    scale_confirmation,
+)
 from dray.cli.ui.core.commands import COMMANDS
-from dray.cli.ui.core.effects import ApplyChange, Copy, Effect, PreviewChange, Quit, Shell
+from dray.cli.ui.core.effects import (
+    ApplyChange,
+    CopyToClipboard,
+    Effect,
+    OpenShell,
+    PreviewChange,
+    Quit,
+)
 from dray.cli.ui.core.frame import render_frame
 from dray.cli.ui.core.locations import PageKind, PageLocation
 from dray.cli.ui.core.pages import ListPage
@@ -22,7 +34,7 @@ def press(session: Session, keys: str) -> Effect | None:
     """Press keys, and return what the last one wants done."""
     effect = None
     for key in keys.split():
-        effect = session.press(key)
+        effect = session.handle_key(key)
     return effect
 
 
@@ -35,7 +47,7 @@ def names(session: Session) -> list[str]:
 def test_no_key_has_two_meanings_on_a_page() -> None:
     """And every command has a name of its own."""
     for kind in PageKind:
-        keys = [key for each in COMMANDS if kind in each.kinds for key in each.keys.split()]
+        keys = [key for each in COMMANDS if kind in each.page_kinds for key in each.keys.split()]
         assert len(keys) == len(set(keys)), kind
     assert len({each.name for each in COMMANDS}) == len(COMMANDS)
 
@@ -59,7 +71,7 @@ def test_where_keys_lead(keys: str, place: PageLocation) -> None:
     """The arrow keys alone lead from a project to the logs of its tasks, and back."""
     session = a_session()
     press(session, keys)
-    assert session.page.place == place
+    assert session.page.location == place
 
 
 def test_a_filter_narrows_with_every_letter() -> None:
@@ -80,9 +92,9 @@ def test_sorting_keeps_what_is_selected() -> None:
     page = session.page
     assert isinstance(page, ListPage)
     selected = page.selected
-    session.run_line("sort cpu")
+    session.run_command_line("sort cpu")
     assert names(session)[0] == "shop/web.1"
-    session.run_line("sort cpu")
+    session.run_command_line("sort cpu")
     assert names(session)[-1] == "shop/web.1"
     assert page.selected == selected
 
@@ -95,50 +107,54 @@ def test_the_unwell_are_first_where_use_is_shown() -> None:
 def test_what_is_asked_of_the_cluster() -> None:
     """Changes concern all that is marked, or what is selected; first it is asked what they do."""
     session = a_session(PageKind.SERVICES, "shop")
-    assert press(session, "S 1 5 backspace enter") == PreviewChange(Scale("shop", ("db",), 1))
+    assert press(session, "S 1 5 backspace enter") == PreviewChange(
+        ScaleServices("shop", ("db",), 1)
+    )
     assert press(session, "space space R") == PreviewChange(
-        Restart((ServiceKey("shop", "db"), ServiceKey("shop", "mail")))
+        RestartServices((ServiceKey("shop", "db"), ServiceKey("shop", "mail")))
     )
     drain = PreviewChange(SetAvailability(("n2",), Availability.DRAIN))
     assert press(session, "4 down D") == drain
-    assert press(session, "3 s") == Shell(TaskTarget(task_id(4), "shop"), "shop/db.1")
+    assert press(session, "3 s") == OpenShell(TaskTarget(task_id(4), "shop"), "shop/db.1")
     assert press(session, "q") == Quit()
 
 
 def test_a_change_is_asked_about_once() -> None:
     """Only a yes carries it out; other keys do nothing meanwhile."""
     session = a_session()
-    question = scale_question(Scale("shop", ("web",), 3), (), session.cluster.shown.services)
-    session.question = question
+    question = scale_confirmation(
+        ScaleServices("shop", ("web",), 3), (), session.cluster.displayed.services
+    )
+    session.confirmation = question
     assert press(session, "enter") is None
     assert press(session, "n") is None
-    assert session.question != question
-    session.question = question
+    assert session.confirmation != question
+    session.confirmation = question
     assert press(session, "y") == ApplyChange(question)
 
 
 def test_a_question_that_comes_late_is_not_answered_by_chance() -> None:
     """Whoever types something else meanwhile may type a "y"."""
     session = a_session()
-    question = scale_question(Scale("shop", ("web",), 3), (), {})
-    presses = session.presses
-    session.press("/")
-    session.ask(question, presses)
-    assert session.question is None
-    assert "nothing was changed" in session.note
-    session.ask(question, session.presses)
-    assert session.question is question
+    question = scale_confirmation(ScaleServices("shop", ("web",), 3), (), {})
+    presses = session.input_event_count
+    session.handle_key("/")
+    session.show_confirmation(question, presses)
+    assert session.confirmation is None
+    assert "nothing was changed" in session.status_message
+    session.show_confirmation(question, session.input_event_count)
+    assert session.confirmation is question
 
 
 def test_commands_say_when_they_cannot() -> None:
     """A name that is none, a page that has it not, a number that is none."""
     session = a_session(PageKind.NODES)
     for line, said in (("grow", "no command"), ("scale 3", "not available on this page")):
-        session.run_line(line)
-        assert said in session.note
+        session.run_command_line(line)
+        assert said in session.status_message
     session = a_session(PageKind.SERVICES)
-    session.run_line("scale many")
-    assert "not a number of replicas" in session.note
+    session.run_command_line("scale many")
+    assert "not a number of replicas" in session.status_message
 
 
 def test_values_can_be_copied() -> None:
@@ -146,11 +162,11 @@ def test_values_can_be_copied() -> None:
     session = a_session(PageKind.NODES)
     press(session, "c")
     assert "address" in names(session)
-    session.run_line("sort name")
+    session.run_command_line("sort name")
     page = session.page
     assert isinstance(page, ListPage)
     page.select("address")
-    assert press(session, "enter") == Copy("192.0.2.1", "address")
+    assert press(session, "enter") == CopyToClipboard("192.0.2.1", "address")
 
 
 def test_the_mouse() -> None:
@@ -158,8 +174,8 @@ def test_the_mouse() -> None:
     session = a_session()
     lines = render_frame(session, 80, 24, NOW_S)
     row = next(line for line in lines if "shop" in line.text)
-    session.click(row, 5)
-    session.click(row, 5, is_double=True)
-    assert session.page.place == PageLocation(PageKind.SERVICES, "shop")
-    session.click(lines[0], lines[0].text.index("nodes"))
-    assert session.page.place == PageLocation(PageKind.NODES)
+    session.handle_click(row, 5)
+    session.handle_click(row, 5, is_double=True)
+    assert session.page.location == PageLocation(PageKind.SERVICES, "shop")
+    session.handle_click(lines[0], lines[0].text.index("nodes"))
+    assert session.page.location == PageLocation(PageKind.NODES)

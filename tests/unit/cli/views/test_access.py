@@ -26,7 +26,7 @@ NOW_S = 1_700_000_000.0
 
 
 def _plain(view: Any) -> list[dict[str, object]]:
-    found = view.plain()
+    found = view.to_json()
     assert isinstance(found, list)
     return found
 
@@ -70,7 +70,7 @@ def test_users_and_oneself() -> None:
     assert own.table().rows[0][2] == (
         "change the projects shop*, bank with at most 7.5 CPUs, 16GiB in all and look at the others"
     )
-    assert own.plain() == {
+    assert own.to_json() == {
         "user": "dan",
         "role": "deployer",
         "projects": ["shop*", "bank"],
@@ -109,7 +109,7 @@ def test_authorities() -> None:
         ("tokens of an older CA", "1 token, which would become invalid with the older ones"),
         ("etcd members to renew", "192.0.2.1:7400"),
     )
-    assert view.plain() == {
+    assert view.to_json() == {
         "authorities": [
             {"id": "c3", "since": "2023-11-14T22:13:15.000Z", "signing": False},
             {"id": "b2", "since": "2023-11-14T22:11:20.000Z", "signing": True},
@@ -133,7 +133,7 @@ def test_keys_of_the_secrets() -> None:
         ("values to encrypt again", "3"),
         ("schedulers without the newest key", "10.0.0.1:7400"),
     )
-    assert view.plain() == {
+    assert view.to_json() == {
         "keys": [
             {"id": "000000ab", "created": "2023-11-14T22:12:20.000Z", "sealing": False},
             {"id": "cdef0123", "created": None, "sealing": True},

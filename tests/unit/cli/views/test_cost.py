@@ -35,11 +35,11 @@ def test_a_project_pays_for_its_share_of_each_machine() -> None:
         a_task_on(None, "blog"),
     ]
     view = compute_costs(nodes, tasks, reservations, ["n2"])
-    assert list(view.projects) == ["shop", "blog"]
-    assert view.projects["shop"] == pytest.approx((2, 0.025 + 0.05))
-    assert view.projects["blog"] == pytest.approx((2, 0.10))
-    assert view.unused == pytest.approx(0.125)
-    assert view.plain()["saves"] == 0.2  # type: ignore[index]
+    assert list(view.node_count_and_cost_by_project) == ["shop", "blog"]
+    assert view.node_count_and_cost_by_project["shop"] == pytest.approx((2, 0.025 + 0.05))
+    assert view.node_count_and_cost_by_project["blog"] == pytest.approx((2, 0.10))
+    assert view.unallocated_hourly_cost == pytest.approx(0.125)
+    assert view.to_json()["saves"] == 0.2  # type: ignore[index]
 
 
 def test_what_is_given_out_twice_is_paid_once() -> None:
@@ -51,5 +51,5 @@ def test_what_is_given_out_twice_is_paid_once() -> None:
     assert node.info.capacity == NodeCapacity(4_000, 8 * GIB)
     tasks = [a_task_on(node_id(1), "shop"), a_task_on(node_id(1), "blog")]
     view = compute_costs([node], tasks, full, ["n1"])
-    assert view.projects == {"shop": (1, 0.5), "blog": (1, 0.5)}
-    assert (view.unused, view.spare) == (0.0, {})
+    assert view.node_count_and_cost_by_project == {"shop": (1, 0.5), "blog": (1, 0.5)}
+    assert (view.unallocated_hourly_cost, view.price_by_removable_node) == (0.0, {})

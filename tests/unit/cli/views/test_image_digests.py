@@ -14,5 +14,5 @@ def test_history_shows_the_pinned_digest() -> None:
     digest = "sha256:" + "1" * 64
     view = HistoryView([a_record(replace(a_service(), image_pin=ImagePin(digest)))], 0.0)
     assert "web:1@sha256:111111111111" in view.table().rows[0]
-    (revision,) = view.plain()
+    (revision,) = view.to_json()
     assert (revision["image"], revision["image_digest"]) == ("web:1", digest)

@@ -25,7 +25,7 @@ def test_one_row_says_when_a_job_runs_next_and_how_it_went() -> None:
         ("shop/sync", "@every 60s", "in 30 s", "2", "1 min ago", "1 min", "", "running"),
         ("shop/restore", "by hand", "", "", "", "", "", ""),
     )
-    rows = JobsView((BACKUP,), NOW_S, has_all=True).table().rows
+    rows = JobsView((BACKUP,), NOW_S, shows_all_runs=True).table().rows
     assert rows[1] == ("", "", "", "16", "3 h ago", "1 s", "3", "exit code 3: disk full")
 
 

@@ -17,7 +17,7 @@ from dray.cli.views.lists import (
 )
 from dray.cli.views.tables import View
 from dray.cli.views.tasks import TasksView
-from dray.cli.views.text import ports_text
+from dray.cli.views.text import format_ports
 from dray.model import (
     Event,
     EventKind,
@@ -43,7 +43,7 @@ from tests.unit.cli.views.builders import NOW_S, a_node_view, a_task_view
 
 
 def _plain(view: Any) -> list[dict[str, Any]]:
-    found = view.plain()
+    found = view.to_json()
     assert isinstance(found, list)
     return found
 
@@ -98,7 +98,7 @@ def test_published_ports_are_those_of_docker() -> None:
         PublishedPort(443, mode=PublishMode.HOST),
         PublishedPort(22, 2200, 2210, mode=PublishMode.HOST, host_ip="::1"),
     )
-    assert ports_text(ports) == (
+    assert format_ports(ports) == (
         "8080->80/tcp, 127.0.0.1:53->53/udp, 9100-9102->9000-9002/tcp, any->443/tcp, "
         "[::1]:2200-2210->22/tcp"
     )

@@ -10,7 +10,7 @@ import pytest
 import yaml
 from rich.console import Console
 
-from dray.cli.console.render import PIPE_WIDTH, show, to_rich_table, write_table
+from dray.cli.console.render import PIPED_OUTPUT_WIDTH, to_rich_table, write_table, write_view
 from dray.cli.settings import OutputFormat
 from dray.cli.views.installation import ComponentVersion, VersionsView
 from dray.cli.views.tables import Table
@@ -35,7 +35,7 @@ class _Shown:
     def table(self) -> Table:
         return self.shown
 
-    def plain(self) -> object:
+    def to_json(self) -> object:
         return None
 
 
@@ -58,7 +58,12 @@ def test_a_table_has_headings_and_rows() -> None:
 def test_a_narrow_terminal_has_notes_below_their_rows() -> None:
     """Columns that matter less go first; whoever needs them has a wider window, or JSON."""
     rows = (("web.1", "n1", "registry.example/web:1", "no node has\n8 GiB free"), ("db.1",) * 4)
-    table = Table(("SLOT", "NODE", "IMAGE", "REASON"), rows, has_notes=True, optional=("IMAGE",))
+    table = Table(
+        ("SLOT", "NODE", "IMAGE", "REASON"),
+        rows,
+        has_notes_column=True,
+        optional_columns=("IMAGE",),
+    )
     wide = _shown(table, 40)
     assert wide[0].split() == ["SLOT", "NODE", "IMAGE"]
     assert wide[2] == "    no node has 8 GiB free"
@@ -83,7 +88,7 @@ def test_a_pipe_gets_whole_lines() -> None:
     """What is not a terminal is never folded, however long a row is."""
     stream = io.StringIO()
     long = VersionsView((ComponentVersion("x" * 500, "1", "2", "3"),))
-    show(long, OutputFormat.TABLE, stream)
+    write_view(long, OutputFormat.TABLE, stream)
     assert len(stream.getvalue().splitlines()) == 2
 
 
@@ -94,9 +99,9 @@ def test_a_pipe_gets_what_rich_would_draw(cells: tuple[str, str]) -> None:
     """Without rich, the same characters come out as with it."""
     table = Table(("NAME", "WHY"), (cells, ("a", "b")))
     stream = io.StringIO()
-    show(_Shown(table), OutputFormat.TABLE, stream)
+    write_view(_Shown(table), OutputFormat.TABLE, stream)
     drawn = io.StringIO()
-    Console(file=drawn, width=PIPE_WIDTH, color_system=None).print(to_rich_table(table))
+    Console(file=drawn, width=PIPED_OUTPUT_WIDTH, color_system=None).print(to_rich_table(table))
     # Rich gives no width to control characters, which shifts its columns.
     plain = str.split if "\x1b" in cells[0] else str.rstrip
     ours, its = (list(map(plain, each.getvalue().splitlines())) for each in (stream, drawn))
@@ -105,10 +110,10 @@ def test_a_pipe_gets_what_rich_would_draw(cells: tuple[str, str]) -> None:
 
 def test_a_terminal_gets_bold_headings_in_its_width() -> None:
     """Unless it is one that knows no escape codes."""
-    table = Table(("SLOT", "REASON"), (("web.1", "no node has room"),), has_notes=True)
+    table = Table(("SLOT", "REASON"), (("web.1", "no node has room"),), has_notes_column=True)
     for term, heading in (("xterm", "\x1b[1mSLOT \x1b[0m"), ("dumb", "SLOT ")):
         terminal = _Terminal()
-        show(
+        write_view(
             _Shown(table), OutputFormat.TABLE, terminal, environment={"TERM": term, "COLUMNS": "20"}
         )
         assert terminal.getvalue().splitlines() == [heading, "web.1", "    no node has room"]
@@ -119,7 +124,7 @@ def test_a_terminal_gets_bold_headings_in_its_width() -> None:
 )
 def test_colours_go_only_where_they_may(stream: io.StringIO, is_color: bool) -> None:
     """A terminal with colours off gets no escape codes, and a pipe never does."""
-    show(_VIEW, OutputFormat.TABLE, stream, is_color=is_color)
+    write_view(_VIEW, OutputFormat.TABLE, stream, is_color=is_color)
     assert "client" in stream.getvalue()
     assert "\x1b[" not in stream.getvalue()
 
@@ -128,9 +133,9 @@ def test_programs_get_the_same_facts_in_both_formats() -> None:
     """JSON and YAML say the same, in the same order, beyond ASCII too."""
     view = VersionsView((ComponentVersion("schlüssel: 店", "0.1.0", "3.11", "linux"),))
     as_json, as_yaml = io.StringIO(), io.StringIO()
-    show(view, OutputFormat.JSON, as_json)
-    show(view, OutputFormat.YAML, as_yaml)
-    assert json.loads(as_json.getvalue()) == yaml.safe_load(as_yaml.getvalue()) == view.plain()
+    write_view(view, OutputFormat.JSON, as_json)
+    write_view(view, OutputFormat.YAML, as_yaml)
+    assert json.loads(as_json.getvalue()) == yaml.safe_load(as_yaml.getvalue()) == view.to_json()
     assert "店" in as_json.getvalue()
     keys = ["component", "version", "python", "platform", "condition"]
     assert list(json.loads(as_json.getvalue())[0]) == keys

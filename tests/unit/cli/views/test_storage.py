@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dray.cli.storage.core import find_volumes_by_name, plan_prune, volumes_of
-from dray.cli.views.storage import DiskView, ImagesView, VolumesView, prune_lines
+from dray.cli.storage.core import find_volumes_by_name, list_node_volumes, plan_prune
+from dray.cli.views.storage import DiskUsageView, ImagesView, VolumesView, prune_lines
 from dray.images import full_name
 from dray.views import StorageAnswer, StoredImage, StoredVolume
 
@@ -35,8 +35,8 @@ def test_only_images_without_a_name_go_by_themselves() -> None:
     """A tag means that somebody may want it; what a container has stays in any case."""
     nodes = {"n1": StorageAnswer(IMAGES, build_cache_bytes=5 * MB), "n2": StorageAnswer((USED,))}
     (prune,) = plan_prune(nodes, (), is_all=False)
-    assert (prune.node, prune.names) == ("n1", ("web@sha256:c3", "sha256:d4"))
-    assert prune.bytes_min == (30 + 1 + 5) * MB
+    assert (prune.node, prune.image_references) == ("n1", ("web@sha256:c3", "sha256:d4"))
+    assert prune.freed_bytes_min == (30 + 1 + 5) * MB
 
 
 def test_what_services_need_stays() -> None:
@@ -65,7 +65,7 @@ def test_an_image_has_one_row_for_all_nodes() -> None:
         ("web:1", "n1", ""),
         ("web:2", "all 2", "2"),
     ]
-    total = DiskView(nodes).table().rows[-1]
+    total = DiskUsageView(nodes).table().rows[-1]
     assert total == ("all", "200 MiB in 3", "20.0 MiB", "0 B in 0 volumes", "0 B")
 
 
@@ -77,9 +77,9 @@ def test_only_unused_anonymous_volumes_are_pruned_and_only_on_request() -> None:
     nodes = {"n1": StorageAnswer(volumes=(left, used, *others))}
     assert plan_prune(nodes, (), is_all=True) == []
     (prune,) = plan_prune(nodes, (), is_all=False, with_volumes=True)
-    assert (prune.volumes, prune.bytes_min) == ((left,), MB)
+    assert (prune.volumes, prune.freed_bytes_min) == ((left,), MB)
     assert "    shop/db.1.x7k2mq@/data" in prune_lines(prune)
-    assert left in [placed.volume for placed in volumes_of(nodes)]
+    assert left in [placed.volume for placed in list_node_volumes(nodes)]
 
 
 def test_an_anonymous_volume_left_by_a_failover_is_marked() -> None:
@@ -88,7 +88,7 @@ def test_an_anonymous_volume_left_by_a_failover_is_marked() -> None:
     new = StoredVolume("b", project="shop", key="db.1.bbbbbb@/data", users=("shop/db.1",) * 2)
     stopped = StoredVolume("c", project="shop", key="db.2.cccccc@/data")
     nodes = {"n1": StorageAnswer(volumes=(old, stopped)), "n2": StorageAnswer(volumes=(new,))}
-    assert [row[-1] for row in VolumesView(volumes_of(nodes), 0.0).table().rows] == [
+    assert [row[-1] for row in VolumesView(list_node_volumes(nodes), 0.0).table().rows] == [
         "left behind: shop/db.1 uses another volume on n2",
         "shop/db.1",
         "",

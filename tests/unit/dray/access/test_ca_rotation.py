@@ -7,30 +7,35 @@ from pathlib import Path
 
 import pytest
 
-from dray.access.authority import Authority, authority_ids, key_pem, new_key
-from dray.access.ca_rotation import CaBundle, EtcdStartRecord, trusted_ids
-from dray.access.identity import SERVER_NAME, Identity, IdentityKind
+from dray.access.authority import (
+    CertificateAuthority,
+    generate_private_key,
+    private_key_to_pem,
+    read_ca_ids,
+)
+from dray.access.ca_rotation import CaBundle, EtcdStartRecord, get_trusted_ca_ids
+from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
 from dray.clock import SystemClock
 from dray.errors import InvalidRequest
 
 NOW_S = SystemClock().unix_s()
-NEWEST, NEW, OLD = (Authority.new(NOW_S) for _ in range(3))
-IDS = tuple(authority_ids(each.pem)[0] for each in (NEWEST, NEW, OLD))
+NEWEST, NEW, OLD = (CertificateAuthority.new(NOW_S) for _ in range(3))
+IDS = tuple(read_ca_ids(each.pem)[0] for each in (NEWEST, NEW, OLD))
 
 
 def shakes_hands(server: bytes, trusted: bytes, folder: Path) -> bool:
     """Return whether a client that trusts some authorities accepts a server's certificates."""
-    key = new_key()
-    own = NEWEST.certify(
+    key = generate_private_key()
+    own = NEWEST.issue_certificate(
         key.public_key(), Identity(IdentityKind.SCHEDULER, "n1"), NOW_S, valid_s=3_600.0
     )
     file = folder / "server.pem"
-    file.write_bytes(own + server + key_pem(key))
+    file.write_bytes(own + server + private_key_to_pem(key))
     serving = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     serving.load_cert_chain(file)
     calling = ssl.create_default_context(cadata=trusted.decode())
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client = calling.wrap_bio(back, there, server_hostname=SERVER_NAME)
+    client = calling.wrap_bio(back, there, server_hostname=SCHEDULER_TLS_SERVER_NAME)
     answering = serving.wrap_bio(there, back, server_side=True)
     for side in (client, answering, client):
         try:
@@ -44,32 +49,36 @@ def shakes_hands(server: bytes, trusted: bytes, folder: Path) -> bool:
 
 def test_an_older_authority_vouches_for_the_newest(tmp_path: Path) -> None:
     """Also over one that was replaced in between; without that nobody would know the newest."""
-    lineage = CaBundle.of((NEWEST, NEW, OLD), NOW_S)
+    lineage = CaBundle.from_authorities((NEWEST, NEW, OLD), NOW_S)
     for trusted in (OLD, NEW, NEWEST):
-        assert shakes_hands(lineage.endorsements, trusted.pem, tmp_path)
+        assert shakes_hands(lineage.cross_signed_certificates, trusted.pem, tmp_path)
     assert shakes_hands(b"", lineage.pem, tmp_path)
     assert not shakes_hands(b"", OLD.pem, tmp_path)
-    assert not shakes_hands(lineage.endorsements, Authority.new(NOW_S).pem, tmp_path)
+    assert not shakes_hands(
+        lineage.cross_signed_certificates, CertificateAuthority.new(NOW_S).pem, tmp_path
+    )
 
 
 def test_a_lineage_comes_back_from_its_file() -> None:
     """Releases that know one authority only read the first certificate: the one that signs."""
-    lineage = CaBundle.of((NEWEST, NEW, OLD), NOW_S)
-    assert CaBundle.from_pem(lineage.pem, key_pem(NEWEST.key)).pem == lineage.pem
-    assert Authority.from_pem(lineage.pem, key_pem(NEWEST.key)).pem == NEWEST.pem
-    assert trusted_ids(lineage.pem) == IDS
-    assert trusted_ids(CaBundle(NEW).pem) == IDS[1:2]
-    assert CaBundle(NEW).endorsements == b""
+    lineage = CaBundle.from_authorities((NEWEST, NEW, OLD), NOW_S)
+    assert CaBundle.from_pem(lineage.pem, private_key_to_pem(NEWEST.key)).pem == lineage.pem
+    assert (
+        CertificateAuthority.from_pem(lineage.pem, private_key_to_pem(NEWEST.key)).pem == NEWEST.pem
+    )
+    assert get_trusted_ca_ids(lineage.pem) == IDS
+    assert get_trusted_ca_ids(CaBundle(NEW).pem) == IDS[1:2]
+    assert CaBundle(NEW).cross_signed_certificates == b""
     with pytest.raises(InvalidRequest, match="does not match"):
-        CaBundle.from_pem(lineage.pem, key_pem(OLD.key))
+        CaBundle.from_pem(lineage.pem, private_key_to_pem(OLD.key))
 
 
 def test_what_etcd_was_started_with(tmp_path: Path) -> None:
     """An older release has noted nothing; a damaged note counts as none."""
     file = tmp_path / "store-ca.pem"
-    file.write_bytes(CaBundle.of((NEW, OLD), NOW_S).pem)
+    file.write_bytes(CaBundle.from_authorities((NEW, OLD), NOW_S).pem)
     assert EtcdStartRecord.read(file) is None
-    EtcdStartRecord.note(file)
+    EtcdStartRecord.write_for_this_process(file)
     file.write_bytes(NEW.pem)
     found = EtcdStartRecord.read(file)
     assert found is not None

@@ -12,20 +12,25 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.x509.oid import NameOID
 
-from dray.access.authority import Authority, new_key
-from dray.access.certificate_info import authority_ids, signer_id, valid_until_unix_s, validity_of
+from dray.access.authority import CertificateAuthority, generate_private_key
+from dray.access.certificate_info import (
+    read_ca_ids,
+    read_issuer_id,
+    read_validity,
+    valid_until_unix_s,
+)
 from dray.access.identity import Identity, IdentityKind
 from dray.errors import InvalidRequest
 
 NOW_S = 1_900_000_000.0
-CLUSTER = Authority.new(NOW_S)
+CLUSTER = CertificateAuthority.new(NOW_S)
 
 
 def made(
     name: x509.Name, begins: datetime.datetime, ends: datetime.datetime
 ) -> tuple[bytes, x509.Certificate]:
     """Return a certificate of an operator's own authority."""
-    key = new_key()
+    key = generate_private_key()
     builder = x509.CertificateBuilder().subject_name(name).issuer_name(name)
     builder = builder.public_key(key.public_key()).serial_number(2**150 + 1)
     signed = builder.not_valid_before(begins).not_valid_after(ends).sign(key, hashes.SHA256())
@@ -35,13 +40,15 @@ def made(
 def test_a_certificate_of_the_cluster_says_when_it_was_made_and_by_whom() -> None:
     """It begins a day earlier, for clocks that are behind."""
     identity = Identity(IdentityKind.USER, "ann")
-    pem = CLUSTER.certify(new_key().public_key(), identity, NOW_S, valid_s=3_600.0)
-    life = validity_of(pem)
-    assert (life.begins_unix_s, life.made_unix_s) == (NOW_S - 86_400.0, NOW_S)
-    assert life.ends_unix_s == valid_until_unix_s(pem) == NOW_S + 3_600.0
-    other = Authority.new(NOW_S)
-    assert (signer_id(pem),) == authority_ids(CLUSTER.pem)
-    assert authority_ids(CLUSTER.pem + other.pem) == (signer_id(pem), *authority_ids(other.pem))
+    pem = CLUSTER.issue_certificate(
+        generate_private_key().public_key(), identity, NOW_S, valid_s=3_600.0
+    )
+    life = read_validity(pem)
+    assert (life.not_before_unix_s, life.issued_unix_s) == (NOW_S - 86_400.0, NOW_S)
+    assert life.expires_unix_s == valid_until_unix_s(pem) == NOW_S + 3_600.0
+    other = CertificateAuthority.new(NOW_S)
+    assert (read_issuer_id(pem),) == read_ca_ids(CLUSTER.pem)
+    assert read_ca_ids(CLUSTER.pem + other.pem) == (read_issuer_id(pem), *read_ca_ids(other.pem))
 
 
 @pytest.mark.parametrize(
@@ -65,10 +72,10 @@ def test_any_authority_is_read_as_the_library_reads_it(
         ]
     )
     pem, parsed = made(name, begins, ends)
-    life = validity_of(b"a text before\n" + pem.replace(b"\n", b"\r\n"))
-    assert life.begins_unix_s == life.made_unix_s == parsed.not_valid_before_utc.timestamp()
-    assert life.ends_unix_s == parsed.not_valid_after_utc.timestamp()
-    assert signer_id(pem) == "Z" * 64
+    life = read_validity(b"a text before\n" + pem.replace(b"\n", b"\r\n"))
+    assert life.not_before_unix_s == life.issued_unix_s == parsed.not_valid_before_utc.timestamp()
+    assert life.expires_unix_s == parsed.not_valid_after_utc.timestamp()
+    assert read_issuer_id(pem) == "Z" * 64
 
 
 def test_damaged_certificates_are_refused_or_read() -> None:
@@ -81,10 +88,10 @@ def test_damaged_certificates_are_refused_or_read() -> None:
         pem = b"-----BEGIN CERTIFICATE-----\n%s-----END CERTIFICATE-----\n" % base64.encodebytes(
             damaged
         )
-        for read in (validity_of, signer_id, authority_ids):
+        for read in (read_validity, read_issuer_id, read_ca_ids):
             with contextlib.suppress(InvalidRequest):
                 read(pem)
     for pem in (b"", b"-----BEGIN CERTIFICATE-----\n", CLUSTER.pem[:-40]):
-        for read in (validity_of, signer_id, authority_ids):
+        for read in (read_validity, read_issuer_id, read_ca_ids):
             with pytest.raises(InvalidRequest):
                 read(pem)

@@ -44,7 +44,7 @@ from dray.cluster.node_messages import (
     VolumeReport,
     Welcome,
 )
-from dray.convert.node_messages import DOWN, UP
+from dray.convert.node_messages import LEADER_TO_NODE_CONVERTER, NODE_TO_LEADER_CONVERTER
 from dray.errors import InvalidRequest
 from dray.model import (
     Assignment,
@@ -99,7 +99,10 @@ DOWNS: dict[str, Down] = {
 
 @pytest.mark.parametrize(
     ("oneof", "message_type", "samples"),
-    [(UP, node_pb2.SessionRequest, UPS), (DOWN, node_pb2.SessionResponse, DOWNS)],
+    [
+        (NODE_TO_LEADER_CONVERTER, node_pb2.SessionRequest, UPS),
+        (LEADER_TO_NODE_CONVERTER, node_pb2.SessionResponse, DOWNS),
+    ],
 )
 def test_every_message_of_the_contract_arrives_as_it_was_sent(
     oneof: Any, message_type: Any, samples: dict[str, Any]
@@ -117,8 +120,8 @@ def test_every_message_of_the_contract_arrives_as_it_was_sent(
 
 def test_a_message_of_a_newer_peer_is_skipped() -> None:
     """None: its reader goes on."""
-    assert UP.from_proto(node_pb2.SessionRequest()) is None
-    assert DOWN.from_proto(node_pb2.SessionResponse()) is None
+    assert NODE_TO_LEADER_CONVERTER.from_proto(node_pb2.SessionRequest()) is None
+    assert LEADER_TO_NODE_CONVERTER.from_proto(node_pb2.SessionResponse()) is None
 
 
 TASK = id_bytes(task_id(1))
@@ -145,4 +148,4 @@ def test_malformed_messages_are_refused_with_the_path_of_the_field(
 ) -> None:
     """The sender reads which field was wrong."""
     with pytest.raises(InvalidRequest, match=named):
-        UP.from_proto(node_pb2.SessionRequest(**message))
+        NODE_TO_LEADER_CONVERTER.from_proto(node_pb2.SessionRequest(**message))

@@ -8,7 +8,7 @@ from typing import Any, Final
 import pytest
 
 from dray.compose import Loaded, LoadRequest, load
-from dray.compose.treatment.lookup import ROWS, VALUE_ROWS, Treatment
+from dray.compose.treatment.lookup import KEY_SUPPORT_TABLE, VALUE_SUPPORT_TABLE, SupportStatus
 from dray.errors import InvalidRequest
 from dray.scheduler.api.writes.core.rules.checks import check_project
 from tests.compose_cases.files import FOLDER, MemoryFiles
@@ -70,9 +70,13 @@ def loaded(config: dict[str, Any], **options: Any) -> Loaded:
 
 def test_every_refused_key_is_looked_at() -> None:
     """A row that is refused is in one of the tables here, or below one."""
-    rows = [*ROWS, *(each.row for each in VALUE_ROWS)]
-    refused = {each.path for each in rows if each.treatment is Treatment.REFUSED}
-    refused |= {each.path for each in VALUE_ROWS if each.row.treatment is Treatment.REFUSED}
+    rows = [*KEY_SUPPORT_TABLE, *(each.support for each in VALUE_SUPPORT_TABLE)]
+    refused = {each.path for each in rows if each.status is SupportStatus.UNSUPPORTED}
+    refused |= {
+        each.path
+        for each in VALUE_SUPPORT_TABLE
+        if each.support.status is SupportStatus.UNSUPPORTED
+    }
     known = REFUSED.keys() | NOT_IN_A_PROJECT | OTHER_VALUES
     left = {
         path

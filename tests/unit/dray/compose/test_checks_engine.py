@@ -99,7 +99,7 @@ TAKEN: list[dict[str, Any]] = [
 @pytest.mark.parametrize(("service", "key"), REFUSED, ids=[str(each[0])[:60] for each in REFUSED])
 def test_what_no_engine_runs_is_refused(service: dict[str, Any], key: str, check_text) -> None:
     """One fault, at the key that says it: nothing of the running service is stopped for it."""
-    (fault,) = project_of(a_config(service)).faults
+    (fault,) = project_of(a_config(service)).deploy_errors
     assert fault.path == f"services.web.{key}"
     check_text(fault.message)
 
@@ -107,7 +107,7 @@ def test_what_no_engine_runs_is_refused(service: dict[str, Any], key: str, check
 @pytest.mark.parametrize("service", TAKEN)
 def test_what_engines_run_is_taken(service: dict[str, Any]) -> None:
     """The rules are not narrower than the engine's."""
-    assert project_of(a_config(service)).faults == ()
+    assert project_of(a_config(service)).deploy_errors == ()
 
 
 @pytest.mark.parametrize("key", ["hostname", "dns", "extra_hosts"])
@@ -116,7 +116,7 @@ def test_a_borrowed_network_stack_has_its_own_names(key: str) -> None:
     value = {"hostname": "a", "dns": ["192.0.2.1"], "extra_hosts": ["a=192.0.2.1"]}[key]
     config = a_config({key: value, "network_mode": "service:db"})
     config["services"]["db"] = {"image": "db", "command": None, "entrypoint": None}  # type: ignore[index]
-    (fault,) = project_of(config).faults
+    (fault,) = project_of(config).deploy_errors
     assert fault.path == f"services.web.{key}"
 
 
@@ -156,7 +156,7 @@ def test_what_two_tasks_cannot_have_at_once(service: dict[str, Any], text: str) 
     found = project_of(a_config({**service, "deploy": deploy}))
     spec = found.project.services[0]
     assert (text in stop_first_reason(spec)) if text else stop_first_reason(spec) == ""
-    places = [each.path for each in found.ignored if stop_first_reason(spec) in each.message]
+    places = [each.path for each in found.ignored_keys if stop_first_reason(spec) in each.message]
     assert places == (["services.web.deploy.update_config.order"] if text else [])
     assert spec.task.network_mode in (NetworkMode.CLUSTER, NetworkMode.HOST)
 
@@ -176,7 +176,7 @@ def test_settings_that_put_a_volume_at_risk_are_noted(mount, order, paths):
     volumes = [{"type": "volume", "target": "/data", **mount}]
     config = a_config({"volumes": volumes, "deploy": {"update_config": {"order": order}}})
     found = project_of({**config, "volumes": {"data": {"name": "shop_data"}}})
-    assert [note.path for note in found.ignored] == paths
+    assert [note.path for note in found.ignored_keys] == paths
 
 
 def test_a_one_letter_volume_name_is_explained() -> None:

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 import pytest
 
-from dray.compose.changes.diff import Change, Effect, ProjectDiff, ServiceDiff, diff_projects
+from dray.compose.changes.diff import Change, ProjectDiff, ServiceDiff, ServiceEffect, diff_projects
 from dray.model import ProjectSpec
 from tests.compose_views import a_config, project_of
 
@@ -31,7 +31,7 @@ TOP: Config = {
 def _project(service: Config, content: bytes = b"old", **top: object) -> ProjectSpec:
     config = a_config({**BEFORE, **service}, **{**TOP, **top})
     result = project_of(config, contents={("secrets", "key"): content})
-    assert not result.faults
+    assert not result.deploy_errors
     return result.project
 
 
@@ -43,9 +43,9 @@ def test_the_same_project_changes_nothing() -> None:
 def test_services_that_come_and_go() -> None:
     """A new service is created, a missing one removed; without a project all are created."""
     old, new = _project({}), ProjectSpec("shop")
-    assert diff_projects(None, old) == ProjectDiff((ServiceDiff("web", Effect.CREATED),))
+    assert diff_projects(None, old) == ProjectDiff((ServiceDiff("web", ServiceEffect.CREATED),))
     found = diff_projects(old, new)
-    assert found.services == (ServiceDiff("web", Effect.REMOVED),)
+    assert found.services == (ServiceDiff("web", ServiceEffect.REMOVED),)
     assert [each.path for each in found.changes] == [
         "networks.front",
         "volumes.data",
@@ -56,49 +56,49 @@ def test_services_that_come_and_go() -> None:
 @pytest.mark.parametrize(
     ("service", "effect", "changes"),
     [
-        ({"image": "nginx:2"}, Effect.REPLACED, ["image: nginx → nginx:2"]),
-        ({"environment": {"A": "1", "B": "3"}}, Effect.REPLACED, ["environment.B: 2 → 3"]),
-        ({"environment": {"A": "1"}}, Effect.REPLACED, ["environment.B: 2 → not set"]),
-        ({"command": ["x"]}, Effect.REPLACED, ["command: not set → x"]),
-        ({"privileged": True}, Effect.REPLACED, ["privileged: false → true"]),
+        ({"image": "nginx:2"}, ServiceEffect.REPLACED, ["image: nginx → nginx:2"]),
+        ({"environment": {"A": "1", "B": "3"}}, ServiceEffect.REPLACED, ["environment.B: 2 → 3"]),
+        ({"environment": {"A": "1"}}, ServiceEffect.REPLACED, ["environment.B: 2 → not set"]),
+        ({"command": ["x"]}, ServiceEffect.REPLACED, ["command: not set → x"]),
+        ({"privileged": True}, ServiceEffect.REPLACED, ["privileged: false → true"]),
         (
             {"healthcheck": {"test": ["CMD", "b"], "interval": "3s"}},
-            Effect.REPLACED,
+            ServiceEffect.REPLACED,
             ["healthcheck.test: a → b"],
         ),
         (
             {"networks": {"front": {"aliases": ["www", "w"]}}},
-            Effect.REPLACED,
+            ServiceEffect.REPLACED,
             ["networks.front.aliases: www → www w"],
         ),
         (
             {"deploy": {"replicas": 2, "resources": {"limits": {"cpus": 2}}}},
-            Effect.REPLACED,
+            ServiceEffect.REPLACED,
             ["deploy.resources.limits.cpus: 1 → 2"],
         ),
         (
             {"deploy": {"replicas": 5, "resources": {"limits": {"cpus": 1}}}},
-            Effect.UPDATED,
+            ServiceEffect.UPDATED,
             ["deploy.replicas: 2 → 5"],
         ),
         (
             {"ports": [{"target": 80, "published": "8081"}]},
-            Effect.REPLACED,
+            ServiceEffect.REPLACED,
             ["ports.80.published: 8080 → 8081"],
         ),
         (
             {"x-dray": {"priority": 5}},
-            Effect.UPDATED,
+            ServiceEffect.UPDATED,
             ["x-dray.priority: 0 → 5"],
         ),
         (
             {"x-dray": {"disk": "1k"}},
-            Effect.REPLACED,
+            ServiceEffect.REPLACED,
             ["x-dray.disk: 0B → 1KiB"],
         ),
     ],
 )
-def test_one_change(service: Config, effect: Effect, changes: list[str]) -> None:
+def test_one_change(service: Config, effect: ServiceEffect, changes: list[str]) -> None:
     """What makes a task replaces it, anything else is changed in place."""
     found = diff_projects(_project({}), _project(service))
     [diff] = found.services
@@ -124,7 +124,7 @@ def test_a_new_secret_replaces_its_users_and_is_not_shown() -> None:
     found = diff_projects(_project({}, b"hunter2"), _project({}, b"hunter3"))
     change = Change("secrets.key.content", "old content", "new content")
     assert found.changes == (change,)
-    assert found.services == (ServiceDiff("web", Effect.REPLACED, (change,)),)
+    assert found.services == (ServiceDiff("web", ServiceEffect.REPLACED, (change,)),)
     assert "hunter" not in repr(found)
 
 
@@ -133,7 +133,7 @@ def test_a_changed_volume_replaces_its_users() -> None:
     volumes = {"data": {"name": "shop_data", "driver": "nfs"}}
     found = diff_projects(_project({}), _project({}, volumes=volumes))
     change = Change("volumes.data.driver", "", "nfs")
-    assert found.services == (ServiceDiff("web", Effect.REPLACED, (change,)),)
+    assert found.services == (ServiceDiff("web", ServiceEffect.REPLACED, (change,)),)
 
 
 def test_a_changed_network_replaces_its_users_if_only_new_containers_see_it() -> None:
@@ -141,7 +141,7 @@ def test_a_changed_network_replaces_its_users_if_only_new_containers_see_it() ->
     networks = {"front": {"name": "shop_front", "internal": True}}
     found = diff_projects(_project({}), _project({}, networks=networks))
     change = Change("networks.front.internal", "false", "true")
-    assert found.services == (ServiceDiff("web", Effect.REPLACED, (change,)),)
+    assert found.services == (ServiceDiff("web", ServiceEffect.REPLACED, (change,)),)
     networks = {"front": {"name": "shop_front", "labels": {"a": "1"}}}
     found = diff_projects(_project({}), _project({}, networks=networks))
     assert found.services == ()
@@ -161,7 +161,7 @@ def test_the_same_entries_in_another_order() -> None:
     before, after = _project({"tmpfs": ["/a", "/b"]}), _project({"tmpfs": ["/b", "/a"]})
     assert not after.services[0].keeps_tasks_of(before.services[0])
     (found,) = diff_projects(before, after).services
-    assert found.effect is Effect.REPLACED
+    assert found.effect is ServiceEffect.REPLACED
     assert found.changes == (
         Change("services.web.volumes", "/data /a /b", "/data /b /a (another order)"),
     )

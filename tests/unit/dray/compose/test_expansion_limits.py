@@ -6,11 +6,11 @@ import pytest
 
 from dray.compose import Loaded, LoadRequest, Rejected, load
 from dray.compose.project import contradictions
-from dray.compose.project.files import FILE_BYTES_MAX
+from dray.compose.project.files import CONFIG_OR_SECRET_BYTES_MAX
 from dray.convert.wire import CONTENT_BYTES_MAX
 from dray.scheduler.api.writes.core.rules.checks import REPLICAS_MAX
 from dray.scheduler.api.writes.core.rules.contents import CONTENTS_MAX
-from dray.scheduler.api.writes.core.transaction import COUNTERS_MAX
+from dray.scheduler.api.writes.core.transaction import REVISION_COUNTERS_MAX
 from tests.compose_cases.files import MemoryFiles
 
 BIG = "x" * 512_000
@@ -69,9 +69,13 @@ def test_volumes_from_visits_each_service_once() -> None:
 
 def test_the_loader_refuses_what_every_cluster_refuses() -> None:
     """So `dray config -q` does, with file and line."""
-    limits = contradictions.REPLICAS_MAX, contradictions.CONTENTS_MAX, contradictions.SERVICES_MAX
-    assert limits == (REPLICAS_MAX, CONTENTS_MAX, COUNTERS_MAX)
-    assert FILE_BYTES_MAX == CONTENT_BYTES_MAX
+    limits = (
+        contradictions.REPLICAS_MAX,
+        contradictions.CONFIGS_AND_SECRETS_MAX,
+        contradictions.SERVICES_MAX,
+    )
+    assert limits == (REPLICAS_MAX, CONTENTS_MAX, REVISION_COUNTERS_MAX)
+    assert CONFIG_OR_SECRET_BYTES_MAX == CONTENT_BYTES_MAX
     configs = "configs:\n" + "".join(f"  c{n}: {{content: a}}\n" for n in range(CONTENTS_MAX + 1))
     for text, path in (
         (services("deploy: {replicas: 100001}", 1), "services.s0.deploy.replicas"),

@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from dray.compose import Loaded, LoadRequest, Rejected, load
-from dray.compose.canonical.yaml_output import escape_dollars, yaml_text
-from dray.compose.export import HIDDEN, export_project, hide_values
+from dray.compose.canonical.yaml_output import dump_config_yaml, escape_dollars
+from dray.compose.export import HIDDEN_VALUE_PLACEHOLDER, export_project, hide_sensitive_values
 from dray.model import ImagePin, ProjectSpec
 from tests.builders import a_service
 from tests.compose_cases.files import FOLDER, MemoryFiles
@@ -128,7 +128,7 @@ def load_project(text: str) -> ProjectSpec:
 def test_an_exported_project_loads_unchanged(text: str) -> None:
     """So deploying the output replaces no task."""
     project = load_project(text)
-    assert load_project(yaml_text(export_project(project))) == project
+    assert load_project(dump_config_yaml(export_project(project))) == project
 
 
 def test_defaults_are_omitted_and_the_digest_is_shown() -> None:
@@ -151,7 +151,7 @@ def test_contents_are_not_exported() -> None:
     config = export_project(load_project(text))
     assert config["secrets"] == {"key": {"name": "shop_key"}}
     assert config["configs"] == {"site": {"name": "shop_site"}}
-    loaded = load_text(yaml_text(config))
+    loaded = load_text(dump_config_yaml(config))
     problems = loaded.refusals if isinstance(loaded, Loaded) else loaded.problems
     assert {problem.path for problem in problems} == {"secrets.key", "configs.site"}
 
@@ -164,8 +164,8 @@ def test_contents_are_not_exported() -> None:
 def test_a_file_with_hidden_values_cannot_be_deployed(text: str, values: list[str]) -> None:
     """Otherwise the placeholder would replace the real values."""
     config = escape_dollars(export_project(load_project(text)))
-    assert hide_values(config)
-    printed = yaml_text(config, escape=False)
-    assert HIDDEN in printed
+    assert hide_sensitive_values(config)
+    printed = dump_config_yaml(config, escape=False)
+    assert HIDDEN_VALUE_PLACEHOLDER in printed
     assert [value for value in values if value in printed] == []
     assert isinstance(load_text(printed), Rejected)

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from dray.compose import Loaded, LoadRequest, load
-from dray.compose.checks.acceptance import contradictions
+from dray.compose.checks.acceptance import find_contradictions
 from dray.model import ProjectSpec
 from tests.builders import a_service
 from tests.compose_cases.files import MemoryFiles
@@ -63,5 +63,5 @@ def test_service_names_are_not_copied_for_each_service() -> None:
 
     names = [f"s{n}" for n in range(STEP)]
     project = ProjectSpec("shop", tuple(map(a_service, names)))
-    assert not list(contradictions(project, Names(names)))
+    assert not list(find_contradictions(project, Names(names)))
     assert passes <= 1

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dray.cli.app import main
-from dray.compose.schema.json_schema import DIALECT, compose_schema
+from dray.compose.schema.json_schema import JSON_SCHEMA_DIALECT, compose_schema
 from dray.compose.schema.keys import key_paths
 from dray.compose.schema.xdray_keys import PROJECT_KEYS, SERVICE_KEYS
 from tests.json_schema import violations
@@ -112,4 +112,4 @@ def test_the_command_prints_it(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["schema"], {}) == 0
     printed = json.load(io.StringIO(capsys.readouterr().out))
     assert printed == SCHEMA
-    assert printed["$schema"] == DIALECT
+    assert printed["$schema"] == JSON_SCHEMA_DIALECT

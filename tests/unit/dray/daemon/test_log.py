@@ -19,10 +19,10 @@ from dray.daemon.log import (
     FIELDS,
     LogFormat,
     LogLevel,
-    bound,
-    canonical_line,
-    configure,
+    bind_log_fields,
+    configure_logging,
     get_logger,
+    log_summary_line,
     redact,
 )
 from dray.errors import InternalError, Unavailable
@@ -47,7 +47,7 @@ def output() -> Iterator[_Output]:
     root = logging.getLogger()
     handlers, level = list(root.handlers), root.level
     stream = _Output()
-    configure(level=LogLevel.DEBUG, stream=stream)
+    configure_logging(level=LogLevel.DEBUG, stream=stream)
     yield stream
     structlog.reset_defaults()
     structlog.contextvars.clear_contextvars()
@@ -73,7 +73,7 @@ def test_a_terminal_gets_text() -> None:
     """On a terminal the line is for people."""
     stream = _Output()
     stream.is_terminal = True
-    configure(stream=stream)
+    configure_logging(stream=stream)
     get_logger("leader").warning("lease late", delay_ms=1200)
     structlog.reset_defaults()
     logging.getLogger().handlers.clear()
@@ -84,7 +84,7 @@ def test_a_terminal_gets_text() -> None:
 def test_lines_below_the_level_are_not_written() -> None:
     """The level is the least that is written."""
     stream = _Output()
-    configure(level=LogLevel.WARNING, log_format=LogFormat.JSON, stream=stream)
+    configure_logging(level=LogLevel.WARNING, log_format=LogFormat.JSON, stream=stream)
     log = get_logger("x")
     log.debug("a")
     log.info("b")
@@ -102,7 +102,7 @@ async def test_bound_fields_reach_tasks_and_end_with_the_block(output: _Output) 
     async def child() -> None:
         log.info("inner")
 
-    with bound(node_id="n1"):
+    with bind_log_fields(node_id="n1"):
         await asyncio.create_task(child())
     log.info("outer")
     inner, outer = output.lines()
@@ -160,7 +160,7 @@ def test_secrets_are_hidden(name: str, value: object, shown: object) -> None:
 
 def test_a_line_is_redacted(output: _Output) -> None:
     """Redaction is part of every line, bound fields included."""
-    with bound(token="hunter2"):
+    with bind_log_fields(token="hunter2"):
         get_logger("x").info("login", key=GossipKey(1, b"hunter2"))
     assert "hunter2" not in output.getvalue()
     assert output.lines()[0]["token"] == "<hidden>"
@@ -169,7 +169,7 @@ def test_a_line_is_redacted(output: _Output) -> None:
 async def test_a_unit_of_work_is_one_line(output: _Output) -> None:
     """What was gathered is logged once, at the end, with the outcome and the duration."""
     clock = ManualClock()
-    with canonical_line(get_logger("api"), "call served", clock, method="Apply") as line:
+    with log_summary_line(get_logger("api"), "call served", clock, method="Apply") as line:
         await clock.advance(0.25)
         line.add(revision=9)
     (logged,) = output.lines()
@@ -193,7 +193,7 @@ def test_a_failed_unit_of_work_is_logged_and_raised(
     """A failure is in the line with its code, as grave as it is, and reaches the caller."""
     with (
         pytest.raises(type(error)) as caught,
-        canonical_line(get_logger("api"), "call served", ManualClock()),
+        log_summary_line(get_logger("api"), "call served", ManualClock()),
     ):
         raise error
     assert caught.value is error
@@ -205,7 +205,7 @@ def test_a_cancelled_unit_of_work_is_no_failure(output: _Output) -> None:
     """A cancellation is logged as such, and goes on to the caller."""
     with (
         pytest.raises(asyncio.CancelledError),
-        canonical_line(get_logger("api"), "call served", ManualClock()),
+        log_summary_line(get_logger("api"), "call served", ManualClock()),
     ):
         raise asyncio.CancelledError
     (line,) = output.lines()
@@ -217,7 +217,7 @@ def test_success_while_another_error_is_handled_is_success(output: _Output) -> N
     try:
         raise KeyError("outer")
     except KeyError:
-        with canonical_line(get_logger("api"), "call served", ManualClock()):
+        with log_summary_line(get_logger("api"), "call served", ManualClock()):
             pass
     assert output.lines()[0]["outcome"] == "ok"
 

@@ -11,7 +11,12 @@ from typing import Any
 import pytest
 
 from dray.clock import ManualClock
-from dray.daemon.tasks import HEALTHY_AFTER_S, Supervisor, first_of, run_until_signal
+from dray.daemon.tasks import (
+    BACKOFF_RESET_AFTER_S,
+    LoopSupervisor,
+    run_until_signal,
+    wait_for_first,
+)
 from dray.errors import FailedPrecondition, InternalError, Unavailable
 from dray.retry import Backoff
 
@@ -86,9 +91,9 @@ def log() -> _Log:
 
 
 @pytest.fixture
-def supervisor(clock: ManualClock, log: _Log) -> Supervisor:
+def supervisor(clock: ManualClock, log: _Log) -> LoopSupervisor:
     """A supervisor without loops."""
-    return Supervisor(clock=clock, rng=random.Random(1), log=log, backoff=Backoff(1.0, 4.0))
+    return LoopSupervisor(clock=clock, rng=random.Random(1), log=log, backoff=Backoff(1.0, 4.0))
 
 
 async def _stop(task: asyncio.Task[None]) -> None:
@@ -101,7 +106,7 @@ async def _stop(task: asyncio.Task[None]) -> None:
     "bug", [InternalError("broken"), AssertionError("broken"), KeyError("broken")], ids=repr
 )
 async def test_a_bug_costs_a_restart(
-    supervisor: Supervisor, clock: ManualClock, log: _Log, bug: Exception
+    supervisor: LoopSupervisor, clock: ManualClock, log: _Log, bug: Exception
 ) -> None:
     """A loop with a bug is logged with the traceback and started again; the others run on."""
     broken, sound = _Loop(bug), _Loop()
@@ -113,14 +118,16 @@ async def test_a_bug_costs_a_restart(
     assert len(sound.started_at_s) == 1
     ((level, fields),) = log.of("loop has a bug")
     assert (level, fields["exc_info"]) == ("error", bug)
-    assert [status.restarts for status in supervisor.statuses()] == [1, 0]
+    assert [status.restart_count for status in supervisor.statuses()] == [1, 0]
     assert "broken" in supervisor.statuses()[0].last_error
     await _stop(task)
     assert broken.is_cancelled
     assert sound.is_cancelled
 
 
-async def test_restarts_back_off_and_recover(supervisor: Supervisor, clock: ManualClock) -> None:
+async def test_restarts_back_off_and_recover(
+    supervisor: LoopSupervisor, clock: ManualClock
+) -> None:
     """Delays grow up to the cap while a loop fails at once, and start anew once it ran well."""
     loop = _Loop(*[KeyError("x") for _ in range(5)])
     supervisor.add("loop", loop.run)
@@ -131,19 +138,21 @@ async def test_restarts_back_off_and_recover(supervisor: Supervisor, clock: Manu
     assert all(2.0 <= delay <= 4.0 for delay in delays[2:])
     await _stop(task)
 
-    loop = _Loop(*[KeyError("x") for _ in range(5)], runs_s=HEALTHY_AFTER_S + 1)
-    patient = Supervisor(clock=clock, rng=random.Random(1), log=_Log(), backoff=Backoff(1.0, 99.0))
+    loop = _Loop(*[KeyError("x") for _ in range(5)], runs_s=BACKOFF_RESET_AFTER_S + 1)
+    patient = LoopSupervisor(
+        clock=clock, rng=random.Random(1), log=_Log(), backoff=Backoff(1.0, 99.0)
+    )
     patient.add("loop", loop.run)
     task = asyncio.create_task(patient.run())
-    await clock.advance(HEALTHY_AFTER_S * 10)
+    await clock.advance(BACKOFF_RESET_AFTER_S * 10)
     gaps = [b - a for a, b in zip(loop.started_at_s, loop.started_at_s[1:], strict=False)]
     assert len(gaps) == 5
-    assert max(gaps) <= HEALTHY_AFTER_S + 2.0
+    assert max(gaps) <= BACKOFF_RESET_AFTER_S + 2.0
     await _stop(task)
 
 
 async def test_a_passing_failure_is_a_warning(
-    supervisor: Supervisor, clock: ManualClock, log: _Log
+    supervisor: LoopSupervisor, clock: ManualClock, log: _Log
 ) -> None:
     """A retryable error that reached the end of a loop is logged without a traceback."""
     loop = _Loop(Unavailable("etcd is away"))
@@ -158,7 +167,7 @@ async def test_a_passing_failure_is_a_warning(
 
 
 async def test_a_final_error_ends_the_daemon(
-    supervisor: Supervisor, clock: ManualClock, log: _Log
+    supervisor: LoopSupervisor, clock: ManualClock, log: _Log
 ) -> None:
     """An error that needs somebody to act cancels the other loops and is raised as itself."""
     error = FailedPrecondition("the store is empty", hint="run `dray init`")
@@ -173,7 +182,7 @@ async def test_a_final_error_ends_the_daemon(
     assert not any(status.is_running for status in supervisor.statuses())
 
 
-async def test_loops_that_are_done_end_the_daemon(supervisor: Supervisor, log: _Log) -> None:
+async def test_loops_that_are_done_end_the_daemon(supervisor: LoopSupervisor, log: _Log) -> None:
     """A loop may return; when all have, so does the supervisor."""
 
     async def nothing() -> None: ...
@@ -184,7 +193,7 @@ async def test_loops_that_are_done_end_the_daemon(supervisor: Supervisor, log: _
     assert len(log.of("loop done")) == 2
 
 
-async def test_loops_are_named_once_and_in_time(supervisor: Supervisor) -> None:
+async def test_loops_are_named_once_and_in_time(supervisor: LoopSupervisor) -> None:
     """Two loops of one name, or one added too late, are bugs."""
     supervisor.add("a", _Loop().run)
     with pytest.raises(AssertionError, match="two loops"):
@@ -275,12 +284,15 @@ async def test_the_first_of_several_wins_and_the_others_have_ended() -> None:
     async def fails() -> None:
         raise Unavailable("gone")
 
-    assert await first_of(never(), asyncio.sleep(0, "a"), asyncio.sleep(0, "b")) == {1: "a", 2: "b"}
+    assert await wait_for_first(never(), asyncio.sleep(0, "a"), asyncio.sleep(0, "b")) == {
+        1: "a",
+        2: "b",
+    }
     with pytest.raises(Unavailable):
-        await first_of(never(), fails())
+        await wait_for_first(never(), fails())
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0):
-            await first_of(never())
+            await wait_for_first(never())
     assert len(ended) == 3
 
 

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from dray.machine.core.firewall_rules import closed_ports, default_drop_chains, open_ports_command
+from dray.machine.core.firewall_rules import (
+    find_blocked_ports,
+    find_default_drop_chains,
+    open_ports_command,
+)
 
 ALL = ("7400/tcp", "7401/tcp", "7401/udp")
 RULESET = """table ip filter {
@@ -32,8 +36,8 @@ table inet office {
 
 def test_chains_that_close() -> None:
     """Those whose policy is to drop, but iptables' own, in which accepts of others count."""
-    assert default_drop_chains(RULESET, "input") == ("inet filter input",)
-    assert default_drop_chains(RULESET, "forward") == ("inet office way",)
+    assert find_default_drop_chains(RULESET, "input") == ("inet filter input",)
+    assert find_default_drop_chains(RULESET, "forward") == ("inet office way",)
 
 
 @pytest.mark.parametrize(
@@ -76,4 +80,4 @@ def test_several_ports_of_one_protocol() -> None:
 )
 def test_ports_that_are_closed(tool: str, said: str, closed: tuple[str, ...]) -> None:
     """Those without a rule; who may use the rule does not count."""
-    assert closed_ports(ALL, tool, said) == closed
+    assert find_blocked_ports(ALL, tool, said) == closed

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from dray.machine.core.ranges import HostRoute, range_conflicts, static_conflicts
+from dray.machine.core.ranges import (
+    HostRoute,
+    describe_range_conflicts,
+    describe_static_ip_conflicts,
+)
 
 RANGE, VIPS = "10.192.0.0/11", "10.224.0.0/16"
 OWN = frozenset({"dray0", "dray-vx"})
@@ -31,21 +35,23 @@ OWN = frozenset({"dray0", "dray-vx"})
 )  # fmt: skip
 def test_routes(route: HostRoute, said: str) -> None:
     """A route inside a range, or a network around it, is in the way; a router's is not."""
-    found = range_conflicts([RANGE, VIPS], [route], own_devices=OWN)
+    found = describe_range_conflicts([RANGE, VIPS], [route], own_devices=OWN)
     assert bool(found) == bool(said)
     assert said in "".join(found)
 
 
 def test_nodes_inside_the_range() -> None:
     """A node whose own address lies in the containers' range cannot take part."""
-    (said,) = range_conflicts([RANGE, VIPS], [], own_devices=OWN, peers=["10.193.0.4", "10.1.0.1"])
+    (said,) = describe_range_conflicts(
+        [RANGE, VIPS], [], own_devices=OWN, peers=["10.193.0.4", "10.1.0.1"]
+    )
     assert "10.193.0.4" in said
     assert "--range" in said
 
 
 def test_ranges_that_overlap_each_other() -> None:
     """The ranges of containers and services must be apart."""
-    (said,) = range_conflicts(["10.0.0.0/8", VIPS], [], own_devices=OWN)
+    (said,) = describe_range_conflicts(["10.0.0.0/8", VIPS], [], own_devices=OWN)
     assert said == "the cluster's ranges 10.0.0.0/8 and 10.224.0.0/16 overlap"
 
 
@@ -63,6 +69,6 @@ def test_ranges_that_overlap_each_other() -> None:
 )
 def test_addresses_that_files_name(route: HostRoute, is_taken: bool) -> None:
     """One that a neighbour of the machine may have is none for a service."""
-    found = static_conflicts(["10.5.0.9"], [route])
+    found = describe_static_ip_conflicts(["10.5.0.9"], [route])
     assert bool(found) is is_taken
     assert all("10.5.0.9" in each and route.device in each for each in found)

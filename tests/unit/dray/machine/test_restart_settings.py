@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.machine.restart_settings import is_forwarding_persistent, restart_problems
+from dray.machine.restart_settings import find_restart_risks, is_ip_forwarding_persistent
 
 NFTABLES = {"LiveRestoreEnabled": True, "FirewallBackend": {"Driver": "nftables"}}
 
@@ -24,7 +24,7 @@ NFTABLES = {"LiveRestoreEnabled": True, "FirewallBackend": {"Driver": "nftables"
 )
 def test_what_will_go_wrong(info: dict[str, object], keeps: bool, said: list[str]) -> None:
     """Only what is known to: engines of before 29 say nothing of a firewall."""
-    found = list(restart_problems(info, keeps_forwarding=keeps))
+    found = list(find_restart_risks(info, keeps_forwarding=keeps))
     assert len(found) == len(said)
     for (problem, repair), start in zip(found, said, strict=True):
         assert problem.startswith(start)
@@ -34,10 +34,10 @@ def test_what_will_go_wrong(info: dict[str, object], keeps: bool, said: list[str
 def test_how_containers_are_kept() -> None:
     """By one command on a new machine; Swarm mode has to end first."""
     off: dict[str, object] = {"LiveRestoreEnabled": False}
-    ((_, new),) = restart_problems(off, keeps_forwarding=True, has_settings=False)
+    ((_, new),) = find_restart_risks(off, keeps_forwarding=True, has_settings=False)
     assert new.startswith("""echo '{"live-restore": true}' >/etc/docker/daemon.json && """)
     swarm = {**off, "Swarm": {"LocalNodeState": "active"}}
-    ((problem, repair),) = restart_problems(swarm, keeps_forwarding=True)
+    ((problem, repair),) = find_restart_risks(swarm, keeps_forwarding=True)
     assert "Swarm mode excludes it" in problem
     assert repair.startswith("docker swarm leave; add ")
 
@@ -54,4 +54,4 @@ def test_how_containers_are_kept() -> None:
 def test_files_that_are_read_at_boot(tmp_path: Path, text: str, is_kept: bool) -> None:
     """In both ways of writing a name, and not what is commented out."""
     (tmp_path / "10-office.conf").write_text(text)
-    assert is_forwarding_persistent([str(tmp_path)], Path("/nowhere")) is is_kept
+    assert is_ip_forwarding_persistent([str(tmp_path)], Path("/nowhere")) is is_kept

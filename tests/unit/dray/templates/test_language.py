@@ -6,14 +6,14 @@ from typing import Final
 
 import pytest
 
-from dray.templates.execute import LENGTH_MAX
-from dray.templates.functions import Group
-from dray.templates.swarm import TemplateProblem, fill
+from dray.templates.execute import OUTPUT_LENGTH_MAX
+from dray.templates.functions import StructValue
+from dray.templates.swarm import TemplateProblem, expand_placeholders
 
-GIVEN: Final = Group(
-    Node=Group(Hostname="n1", Platform=Group(OS="linux")),
-    Service=Group(Name="shop_web", Labels={"tier": "front", "a.b": "1", "empty": ""}),
-    Task=Group(Slot="2", ID="abcdefghij"),
+GIVEN: Final = StructValue(
+    Node=StructValue(Hostname="n1", Platform=StructValue(OS="linux")),
+    Service=StructValue(Name="shop_web", Labels={"tier": "front", "a.b": "1", "empty": ""}),
+    Task=StructValue(Slot="2", ID="abcdefghij"),
 )
 # What Go 1.26 makes of the same texts and values.
 FILLED: Final = {
@@ -109,25 +109,25 @@ REFUSED: Final = {
 @pytest.mark.parametrize("text", FILLED)
 def test_a_template_is_filled_in_as_go_does_it(text: str) -> None:
     """Values, functions, conditions, variables, ranges, trim markers and comments."""
-    assert fill(text, GIVEN) == FILLED[text]
+    assert expand_placeholders(text, GIVEN) == FILLED[text]
 
 
 @pytest.mark.parametrize("text", REFUSED.values(), ids=REFUSED)
 def test_what_is_wrong_is_named(text: str, check_text) -> None:
     """The message begins with the action, and says what to write if that is known."""
-    found = fill(text, GIVEN)
+    found = expand_placeholders(text, GIVEN)
     assert isinstance(found, TemplateProblem)
     check_text(str(found))
 
 
 def test_functions_can_be_added_for_one_template() -> None:
     """They are known nowhere else."""
-    assert fill('{{env "A"}}', GIVEN, {"env": lambda name: f"<{name}>"}) == "<A>"
-    assert isinstance(fill('{{env "A"}}', GIVEN), TemplateProblem)
+    assert expand_placeholders('{{env "A"}}', GIVEN, {"env": lambda name: f"<{name}>"}) == "<A>"
+    assert isinstance(expand_placeholders('{{env "A"}}', GIVEN), TemplateProblem)
 
 
 def test_a_result_has_a_bound() -> None:
     """As long as it may be is not too long."""
-    text = "{{/**/}}" + "x" * LENGTH_MAX
-    assert fill(text, GIVEN) == "x" * LENGTH_MAX
-    assert isinstance(fill(f"{text}x", GIVEN), TemplateProblem)
+    text = "{{/**/}}" + "x" * OUTPUT_LENGTH_MAX
+    assert expand_placeholders(text, GIVEN) == "x" * OUTPUT_LENGTH_MAX
+    assert isinstance(expand_placeholders(f"{text}x", GIVEN), TemplateProblem)

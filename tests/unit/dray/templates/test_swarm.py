@@ -21,21 +21,21 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.templates.swarm import (
-    NO_STACK,
-    Placeholders,
+    STANDALONE_SERVICES_PROJECT,
+    PlaceholderValues,
     TemplateProblem,
     TemplateProblems,
     ValueScope,
+    container_has_placeholders,
     could_expand_to,
-    fill,
-    fill_container,
-    fill_content,
-    fill_volume,
-    is_template,
+    expand_container,
+    expand_file_content,
+    expand_placeholders,
+    expand_volume,
     value_scope,
 )
 
-VALUES: Final = Placeholders(
+VALUES: Final = PlaceholderValues(
     "shop", "web", (("tier", "front"),), 2, "t1", "id1", "n1", "linux", "x86_64"
 )
 IMAGE: Final = ImageOptions("web:1")
@@ -56,20 +56,20 @@ def test_placeholders_stand_for_what_they_do_in_swarm(
     text: str, replicated: str, everywhere: str
 ) -> None:
     """A task of a service with one a node has the node's id where others have their slot."""
-    assert fill(text, VALUES.given) == replicated
-    assert fill(text, replace(VALUES, slot=0).given) == everywhere
+    assert expand_placeholders(text, VALUES.root_value) == replicated
+    assert expand_placeholders(text, replace(VALUES, slot=0).root_value) == everywhere
 
 
 def test_a_service_without_a_stack_has_its_own_name() -> None:
     """As `docker service ls` says it."""
-    own = replace(VALUES, project=NO_STACK)
-    assert fill("{{.Service.Name}} {{.Task.Name}}", own.given) == "web web.2.t1"
+    own = replace(VALUES, project=STANDALONE_SERVICES_PROJECT)
+    assert expand_placeholders("{{.Service.Name}} {{.Task.Name}}", own.root_value) == "web web.2.t1"
 
 
 def test_a_service_keeps_its_id_and_shares_it_with_no_other() -> None:
     """It follows from the service's name."""
     ids = {
-        str(fill("{{.Service.ID}}", each.given))
+        str(expand_placeholders("{{.Service.ID}}", each.root_value))
         for each in (VALUES, replace(VALUES, task_id="t2"), replace(VALUES, service="db"))
     }
     assert len(ids) == 2
@@ -99,7 +99,7 @@ def test_host_name_variables_and_mounts_are_filled_in() -> None:
         ),
     )
     mistakes: TemplateProblems = {}
-    filled = fill_container(container, VALUES, mistakes)
+    filled = expand_container(container, VALUES, mistakes)
     assert not mistakes
     assert filled == replace(
         container,
@@ -128,10 +128,10 @@ def test_host_name_variables_and_mounts_are_filled_in() -> None:
 def test_a_variable_for_another_program_stays_as_it_is(text: str) -> None:
     """Compose files hand templates to programs there; none of these would run on Swarm."""
     container = ContainerSpec(IMAGE, environment=(EnvVar("TEMPLATE", text),))
-    assert not is_template(container, ())
+    assert not container_has_placeholders(container, ())
     container = replace(container, placeholders=True)  # of another variable
     mistakes: TemplateProblems = {}
-    assert fill_container(container, VALUES, mistakes) == container
+    assert expand_container(container, VALUES, mistakes) == container
     assert not mistakes
 
 
@@ -145,7 +145,7 @@ def test_every_mistake_of_a_container_is_told_with_its_place() -> None:
         mounts=(Mount(MountKind.BIND, "/{{.Foo}}", "/{{"),),
     )
     mistakes: TemplateProblems = {}
-    filled = fill_container(container, VALUES, mistakes)
+    filled = expand_container(container, VALUES, mistakes)
     assert [*mistakes] == [
         ("hostname",),
         ("environment", "A"),
@@ -161,7 +161,7 @@ def test_a_host_name_has_at_most_64_bytes(length: int, is_right: bool) -> None:
     hostname = "{{/* of the task in */}}{{.Node.Hostname}}" + "x" * length
     container = ContainerSpec(IMAGE, hostname=hostname, placeholders=True)
     mistakes: TemplateProblems = {}
-    fill_container(container, VALUES, mistakes)
+    expand_container(container, VALUES, mistakes)
     assert [*mistakes] == ([] if is_right else [("hostname",)])
 
 
@@ -174,11 +174,11 @@ def test_a_volume_gets_its_name_options_and_labels() -> None:
         labels=(("node", "{{.Node.Hostname}}"),),
     )
     mistakes: TemplateProblems = {}
-    assert fill_volume(volume, VALUES, mistakes) == VolumeSpec(
+    assert expand_volume(volume, VALUES, mistakes) == VolumeSpec(
         "data", "data-2", driver_opts=(("device", ":/shop_web"),), labels=(("node", "n1"),)
     )
     assert not mistakes
-    fill_volume(replace(volume, name="{{.Task.Slot}}"), VALUES, mistakes)
+    expand_volume(replace(volume, name="{{.Task.Slot}}"), VALUES, mistakes)
     assert [*mistakes] == [("name",)]
 
 
@@ -224,11 +224,11 @@ def test_volumes_are_known_again_by_their_template(
 
 def test_a_service_without_placeholders_is_known() -> None:
     """It runs on nodes of older releases, and its text means what it did before."""
-    assert not is_template(ContainerSpec(IMAGE, command=("{{.Task.Slot}}",)), ())
+    assert not container_has_placeholders(ContainerSpec(IMAGE, command=("{{.Task.Slot}}",)), ())
     container = ContainerSpec(IMAGE, hostname="web-{{.Task.Slot}}")
-    assert is_template(container, ())
-    assert fill_container(container, VALUES, {}) is container, "it is not marked"
-    assert is_template(ContainerSpec(IMAGE), [VolumeSpec("a", "{{.Task.Slot}}-a")])
+    assert container_has_placeholders(container, ())
+    assert expand_container(container, VALUES, {}) is container, "it is not marked"
+    assert container_has_placeholders(ContainerSpec(IMAGE), [VolumeSpec("a", "{{.Task.Slot}}-a")])
 
 
 # ---- configs and secrets -------------------------------------------------------------------------
@@ -244,7 +244,7 @@ def content(template: bytes) -> bytes | TemplateProblem:
         secrets=(FileMount("key", "/run/secrets/key"), FileMount("pin", "/run/secrets/code")),
     )
     secrets = {"key": b"k\xff{{.Task.Slot}}", "pin": b"1234"}
-    return fill_content(VALUES, container, template, secrets, {"site": b"s", "main": b"m"})
+    return expand_file_content(VALUES, container, template, secrets, {"site": b"s", "main": b"m"})
 
 
 @pytest.mark.parametrize(

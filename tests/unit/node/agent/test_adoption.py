@@ -8,13 +8,19 @@ import pytest
 
 from dray.model import AttemptState, Health, RestartPolicy, SlotKey
 from dray.names import ClusterId, TaskId
-from dray.node.agent.core.adoption import adopt_task, newest_containers
-from dray.node.agent.core.task import CommandKind, Now, TaskRules, TaskState, command
+from dray.node.agent.core.adoption import adopt_task, find_newest_containers
+from dray.node.agent.core.task import (
+    ClockReading,
+    CommandKind,
+    RestartRules,
+    TaskState,
+    next_command,
+)
 from dray.node.runtime.interface import Container, ContainerIdentity, ContainerState
 
 S, C = AttemptState, ContainerState
-NOW = Now(100.0, 1_700_000_000.0)
-RULES = TaskRules(RestartPolicy(delay_s=5.0))
+NOW = ClockReading(100.0, 1_700_000_000.0)
+RULES = RestartRules(RestartPolicy(delay_s=5.0))
 SLOT = SlotKey("shop", "web", 1)
 
 
@@ -87,7 +93,7 @@ def test_a_container_that_nobody_wrote_down_is_taken_as_it_is() -> None:
     state = adopt(None, a_container(attempt=3, ipv4_address="10.192.0.9"))
     assert state is not None
     assert (state.attempt, state.state, state.address) == (3, S.RUNNING, "10.192.0.9")
-    assert command(state).kind is CommandKind.WATCH
+    assert next_command(state).kind is CommandKind.WAIT_FOR_EXIT
     created = adopt(None, a_container(C.CREATED))
     assert created is not None
     assert created.state is S.STARTING
@@ -121,10 +127,10 @@ def test_a_back_off_goes_on_for_what_is_left_of_it() -> None:
     """Also when the clock was set back meanwhile: it has a cap."""
     state = adopt(a_state(S.FAILED, next_attempt_unix_s=NOW.unix_s + 7), None)
     assert state is not None
-    assert state.wait_until_at_s == NOW.at_s + 7
+    assert state.wait_until_at_s == NOW.monotonic_s + 7
     state = adopt(a_state(S.FAILED, next_attempt_unix_s=NOW.unix_s + 9e6), None)
     assert state is not None
-    assert state.wait_until_at_s == NOW.at_s + 600
+    assert state.wait_until_at_s == NOW.monotonic_s + 600
 
 
 def test_health_is_looked_at() -> None:
@@ -139,7 +145,7 @@ def test_containers_are_sorted_by_task_and_attempt() -> None:
     old, new, other = a_container(attempt=1), a_container(attempt=2), a_container(task="b")
     stranger = Container("x", "x", None, C.RUNNING)
     for order in ([old, new, other, stranger], [stranger, new, old, other]):
-        assert newest_containers(order, {}) == {TaskId("a"): new, TaskId("b"): other}
+        assert find_newest_containers(order, {}) == {TaskId("a"): new, TaskId("b"): other}
 
 
 def test_what_was_made_ahead_waits_for_its_attempt() -> None:
@@ -148,7 +154,7 @@ def test_what_was_made_ahead_waits_for_its_attempt() -> None:
     states = {TaskId("a"): a_state(S.RUNNING, attempt=2)}
     for state in (C.RUNNING, C.EXITED):
         its = a_container(state, attempt=2)
-        assert newest_containers([its, ahead], states) == {TaskId("a"): its}
-    assert newest_containers([ahead], {TaskId("a"): a_state(S.CREATING, attempt=3)}) == {
+        assert find_newest_containers([its, ahead], states) == {TaskId("a"): its}
+    assert find_newest_containers([ahead], {TaskId("a"): a_state(S.CREATING, attempt=3)}) == {
         TaskId("a"): ahead
     }

@@ -37,20 +37,20 @@ from dray.model import (
     StoreRevision,
     VolumeSpec,
 )
-from dray.node.agent.agent import END_TOLD_S
+from dray.node.agent.agent import EXIT_REPORT_HOLD_S
 from dray.node.agent.core.assignment import RejectionKind
 from dray.node.agent.core.container_request import registry_of
 from dray.node.agent.tasks.contents import Content
-from dray.node.agent.tasks.task_steps import LAST_OUTPUT_TIMEOUT_S, LOG_TAIL_LINES
+from dray.node.agent.tasks.task_steps import LOG_TAIL_LINES, LOG_TAIL_TIMEOUT_S
 from dray.node.runtime.interface import (
     Container,
     ContainerRequest,
     ContainerState,
-    Created,
+    CreateResult,
     LogChunk,
     LogQuery,
     LogStream,
-    Refusal,
+    RefusalKind,
     Refused,
     RuntimeEventKind,
 )
@@ -178,7 +178,7 @@ async def test_a_task_whose_policy_says_so_stays_ended(rig: FakeRig) -> None:
 @pytest.mark.parametrize("call", list(Call))
 async def test_a_refusal_rejects_the_attempt_with_its_words(rig: FakeRig, call: Call) -> None:
     """The reason is the engine's, and the next attempt succeeds when it is gone."""
-    rig.engine.refuse(call, Refused(Refusal.DISK_FULL, "no space left on device"))
+    rig.engine.refuse(call, Refused(RefusalKind.DISK_FULL, "no space left on device"))
     rig.engine.registry[IMAGE] = rig.engine.images[IMAGE]
     async with rig.daemon():
         image = ImageOptions(IMAGE, pull_policy=PullPolicy.ALWAYS)
@@ -332,10 +332,10 @@ async def test_a_restart_does_not_wait_for_the_log(
         entry = an_entry(restart=RestartPolicy(delay_s=delay_s))
         await rig.assign(a_task(1), entries=(entry,))
         container_id = (await rig.reached(S.RUNNING)).container_id
-        began_s = agent.tasks.now().at_s
+        began_s = agent.tasks.now().monotonic_s
         rig.engine.end(container_id, 3)
         await rig.reached(S.RUNNING, attempt=2)
-        assert agent.tasks.now().at_s - began_s < LAST_OUTPUT_TIMEOUT_S
+        assert agent.tasks.now().monotonic_s - began_s < LOG_TAIL_TIMEOUT_S
         assert _MuteLogs.asked == 1
 
 
@@ -349,11 +349,11 @@ class _LearnsLate(FakeRuntime):
         found = await super().wait(container_id, process_ended)
         return None if found is None else dataclasses.replace(found, oom_killed=False)
 
-    async def was_oom(self, container_id: str) -> bool:
+    async def was_oom_killed(self, container_id: str) -> bool:
         """Return whether it was so, once another container runs."""
         while not any(each.is_running for each in self._engine.containers.values()):
             await self._engine.change()
-        return await super().was_oom(container_id)
+        return await super().was_oom_killed(container_id)
 
 
 async def test_the_reason_of_an_end_keeps_the_next_attempt_waiting_for_nothing(
@@ -381,7 +381,7 @@ async def test_what_ended_without_a_daemon_is_told_with_everything_else(rig: Fak
         container_id = (await rig.reached(S.RUNNING)).container_id
     rig.engine.end(container_id, 3)
     async with rig.daemon() as agent:
-        await agent.tasks.persisted.wait(0)
+        await agent.tasks.reports_changed.wait(0)
         assert agent.tasks.reports.keys() == {task_id(1), task_id(2)}
         assert (await rig.reached(S.FAILED)).reason == "it failed with exit code 3"
 
@@ -392,13 +392,13 @@ async def test_an_end_that_is_being_told_holds_up_no_order(rig: FakeRig) -> None
         await rig.assign(a_task(1))
         rig.engine.end((await rig.reached(S.RUNNING)).container_id, 3)
         await rig.reached(S.FAILED)
-        began_s = agent.tasks.now().at_s
+        began_s = agent.tasks.now().monotonic_s
         await rig.assign(a_task(1, stop=True))
         await rig.until(
             lambda: (report := rig.report()) is not None and not report.next_attempt_unix_s,
             "its end is reported",
         )
-        assert agent.tasks.now().at_s - began_s < END_TOLD_S
+        assert agent.tasks.now().monotonic_s - began_s < EXIT_REPORT_HOLD_S
 
 
 async def test_bad_health_is_told_with_what_the_check_said(rig: FakeRig) -> None:
@@ -428,7 +428,7 @@ async def test_an_agent_that_has_failed_tells_of_tasks_as_they_are(
     rig: FakeRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whoever was to explain an end is gone with it."""
-    monkeypatch.setattr("dray.node.agent.agent.END_TOLD_S", 600.0)
+    monkeypatch.setattr("dray.node.agent.agent.EXIT_REPORT_HOLD_S", 600.0)
     async with rig.daemon() as agent:
         await rig.assign(a_task(1), entries=(an_entry(restart=AT_ONCE),))
         rig.engine.end((await rig.reached(S.RUNNING)).container_id, 1)
@@ -562,11 +562,11 @@ async def test_orphans_of_a_restore_are_kept_until_their_loss_is_accepted(
         await rig.reached(S.RUNNING)
         await rig.reached(S.RUNNING, 2)
         await rig.assign(a_task(2), epoch=Epoch(2, 1))
-        assert agent.tasks.orphans == {task_id(1)}
+        assert agent.tasks.orphan_ids == {task_id(1)}
     async with rig.daemon() as agent:
         await rig.reached(S.RUNNING)
         assert len(running(rig)) == 2
-        assert agent.tasks.orphans == {task_id(1)}
+        assert agent.tasks.orphan_ids == {task_id(1)}
         await agent.remove_orphans([task_id(1), task_id(2)])
         await rig.gone()
         assert len(running(rig)) == 1
@@ -581,7 +581,7 @@ async def test_a_container_that_nobody_can_explain_is_an_orphan(rig: FakeRig) ->
     async with rig.daemon() as agent:
         await rig.assign()
         await rig.reached(S.RUNNING)
-        assert agent.tasks.orphans == {task_id(1)}
+        assert agent.tasks.orphan_ids == {task_id(1)}
         assert len(running(rig)) == 1
 
 
@@ -603,7 +603,7 @@ async def test_an_assignment_may_come_while_containers_are_adopted(
         after = await rig.reached(S.RUNNING, 2)
         await rig.reached(S.RUNNING, 3)
         assert (after.attempt, after.container_id) == (1, before.container_id)
-        assert not agent.tasks.orphans
+        assert not agent.tasks.orphan_ids
         assert len(running(rig)) == 3
 
 
@@ -611,7 +611,7 @@ async def test_events_that_are_lost_cost_a_delay(
     rig: FakeRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An end and a change of health that the engine never tells are found by looking."""
-    monkeypatch.setattr("dray.node.agent.agent.RESYNC_EVERY_S", 0.05)
+    monkeypatch.setattr("dray.node.agent.agent.RESYNC_INTERVAL_S", 0.05)
     async with rig.daemon():
         await rig.assign(a_task(1), a_task(2))
         await rig.reached(S.RUNNING)
@@ -712,12 +712,14 @@ async def test_a_revision_is_kept_for_as_long_as_the_stream_lasts(rig: FakeRig) 
         await rig.assign()
         await rig.gone()
         bare = Assignment(CLUSTER, NODE, EPOCH, StoreRevision(50), (a_task(2),))
-        assert await agent.take(bare, []) is None
+        assert await agent.apply_assignment(bare, []) is None
         await rig.reached(S.RUNNING, 2)
         rig.revision = 54
         await rig.assign()
-        agent.new_stream()
-        refused = await agent.take(dataclasses.replace(bare, mod_revision=StoreRevision(60)), [])
+        agent.clear_cached_specs()
+        refused = await agent.apply_assignment(
+            dataclasses.replace(bare, mod_revision=StoreRevision(60)), []
+        )
         assert refused is not None
         assert refused.kind is RejectionKind.SPEC_MISSING
 
@@ -728,14 +730,14 @@ async def test_an_end_that_the_engine_has_not_told_is_published_at_once(rig: Fak
         await rig.assign(a_task(1), a_task(2))
         report = await rig.reached(S.RUNNING)
         await rig.published(1, 2)
-        agent.process_ended(report.container_id, may_return=False)
+        agent.on_process_exited(report.container_id, may_return=False)
         await rig.published(2)
         assert (await rig.reached(S.RUNNING)).attempt == 1
         rig.engine.go_away()
         rig.engine.containers[report.container_id].started_unix_s += 1  # `docker restart`
         rig.engine.come_back()
         await rig.published(1, 2)
-        agent.process_ended(report.container_id, may_return=False)
+        agent.on_process_exited(report.container_id, may_return=False)
         await rig.published(2)
         rig.engine.emit(RuntimeEventKind.STARTED, rig.engine.containers[report.container_id])
         await rig.published(1, 2)
@@ -747,10 +749,10 @@ async def test_clients_without_another_endpoint_wait_for_one_that_returns(rig: F
         await rig.assign(a_task(1), a_task(2))
         report = await rig.reached(S.RUNNING)
         await rig.published(1, 2)
-        agent.process_ended(report.container_id, may_return=True)
+        agent.on_process_exited(report.container_id, may_return=True)
         [first, second] = rig.discovery.services[ServiceKey("shop", "web")].endpoints
         assert (first.health, second.health) == (Health.STARTING, Health.NONE)
-        agent.process_ended(report.container_id, may_return=False)
+        agent.on_process_exited(report.container_id, may_return=False)
         await rig.published(2)
 
 
@@ -762,7 +764,7 @@ async def test_a_machine_that_stops_ends_containers_and_has_them_back(rig: FakeR
         await rig.assign(a_task(1), a_task(2, "db"), entries=entries)
         await rig.reached(S.RUNNING)
         await rig.reached(S.RUNNING, 2)
-        await agent.end_all()
+        await agent.stop_all_containers()
         assert running(rig) == []
         report = await rig.reached(S.PENDING, attempt=2)
         assert report.restarts == 0
@@ -793,7 +795,7 @@ async def test_the_next_container_is_made_while_the_engine_tidies_up(rig: FakeRi
         before = await rig.reached(S.RUNNING)
         started_unix_s = agent.tasks.now().unix_s - 60.0  # it has run well
         state = agent.tasks.states[task_id(1)]
-        agent.tasks.put(dataclasses.replace(state, started_unix_s=started_unix_s))
+        agent.tasks.replace_state(dataclasses.replace(state, started_unix_s=started_unix_s))
         rig.engine.end(before.container_id, 1)
         after = await rig.reached(S.RUNNING, attempt=2)
         assert rig.engine.containers.keys() == {before.container_id, after.container_id}
@@ -815,7 +817,7 @@ class _BreaksOff(FakeRuntime):
         process_ended()
         return found
 
-    async def create(self, request: ContainerRequest) -> Created | Refused:
+    async def create(self, request: ContainerRequest) -> CreateResult | Refused:
         """Create a container, unless it is the first one ahead."""
         task = asyncio.current_task()
         assert task is not None
@@ -834,7 +836,7 @@ async def test_what_was_not_made_ahead_is_made_in_its_turn(rig: FakeRig) -> None
         before = await rig.reached(S.RUNNING)
         state = agent.tasks.states[task_id(1)]
         long_ago = agent.tasks.now().unix_s - 60.0  # it has run well
-        agent.tasks.put(dataclasses.replace(state, started_unix_s=long_ago))
+        agent.tasks.replace_state(dataclasses.replace(state, started_unix_s=long_ago))
         rig.engine.end(before.container_id, 1)
         await rig.reached(S.RUNNING, attempt=2)
         assert runtime.has_broken_off
@@ -884,7 +886,7 @@ async def test_a_paused_container_is_reported_and_left_alone(rig: FakeRig) -> No
         async with asyncio.timeout(rig.wait_s):  # peers use it only as a last resort
             services, key = rig.discovery.services, ServiceKey("shop", "web")
             while services[key].endpoints[0].health is not Health.STARTING:
-                await rig.discovery.changed.wait(rig.discovery.changed.number)
+                await rig.discovery.changed.wait(rig.discovery.changed.version)
     async with rig.daemon():
         assert "docker unpause" in (await rig.reason()).reason
         rig.engine.set_paused(container_id, is_paused=False)

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from dray.model import AttemptState, Mount, MountKind, ProjectParts, SlotKey, VolumeOptions
-from dray.node.agent.core.anonymous_volumes import anonymous_targets
-from dray.node.agent.core.container_request import AttemptSpec, container_request
+from dray.node.agent.core.anonymous_volumes import list_anonymous_mount_paths
+from dray.node.agent.core.container_request import AttemptSpec, build_container_request
 from dray.node.runtime.interface import ContainerNetwork
-from dray.templates.swarm import NO_STACK
+from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 from tests.fakes.engine import FakeEngine, FakeProgram
 from tests.fakes.runtime import FakeRuntime
 from tests.node_agent import CLUSTER, IMAGE, Rig, a_task, an_entry
@@ -112,7 +112,9 @@ async def test_start_first_never_shares_a_volume(node, survivor, other):
     assert len(node.engine.volumes) == 2
 
 
-@pytest.mark.parametrize(("project", "is_job"), [("shop", True), (NO_STACK, False)])
+@pytest.mark.parametrize(
+    ("project", "is_job"), [("shop", True), (STANDALONE_SERVICES_PROJECT, False)]
+)
 async def test_jobs_and_standalone_services_leave_no_volumes(node, project, is_job):
     """Their volumes go with the task, although its specification is gone by then."""
     slot = SlotKey(project, "web", 1)
@@ -129,7 +131,9 @@ async def test_jobs_and_standalone_services_leave_no_volumes(node, project, is_j
 async def test_the_volumes_of_an_earlier_release_are_adopted(node):
     """Docker created them, without labels; the container is not replaced."""
     work = AttemptSpec(CLUSTER, "n1", a_task(), an_entry(), ProjectParts("shop"), 1)
-    old = node.engine.create(container_request(work, ContainerNetwork(), mounts=(), shared={}))
+    old = node.engine.create(
+        build_container_request(work, ContainerNetwork(), mounts=(), shared={})
+    )
     node.engine.start(old)
     (volume,) = old.volumes
     async with node.daemon():
@@ -152,4 +156,4 @@ def test_other_mounts_take_the_place_of_an_image_volume():
     )
     spec = an_entry(mounts=mounts).template.container
     declared = ("/db", "/run/", "/fixed", "/conf", "/logs/")
-    assert anonymous_targets(spec, declared, ["/conf"]) == ["/logs"]
+    assert list_anonymous_mount_paths(spec, declared, ["/conf"]) == ["/logs"]

@@ -27,15 +27,15 @@ from dray.model import (
 )
 from dray.names import ClusterId, NodeId, TaskId
 from dray.node.agent.core.assignment import (
-    TASKS_MAX,
+    TASKS_PER_NODE_MAX,
     AssignedTasks,
     AssignmentContext,
     RejectedAssignment,
     RejectionKind,
-    accept,
     diff_assignment,
     drop_unrelated_jobs,
     find_unmet_dependency,
+    validate_assignment,
 )
 from dray.node.agent.core.task import TaskState
 
@@ -88,11 +88,11 @@ def a_state(
 def test_the_first_assignment_is_taken_with_its_parts() -> None:
     """What comes out holds every spec that its tasks need, and the projects' parts."""
     parts = ProjectParts("shop")
-    taken = accept(held(), an_assignment(a_task(1), a_task(2)), [parts])
+    taken = validate_assignment(held(), an_assignment(a_task(1), a_task(2)), [parts])
     assert isinstance(taken, AssignedTasks)
-    assert taken.entry(a_task(2)) == ENTRY
-    assert taken.parts("shop") is parts
-    assert taken.parts("other") == ProjectParts("other")
+    assert taken.get_spec_entry(a_task(2)) == ENTRY
+    assert taken.get_project_parts("shop") is parts
+    assert taken.get_project_parts("other") == ProjectParts("other")
 
 
 @pytest.mark.parametrize(
@@ -103,15 +103,15 @@ def test_the_first_assignment_is_taken_with_its_parts() -> None:
             RejectionKind.WRONG_CLUSTER,
         ),
         (dataclasses.replace(an_assignment(), node_id=NodeId("x")), RejectionKind.WRONG_NODE),
-        (an_assignment(mod_revision=99), RejectionKind.OLD),
-        (an_assignment(mod_revision=200, epoch=Epoch(1, 49)), RejectionKind.OLD),
-        (an_assignment(*map(a_task, range(1, TASKS_MAX + 2))), RejectionKind.TOO_LARGE),
+        (an_assignment(mod_revision=99), RejectionKind.STALE_VERSION),
+        (an_assignment(mod_revision=200, epoch=Epoch(1, 49)), RejectionKind.STALE_VERSION),
+        (an_assignment(*map(a_task, range(1, TASKS_PER_NODE_MAX + 2))), RejectionKind.TOO_LARGE),
         (an_assignment(a_task(1, revision=2)), RejectionKind.SPEC_MISSING),
     ],
 )
 def test_what_is_refused_says_why(assignment: Assignment, kind: RejectionKind) -> None:
     """A refusal names the reason; the assignment that stands is not touched."""
-    answer = accept(held(assigned_tasks()), assignment, [])
+    answer = validate_assignment(held(assigned_tasks()), assignment, [])
     assert isinstance(answer, RejectedAssignment)
     assert answer.kind is kind
     assert answer.reason
@@ -128,18 +128,18 @@ def test_what_is_refused_says_why(assignment: Assignment, kind: RejectionKind) -
 )
 def test_the_same_again_and_all_that_is_newer_is_taken(newer: Assignment) -> None:
     """A new stream repeats what stands; after a restore, revisions begin lower."""
-    assert isinstance(accept(held(assigned_tasks()), newer, []), AssignedTasks)
+    assert isinstance(validate_assignment(held(assigned_tasks()), newer, []), AssignedTasks)
 
 
 def test_specs_come_from_the_stream_and_from_the_share_before() -> None:
     """The leader sends a revision once a stream; the node keeps it as long as a task needs it."""
     bare = an_assignment(a_task(1), mod_revision=101, specs=())
-    assert isinstance(accept(held(), bare, []), RejectedAssignment)
-    assert isinstance(accept(held(specs=(ENTRY,)), bare, []), AssignedTasks)
-    taken = accept(held(assigned_tasks(a_task(1))), bare, [])
+    assert isinstance(validate_assignment(held(), bare, []), RejectedAssignment)
+    assert isinstance(validate_assignment(held(specs=(ENTRY,)), bare, []), AssignedTasks)
+    taken = validate_assignment(held(assigned_tasks(a_task(1))), bare, [])
     assert isinstance(taken, AssignedTasks)
     assert taken.assignment.specs == (ENTRY,)
-    emptied = accept(held(taken), an_assignment(mod_revision=102), [])
+    emptied = validate_assignment(held(taken), an_assignment(mod_revision=102), [])
     assert isinstance(emptied, AssignedTasks)
     assert emptied.assignment.specs == ()
 
@@ -155,10 +155,10 @@ def test_a_share_starts_keeps_stops_and_forgets() -> None:
         task_id(4): a_state(4, AttemptState.STOPPED),
     }
     change = diff_assignment(assigned, before, known, ())
-    assert change.keep == (task_id(1),)
-    assert change.stop == (task_id(2), task_id(3))
-    assert change.forget == (task_id(4),)
-    assert [task.task_id for task in change.start] == [task_id(5)]
+    assert change.to_keep == (task_id(1),)
+    assert change.to_stop == (task_id(2), task_id(3))
+    assert change.to_forget == (task_id(4),)
+    assert [task.task_id for task in change.to_start] == [task_id(5)]
     assert change.orphans == ()
 
 
@@ -167,7 +167,7 @@ def test_an_empty_share_stops_everything() -> None:
     change = diff_assignment(
         assigned_tasks(), assigned_tasks(a_task(1)), {task_id(1): a_state(1)}, ()
     )
-    assert change.stop == (task_id(1),)
+    assert change.to_stop == (task_id(1),)
 
 
 def test_what_a_restore_lost_is_an_orphan_until_it_is_listed_again() -> None:
@@ -175,12 +175,12 @@ def test_what_a_restore_lost_is_an_orphan_until_it_is_listed_again() -> None:
     known = {task_id(1): a_state(1), task_id(2): a_state(2)}
     restored = assigned_tasks(a_task(2), epoch=Epoch(2, 5), mod_revision=7)
     change = diff_assignment(restored, assigned_tasks(a_task(1), a_task(2)), known, ())
-    assert (change.orphans, change.keep, change.stop) == ((task_id(1),), (task_id(2),), ())
+    assert (change.orphans, change.to_keep, change.to_stop) == ((task_id(1),), (task_id(2),), ())
     later = assigned_tasks(epoch=Epoch(2, 5), mod_revision=8)
     change = diff_assignment(later, restored, known, change.orphans)
-    assert (change.orphans, change.stop) == ((task_id(1),), (task_id(2),))
+    assert (change.orphans, change.to_stop) == ((task_id(1),), (task_id(2),))
     back = assigned_tasks(a_task(1), epoch=Epoch(2, 5), mod_revision=9)
-    assert diff_assignment(back, later, known, (task_id(1),)).keep == (task_id(1),)
+    assert diff_assignment(back, later, known, (task_id(1),)).to_keep == (task_id(1),)
 
 
 def test_what_a_node_without_a_share_runs_is_an_orphan() -> None:

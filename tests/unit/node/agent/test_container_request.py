@@ -36,17 +36,17 @@ from dray.model import (
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.container_request import (
     AttemptSpec,
-    container_name,
-    container_request,
-    device_requests,
-    file_requests,
-    non_cluster_network,
+    build_container_request,
+    build_device_requests,
+    format_container_name,
+    list_file_requests,
+    list_namespace_providers,
     registry_of,
-    services_shared_with,
+    resolve_non_cluster_network,
 )
-from dray.node.agent.core.publication import list_dns_clients, service_facts
+from dray.node.agent.core.published_endpoints import build_service_facts, list_dns_clients
 from dray.node.agent.core.task import TaskState
-from dray.node.core.volumes import removable_volumes, volume_plan
+from dray.node.core.volumes import filter_removable_volumes, plan_volumes
 from dray.node.runtime.interface import ContainerNetwork, Refused, Volume
 from tests.node_agent import CLUSTER, NODE, a_task, an_entry, task_id
 
@@ -62,17 +62,17 @@ def a_work(entry: TaskSpecEntry | None = None, *, parts: ProjectParts | None = N
 
 def test_a_container_is_named_after_its_attempt() -> None:
     """The name is the same whenever it is asked for, and says whose it is."""
-    name = container_name(a_work())
-    assert name == container_name(a_work())
+    name = format_container_name(a_work())
+    assert name == format_container_name(a_work())
     assert name.startswith("dray-shop-web-3-")
     assert name.endswith("-2")
     other = dataclasses.replace(a_work(), attempt=3)
-    assert container_name(other) != name
+    assert format_container_name(other) != name
 
 
 def test_a_request_says_whose_it_is_and_who_it_runs_for() -> None:
     """Variables, host name and identity follow from the task."""
-    request = container_request(a_work(), ContainerNetwork("dray"), mounts=(), shared={})
+    request = build_container_request(a_work(), ContainerNetwork("dray"), mounts=(), shared={})
     assert request.identity.attempt == 2
     assert request.hostname == "web-3"
     environment = dict(request.environment)
@@ -84,24 +84,26 @@ def test_programs_of_swarm_know_a_container_by_its_labels() -> None:
     """A file's own label of the same name wins."""
     work = dataclasses.replace(a_work(), node_id="n7")
     labels = dict(
-        container_request(work, ContainerNetwork("dray"), mounts=(), shared={}).spec.labels
+        build_container_request(work, ContainerNetwork("dray"), mounts=(), shared={}).spec.labels
     )
     assert labels["com.docker.stack.namespace"] == "shop"
     assert labels["com.docker.swarm.service.name"] == "shop_web"
     assert labels["com.docker.swarm.task.name"] == f"shop_web.3.{task_id(3)}"
     own = ("com.docker.stack.namespace", "mine")
-    template = work.entry.template
+    template = work.spec_entry.template
     container = dataclasses.replace(template.container, labels=(own,))
     template = dataclasses.replace(template, container=container)
-    work = dataclasses.replace(work, entry=dataclasses.replace(work.entry, template=template))
-    request = container_request(work, ContainerNetwork("dray"), mounts=(), shared={})
+    work = dataclasses.replace(
+        work, spec_entry=dataclasses.replace(work.spec_entry, template=template)
+    )
+    request = build_container_request(work, ContainerNetwork("dray"), mounts=(), shared={})
     assert own in request.spec.labels
 
 
 def test_who_has_the_machines_name_gets_none() -> None:
     """Docker refuses a host name beside `uts: host`."""
     entry = an_entry(security=Security(uts_mode="host"))
-    request = container_request(a_work(entry), ContainerNetwork("dray"), mounts=(), shared={})
+    request = build_container_request(a_work(entry), ContainerNetwork("dray"), mounts=(), shared={})
     assert request.hostname == ""
 
 
@@ -109,7 +111,9 @@ def test_who_mounts_dockers_socket_keeps_the_engines_host_name() -> None:
     """Dozzle and Portainer's agent ask for the container of that name."""
     mounts = (Mount(MountKind.BIND, "/var/run/docker.sock", "/var/run/docker.sock"),)
     for entry in (an_entry(mounts=mounts), an_entry(mounts=mounts, engine_socket=True)):
-        request = container_request(a_work(entry), ContainerNetwork("dray"), mounts=(), shared={})
+        request = build_container_request(
+            a_work(entry), ContainerNetwork("dray"), mounts=(), shared={}
+        )
         assert request.hostname == ""
 
 
@@ -117,9 +121,9 @@ def test_the_next_attempt_has_the_anonymous_volumes_of_the_last() -> None:
     """New ones in their place would be empty."""
     mounts = (Mount(MountKind.VOLUME, "", "/cache"), Mount(MountKind.VOLUME, "shop_db", "/data"))
     network = ContainerNetwork("dray")
-    first = container_request(a_work(), network, mounts=mounts, shared={})
+    first = build_container_request(a_work(), network, mounts=mounts, shared={})
     assert (first.spec.mounts, first.volumes_from) == (mounts, "")
-    second = container_request(a_work(), network, mounts=mounts, shared={}, previous_id="c1")
+    second = build_container_request(a_work(), network, mounts=mounts, shared={}, previous_id="c1")
     assert (second.spec.mounts, second.volumes_from) == (mounts[1:], "c1")
 
 
@@ -128,10 +132,10 @@ def test_what_others_lend_is_named_by_their_container() -> None:
     security = Security(pid_mode="service:db", ipc_mode="service:db")
     entry = an_entry(network_mode=NetworkMode.SERVICE, network_mode_target="db", security=security)
     work = a_work(entry)
-    assert services_shared_with(work) == (DB,)
-    network = non_cluster_network(work, {DB: "c7"})
+    assert list_namespace_providers(work) == (DB,)
+    network = resolve_non_cluster_network(work, {DB: "c7"})
     assert network == ContainerNetwork("container:c7")
-    request = container_request(work, network, mounts=(), shared={DB: "c7"})
+    request = build_container_request(work, network, mounts=(), shared={DB: "c7"})
     assert request.spec.security.pid_mode == "container:c7"
     assert request.hostname == ""
 
@@ -142,7 +146,7 @@ def test_what_others_lend_is_named_by_their_container() -> None:
 )
 def test_only_the_clusters_networks_need_addresses(mode: NetworkMode, name: str) -> None:
     """The machine's own stack and none at all are Docker's words."""
-    network = non_cluster_network(a_work(an_entry(network_mode=mode)), {})
+    network = resolve_non_cluster_network(a_work(an_entry(network_mode=mode)), {})
     assert (network.name if network is not None else "") == name
 
 
@@ -151,10 +155,10 @@ def test_files_are_those_that_the_leader_named() -> None:
     ref = ContentRef(ContentKind.CONFIG, "site", "shop_site", b"d" * 32)
     mount = FileMount("site", "/etc/site")
     entry = an_entry(configs=(mount,))
-    found = file_requests(a_work(entry, parts=ProjectParts("shop", contents=(ref,))))
+    found = list_file_requests(a_work(entry, parts=ProjectParts("shop", contents=(ref,))))
     assert not isinstance(found, Refused)
     assert [(each.content, each.mount) for each in found] == [(ref, mount)]
-    assert isinstance(file_requests(a_work(entry)), Refused)
+    assert isinstance(list_file_requests(a_work(entry)), Refused)
 
 
 @pytest.mark.parametrize(
@@ -185,13 +189,13 @@ def test_volumes_get_their_full_names_and_only_some_may_be_made() -> None:
     )
     mounts = tuple(Mount(MountKind.VOLUME, key, f"/{key}") for key in "abc")
     bind = Mount(MountKind.BIND, "/srv", "/srv")
-    plan = volume_plan((*mounts, bind), parts, CLUSTER)
+    plan = plan_volumes((*mounts, bind), parts, CLUSTER)
     assert not isinstance(plan, Refused)
     assert [mount.source for mount in plan.mounts] == ["shop_a", "shop_b", "ours", "/srv"]
-    assert [request.name for request in plan.make] == ["shop_a"]
-    assert plan.need == ("shop_b", "ours")
-    assert ("dray.volume", "a") in plan.make[0].labels
-    assert isinstance(volume_plan(mounts, ProjectParts("shop"), CLUSTER), Refused)
+    assert [request.name for request in plan.to_create] == ["shop_a"]
+    assert plan.required_names == ("shop_b", "ours")
+    assert ("dray.volume", "a") in plan.to_create[0].labels
+    assert isinstance(plan_volumes(mounts, ProjectParts("shop"), CLUSTER), Refused)
 
 
 def test_a_running_task_is_published_with_all_that_others_need() -> None:
@@ -227,7 +231,7 @@ def test_a_running_task_is_published_with_all_that_others_need() -> None:
         ),
         TaskState(task_id(3), tasks[2].slot, state=AttemptState.PULLING),
     ]  # fmt: skip
-    facts = service_facts(assigned, states, "10.0.0.1")[ServiceKey("shop", "web")]
+    facts = build_service_facts(assigned, states, "10.0.0.1")[ServiceKey("shop", "web")]
     assert (facts.vip, facts.affinity) == ("10.224.0.9", True)
     assert facts.published == (entry.ports[0],)
     assert facts.static == (("shop_front", "10.5.0.9"),)
@@ -253,7 +257,7 @@ def test_a_container_on_the_machines_stack_is_reached_at_the_node() -> None:
     task = a_task(1)
     assignment = Assignment(CLUSTER, NODE, Epoch(1, 5), StoreRevision(1), (task,), (entry,))
     state = TaskState(task_id(1), task.slot, state=AttemptState.RUNNING, container_id="c")
-    facts = service_facts(AssignedTasks(assignment), [state], "10.0.0.1")
+    facts = build_service_facts(AssignedTasks(assignment), [state], "10.0.0.1")
     assert facts[ServiceKey("shop", "web")].endpoints[0].address == "10.0.0.1"
 
 
@@ -289,7 +293,7 @@ def test_a_container_that_starts_again_keeps_its_endpoint(
     )  # fmt: skip
     assignment = Assignment(CLUSTER, NODE, Epoch(1, 5), StoreRevision(1), (task,), (an_entry(),))
     states = [dataclasses.replace(ended, **changes)]
-    facts = service_facts(AssignedTasks(assignment), states, "10.0.0.1")
+    facts = build_service_facts(AssignedTasks(assignment), states, "10.0.0.1")
     found = [(e.address, e.health) for e in facts[ServiceKey("shop", "web")].endpoints]
     assert found == ([("10.192.0.2", Health.STARTING)] if is_there else [])
 
@@ -340,7 +344,7 @@ def test_docker_is_asked_for_the_gpus_that_placement_chose(
     devices: tuple[DeviceRequest, ...], gpu_ids: tuple[str, ...], wanted: tuple[DeviceRequest, ...]
 ) -> None:
     """By their ids, so that no two tasks get the same one."""
-    assert device_requests(devices, gpu_ids) == wanted
+    assert build_device_requests(devices, gpu_ids) == wanted
 
 
 def test_only_what_this_cluster_made_for_the_project_is_removed() -> None:
@@ -358,4 +362,4 @@ def test_only_what_this_cluster_made_for_the_project_is_removed() -> None:
         Volume("shop_bare"),
     ]
     names = ("shop_data", "shop_other", "shop_foreign", "shop_bare", "shop_gone")
-    assert removable_volumes(names, volumes, "shop", CLUSTER) == ("shop_data",)
+    assert filter_removable_volumes(names, volumes, "shop", CLUSTER) == ("shop_data",)

@@ -26,7 +26,7 @@ from dray.names import id_text
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.task import StopCause, TaskState
 from dray.node.agent.disk.atomic_files import read_file, write_file
-from dray.node.agent.disk.data_directory import Disk
+from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.disk.disk_format import (
     NodeConfig,
     pack_assignment,
@@ -131,21 +131,21 @@ def test_the_largest_assignment_is_read_again(tmp_path: Path) -> None:
         for number in range(200)
     )
     assignment = Assignment(CLUSTER, NODE, Epoch(1, 2), StoreRevision(3), (), entries)
-    disk = Disk(tmp_path)
+    disk = DataDirectory(tmp_path)
     disk.write_assignment(AssignedTasks(assignment, {}))
     assert disk.read_assignment() == AssignedTasks(assignment, {})
 
 
 def test_each_start_is_a_new_life_of_the_same_node(tmp_path: Path) -> None:
     """The life grows also when the clock was set back, and nobody else may use the folder."""
-    first = Disk(tmp_path / "node")
+    first = DataDirectory(tmp_path / "node")
     identity = first.open(lambda: id_text(b"x" * 16), 1_000.5)
     assert (identity.life, identity.cluster_id) == (1_000, None)
     with pytest.raises(FailedPrecondition, match="another node daemon uses"):
-        Disk(tmp_path / "node").open(lambda: id_text(b"y" * 16), 2_000.0)
+        DataDirectory(tmp_path / "node").open(lambda: id_text(b"y" * 16), 2_000.0)
     first.write_identity(dataclasses.replace(identity, cluster_id=CLUSTER, epoch=Epoch(1, 9)))
     first.close()
-    second = Disk(tmp_path / "node")
+    second = DataDirectory(tmp_path / "node")
     again = second.open(lambda: id_text(b"y" * 16), 10.0)
     second.close()
     assert (again.node_id, again.life) == (identity.node_id, 1_001)
@@ -154,7 +154,7 @@ def test_each_start_is_a_new_life_of_the_same_node(tmp_path: Path) -> None:
 
 def test_the_disk_keeps_what_it_is_told(tmp_path: Path) -> None:
     """Nothing is there before it is written."""
-    disk = Disk(tmp_path)
+    disk = DataDirectory(tmp_path)
     network = NetworkConfig(
         NODE, "10.0.0.1", "10.192.0.0/23", "10.192.0.0/11", "10.224.0.0/16",
         peers=(NetworkPeer(NODE, "10.0.0.2", "10.192.2.0/23"),),
@@ -169,7 +169,7 @@ def test_the_disk_keeps_what_it_is_told(tmp_path: Path) -> None:
 
 def test_a_broken_identity_is_that_of_the_configuration(tmp_path: Path) -> None:
     """A new one would make the machine another node; without a configuration nobody can tell."""
-    disk = Disk(tmp_path)
+    disk = DataDirectory(tmp_path)
     disk.open(lambda: "another", 1.0)
     disk.write_config(config())
     disk.close()

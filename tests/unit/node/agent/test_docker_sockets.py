@@ -32,21 +32,21 @@ def served(tmp_path: Path) -> Iterator[DockerSockets]:
 
 def test_who_may_use_the_engine_may_use_the_cluster(served: DockerSockets) -> None:
     """Programs that are not root have the group of the engine's socket."""
-    served.engine.chmod(0o660)
-    (mount,) = served.mounts(SPEC, SPEC.mounts) or ()
-    assert mount == replace(SOCKET, source=str(served.folder / QUESTIONS))
-    assert Path(mount.source).stat().st_mode == served.engine.stat().st_mode
+    served.engine_socket.chmod(0o660)
+    (mount,) = served.rewrite_mounts(SPEC, SPEC.mounts) or ()
+    assert mount == replace(SOCKET, source=str(served.api_socket_directory / QUESTIONS))
+    assert Path(mount.source).stat().st_mode == served.engine_socket.stat().st_mode
 
 
 def test_an_engine_that_ends_is_waited_for(served: DockerSockets) -> None:
     """Dockerd removes its socket before it ends containers, which are to start again."""
-    served.engine.unlink()
+    served.engine_socket.unlink()
     with pytest.raises(Unavailable):
-        served.mounts(SPEC, SPEC.mounts)
+        served.rewrite_mounts(SPEC, SPEC.mounts)
 
 
 def test_without_it_the_engines_stays(served: DockerSockets) -> None:
     """Half of it is no service: somebody has typed `dray docker-api`."""
-    (served.folder / QUESTIONS).unlink()
-    assert served.mounts(SPEC, SPEC.mounts) is None
-    assert served.mounts(a_container(), ()) == ()
+    (served.api_socket_directory / QUESTIONS).unlink()
+    assert served.rewrite_mounts(SPEC, SPEC.mounts) is None
+    assert served.rewrite_mounts(a_container(), ()) == ()

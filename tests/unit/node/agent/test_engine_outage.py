@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from dray.model import AttemptState, Health
-from dray.node.agent.disk.data_directory import Disk
+from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.tasks import engine_outage
 from tests.fakes.runtime import FakeRuntime
 from tests.node_agent import a_task
@@ -26,7 +26,7 @@ async def crash_under_hung_engine(rig):
     await rig.assign(a_task(1))
     container_id = (await rig.reached(AttemptState.RUNNING)).container_id
     rig.engine.fall_silent()
-    rig.agent.process_ended(container_id, may_return=True)
+    rig.agent.on_process_exited(container_id, may_return=True)
     return await rig.reason()
 
 
@@ -56,9 +56,9 @@ async def test_after_a_reboot_no_stored_task_is_reported_as_serving(rig, monkeyp
         await rig.reached(AttemptState.RUNNING)
     rig.engine.reboot()
     rig.engine.go_away()
-    monkeypatch.setattr(Disk, "boot_id", lambda _: "another boot")
+    monkeypatch.setattr(DataDirectory, "read_boot_id", lambda _: "another boot")
     async with rig.daemon() as agent, asyncio.timeout(rig.wait_s):
-        await agent.tasks.persisted.wait(0)
+        await agent.tasks.reports_changed.wait(0)
         assert rig.report().health is Health.STARTING
         rig.engine.come_back()
         await rig.assign(a_task(1))
@@ -73,7 +73,7 @@ async def test_a_start_that_a_reboot_interrupted_ends_in_a_serving_task(rig, mon
             await rig.assign(a_task(1))
             await rig.reached(AttemptState.STARTING)
     rig.engine.reboot()
-    monkeypatch.setattr(Disk, "boot_id", lambda _: "another boot")
+    monkeypatch.setattr(DataDirectory, "read_boot_id", lambda _: "another boot")
     async with rig.daemon():
         await rig.assign(a_task(1))
         await rig.reached(AttemptState.RUNNING, attempt=1)
@@ -88,8 +88,8 @@ async def test_only_a_newer_start_revives_a_container_whose_process_exited(rig, 
         report = await crash_under_hung_engine(rig)
         rig.engine.containers[report.container_id].started_unix_s += is_restarted
         rig.engine.come_back()
-        await agent._check_all()
-        assert (report.container_id in agent.tasks.corrections) is not is_restarted
+        await agent._reconcile_containers()
+        assert (report.container_id in agent.tasks.report_overrides) is not is_restarted
 
 
 async def test_a_task_may_be_woken_again_before_it_has_resumed(rig):

@@ -9,7 +9,7 @@ import pytest
 
 from dray.model import AttemptState, Health, ServiceKey
 from dray.node.agent import agent
-from dray.node.agent.standalone import NoDiscovery
+from dray.node.agent.null_adapters import NullDiscovery
 from tests.node_agent import a_task
 from tests.unit.node.agent.test_agent import FakeRig
 
@@ -31,13 +31,13 @@ async def test_stored_endpoints_are_a_last_resort_while_the_engine_is_away(
         await rig.assign(a_task(1))
         await rig.reached(AttemptState.RUNNING)
     rig.engine.go_away()
-    rig.discovery = NoDiscovery()
+    rig.discovery = NullDiscovery()
     async with rig.daemon() as restarted, asyncio.timeout(rig.wait_s):
-        await restarted.has_published.wait()
+        await restarted.endpoints_published.wait()
         assert healths(rig) == [Health.STARTING]
         rig.engine.come_back()
         while healths(rig) != [Health.NONE]:
-            await rig.discovery.changed.wait(rig.discovery.changed.number)
+            await rig.discovery.changed.wait(rig.discovery.changed.version)
 
 
 async def test_a_new_task_starts_only_when_the_dns_server_can_answer_it(tmp_path, monkeypatch):

@@ -9,7 +9,13 @@ import pytest
 
 from dray.errors import DrayError, FailedPrecondition, NotFound, PermissionDenied, Unavailable
 from dray.node.agent.session.image_fetch import prefetch_image
-from dray.node.runtime.interface import Pulled, PullProgress, Refusal, Refused, RegistryCredentials
+from dray.node.runtime.interface import (
+    PullProgress,
+    PullResult,
+    RefusalKind,
+    Refused,
+    RegistryCredentials,
+)
 from dray.views import ImageFetch
 from tests.fakes.engine import Call, FakeEngine
 from tests.fakes.runtime import FakeRuntime
@@ -37,11 +43,11 @@ async def test_only_what_is_missing_is_fetched() -> None:
 @pytest.mark.parametrize(
     ("refused", "error", "is_named"),
     [
-        (Refused(Refusal.IMAGE_NOT_FOUND, "manifest unknown"), NotFound, True),
-        (Refused(Refusal.IMAGE_DENIED, "denied"), PermissionDenied, True),
-        (Refused(Refusal.REGISTRY_UNREACHABLE, "no such host", True), Unavailable, True),
-        (Refused(Refusal.IMAGE_NOT_FOUND, "removed meanwhile", True), Unavailable, True),
-        (Refused(Refusal.WRONG_PLATFORM, "no matching manifest"), FailedPrecondition, False),
+        (Refused(RefusalKind.IMAGE_NOT_FOUND, "manifest unknown"), NotFound, True),
+        (Refused(RefusalKind.IMAGE_DENIED, "denied"), PermissionDenied, True),
+        (Refused(RefusalKind.REGISTRY_UNREACHABLE, "no such host", True), Unavailable, True),
+        (Refused(RefusalKind.IMAGE_NOT_FOUND, "removed meanwhile", True), Unavailable, True),
+        (Refused(RefusalKind.WRONG_PLATFORM, "no matching manifest"), FailedPrecondition, False),
     ],
 )
 async def test_what_the_node_has_not_got_names_the_image(
@@ -63,7 +69,7 @@ class Slow(FakeRuntime):
         super().__init__(engine)
         self.notes: list[object] = []
 
-    async def pull(self, *_: object, **options: object) -> Pulled | Refused:
+    async def pull(self, *_: object, **options: object) -> PullResult | Refused:
         """Say that there is something to fetch, and wait."""
         self.notes.append(options["credentials"])
         options["progress"](PullProgress(0, 0, 0, 0, has_sizes=False))  # type: ignore[operator]

@@ -15,7 +15,7 @@ from dray.clock import SystemClock
 from dray.errors import Unavailable
 from dray.model import AttemptState, RestartPolicy, SlotKey
 from dray.node.agent.disk import job_logs
-from dray.node.agent.disk.job_logs import KEPT_BYTES_MAX, LOGS_PER_JOB_MAX
+from dray.node.agent.disk.job_logs import BYTES_PER_LOG_MAX, LOGS_PER_JOB_MAX
 from dray.node.agent.logs import QUEUE_LINES_MAX, LogReader
 from dray.node.runtime.interface import LogQuery as ContainerLogs
 from dray.node.runtime.interface import LogStream
@@ -45,12 +45,12 @@ class Talking(Rig):
         """Return who answers a query."""
         return LogReader(
             *(query, CLUSTER, self.agent.tasks, self.runtime, SystemClock()),
-            *(self.agent.followed, self.agent.outputs),
+            *(self.agent.log_reader_counts, self.agent.job_logs),
         )
 
     async def read(self, query: LogQuery) -> list[LogLine]:
         """Return the lines of a query that ends."""
-        async with contextlib.aclosing(self.reader(query).items()) as items:
+        async with contextlib.aclosing(self.reader(query).stream_lines()) as items:
             return [item async for item in items if isinstance(item, LogLine)]
 
     @contextlib.asynccontextmanager
@@ -60,7 +60,7 @@ class Talking(Rig):
         lines: asyncio.Queue[LogLine | None] = asyncio.Queue()
 
         async def read() -> None:
-            async with contextlib.aclosing(reader.items()) as items:
+            async with contextlib.aclosing(reader.stream_lines()) as items:
                 async for item in items:
                     assert isinstance(item, LogLine), item
                     lines.put_nowait(item)
@@ -169,11 +169,11 @@ async def test_a_container_stays_until_its_last_line_was_read(rig: Talking) -> N
     """A slow reader gets all lines of a task that was stopped and unlisted meanwhile."""
     count = QUEUE_LINES_MAX + 200
     async with rig.daemon() as agent:
-        agent.followed.within_s = 600.0  # however slow the machine is
+        agent.log_reader_counts.drain_timeout_s = 600.0  # however slow the machine is
         await rig.assign(a_task(1))
         container_id = (await rig.reached(S.RUNNING)).container_id
         rig.say(container_id, b"0")
-        items = rig.reader(LogQuery("shop", follow=True)).items()
+        items = rig.reader(LogQuery("shop", follow=True)).stream_lines()
         async with contextlib.aclosing(items), asyncio.timeout(120):
             found = [await anext(items)]
             rig.say(container_id, *(b"%d" % number for number in range(1, count)))
@@ -275,7 +275,7 @@ async def test_what_a_job_wrote_stays_when_its_container_is_gone(rig: Talking) -
         later = LogQuery("shop", (run,), kept_since_unix_s=SystemClock().unix_s() + 60)
         for nothing in (LogQuery("shop"), LogQuery("shop", ("web",)), later):
             assert not await rig.read(nothing)
-        assert [each.attempt for each in await agent.outputs.found()] == [1]
+        assert [each.attempt for each in await agent.job_logs.list_logs()] == [1]
 
 
 async def test_only_the_last_outputs_of_a_job_are_kept(rig: Talking) -> None:
@@ -286,11 +286,11 @@ async def test_only_the_last_outputs_of_a_job_are_kept(rig: Talking) -> None:
         rig.say(container_id, *(b"%d" % number + b" " * 60_000 for number in range(40)))
         for number in range(LOGS_PER_JOB_MAX + 2):
             slot = SlotKey("shop", f"backup-run-{number + 1}", 1)
-            await agent.outputs.keep(slot, task_id(number), 1, container_id)
-        found = await agent.outputs.found()
+            await agent.job_logs.save_log(slot, task_id(number), 1, container_id)
+        found = await agent.job_logs.list_logs()
         assert len(found) == LOGS_PER_JOB_MAX
-        assert all(each.size_bytes <= KEPT_BYTES_MAX for each in found)
-        lines = [line async for line in agent.outputs.logs(found[0], ContainerLogs())]
+        assert all(each.size_bytes <= BYTES_PER_LOG_MAX for each in found)
+        lines = [line async for line in agent.job_logs.read_log(found[0], ContainerLogs())]
         assert lines[-1].data.startswith(b"39 ")
 
 
@@ -303,15 +303,15 @@ async def test_outputs_hold_nothing_up(rig: Talking, monkeypatch: pytest.MonkeyP
         rig.say(container_id, b"done")
         for number in range(5):
             slot = SlotKey(f"branch-{number}", "test", 1)
-            await agent.outputs.keep(slot, task_id(number), 1, container_id)
-        assert len(await agent.outputs.found()) == 3
+            await agent.job_logs.save_log(slot, task_id(number), 1, container_id)
+        assert len(await agent.job_logs.list_logs()) == 3
 
         def broken(*_: object) -> None:
             raise Unavailable("error from the log driver")
 
-        monkeypatch.setattr(agent.outputs, "_runtime", SimpleNamespace(logs=broken))
-        await agent.outputs.keep(SlotKey("shop", "test", 1), task_id(9), 1, container_id)
-        assert len(await agent.outputs.found()) == 3
+        monkeypatch.setattr(agent.job_logs, "_runtime", SimpleNamespace(logs=broken))
+        await agent.job_logs.save_log(SlotKey("shop", "test", 1), task_id(9), 1, container_id)
+        assert len(await agent.job_logs.list_logs()) == 3
 
 
 @pytest.mark.parametrize("count", [12_000, 20_001])
@@ -321,10 +321,10 @@ async def test_many_lines_of_a_job_are_kept(rig: Talking, count: int) -> None:
         await rig.assign(a_task(1))
         container_id = (await rig.reached(S.RUNNING)).container_id
         rig.say(container_id, *(b"%d" % number for number in range(count)))
-        await agent.outputs.keep(SlotKey("shop", "seq-run-1", 1), task_id(9), 1, container_id)
-        (kept,) = await agent.outputs.found()
-        lines = [line.data async for line in agent.outputs.logs(kept, ContainerLogs())]
-        first = b"0" if count <= job_logs.LINES_MAX else job_logs.TRUNCATED
+        await agent.job_logs.save_log(SlotKey("shop", "seq-run-1", 1), task_id(9), 1, container_id)
+        (kept,) = await agent.job_logs.list_logs()
+        lines = [line.data async for line in agent.job_logs.read_log(kept, ContainerLogs())]
+        first = b"0" if count <= job_logs.LINES_PER_LOG_MAX else job_logs.TRUNCATION_NOTICE
         assert lines == [first, *(b"%d" % number for number in range(1, count))]
 
 
@@ -333,17 +333,22 @@ async def test_a_run_stays_while_its_output_is_being_read(rig: Talking, follow: 
     """The timeout for readers of services does not cut off the result of a run."""
     run, count = "seq-run-1", QUEUE_LINES_MAX + 200
     async with rig.daemon() as agent:
-        agent.followed.within_s, agent.followed.run_idle_s = 0.0, 600.0
+        agent.log_reader_counts.drain_timeout_s, agent.log_reader_counts.job_idle_timeout_s = (
+            0.0,
+            600.0,
+        )
         await rig.assign(a_task(1, run), entries=(an_entry(run, is_job=True),))
         container_id = (await rig.reached(S.RUNNING)).container_id
         rig.say(container_id, *(b"%d" % number for number in range(count)))
-        items = rig.reader(LogQuery("shop", (run,), follow=follow)).items()
+        items = rig.reader(LogQuery("shop", (run,), follow=follow)).stream_lines()
         async with contextlib.aclosing(items):
             await anext(items)
             await rig.assign()
             await rig.reached(S.STOPPED)
             with pytest.raises(TimeoutError):
-                await asyncio.wait_for(agent.followed.read_out(container_id), 0.01)
+                await asyncio.wait_for(
+                    agent.log_reader_counts.wait_until_drained(container_id), 0.01
+                )
             rest = [await anext(items) for _ in range(count - 1)]
             assert rest[-1].line == b"%d" % (count - 1)
         await rig.gone()

@@ -12,14 +12,14 @@ import pytest
 from dray.addresses import HostPort
 from dray.clock import ManualClock
 from dray.model import Member, MemberState, ReachKind, WitnessEvidence
-from dray.node.agent.session.next_leader import is_host_silent, next_leader
-from dray.node.agent.standalone import EmptyView, NoDiscovery
+from dray.node.agent.null_adapters import EmptyView, NullDiscovery
+from dray.node.agent.session.leader_failover import is_host_unresponsive, wait_for_next_leader
 from tests.builders import node_id
 
 LEADER, OTHER, DEAD = (HostPort(f"10.0.0.{number}", 7400) for number in (1, 2, 3))
 
 
-class Peers(NoDiscovery):
+class Peers(NullDiscovery):
     """Three machines, and what this node's probes found of them."""
 
     def __init__(self, *silent: int) -> None:
@@ -73,12 +73,12 @@ async def test_the_others_are_asked_once_the_leader_is_silent() -> None:
         return named
 
     looking = asyncio.create_task(
-        next_leader(LEADER, lambda: (LEADER, OTHER, DEAD), ask, peers, clock)
+        wait_for_next_leader(LEADER, lambda: (LEADER, OTHER, DEAD), ask, peers, clock)
     )
     await clock.advance(10.0)
     assert asked == []
     peers.found[1] = ReachKind.SILENT
-    peers.changed.send()
+    peers.changed.notify()
     await clock.advance(1.0)
     assert set(asked) == {OTHER}
     assert not looking.done()
@@ -96,14 +96,14 @@ async def test_a_leader_that_was_silent_before_is_nobodys_proof() -> None:
         asked.append(address)
         return OTHER
 
-    looking = asyncio.create_task(next_leader(LEADER, lambda: (OTHER,), ask, peers, clock))
+    looking = asyncio.create_task(wait_for_next_leader(LEADER, lambda: (OTHER,), ask, peers, clock))
     await clock.advance(60.0)
     assert asked == []
     del peers.found[1]
-    peers.changed.send()
+    peers.changed.notify()
     await clock.advance(1.0)
     peers.found[1] = ReachKind.SILENT
-    peers.changed.send()
+    peers.changed.notify()
     await clock.advance(1.0)
     assert await looking == OTHER
 
@@ -125,14 +125,14 @@ def test_own_probes_count_before_what_others_say(
     peers = Peers()
     peers.found = {} if found is None else {1: found}
     peers.heard = {} if heard is None else {1: heard}
-    assert is_host_silent(peers, LEADER.host) is silent
+    assert is_host_unresponsive(peers, LEADER.host) is silent
     peers.is_cut_off = True
-    assert is_host_silent(peers, LEADER.host) is (silent and found is None)
+    assert is_host_unresponsive(peers, LEADER.host) is (silent and found is None)
 
 
 def test_who_has_answered_since_is_not_silent() -> None:
     """This node's own finding is as old as its last probe of that machine."""
     peers = Peers(1)
-    assert is_host_silent(peers, LEADER.host)
+    assert is_host_unresponsive(peers, LEADER.host)
     peers.is_back = True
-    assert not is_host_silent(peers, LEADER.host)
+    assert not is_host_unresponsive(peers, LEADER.host)

@@ -23,12 +23,12 @@ from dray.model import (
     TaskSpecEntry,
     VolumeSpec,
 )
-from dray.node.agent.core.container_request import AttemptSpec, FileRequest
-from dray.node.agent.core.placeholders import placeholders, with_placeholders
-from dray.node.agent.tasks.contents import Content, ContentFiles, Fill
-from dray.node.core.volumes import VolumePlan, volume_plan
+from dray.node.agent.core.container_request import AttemptSpec, ContentFileRequest
+from dray.node.agent.core.placeholders import build_placeholder_values, expand_placeholders
+from dray.node.agent.tasks.contents import Content, ContentFileStore, TemplateRenderer
+from dray.node.core.volumes import VolumePlan, plan_volumes
 from dray.node.runtime.interface import Refused
-from dray.templates.swarm import fill_content
+from dray.templates.swarm import expand_file_content
 from tests.fakes.engine import FakeEngine
 from tests.fakes.runtime import FakeRuntime
 from tests.node_agent import CLUSTER, IMAGE, NODE, Contents, Rig, a_task, an_entry, task_id
@@ -40,7 +40,7 @@ def filled(
     """Return an attempt of slot 3 with its placeholders filled in."""
     parts = ProjectParts("shop", volumes=volumes, creatable_volumes=creatable)
     work = AttemptSpec(CLUSTER, "n1", a_task(3), entry, parts, 1, NODE)
-    found = with_placeholders(work, placeholders(work, "linux/arm64"))
+    found = expand_placeholders(work, build_placeholder_values(work, "linux/arm64"))
     assert isinstance(found, AttemptSpec), found
     return found
 
@@ -52,9 +52,9 @@ def test_only_the_node_knows_what_to_fill_in() -> None:
         "{{.Task.Slot}} {{index .Service.Labels `a`}}"
     )
     entry = an_entry(environment=(EnvVar("A", text),), placeholders=True, labels=(("a", "b"),))
-    (variable,) = filled(entry).entry.template.container.environment
+    (variable,) = filled(entry).spec_entry.template.container.environment
     assert variable.value == f"n1 {NODE} aarch64 {task_id(3)} 3 b"
-    (variable,) = filled(replace(entry, is_global=True)).entry.template.container.environment
+    (variable,) = filled(replace(entry, is_global=True)).spec_entry.template.container.environment
     assert variable.value == f"n1 {NODE} aarch64 {task_id(3)} {NODE} b"
 
 
@@ -70,17 +70,17 @@ def test_a_volume_is_made_under_the_name_that_the_task_gives_it(
     data = VolumeSpec("data", "data-{{.Task.Slot}}")
     other = VolumeSpec("other", "{{.Nonsense}}")  # of another service
     work = filled(entry, data, other, creatable=(creatable,))
-    plan = volume_plan(work.entry.template.container.mounts, work.parts, CLUSTER)
+    plan = plan_volumes(work.spec_entry.template.container.mounts, work.project_parts, CLUSTER)
     assert isinstance(plan, VolumePlan), plan
     assert [mount.source for mount in plan.mounts] == ["data-3"]
-    assert [each.name for each in plan.make] == (["data-3"] if is_made else [])
-    assert plan.need == (() if is_made else ("data-3",))
+    assert [each.name for each in plan.to_create] == (["data-3"] if is_made else [])
+    assert plan.required_names == (() if is_made else ("data-3",))
 
 
 def test_text_of_an_older_release_stays_as_it_is() -> None:
     """What a cluster has stored before placeholders were filled in has no mark."""
     entry = an_entry(hostname="{{.Task.Slot}}", environment=(EnvVar("A", "{{.Foo}}"),))
-    assert filled(entry).entry is entry
+    assert filled(entry).spec_entry is entry
 
 
 @pytest.fixture
@@ -103,17 +103,17 @@ async def test_a_task_whose_host_name_is_too_long_is_rejected(rig: Rig) -> None:
 # ---- configs and secrets -------------------------------------------------------------------------
 
 
-def a_content(leader: Contents, kind: ContentKind, key: str, content: bytes) -> FileRequest:
+def a_content(leader: Contents, kind: ContentKind, key: str, content: bytes) -> ContentFileRequest:
     """Store a config or secret with the leader, and return how a task mounts it."""
     salt = b"" if kind is ContentKind.CONFIG else b"salt"
     leader.contents[key] = Content(content, salt)
     digest = hashlib.sha256(salt + content).digest()
     driver = "golang" if b"{{" in content else ""
     ref = ContentRef(kind, key, f"shop_{key}", digest, len(content), driver)
-    return FileRequest(ref, FileMount(key, f"/{key}"))
+    return ContentFileRequest(ref, FileMount(key, f"/{key}"))
 
 
-def a_fill(*requests: FileRequest) -> Fill:
+def a_fill(*requests: ContentFileRequest) -> TemplateRenderer:
     """Return what fills in the contents of a task that mounts these."""
     mounts = {
         kind: tuple(each.mount for each in requests if each.content.kind is kind)
@@ -121,13 +121,15 @@ def a_fill(*requests: FileRequest) -> Fill:
     }
     entry = an_entry(configs=mounts[ContentKind.CONFIG], secrets=mounts[ContentKind.SECRET])
     work = filled(entry)
-    return partial(fill_content, placeholders(work, "linux/amd64"), entry.template.container)
+    return partial(
+        expand_file_content, build_placeholder_values(work, "linux/amd64"), entry.template.container
+    )
 
 
 async def test_contents_are_filled_in_once_for_a_task(tmp_path: Path) -> None:
     """A config that has a secret in it is kept in memory, as secrets are."""
     leader = Contents()
-    files = ContentFiles(leader, tmp_path, tmp_path / "run")
+    files = ContentFileStore(leader, tmp_path, tmp_path / "run")
     key = a_content(leader, ContentKind.SECRET, "key", b"s3cret")
     requests = (
         a_content(leader, ContentKind.CONFIG, "open", b"slot {{.Task.Slot}}"),
@@ -136,7 +138,7 @@ async def test_contents_are_filled_in_once_for_a_task(tmp_path: Path) -> None:
         key,
     )
     for _ in range(2):
-        made = await files.files(task_id(3), "shop", requests, a_fill(*requests))
+        made = await files.write_task_files(task_id(3), "shop", requests, a_fill(*requests))
         assert not isinstance(made, Refused), made
         found = [Path(path) for path, _ in made]
         texts = [await asyncio.to_thread(path.read_text) for path in found]
@@ -154,12 +156,12 @@ async def test_a_content_that_cannot_be_filled_in_is_refused(
 ) -> None:
     """With the config's name, and the cause unless a secret may be in it."""
     leader = Contents()
-    files = ContentFiles(leader, tmp_path, tmp_path / "run")
+    files = ContentFileStore(leader, tmp_path, tmp_path / "run")
     requests = (
         a_content(leader, ContentKind.CONFIG, "site", template),
         a_content(leader, ContentKind.SECRET, "key", b"s3cret"),
     )
-    made = await files.files(task_id(3), "shop", requests, a_fill(*requests))
+    made = await files.write_task_files(task_id(3), "shop", requests, a_fill(*requests))
     assert isinstance(made, Refused)
     assert "config site" in made.message
     assert ("'key'" in made.message) is is_told

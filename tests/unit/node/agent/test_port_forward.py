@@ -8,7 +8,7 @@ import socket
 import pytest
 
 from dray.errors import FailedPrecondition
-from dray.node.agent.session.port_forward import connection
+from dray.node.agent.session.port_forward import connect_to_container_port
 from dray.node.runtime.interface import Container, ContainerState
 
 
@@ -24,7 +24,7 @@ async def test_a_program_on_the_loopback_address_answers() -> None:
     container = Container(
         "f" * 64, "web", None, ContainerState.RUNNING, pid=0, ipv4_address="127.0.0.1"
     )
-    async with server, connection(container, port) as (reader, writer):
+    async with server, connect_to_container_port(container, port) as (reader, writer):
         writer.write(b"word")
         assert await reader.read() == b"WORD"
 
@@ -36,5 +36,5 @@ async def test_nothing_listens() -> None:
         port = taken.getsockname()[1]
         place = Container("f" * 64, "web", None, ContainerState.RUNNING, ipv4_address="127.0.0.1")
         with pytest.raises(FailedPrecondition, match=f"port {port} .*: Connection refused"):
-            async with connection(place, port):
+            async with connect_to_container_port(place, port):
                 pass

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from dray.model import AttemptState
-from dray.node.runtime.interface import Refusal, Refused
+from dray.node.runtime.interface import RefusalKind, Refused
 from tests.fakes.runtime import FakeRuntime
 from tests.node_machine import Machine
 
@@ -36,7 +36,7 @@ async def test_a_refusal_ends_the_container_that_runs_already(
 
     async def refuse_once(*_):
         monkeypatch.undo()
-        return Refused(Refusal.OTHER, "no")
+        return Refused(RefusalKind.OTHER, "no")
 
     monkeypatch.setattr(FakeRuntime, call, refuse_once)
     async with machine.daemon():

@@ -10,7 +10,7 @@ import pytest
 from dray.clock import ManualClock
 from dray.model import AttemptState, Dependency, TaskSpecEntry
 from dray.node.agent.core.task import TaskState
-from dray.node.agent.shutdown import list_stoppable, stop_without_agent
+from dray.node.agent.shutdown import list_tasks_without_dependents, stop_without_agent
 from dray.node.runtime.interface import Container, ContainerIdentity, ContainerState
 from tests.node_agent import CLUSTER, a_task, an_entry
 
@@ -43,7 +43,9 @@ def test_who_ends_next(states: dict[str, AttemptState], ready: set[str]) -> None
         task.task_id: TaskState(task.task_id, task.slot, state=states[task.slot.service])
         for task in tasks
     }
-    found = {known[task_id].slot.service for task_id in list_stoppable(known, entry_of)}
+    found = {
+        known[task_id].slot.service for task_id in list_tasks_without_dependents(known, entry_of)
+    }
     assert found == ready
 
 

@@ -11,9 +11,15 @@ import pytest
 
 from dray.cluster.node_messages import GRANT_S, Grant, GrantClaim, GrantReply, GrantRequest
 from dray.model import AttemptState, RestartCondition, RestartPolicy, SlotKey
-from dray.node.agent.core.grants import Grants
+from dray.node.agent.core.leases import LeaseTable
 from dray.node.guard import Guard, GuardedTask
-from dray.node.guard.process import FILE, KILL, STOP_GRACE_S, end, find_due_signals
+from dray.node.guard.process import (
+    DEADLINES_FILE_NAME,
+    SIGKILL_NUMBER,
+    STOP_GRACE_S,
+    find_due_signals,
+    signal_container,
+)
 from tests.fakes.engine import FakeEngine
 from tests.fakes.runtime import FakeRuntime
 from tests.node_agent import IMAGE, Rig, a_task, an_entry, task_id
@@ -61,10 +67,10 @@ def rig(tmp_path: Path, guard: SeenGuard, engine: FakeEngine) -> Rig:
 async def granted(rig: Rig) -> GrantRequest:
     """Grant everything that the node asks for at once on a new stream; return its request."""
     singletons = rig.agent.singletons
-    singletons.new_stream()
-    request = await singletons.next_request()
+    singletons.force_lease_request()
+    request = await singletons.wait_for_next_request()
     grants = tuple(Grant(claim.task_id) for claim in request.claims)
-    singletons.take(GrantReply(request.sequence, grants))
+    singletons.apply_lease_reply(GrantReply(request.sequence, grants))
     return request
 
 
@@ -77,7 +83,7 @@ async def test_it_starts_when_it_is_granted(rig: Rig, guard: SeenGuard) -> None:
         report = await rig.reached(S.RUNNING)
         (known,) = guard.told
         assert known.container_id == report.container_id
-        assert known.until_s > time.clock_gettime(time.CLOCK_BOOTTIME)
+        assert known.expires_at_s > time.clock_gettime(time.CLOCK_BOOTTIME)
         assert (await granted(rig)).claims == (GrantClaim(task_id(1), SLOT, is_held=True),)
         await rig.assign(a_task(stop=True), entries=(ONE,))
         await rig.reached(S.STOPPED)
@@ -111,12 +117,12 @@ async def test_what_outlived_its_grant_and_its_guard_ends(rig: Rig, guard: SeenG
         await granted(rig)
         await rig.reached(S.RUNNING)
     (known,) = guard.told
-    guard.told = (replace(known, until_s=1.0),)
+    guard.told = (replace(known, expires_at_s=1.0),)
     begun_s = time.clock_gettime(time.CLOCK_BOOTTIME)
     async with rig.daemon():
         await rig.reached(S.RUNNING)
         (known,) = guard.told
-        assert begun_s <= known.until_s <= time.clock_gettime(time.CLOCK_BOOTTIME)
+        assert begun_s <= known.expires_at_s <= time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 def test_processes_may_have_any_name() -> None:
@@ -125,23 +131,23 @@ def test_processes_may_have_any_name() -> None:
     before = name.read_bytes()
     name.write_bytes(b"\xc3")
     try:
-        assert end(Path("/proc/self/cgroup").read_text(), 0)  # signal 0 does nothing
+        assert signal_container(Path("/proc/self/cgroup").read_text(), 0)  # signal 0 does nothing
     finally:
         name.write_bytes(before)
 
 
 def test_a_grant_counts_from_its_request() -> None:
     """A late reply makes it no longer, an unknown one changes nothing, a refusal takes nothing."""
-    grants = Grants()
-    grants.claim(task_id(1), SLOT)
-    first, second = (grants.request(at_s, is_complete=True) for at_s in (100.0, 101.0))
+    grants = LeaseTable()
+    grants.add_claim(task_id(1), SLOT)
+    first, second = (grants.build_request(at_s, is_complete=True) for at_s in (100.0, 101.0))
     for request in (second, first, second):
-        grants.take(GrantReply(request.sequence, (Grant(task_id(1)), Grant(task_id(2)))))
-        assert grants.claims[task_id(1)].until_s == 101.0 + GRANT_S
-    third = grants.request(102.0, is_complete=True)
-    grants.take(GrantReply(third.sequence, (Grant(task_id(1), wait_s=5.0),)))
+        grants.apply_reply(GrantReply(request.sequence, (Grant(task_id(1)), Grant(task_id(2)))))
+        assert grants.claims[task_id(1)].expires_at_s == 101.0 + GRANT_S
+    third = grants.build_request(102.0, is_complete=True)
+    grants.apply_reply(GrantReply(third.sequence, (Grant(task_id(1), wait_s=5.0),)))
     claim = grants.claims[task_id(1)]
-    assert (claim.until_s, claim.other_until_s) == (101.0 + GRANT_S, 107.0)
+    assert (claim.expires_at_s, claim.other_lease_expires_at_s) == (101.0 + GRANT_S, 107.0)
 
 
 def test_a_container_is_told_once_and_killed_in_time() -> None:
@@ -156,11 +162,11 @@ def test_a_container_is_told_once_and_killed_in_time() -> None:
     assert due(99.9) == {}
     assert due(99.9, until_s=110.0) == {}
     assert due(110.0 - STOP_GRACE_S, until_s=110.0) == {"c": 15}
-    assert due(110.0, until_s=110.0) == due(500.0, until_s=110.0) == {"c": KILL}
+    assert due(110.0, until_s=110.0) == due(500.0, until_s=110.0) == {"c": SIGKILL_NUMBER}
 
 
 @pytest.mark.parametrize("text", ["", "\0\0", "[]", '{"boot_id": "another", "tasks": []}'])
 def test_what_an_earlier_boot_left_counts_for_nothing(text: str, tmp_path: Path) -> None:
     """After a power cut it may be anything; no container of it runs."""
-    (tmp_path / FILE).write_text(text)
+    (tmp_path / DEADLINES_FILE_NAME).write_text(text)
     assert Guard(tmp_path).read() == ()

@@ -13,7 +13,7 @@ import pytest
 from dray.clock import ManualClock
 from dray.daemon.log import get_logger
 from dray.model import AttemptState
-from dray.node.agent.core.publication import is_restarting_soon
+from dray.node.agent.core.published_endpoints import is_restarting_soon
 from dray.node.agent.core.task import (
     ContainerCreated,
     ContainerStarted,
@@ -21,16 +21,16 @@ from dray.node.agent.core.task import (
     ImageReady,
     StopCause,
     TaskState,
-    WaitOver,
-    command,
+    WaitElapsed,
+    next_command,
 )
+from dray.node.agent.null_adapters import SingleDockerNetwork
 from dray.node.agent.scale_to_zero import (
     ASLEEP_POLL_INTERVAL_S,
     IDLE_TIMEOUT_S,
     POLL_INTERVAL_S,
-    ScaleToZero,
+    ScaleToZeroController,
 )
-from dray.node.agent.standalone import PlainNetwork
 from dray.node.agent.tasks.task_table import TaskTable
 from tests.builders import a_slot, task_id
 
@@ -40,7 +40,7 @@ FALLS_ASLEEP_S = IDLE_TIMEOUT_S + 2 * POLL_INTERVAL_S
 
 
 @dataclass
-class Network(PlainNetwork):
+class Network(SingleDockerNetwork):
     """Tells of connections as a test says; it is also the engine that knows every container."""
 
     come: set[str] = field(default_factory=set)
@@ -49,16 +49,16 @@ class Network(PlainNetwork):
     watched: Mapping[str, bool] = field(default_factory=dict)
     pid: int = 7
 
-    async def watch(self, watched: Mapping[str, bool]) -> None:
+    async def watch_addresses(self, watched: Mapping[str, bool]) -> None:
         """Write down what is watched."""
         self.watched = watched
 
-    async def arrivals(self) -> frozenset[str]:
+    async def pop_contacted_addresses(self) -> frozenset[str]:
         """Return who came, once."""
         found, self.come = frozenset(self.come), set()
         return found
 
-    async def connections(self, pid: int) -> int:
+    async def count_connections(self, pid: int) -> int:
         """Return how many are open."""
         return self.open
 
@@ -90,7 +90,7 @@ class World:
     @asynccontextmanager
     async def watching(self) -> AsyncIterator[None]:
         """Run the loop."""
-        sleeping = ScaleToZero(
+        sleeping = ScaleToZeroController(
             self.tasks,
             lambda _: self.may_sleep,
             lambda _: None,
@@ -111,8 +111,8 @@ class World:
         await self.clock.advance(FALLS_ASLEEP_S)
         assert (self.state.state, self.state.stop_cause) == (S.STOPPING, StopCause.IDLE)
         assert self.network.watched == {ADDRESS: True}
-        self.tasks.apply(TASK, ContainerStopped())
-        assert self.state.is_asleep
+        self.tasks.apply_event(TASK, ContainerStopped())
+        assert self.state.is_scaled_to_zero
         assert is_restarting_soon(self.state), "peers no longer lead to it"
 
 
@@ -122,15 +122,20 @@ async def test_it_sleeps_and_wakes() -> None:
     async with world.watching():
         await world.fall_asleep()
         await world.clock.advance(POLL_INTERVAL_S)
-        assert command(world.state).until_at_s > world.clock.monotonic_s()
+        assert next_command(world.state).not_before_at_s > world.clock.monotonic_s()
         world.network.come, world.network.listens = {ADDRESS}, False
         await world.clock.advance(ASLEEP_POLL_INTERVAL_S)
-        assert command(world.state).until_at_s <= world.clock.monotonic_s()
+        assert next_command(world.state).not_before_at_s <= world.clock.monotonic_s()
         assert is_restarting_soon(world.state), "peers no longer lead to it"
         started = ContainerStarted(world.clock.unix_s())
-        for event in (WaitOver(), WaitOver(), ImageReady("1"), ContainerCreated("d", ADDRESS)):
-            world.tasks.apply(TASK, event)
-        world.tasks.apply(TASK, started)
+        for event in (
+            WaitElapsed(),
+            WaitElapsed(),
+            ImageReady("1"),
+            ContainerCreated("d", ADDRESS),
+        ):
+            world.tasks.apply_event(TASK, event)
+        world.tasks.apply_event(TASK, started)
         assert (world.state.state, world.state.attempt) == (S.RUNNING, 2)
         await world.clock.advance(2 * ASLEEP_POLL_INTERVAL_S)
         assert world.network.watched == {ADDRESS: True}
@@ -146,9 +151,9 @@ async def test_whoever_comes_while_it_falls_asleep_wakes_it() -> None:
         await world.clock.advance(FALLS_ASLEEP_S)
         world.network.come = {ADDRESS}
         await world.clock.advance(ASLEEP_POLL_INTERVAL_S)
-        world.tasks.apply(TASK, ContainerStopped())
+        world.tasks.apply_event(TASK, ContainerStopped())
         await world.clock.advance(ASLEEP_POLL_INTERVAL_S)
-        assert command(world.state).until_at_s <= world.clock.monotonic_s()
+        assert next_command(world.state).not_before_at_s <= world.clock.monotonic_s()
 
 
 @pytest.mark.parametrize("is_open", [True, False])
@@ -170,4 +175,4 @@ async def test_a_service_that_may_not_sleep_any_more_wakes() -> None:
         await world.fall_asleep()
         world.may_sleep = False
         await world.clock.advance(ASLEEP_POLL_INTERVAL_S)
-        assert not world.state.is_asleep
+        assert not world.state.is_scaled_to_zero

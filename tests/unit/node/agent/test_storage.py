@@ -10,7 +10,7 @@ from dray.daemon.log import get_logger
 from dray.errors import FailedPrecondition, NotFound
 from dray.model import VolumeSpec
 from dray.node.runtime.interface import VolumeRequest
-from dray.node.volumes.directories import owner_offset
+from dray.node.volumes.directories import parse_userns_offset
 from dray.node.volumes.transfers import VolumeTransfers
 from dray.views import VolumeTarget
 from tests.builders import CLUSTER_ID
@@ -65,7 +65,7 @@ async def test_a_project_reads_only_its_own_volumes() -> None:
     runtime = FakeRuntime(FakeEngine(lambda: 0.0))
     await runtime.ensure_volume(VolumeRequest("data", labels=OURS))
     transfers = VolumeTransfers(runtime, get_logger("test"))
-    await transfers.check_project(VolumeTarget("n1", "data", "shop"))
+    await transfers.check_project_owns_volume(VolumeTarget("n1", "data", "shop"))
     for is_manifest in (False, True):
         pieces = transfers.read(VolumeTarget("n1", "data", "bank"), is_manifest=is_manifest)
         with pytest.raises(NotFound):
@@ -88,5 +88,8 @@ def test_a_volume_has_readers_or_one_writer() -> None:
 
 def test_owners_are_those_that_containers_see() -> None:
     """With `userns-remap` the engine's directory is named after root's user and group."""
-    assert owner_offset("/var/lib/docker/231072.231073/volumes/data/_data") == (231072, 231073)
-    assert owner_offset("/srv/docker/20.10/volumes/data/_data") == (0, 0)
+    assert parse_userns_offset("/var/lib/docker/231072.231073/volumes/data/_data") == (
+        231072,
+        231073,
+    )
+    assert parse_userns_offset("/srv/docker/20.10/volumes/data/_data") == (0, 0)

@@ -15,55 +15,57 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import TaskId
-from dray.node.agent.core.restarts import DELAY_MAX_S, DELAY_MIN_S, EXITS_KEPT_MAX
+from dray.node.agent.core.restarts import EXIT_HISTORY_MAX, RESTART_DELAY_MAX_S, RESTART_DELAY_MIN_S
 from dray.node.agent.core.task import (
-    PULLS_MAX,
+    PULL_TRIES_MAX,
     START_DEADLINE_S,
     BecameIdle,
+    ClockReading,
     CommandKind,
     ConnectionArrived,
     ContainerCreated,
-    ContainerEnded,
+    ContainerExited,
     ContainerGone,
     ContainerStarted,
     ContainerStopped,
-    DeadlinePassed,
-    Event,
+    DesiredStateChanged,
     HealthObserved,
     HookFailed,
     HostShuttingDown,
     ImageReady,
-    Now,
+    RestartRules,
+    StartDeadlineExceeded,
     StepFailed,
-    StepRefused,
+    StepRejected,
     StopCause,
-    TaskRules,
+    TaskEvent,
     TaskState,
-    WaitOver,
-    Wanted,
-    attempt_report,
-    command,
-    step,
+    WaitElapsed,
+    apply_event,
+    build_attempt_report,
+    next_command,
 )
-from dray.node.runtime.interface import Refusal, Refused
+from dray.node.runtime.interface import RefusalKind, Refused
 
 S = AttemptState
-NOW = Now(100.0, 1_700_000_000.0)
-RULES = TaskRules(RestartPolicy(delay_s=5.0))
-NEVER = TaskRules(RestartPolicy(RestartCondition.NONE))
+NOW = ClockReading(100.0, 1_700_000_000.0)
+RULES = RestartRules(RestartPolicy(delay_s=5.0))
+NEVER = RestartRules(RestartPolicy(RestartCondition.NONE))
 AWAY = StepFailed("the Docker Engine does not respond")
-NO_IMAGE = StepRefused(Refused(Refusal.IMAGE_NOT_FOUND, "no such image: nginx:nope"))
-NO_REGISTRY = StepRefused(Refused(Refusal.REGISTRY_UNREACHABLE, "registry is away", retryable=True))
-EVENTS: tuple[Event, ...] = (
-    Wanted(True),
-    Wanted(False),
-    WaitOver(),
+NO_IMAGE = StepRejected(Refused(RefusalKind.IMAGE_NOT_FOUND, "no such image: nginx:nope"))
+NO_REGISTRY = StepRejected(
+    Refused(RefusalKind.REGISTRY_UNREACHABLE, "registry is away", retryable=True)
+)
+EVENTS: tuple[TaskEvent, ...] = (
+    DesiredStateChanged(True),
+    DesiredStateChanged(False),
+    WaitElapsed(),
     ImageReady("sha256:1"),
     ContainerCreated("c1", "10.192.0.5"),
     ContainerStarted(NOW.unix_s),
     HookFailed("hook"),
-    ContainerEnded(0),
-    ContainerEnded(1),
+    ContainerExited(0),
+    ContainerExited(1),
     ContainerGone(),
     HealthObserved(Health.HEALTHY),
     HealthObserved(Health.UNHEALTHY),
@@ -73,7 +75,7 @@ EVENTS: tuple[Event, ...] = (
     NO_IMAGE,
     NO_REGISTRY,
     AWAY,
-    DeadlinePassed(),
+    StartDeadlineExceeded(),
 )
 
 
@@ -81,7 +83,7 @@ def a_state(state: AttemptState = S.PENDING, **changes: object) -> TaskState:
     """Return a task in some state."""
     base = TaskState(TaskId("a" * 26), SlotKey("shop", "web", 1), state=state)
     if state in (S.CREATING, S.STARTING):
-        base = dataclasses.replace(base, deadline_at_s=NOW.at_s + 50)
+        base = dataclasses.replace(base, deadline_at_s=NOW.monotonic_s + 50)
     if state >= S.STARTING:
         base = dataclasses.replace(base, container_id="c1")
     if state >= S.RUNNING:
@@ -91,10 +93,12 @@ def a_state(state: AttemptState = S.PENDING, **changes: object) -> TaskState:
     return dataclasses.replace(base, **changes)  # type: ignore[arg-type]
 
 
-def run(state: TaskState, *events: Event, rules: TaskRules = RULES, now: Now = NOW) -> TaskState:
+def run(
+    state: TaskState, *events: TaskEvent, rules: RestartRules = RULES, now: ClockReading = NOW
+) -> TaskState:
     """Return the state after some events."""
     for event in events:
-        state = step(state, event, rules, now)
+        state = apply_event(state, event, rules, now)
     return state
 
 
@@ -102,21 +106,21 @@ def test_a_task_runs_from_its_acceptance_to_running() -> None:
     """Each step leads to the next command, and what was learnt on the way is kept."""
     state, seen = a_state(), []
     for event in (
-        WaitOver(),
+        WaitElapsed(),
         ImageReady("sha256:1"),
         ContainerCreated("c1", "10.192.0.5", "fd00::5"),
         ContainerStarted(NOW.unix_s),
     ):
-        seen.append((state.state, command(state).kind))
-        state = step(state, event, RULES, NOW)
+        seen.append((state.state, next_command(state).kind))
+        state = apply_event(state, event, RULES, NOW)
     assert seen == [
         (S.PENDING, CommandKind.WAIT),
         (S.PULLING, CommandKind.PULL),
         (S.CREATING, CommandKind.CREATE),
         (S.STARTING, CommandKind.START),
     ]
-    assert command(state).kind is CommandKind.WATCH
-    report = attempt_report(state)
+    assert next_command(state).kind is CommandKind.WAIT_FOR_EXIT
+    report = build_attempt_report(state)
     assert (report.state, report.container_id, report.address) == (S.RUNNING, "c1", "10.192.0.5")
     assert (report.image_digest, report.address6) == ("sha256:1", "fd00::5")
     assert state.deadline_at_s is None
@@ -142,37 +146,37 @@ def test_a_task_that_is_told_to_end_ends_from_everywhere(
 ) -> None:
     """No container yet: it is over at once. One that may run is ended first. No other attempt."""
     due = {"next_attempt_unix_s": NOW.unix_s + 5} if state is S.FAILED else {}
-    after = run(a_state(state, **due), Wanted(False))
+    after = run(a_state(state, **due), DesiredStateChanged(False))
     assert (after.state, after.is_wanted or state is S.STOPPED) == (to, state is S.STOPPED)
-    done = run(after, ContainerStopped(), WaitOver())
-    assert done.is_done
+    done = run(after, ContainerStopped(), WaitElapsed())
+    assert done.is_finished
     assert done.attempt == 1
-    assert run(done, Wanted(True)).state is done.state
+    assert run(done, DesiredStateChanged(True)).state is done.state
 
 
 @pytest.mark.parametrize(
     ("event", "to", "words"),
     [
-        (ContainerEnded(0), S.COMPLETED, ""),
-        (ContainerEnded(3), S.FAILED, "exit code 3"),
-        (ContainerEnded(137), S.FAILED, "signal 9"),
-        (ContainerEnded(137, oom_killed=True), S.FAILED, "out of memory"),
-        (ContainerEnded(None), S.FAILED, "unknown exit code"),
-        (ContainerEnded(127, error="exec: no such file"), S.FAILED, "no such file"),
-        (ContainerEnded(0, is_reboot=True), S.FAILED, "node was rebooted"),
+        (ContainerExited(0), S.COMPLETED, ""),
+        (ContainerExited(3), S.FAILED, "exit code 3"),
+        (ContainerExited(137), S.FAILED, "signal 9"),
+        (ContainerExited(137, oom_killed=True), S.FAILED, "out of memory"),
+        (ContainerExited(None), S.FAILED, "unknown exit code"),
+        (ContainerExited(127, error="exec: no such file"), S.FAILED, "no such file"),
+        (ContainerExited(0, is_reboot=True), S.FAILED, "node was rebooted"),
         (ContainerGone(), S.FAILED, "removed outside dray"),
         (ContainerGone(is_reboot=True), S.FAILED, "node was rebooted"),
     ],
 )
-def test_every_end_has_a_state_and_a_reason(event: Event, to: AttemptState, words: str) -> None:
+def test_every_end_has_a_state_and_a_reason(event: TaskEvent, to: AttemptState, words: str) -> None:
     """Users read why a container ended; a new attempt is due after the policy's pause."""
     after = run(a_state(S.RUNNING), event)
     assert after.state is to
     assert words in after.reason
-    pause_s = 0.0 if getattr(event, "is_reboot", False) else DELAY_MIN_S
+    pause_s = 0.0 if getattr(event, "is_reboot", False) else RESTART_DELAY_MIN_S
     assert after.next_attempt_unix_s == NOW.unix_s + pause_s
-    assert command(after).kind is CommandKind.WAIT
-    again = run(after, WaitOver())
+    assert next_command(after).kind is CommandKind.WAIT
+    again = run(after, WaitElapsed())
     assert (again.attempt, again.state, again.container_id) == (2, S.PENDING, "")
 
 
@@ -180,16 +184,16 @@ def test_an_image_that_does_not_exist_rejects_the_attempt_with_the_reason() -> N
     """A no of the engine ends the attempt at once, in its words."""
     after = run(a_state(S.PULLING), NO_IMAGE)
     assert (after.state, after.reason) == (S.REJECTED, "no such image: nginx:nope")
-    assert run(a_state(S.PULLING), NO_IMAGE, rules=NEVER).is_done
+    assert run(a_state(S.PULLING), NO_IMAGE, rules=NEVER).is_finished
 
 
 def test_a_registry_that_is_away_is_tried_again_before_the_attempt_ends() -> None:
     """The task stays in PULLING with the reason, with growing pauses, up to a limit."""
     state, waits = a_state(S.PULLING), []
-    for _ in range(PULLS_MAX - 1):
+    for _ in range(PULL_TRIES_MAX - 1):
         state = run(state, NO_REGISTRY)
         assert (state.state, state.reason) == (S.PULLING, "registry is away")
-        waits.append(state.wait_until_at_s - NOW.at_s)
+        waits.append(state.wait_until_at_s - NOW.monotonic_s)
     assert waits == sorted(waits)
     assert run(state, NO_REGISTRY).state is S.REJECTED
 
@@ -199,10 +203,10 @@ def test_docker_away_ends_nothing_and_costs_no_start_time() -> None:
     for at in (S.PULLING, S.CREATING, S.STARTING, S.RUNNING, S.STOPPING):
         after = run(a_state(at), AWAY)
         assert after.state is at
-        assert after.wait_until_at_s > NOW.at_s
-        assert command(after).kind is command(a_state(at)).kind
+        assert after.wait_until_at_s > NOW.monotonic_s
+        assert next_command(after).kind is next_command(a_state(at)).kind
         if at in (S.CREATING, S.STARTING):
-            assert after.deadline_at_s == NOW.at_s + START_DEADLINE_S
+            assert after.deadline_at_s == NOW.monotonic_s + START_DEADLINE_S
 
 
 @pytest.mark.parametrize("at", [S.RUNNING, S.STOPPING])
@@ -210,13 +214,13 @@ def test_a_refusal_ends_no_container_that_may_run(at: AttemptState) -> None:
     """The step is repeated after a pause, not at once: the refusal may last."""
     after = run(a_state(at), NO_IMAGE)
     assert after.state is at
-    assert after.wait_until_at_s > NOW.at_s
+    assert after.wait_until_at_s > NOW.monotonic_s
 
 
 @pytest.mark.parametrize("at", [S.CREATING, S.STARTING])
 def test_a_start_that_takes_too_long_is_ended_before_it_fails(at: AttemptState) -> None:
     """The container may start any moment: it is stopped first, then the attempt has failed."""
-    late = run(a_state(at, reason="port 80 is taken"), DeadlinePassed())
+    late = run(a_state(at, reason="port 80 is taken"), StartDeadlineExceeded())
     assert (late.state, late.stop_cause) == (S.STOPPING, StopCause.DEADLINE)
     after = run(late, ContainerStopped())
     assert after.state is S.FAILED
@@ -232,7 +236,7 @@ def test_a_failed_start_hook_and_bad_health_end_the_container() -> None:
     sick = run(a_state(S.RUNNING), HealthObserved(Health.UNHEALTHY))
     assert (sick.state, sick.stop_cause) == (S.STOPPING, StopCause.UNHEALTHY)
     assert run(sick, ContainerStopped()).state is S.FAILED
-    assert run(sick, Wanted(False), ContainerStopped()).state is S.STOPPED
+    assert run(sick, DesiredStateChanged(False), ContainerStopped()).state is S.STOPPED
 
 
 @pytest.mark.parametrize(
@@ -243,7 +247,9 @@ def test_a_failed_start_hook_and_bad_health_end_the_container() -> None:
     ],
     ids=["while it runs", "while its start hooks ran"],
 )
-def test_bad_health_is_told_in_the_words_of_the_check(state: AttemptState, event: Event) -> None:
+def test_bad_health_is_told_in_the_words_of_the_check(
+    state: AttemptState, event: TaskEvent
+) -> None:
     """Until the attempt has ended, and after."""
     stopping = run(a_state(state), event)
     assert stopping.reason == "its health check failed: exit code 1: HTTP 502"
@@ -261,38 +267,38 @@ def test_who_is_not_restarted_may_get_well() -> None:
     assert run(ill, again).state is S.STOPPING, "its service is restarted from now on"
     began = ContainerStarted(NOW.unix_s, Health.UNHEALTHY)
     assert run(a_state(S.STARTING), began, rules=NEVER).state is S.RUNNING
-    job = TaskRules(NEVER.restart, is_job=True)
+    job = RestartRules(NEVER.restart, is_job=True)
     assert run(a_state(S.RUNNING), HealthObserved(Health.UNHEALTHY), rules=job).state is S.STOPPING
 
 
 @pytest.mark.parametrize(
     ("state", "events"),
     [
-        (S.RUNNING, (ContainerEnded(137, is_reboot=True),)),
+        (S.RUNNING, (ContainerExited(137, is_reboot=True),)),
         (S.RUNNING, (ContainerGone(is_reboot=True),)),
         (S.RUNNING, (HostShuttingDown(), ContainerStopped())),
-        (S.STARTING, (DeadlinePassed(), ContainerStopped())),
-        (S.PULLING, (NO_REGISTRY,) * PULLS_MAX),
+        (S.STARTING, (StartDeadlineExceeded(), ContainerStopped())),
+        (S.PULLING, (NO_REGISTRY,) * PULL_TRIES_MAX),
     ],
     ids=["reboot", "gone with it", "shutdown", "slow engine", "no registry"],
 )
-def test_what_passes_ends_no_service(state: AttemptState, events: tuple[Event, ...]) -> None:
+def test_what_passes_ends_no_service(state: AttemptState, events: tuple[TaskEvent, ...]) -> None:
     """Without a restart a service is done when its container ends, not when its machine does."""
     assert run(a_state(state), *events, rules=NEVER).next_attempt_unix_s
-    job = TaskRules(NEVER.restart, is_job=True)
-    assert run(a_state(state), *events, rules=job).is_done
+    job = RestartRules(NEVER.restart, is_job=True)
+    assert run(a_state(state), *events, rules=job).is_finished
 
 
 def test_what_cannot_run_is_given_up_without_a_restart() -> None:
     """An image that does not exist will not exist in a minute: whoever asked for it is told."""
-    assert run(a_state(S.PULLING), NO_IMAGE, rules=NEVER).is_done
+    assert run(a_state(S.PULLING), NO_IMAGE, rules=NEVER).is_finished
 
 
 def test_an_end_that_is_told_late_delays_no_restart() -> None:
     """The pause counts from the end."""
-    limited = TaskRules(RestartPolicy(delay_s=5.0, attempts_max=3))
-    ended = run(a_state(S.RUNNING), ContainerEnded(1, late_s=2.0), rules=limited)
-    assert ended.wait_until_at_s == NOW.at_s + 3.0
+    limited = RestartRules(RestartPolicy(delay_s=5.0, attempts_max=3))
+    ended = run(a_state(S.RUNNING), ContainerExited(1, report_delay_s=2.0), rules=limited)
+    assert ended.wait_until_at_s == NOW.monotonic_s + 3.0
     assert ended.next_attempt_unix_s == NOW.unix_s + 3.0
 
 
@@ -305,14 +311,14 @@ def test_health_is_told_and_changes_no_state() -> None:
 
 def pauses_of(policy: RestartPolicy, ran_s: tuple[float, ...]) -> list[float]:
     """Return the pauses before the next attempts of a container that crashes after these times."""
-    rules, pauses, state = TaskRules(policy), [], a_state(S.RUNNING)
+    rules, pauses, state = RestartRules(policy), [], a_state(S.RUNNING)
     for number, each_s in enumerate(ran_s, start=1):
         began = dataclasses.replace(state, state=S.RUNNING, started_unix_s=NOW.unix_s - each_s)
-        ended = run(began, ContainerEnded(1), rules=rules)
+        ended = run(began, ContainerExited(1), rules=rules)
         pauses.append(round(ended.next_attempt_unix_s - NOW.unix_s, 2))
-        assert ended.wait_until_at_s == pytest.approx(NOW.at_s + pauses[-1])
-        state = run(ended, WaitOver(), rules=rules)
-        assert attempt_report(state).restarts == number
+        assert ended.wait_until_at_s == pytest.approx(NOW.monotonic_s + pauses[-1])
+        state = run(ended, WaitElapsed(), rules=rules)
+        assert build_attempt_report(state).restarts == number
     return pauses
 
 
@@ -334,36 +340,38 @@ def test_a_limited_number_of_attempts_lasts_as_long_as_the_file_says() -> None:
     """What the service waits for may need a while; so may a registry."""
     limited = RestartPolicy(attempts_max=9)
     assert pauses_of(limited, (3600.0, 1.0, 1.0, 1.0)) == [0.0, 5.0, 10.0, 20.0]
-    refused, policy = StepRefused(Refused(Refusal.OTHER, "no such image")), RestartPolicy()
+    refused, policy = StepRejected(Refused(RefusalKind.OTHER, "no such image")), RestartPolicy()
     state = a_state(S.PULLING, failures=9)
-    after = run(state, refused, rules=TaskRules(policy))
-    assert after.next_attempt_unix_s == NOW.unix_s + DELAY_MAX_S
+    after = run(state, refused, rules=RestartRules(policy))
+    assert after.next_attempt_unix_s == NOW.unix_s + RESTART_DELAY_MAX_S
 
 
 @pytest.mark.parametrize(
     ("rules", "event", "is_restarted"),
     [
-        (NEVER, ContainerEnded(1), False),
-        (TaskRules(RestartPolicy(RestartCondition.ON_FAILURE)), ContainerEnded(0), False),
-        (TaskRules(RestartPolicy(RestartCondition.ON_FAILURE)), ContainerEnded(1), True),
-        (TaskRules(RestartPolicy(RestartCondition.UNLESS_STOPPED)), ContainerEnded(0), True),
-        (TaskRules(RestartPolicy(), is_job=True), ContainerEnded(0), False),
-        (TaskRules(RestartPolicy(), is_job=True), ContainerEnded(1), True),
-        (TaskRules(RestartPolicy(attempts_max=0)), ContainerEnded(1), False),
+        (NEVER, ContainerExited(1), False),
+        (RestartRules(RestartPolicy(RestartCondition.ON_FAILURE)), ContainerExited(0), False),
+        (RestartRules(RestartPolicy(RestartCondition.ON_FAILURE)), ContainerExited(1), True),
+        (RestartRules(RestartPolicy(RestartCondition.UNLESS_STOPPED)), ContainerExited(0), True),
+        (RestartRules(RestartPolicy(), is_job=True), ContainerExited(0), False),
+        (RestartRules(RestartPolicy(), is_job=True), ContainerExited(1), True),
+        (RestartRules(RestartPolicy(attempts_max=0)), ContainerExited(1), False),
     ],
 )
-def test_the_restart_policy_decides(rules: TaskRules, event: Event, is_restarted: bool) -> None:
+def test_the_restart_policy_decides(
+    rules: RestartRules, event: TaskEvent, is_restarted: bool
+) -> None:
     """Condition, kind of service and limit say whether another attempt follows."""
     after = run(a_state(S.RUNNING), event, rules=rules)
     assert bool(after.next_attempt_unix_s) is is_restarted
-    assert after.is_done is not is_restarted
+    assert after.is_finished is not is_restarted
 
 
 def test_a_limit_beyond_what_is_remembered_is_a_limit() -> None:
     """A container that always crashes is given up in the end, however often it may be restarted."""
-    rules = TaskRules(RestartPolicy(delay_s=0.0, attempts_max=1_000))
-    ends = tuple(NOW.unix_s - 1 - number for number in range(EXITS_KEPT_MAX))
-    assert run(a_state(S.RUNNING, ends_unix_s=ends), ContainerEnded(1), rules=rules).is_done
+    rules = RestartRules(RestartPolicy(delay_s=0.0, attempts_max=1_000))
+    ends = tuple(NOW.unix_s - 1 - number for number in range(EXIT_HISTORY_MAX))
+    assert run(a_state(S.RUNNING, ends_unix_s=ends), ContainerExited(1), rules=rules).is_finished
 
 
 def test_who_is_ill_once_its_start_hooks_are_through_is_ended() -> None:
@@ -374,22 +382,22 @@ def test_who_is_ill_once_its_start_hooks_are_through_is_ended() -> None:
 
 def test_a_limit_counts_only_what_ended_within_its_window() -> None:
     """Old failures are forgotten; the reason says which limit was reached."""
-    rules = TaskRules(RestartPolicy(delay_s=0.0, attempts_max=2, window_s=60.0))
+    rules = RestartRules(RestartPolicy(delay_s=0.0, attempts_max=2, window_s=60.0))
     recent = a_state(S.RUNNING, ends_unix_s=(NOW.unix_s - 20, NOW.unix_s - 10))
-    given_up = run(recent, ContainerEnded(1), rules=rules)
-    assert given_up.is_done
+    given_up = run(recent, ContainerExited(1), rules=rules)
+    assert given_up.is_finished
     assert "restarted 2 times within 60 s" in given_up.reason
     old = a_state(S.RUNNING, ends_unix_s=(NOW.unix_s - 200, NOW.unix_s - 100))
-    assert not run(old, ContainerEnded(1), rules=rules).is_done
+    assert not run(old, ContainerExited(1), rules=rules).is_finished
 
 
 @pytest.mark.parametrize("at", list(AttemptState))
 @pytest.mark.parametrize("event", EVENTS, ids=range(len(EVENTS)))
-def test_no_event_sends_any_state_back(at: AttemptState, event: Event) -> None:
+def test_no_event_sends_any_state_back(at: AttemptState, event: TaskEvent) -> None:
     """(attempt, state) only grows, an ended attempt stays ended, and there is always a command."""
     before = a_state(at)
     after = run(before, event)
     assert after.version >= before.version
     if at in TERMINAL_ATTEMPT_STATES and after.attempt == before.attempt:
         assert after.state is before.state
-    assert command(after).kind in CommandKind
+    assert next_command(after).kind in CommandKind

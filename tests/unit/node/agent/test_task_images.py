@@ -22,18 +22,18 @@ from dray.model import (
     RestartCondition,
     RestartPolicy,
 )
-from dray.node.agent.agent import AgentParts
-from dray.node.agent.core.container_request import AttemptSpec, container_request
+from dray.node.agent.agent import AgentDependencies
+from dray.node.agent.core.container_request import AttemptSpec, build_container_request
 from dray.node.agent.session import image_queries
-from dray.node.agent.session.image_queries import read_image
-from dray.node.agent.tasks.contents import Content, ContentFiles
-from dray.node.agent.tasks.images import TaskImages
-from dray.node.runtime.docker.logins import with_own_login
+from dray.node.agent.session.image_queries import export_image
+from dray.node.agent.tasks.contents import Content, ContentFileStore
+from dray.node.agent.tasks.images import TaskImageProvider
+from dray.node.runtime.docker.logins import retry_with_node_login
 from dray.node.runtime.interface import (
     ContainerNetwork,
-    Created,
-    Pulled,
-    Refusal,
+    CreateResult,
+    PullResult,
+    RefusalKind,
     Refused,
     RegistryCredentials,
 )
@@ -63,16 +63,16 @@ async def test_an_image_is_copied_once_and_runs_without_its_digest(tmp_path: Pat
 
     def peer(task_id):
         asked.append(task_id)
-        return read_image(source, ImageLookup(PINNED))
+        return export_image(source, ImageLookup(PINNED))
 
-    images = TaskImages(runtime, ContentFiles(Contents(), tmp_path, tmp_path), peer)
+    images = TaskImageProvider(runtime, ContentFileStore(Contents(), tmp_path, tmp_path), peer)
     works = (a_work(), a_work(), a_work(PullPolicy.ALWAYS))
-    results = await asyncio.gather(*(images.ensure(work, lambda _: None) for work in works))
-    assert all(isinstance(result, Pulled) for result in results)
+    results = await asyncio.gather(*(images.ensure_image(work, lambda _: None) for work in works))
+    assert all(isinstance(result, PullResult) for result in results)
     assert len(asked) == 1
-    request = container_request(a_work(), ContainerNetwork("none"), mounts=(), shared={})
-    assert isinstance(await images.create(request), Created)
-    assert [piece async for piece in read_image(runtime, ImageLookup(PINNED))]
+    request = build_container_request(a_work(), ContainerNetwork("none"), mounts=(), shared={})
+    assert isinstance(await images.create_container(request), CreateResult)
+    assert [piece async for piece in export_image(runtime, ImageLookup(PINNED))]
 
 
 async def test_a_hung_engine_does_not_hold_up_a_copy(monkeypatch) -> None:
@@ -81,16 +81,18 @@ async def test_a_hung_engine_does_not_hold_up_a_copy(monkeypatch) -> None:
     monkeypatch.setattr(runtime, "inspect_image", lambda _: asyncio.Event().wait())
     monkeypatch.setattr(image_queries, "LOOKUP_TIMEOUT_S", 0.0)
     with pytest.raises(Unavailable, match="did not respond"):
-        await anext(read_image(runtime, ImageLookup(PINNED)))
+        await anext(export_image(runtime, ImageLookup(PINNED)))
 
 
 async def test_a_task_runs_with_the_image_of_another_node(tmp_path: Path, monkeypatch) -> None:
     """The agent falls back on a copy when the registry refuses."""
 
     def peer(_):
-        return read_image(a_runtime(PINNED), ImageLookup(PINNED))
+        return export_image(a_runtime(PINNED), ImageLookup(PINNED))
 
-    monkeypatch.setattr("tests.node_agent.AgentParts", partial(AgentParts, peer_image=peer))
+    monkeypatch.setattr(
+        "tests.node_agent.AgentDependencies", partial(AgentDependencies, fetch_peer_image=peer)
+    )
     node = await asyncio.to_thread(Rig, tmp_path / "n", a_runtime)
     async with node.daemon():
         await node.assign(a_task(1), entries=(an_entry(image=ImageOptions(PINNED)),))
@@ -107,11 +109,11 @@ async def test_a_silent_registry_is_not_waited_for(tmp_path: Path) -> None:
             return await super().pull(image, **options)
 
     def peer(_):
-        return read_image(a_runtime(PINNED), ImageLookup(PINNED))
+        return export_image(a_runtime(PINNED), ImageLookup(PINNED))
 
     runtime = Silent(FakeEngine(SystemClock().unix_s))
-    images = TaskImages(runtime, ContentFiles(Contents(), tmp_path, tmp_path), peer, 0.0)
-    assert isinstance(await images.ensure(a_work(), lambda _: None), Pulled)
+    images = TaskImageProvider(runtime, ContentFileStore(Contents(), tmp_path, tmp_path), peer, 0.0)
+    assert isinstance(await images.ensure_image(a_work(), lambda _: None), PullResult)
 
 
 @pytest.mark.parametrize("error", [NotFound("no source"), Unavailable("broke off")])
@@ -122,8 +124,8 @@ async def test_without_a_copy_the_reason_is_the_registrys(tmp_path: Path, error)
         yield b"fake"
         raise error
 
-    images = TaskImages(a_runtime(), ContentFiles(Contents(), tmp_path, tmp_path), peer)
-    refused = await images.ensure(a_work(), lambda _: None)
+    images = TaskImageProvider(a_runtime(), ContentFileStore(Contents(), tmp_path, tmp_path), peer)
+    refused = await images.ensure_image(a_work(), lambda _: None)
     assert isinstance(refused, Refused)
     assert "latest@sha256:111111111111 not found" in refused.message
     assert refused.retryable == isinstance(error, Unavailable)
@@ -152,7 +154,7 @@ async def test_a_new_login_retries_a_failed_task_at_once(tmp_path: Path, conditi
 
 async def test_the_nodes_own_login_is_tried_after_the_projects() -> None:
     """It is not read while the project's works, and a broken one is named."""
-    denied = Refused(Refusal.IMAGE_DENIED, "unauthorized")
+    denied = Refused(RefusalKind.IMAGE_DENIED, "unauthorized")
 
     async def request(login):
         return "image" if login == RegistryCredentials("me", "new") else denied
@@ -161,8 +163,8 @@ async def test_the_nodes_own_login_is_tried_after_the_projects() -> None:
         raise FailedPrecondition(f"no helper for {registry}")
 
     expired, valid = RegistryCredentials("me", "old"), RegistryCredentials("me", "new")
-    assert await with_own_login(request, PINNED, expired, lambda _: LOGIN) == "image"
-    assert await with_own_login(request, PINNED, None, lambda _: b"") == denied
-    assert await with_own_login(request, PINNED, valid, pytest.fail) == "image"
-    refused = await with_own_login(request, PINNED, expired, broken)
+    assert await retry_with_node_login(request, PINNED, expired, lambda _: LOGIN) == "image"
+    assert await retry_with_node_login(request, PINNED, None, lambda _: b"") == denied
+    assert await retry_with_node_login(request, PINNED, valid, pytest.fail) == "image"
+    refused = await retry_with_node_login(request, PINNED, expired, broken)
     assert refused.message == "unauthorized; the node's login: no helper for example.com"

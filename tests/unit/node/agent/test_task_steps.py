@@ -11,14 +11,14 @@ import pytest
 from dray.clock import ManualClock
 from dray.errors import Unavailable
 from dray.model import AttemptState, ProjectParts, ServiceKey
-from dray.node.agent.core.container_request import AttemptSpec, container_request
-from dray.node.agent.core.task import ContainerStopped, Event, StopCause, TaskState
+from dray.node.agent.core.container_request import AttemptSpec, build_container_request
+from dray.node.agent.core.task import ContainerStopped, StopCause, TaskEvent, TaskState
 from dray.node.agent.logs import LogReaderCounts
-from dray.node.agent.standalone import PlainNetwork
-from dray.node.agent.tasks.contents import ContentFiles
-from dray.node.agent.tasks.platforms import Platforms
-from dray.node.agent.tasks.task_steps import Steps
-from dray.node.runtime.interface import ContainerNetwork, ContainerState, Created
+from dray.node.agent.null_adapters import SingleDockerNetwork
+from dray.node.agent.tasks.contents import ContentFileStore
+from dray.node.agent.tasks.platforms import PlatformChecker
+from dray.node.agent.tasks.task_steps import TaskStepExecutor
+from dray.node.runtime.interface import ContainerNetwork, ContainerState, CreateResult
 from tests.fakes.engine import FakeEngine
 from tests.fakes.runtime import FakeRuntime
 from tests.node_agent import CLUSTER, IMAGE, Contents, a_task, an_entry, task_id
@@ -27,7 +27,7 @@ GRACE_S = 10.0
 ADDRESS = "10.192.0.2"
 
 
-class TaskContext(PlainNetwork):
+class TaskContext(SingleDockerNetwork):
     """Network and publication that write down when they were asked; connections end at a time."""
 
     def __init__(self, clock: ManualClock, *, has_others: bool, busy_until_s: float) -> None:
@@ -38,40 +38,42 @@ class TaskContext(PlainNetwork):
         self.is_blind = False
         self.told: list[str] = []
 
-    async def withdrawn(self, service: ServiceKey) -> bool:
+    async def wait_for_endpoint_withdrawal(self, service: ServiceKey) -> bool:
         """Take two seconds."""
         self.told.append("withdrawn")
         await self._clock.sleep(2.0)
         return self._has_others
 
-    def process_ended(self, container_id: str, *, may_return: bool) -> None:
+    def on_process_exited(self, container_id: str, *, may_return: bool) -> None:
         """Never called: nothing is watched here."""
         raise AssertionError(container_id)
 
-    def begin(self, step: Coroutine[None, None, Event | None]) -> asyncio.Task[Event | None]:
+    def run_in_background(
+        self, step: Coroutine[None, None, TaskEvent | None]
+    ) -> asyncio.Task[TaskEvent | None]:
         """Never called either."""
         raise AssertionError(step)
 
-    async def connections(self, pid: int) -> int:
+    async def count_connections(self, pid: int) -> int:
         """Return how many there are."""
         assert pid
         if self.is_blind:
             raise Unavailable("nobody tells")
         return int(self._clock.monotonic_s() < self._busy_until_s)
 
-    def container_of(self, service: ServiceKey) -> str | None:
+    def find_running_container_id(self, service: ServiceKey) -> str | None:
         """Return nothing."""
         return None
 
-    def tasks_of(self, slot):
+    def list_slot_tasks(self, slot):
         """Never called: nothing is created here."""
         raise AssertionError(slot)
 
-    async def may_run(self, work: AttemptSpec) -> bool:
+    async def authorize_container_start(self, work: AttemptSpec) -> bool:
         """Return that it may: it is no singleton."""
-        return not work.entry.singleton
+        return not work.spec_entry.singleton
 
-    def has_lapsed(self, task_id: str) -> bool:
+    def has_lease_expired(self, task_id: str) -> bool:
         """Return that no grant is missing."""
         assert task_id
         return False
@@ -91,24 +93,26 @@ async def stopped_after_s(
     runtime = FakeRuntime(engine)
     around = TaskContext(clock, has_others=has_others, busy_until_s=clock.monotonic_s() + busy_s)
     around.is_blind = is_blind
-    contents = ContentFiles(Contents(), folder, folder / "run")
-    platforms = Platforms(runtime, lambda: None)
-    steps = Steps(
+    contents = ContentFileStore(Contents(), folder, folder / "run")
+    platforms = PlatformChecker(runtime, lambda: None)
+    steps = TaskStepExecutor(
         runtime,
         around,
         contents,
         around,
         clock,
         lambda: None,
-        LogReaderCounts().read_out,
+        LogReaderCounts().wait_until_drained,
         platforms,
     )
     work = AttemptSpec(
         CLUSTER, "n1", a_task(), an_entry(stop_grace_s=GRACE_S), ProjectParts("shop"), 1
     )
-    request = container_request(work, ContainerNetwork("none"), mounts=(), files=(), shared={})
+    request = build_container_request(
+        work, ContainerNetwork("none"), mounts=(), files=(), shared={}
+    )
     made = await runtime.create(request)
-    assert isinstance(made, Created)
+    assert isinstance(made, CreateResult)
     await runtime.start(made.container_id)
     state = TaskState(
         task_id(1),

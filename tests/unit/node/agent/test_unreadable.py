@@ -76,7 +76,7 @@ async def test_a_container_that_is_not_clear_is_left_alone(
             rig.engine.come_back()
             await rig.assign(a_task(1), a_task(2), a_task(3))
             await rig.reached(S.RUNNING, 3)
-            assert agent.tasks.orphans == frozenset()
+            assert agent.tasks.orphan_ids == frozenset()
     assert copy.is_running
     assert copy.container_id in rig.engine.containers
     (told,) = _told(logs, "container ignored")

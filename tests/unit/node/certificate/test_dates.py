@@ -1,12 +1,12 @@
 """When a certificate is renewed, by shares of its life."""
 
 from dray.access.authority import Validity
-from dray.node.certificate.core.dates import (
-    days,
+from dray.node.certificate.core.renewal_timing import (
+    compute_renewal_unix_s,
+    format_rough_duration,
     is_expiring_soon,
     poll_interval_s,
     renew_after_rotation_unix_s,
-    renew_unix_s,
     retry_bounds_s,
 )
 
@@ -17,9 +17,9 @@ MINUTE = Validity(-DAY_S, 0.0, 60.0)
 
 def test_a_third_before_the_end():
     """Nodes that joined together are spread over the next three days."""
-    assert renew_unix_s(QUARTER, 0.0) == 60 * DAY_S
-    assert renew_unix_s(QUARTER, 1.0) == 63 * DAY_S
-    assert renew_unix_s(MINUTE, 0.0) == 40.0
+    assert compute_renewal_unix_s(QUARTER, 0.0) == 60 * DAY_S
+    assert compute_renewal_unix_s(QUARTER, 1.0) == 63 * DAY_S
+    assert compute_renewal_unix_s(MINUTE, 0.0) == 40.0
 
 
 def test_another_authority_is_followed_within_minutes():
@@ -46,7 +46,7 @@ def test_the_end_is_near():
 
 def test_durations_for_people():
     """One unit, of which there are at least two."""
-    assert [days(each) for each in (6.4 * DAY_S, 30 * 3600.0, 150.0, 5.0)] == [
+    assert [format_rough_duration(each) for each in (6.4 * DAY_S, 30 * 3600.0, 150.0, 5.0)] == [
         "6 days",
         "30 hours",
         "2 minutes",

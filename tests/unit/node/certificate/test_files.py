@@ -4,27 +4,27 @@ import os
 
 import pytest
 
-from dray.access.authority import Authority, key_pem, new_key
+from dray.access.authority import CertificateAuthority, generate_private_key, private_key_to_pem
 from dray.access.files import write_certificate
-from dray.access.identity import SERVER_NAME, Identity, IdentityKind
+from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
 from dray.clock import SystemClock
 from dray.errors import DrayError, FailedPrecondition
-from dray.node.certificate.files import Certificate
+from dray.node.certificate.files import CertificateStore
 from dray.tls import Tls, TlsFiles
 
 NOW_S = SystemClock().unix_s()
-AUTHORITY = Authority.new(NOW_S)
+AUTHORITY = CertificateAuthority.new(NOW_S)
 
 
 def issued():
     """Return a new certificate."""
-    key = new_key()
+    key = generate_private_key()
     identity = Identity(IdentityKind.NODE, "n1")
     return Tls(
-        AUTHORITY.certify(key.public_key(), identity, NOW_S),
-        key_pem(key),
+        AUTHORITY.issue_certificate(key.public_key(), identity, NOW_S),
+        private_key_to_pem(key),
         AUTHORITY.pem,
-        SERVER_NAME,
+        SCHEDULER_TLS_SERVER_NAME,
     )
 
 
@@ -44,25 +44,25 @@ def test_a_changed_file_is_read_again(files):
     """A broken one is not: what was there before counts, and why is said."""
     first, second = issued(), issued()
     apart(files, first)
-    certificate = Certificate(files)
+    certificate = CertificateStore(files)
     assert certificate.read() == first
     apart(files, second)
     assert certificate.read() == second
     files.cert.write_bytes(first.cert)
     assert certificate.read() == second
-    assert "key.pem is not the unencrypted PEM key" in certificate.problem
+    assert "key.pem is not the unencrypted PEM key" in certificate.load_error
     files.key.write_bytes(first.key)
     assert certificate.read() == first
-    assert certificate.problem == ""
+    assert certificate.load_error == ""
     files.key.unlink()
     assert certificate.read() == first
-    assert "No such file" in certificate.problem
+    assert "No such file" in certificate.load_error
 
 
 def test_files_that_are_broken_at_the_start(files):
     """There is nothing to go on with."""
     with pytest.raises(FailedPrecondition):
-        Certificate(files)
+        CertificateStore(files)
 
 
 def test_a_renewed_certificate_is_read(files):

@@ -4,7 +4,7 @@ import pytest
 
 from dray.access.authority import Validity
 from dray.addresses import HostPort
-from dray.node.certificate.core.refusals import HandshakeResult, diagnose_tls_failure
+from dray.node.certificate.core.tls_diagnosis import HandshakeResult, diagnose_tls_failure
 
 DAY_S = 86_400.0
 NOW_S = 1_700_000_000.0
@@ -22,7 +22,7 @@ GOOD, ENDED, SERVER = life(-10, 80), life(-100, -10), life(-0.5, 89.5)
 
 def refusal(own, *, clock_days=0.0, server=SERVER, is_accepted=False, is_issued=True):
     """Return why a node is refused whose clock is off by some days."""
-    shown = HandshakeResult(ADDRESS, server, is_accepted=is_accepted)
+    shown = HandshakeResult(ADDRESS, server, is_client_cert_accepted=is_accepted)
     return diagnose_tls_failure(own, shown, NOW_S + clock_days * DAY_S, is_issued=is_issued)
 
 
@@ -37,8 +37,8 @@ def test_a_certificate_that_has_ended():
     """The command that mends it names the scheduler that answered."""
     found = refusal(ENDED)
     assert found.problem.startswith("this node's certificate expired on 2023-11-04")
-    assert "dray join 192.0.2.1:7400 --token" in found.repair
-    assert not found.is_clock
+    assert "dray join 192.0.2.1:7400 --token" in found.remedy
+    assert not found.is_clock_problem
 
 
 @pytest.mark.parametrize(
@@ -54,16 +54,16 @@ def test_a_certificate_that_has_ended():
 def test_a_clock_that_is_wrong(own, clock_days, is_accepted, said):
     """It comes first: with a wrong clock joining again would fail, too."""
     found = refusal(own, clock_days=clock_days, is_accepted=is_accepted)
-    assert found.is_clock
+    assert found.is_clock_problem
     assert said in found.problem
-    assert "timedatectl" in found.repair
+    assert "timedatectl" in found.remedy
 
 
 def test_an_authority_that_is_another():
     """On either side."""
     for found in (refusal(GOOD), refusal(GOOD, server=None)):
-        assert "dray join" in found.repair
-        assert not found.is_clock
+        assert "dray join" in found.remedy
+        assert not found.is_clock_problem
 
 
 def test_without_a_scheduler_the_certificate_alone_speaks():
@@ -72,15 +72,15 @@ def test_without_a_scheduler_the_certificate_alone_speaks():
     early = diagnose_tls_failure(GOOD, None, NOW_S - 20 * DAY_S, is_issued=True)
     late = diagnose_tls_failure(ENDED, None, NOW_S, is_issued=True)
     assert early is not None
-    assert early.is_clock
+    assert early.is_clock_problem
     assert late is not None
-    assert "dray join ADDRESS" in late.repair
+    assert "dray join ADDRESS" in late.remedy
 
 
 def test_certificates_of_ones_own():
     """There `dray join` gives none, and a scheduler's certificate may be old."""
     server = life(-300, 65)
-    assert "tls_cert" in refusal(ENDED, server=server, is_issued=False).repair
-    assert refusal(GOOD, server=server, is_issued=False, clock_days=-400).is_clock
+    assert "tls_cert" in refusal(ENDED, server=server, is_issued=False).remedy
+    assert refusal(GOOD, server=server, is_issued=False, clock_days=-400).is_clock_problem
     found = refusal(GOOD, server=life(-300, -1), is_issued=False, is_accepted=True)
     assert "certificate of the scheduler" in found.problem

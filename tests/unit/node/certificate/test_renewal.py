@@ -6,18 +6,25 @@ import random
 
 import pytest
 
-from dray.access.authority import Authority, authority_ids, key_pem, new_key, signer_id, validity_of
+from dray.access.authority import (
+    CertificateAuthority,
+    generate_private_key,
+    private_key_to_pem,
+    read_ca_ids,
+    read_issuer_id,
+    read_validity,
+)
 from dray.access.files import write_certificate
-from dray.access.identity import SERVER_NAME, Identity, IdentityKind
+from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
 from dray.addresses import HostPort
 from dray.clock import ManualClock
 from dray.daemon.log import get_logger
 from dray.errors import Unavailable
 from dray.model import FaultKind
-from dray.node.agent.faults import Faults
-from dray.node.certificate.core.refusals import HandshakeResult
-from dray.node.certificate.files import Certificate
-from dray.node.certificate.renewal import Renewal
+from dray.node.agent.faults import FaultRegistry
+from dray.node.certificate.core.tls_diagnosis import HandshakeResult
+from dray.node.certificate.files import CertificateStore
+from dray.node.certificate.renewal import CertificateRenewer
 from dray.tls import Tls, TlsFiles
 
 DAY_S = 86_400.0
@@ -28,7 +35,7 @@ class Cluster:
 
     def __init__(self, clock):
         self.clock = clock
-        self.authority = Authority.new(clock.unix_s())
+        self.authority = CertificateAuthority.new(clock.unix_s())
         self.older = ()
         self.asked = 0
         self.is_away = False
@@ -36,15 +43,15 @@ class Cluster:
 
     def issue(self):
         """Return a new certificate."""
-        key, identity = new_key(), Identity(IdentityKind.NODE, "n1")
-        pem = self.authority.certify(key.public_key(), identity, self.clock.unix_s())
-        return Tls(pem, key_pem(key), self.trusted(), SERVER_NAME)
+        key, identity = generate_private_key(), Identity(IdentityKind.NODE, "n1")
+        pem = self.authority.issue_certificate(key.public_key(), identity, self.clock.unix_s())
+        return Tls(pem, private_key_to_pem(key), self.trusted(), SCHEDULER_TLS_SERVER_NAME)
 
     def trusted(self):
         """Return the authorities that machines are to trust."""
         return b"".join(each.pem for each in (self.authority, *self.older))
 
-    async def renewed(self, tls):
+    async def request_certificate(self, tls):
         """Sign, or refuse."""
         assert tls.server_name
         self.asked += 1
@@ -52,7 +59,7 @@ class Cluster:
             raise Unavailable("no scheduler answers")
         return self.issue()
 
-    async def shown(self):
+    async def probe_handshake(self):
         """Return what a test put there."""
         return self.seen
 
@@ -65,13 +72,13 @@ class Node:
         self.cluster = Cluster(self.clock)
         files = TlsFiles(folder / "cert.pem", folder / "key.pem", folder / "ca.pem")
         write_certificate(files, self.cluster.issue())
-        self.certificate = Certificate(files)
+        self.certificate = CertificateStore(files)
         self.is_connected = True
         self.told = ()
         self.reconnected = 0
         log = get_logger("node")
-        self.faults = Faults(self.clock, log)
-        self.renewal = Renewal(
+        self.faults = FaultRegistry(self.clock, log)
+        self.renewal = CertificateRenewer(
             self.certificate,
             self.cluster,
             is_connected=lambda: self.is_connected,
@@ -112,7 +119,7 @@ class Node:
 
     def said(self):
         """Return the faults."""
-        return {fault.kind: fault.message for fault in self.faults.all()}
+        return {fault.kind: fault.message for fault in self.faults.list_faults()}
 
 
 @pytest.fixture(name="node")
@@ -170,7 +177,7 @@ async def test_without_a_stream_it_finds_out_why(node):
 
 def life_now(clock):
     """Return the life of a certificate that is made now."""
-    return validity_of(Cluster(clock).issue().cert)
+    return read_validity(Cluster(clock).issue().cert)
 
 
 async def test_files_that_somebody_broke_are_said(node):
@@ -189,17 +196,20 @@ async def test_it_renews_soon_after_the_authorities_have_changed(node):
     """Within 4 minutes, and once: for another one that signs it connects again, too."""
     cluster = node.cluster
     async with node.running():
-        node.told = authority_ids(cluster.trusted())
+        node.apply_to_record = read_ca_ids(cluster.trusted())
         await node.later(300.0)
         assert cluster.asked == 0
-        cluster.authority, cluster.older = Authority.new(node.clock.unix_s()), (cluster.authority,)
-        node.told = authority_ids(cluster.trusted())
+        cluster.authority, cluster.older = (
+            CertificateAuthority.new(node.clock.unix_s()),
+            (cluster.authority,),
+        )
+        node.apply_to_record = read_ca_ids(cluster.trusted())
         for _ in range(3):
             await node.later(300.0)
         assert (cluster.asked, node.reconnected) == (1, 1)
-        assert signer_id((await node.certificate.current()).cert) == node.told[0]
+        assert read_issuer_id((await node.certificate.current()).cert) == node.apply_to_record[0]
         cluster.older = ()
-        node.told = authority_ids(cluster.trusted())
+        node.apply_to_record = read_ca_ids(cluster.trusted())
         for _ in range(3):
             await node.later(300.0)
         assert (cluster.asked, node.reconnected) == (2, 1)
@@ -214,7 +224,7 @@ async def test_a_renewal_under_a_wrong_clock_is_undone(node):
         assert node.cluster.asked == 1
         node.clock.set_unix(right_s)
         await node.later(0.0)
-        assert validity_of((await node.certificate.current()).cert).covers(right_s)
+        assert read_validity((await node.certificate.current()).cert).is_valid_at(right_s)
         await node.later(64 * DAY_S)
         assert node.cluster.asked == 2
 

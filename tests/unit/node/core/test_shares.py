@@ -10,12 +10,12 @@ import dns.message
 import pytest
 
 from dray.model import EndpointView, Health, ServiceFacts, ServiceKey, ServiceRevision
-from dray.node.core.usable_endpoints import repeat_by_weight, select
-from dray.node.dns.core.resolver import Answer, resolve
+from dray.node.core.usable_endpoints import repeat_by_weight, select_endpoints
+from dray.node.dns.core.resolver import EncodedResponse, resolve
 from dray.node.dns.core.wire import TCP_BYTES_MAX, Query, parse_query
 from dray.node.dns.core.zone import HOST_CLIENT, DnsClient
-from dray.node.gossip.core.facts.packing import pack_service, unpack_service
-from dray.node.network.core.table.load_balancing import service_table
+from dray.node.gossip.core.facts.packing import decode_service_facts, encode_service_facts
+from dray.node.network.core.table.load_balancing import build_service_entries
 from dray.node.network.core.table.ruleset import AFFINITY_BUCKETS, BACKENDS_MAX
 from tests.dns_world import WEB, World, an_asker, an_endpoint, query_bytes
 from tests.unit.node.network.builders import LAYOUT, facts, view
@@ -38,7 +38,7 @@ def new(count: int, share: int | None, **marks: object) -> list[EndpointView]:
 
 def part_of_new(views: list[EndpointView]) -> float:
     """Return which part of random picks is of the new revision, per cent."""
-    found = repeat_by_weight(select(views).used)
+    found = repeat_by_weight(select_endpoints(views).used)
     return 100 * sum(each.endpoint.share is not None for each in found) / len(found)
 
 
@@ -47,17 +47,17 @@ def part_of_new(views: list[EndpointView]) -> float:
 def test_shares_hold(before: int, after: int, percent: int) -> None:
     """Within a twentieth of the smaller share, whatever the numbers of replicas."""
     views = [*old(before), *new(after, percent)]
-    found = repeat_by_weight(select(views).used)
+    found = repeat_by_weight(select_endpoints(views).used)
     assert len(found) <= BACKENDS_MAX
     assert part_of_new(views) == pytest.approx(percent, abs=0.051 * min(percent, 100 - percent))
 
 
 def test_all_or_nothing() -> None:
     """Without traffic new tasks are a last resort; with all of it the old ones are not used."""
-    assert select([*old(2), *new(2, 0)]).used == tuple(old(2))
-    assert select([*old(2), *new(2, 100)]).used == tuple(new(2, 100))
-    assert select(new(2, 0)).used == tuple(new(2, 0))
-    assert select([*old(2), *new(2, 100, health=Health.UNHEALTHY)]).used == tuple(old(2))
+    assert select_endpoints([*old(2), *new(2, 0)]).used == tuple(old(2))
+    assert select_endpoints([*old(2), *new(2, 100)]).used == tuple(new(2, 100))
+    assert select_endpoints(new(2, 0)).used == tuple(new(2, 0))
+    assert select_endpoints([*old(2), *new(2, 100, health=Health.UNHEALTHY)]).used == tuple(old(2))
 
 
 def test_the_lowest_share_holds_until_all_have_heard() -> None:
@@ -67,7 +67,7 @@ def test_the_lowest_share_holds_until_all_have_heard() -> None:
 
 def test_afterwards_the_newest_task_of_a_slot_is_used() -> None:
     """Without a share they are tasks like any others."""
-    assert {each.endpoint.address for each in select([*old(2), *new(1, None)]).used} == {
+    assert {each.endpoint.address for each in select_endpoints([*old(2), *new(1, None)]).used} == {
         "10.192.4.2",
         "10.192.4.101",
     }
@@ -75,19 +75,21 @@ def test_afterwards_the_newest_task_of_a_slot_is_used() -> None:
 
 def test_a_vip_has_places_by_share() -> None:
     """One more share changes few of them."""
-    table = service_table(facts(), [*old(3), *new(1, 25)], [], LAYOUT)
-    assert Counter(table.places) == {f"10.192.4.{number}": 1 for number in (1, 2, 3, 101)}
-    later = service_table(facts(), [*old(3), *new(1, 50)], [], LAYOUT, table.places)
-    assert Counter(later.places)["10.192.4.101"] == 3
-    assert later.places[:4] == table.places
+    table = build_service_entries(facts(), [*old(3), *new(1, 25)], [], LAYOUT)
+    assert Counter(table.backend_order) == {f"10.192.4.{number}": 1 for number in (1, 2, 3, 101)}
+    later = build_service_entries(facts(), [*old(3), *new(1, 50)], [], LAYOUT, table.backend_order)
+    assert Counter(later.backend_order)["10.192.4.101"] == 3
+    assert later.backend_order[:4] == table.backend_order
 
 
 def test_clients_that_stay_move_only_to_the_new_revision() -> None:
     """With session affinity a greater share takes the same clients, and more."""
     before: set[str] = set()
     for percent, buckets in ((1, 1), (5, 3), (25, 16), (50, 32)):
-        table = service_table(facts(affinity=True), [*old(3), *new(2, percent)], [], LAYOUT)
-        places = {entry.name: to for entry, to in table.entries.items() if "_" in entry.name}
+        table = build_service_entries(facts(affinity=True), [*old(3), *new(2, percent)], [], LAYOUT)
+        places = {
+            entry.set_name: to for entry, to in table.entries.items() if "_" in entry.set_name
+        }
         assert len(places) == AFFINITY_BUCKETS
         now = {place for place, address in places.items() if address.endswith((".101", ".102"))}
         assert len(now) == buckets
@@ -100,7 +102,7 @@ def variants(world: World, asker: DnsClient) -> tuple[bytes, ...]:
     query = parse_query(query_bytes("tasks.web.shop.dray.internal"))
     assert isinstance(query, Query)
     told = resolve(query, world.zone, asker, random.Random(1), TCP_BYTES_MAX)
-    assert isinstance(told, Answer)
+    assert isinstance(told, EncodedResponse)
     return told.variants
 
 
@@ -126,10 +128,10 @@ def test_gossip_tells_of_shares() -> None:
     endpoints = [each.endpoint for each in (*old(2), *new(2, 0))]
     endpoints.sort(key=lambda each: (each.slot.slot, each.task_id))
     told = ServiceFacts(ServiceRevision(2), "10.224.0.1", endpoints=tuple(endpoints))
-    value = pack_service(told)
+    value = encode_service_facts(told)
     assert isinstance(value, bytes)
-    assert unpack_service(service, value) == told
+    assert decode_service_facts(service, value) == told
     plain = replace(told, endpoints=tuple(each.endpoint for each in old(2)))
-    before = pack_service(plain)
+    before = encode_service_facts(plain)
     assert isinstance(before, bytes)
     assert before[2] & 0x04 == 0

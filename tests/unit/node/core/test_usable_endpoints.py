@@ -6,7 +6,12 @@ import pytest
 
 from dray.model import Endpoint, EndpointView, Epoch, Health, MemberState, SlotKey
 from dray.names import NodeId, TaskId, id_text
-from dray.node.core.usable_endpoints import EndpointStatus, classify_endpoint, has_ready, select
+from dray.node.core.usable_endpoints import (
+    EndpointStatus,
+    classify_endpoint,
+    has_ready_endpoint,
+    select_endpoints,
+)
 
 ALIVE, SUSPECT, STALLED, DEAD, LEFT = MemberState
 
@@ -51,16 +56,19 @@ def left_alone(
         (view(health=Health.STARTING), (EndpointStatus.NOT_READY, "starting")),
         (view(health=Health.UNHEALTHY), (EndpointStatus.NOT_READY, "unhealthy")),
         (view(draining=True, health=Health.HEALTHY), (EndpointStatus.NOT_READY, "draining")),
-        (view(state=SUSPECT), (EndpointStatus.RESERVE, "node is suspect")),
-        (view(state=STALLED), (EndpointStatus.RESERVE, "node is stalled")),
+        (view(state=SUSPECT), (EndpointStatus.READY_ON_SUSPECT_NODE, "node is suspect")),
+        (view(state=STALLED), (EndpointStatus.READY_ON_SUSPECT_NODE, "node is stalled")),
         (view(state=STALLED, health=Health.UNHEALTHY), (EndpointStatus.NOT_READY, "unhealthy")),
-        (view(state=DEAD), (EndpointStatus.LOST, "node is dead")),
-        (view(state=DEAD, draining=True), (EndpointStatus.LOST, "node is dead")),
-        (left_alone(), (EndpointStatus.RESERVE, "node's daemon is down")),
-        (left_alone(health=Health.HEALTHY), (EndpointStatus.RESERVE, "node's daemon is down")),
+        (view(state=DEAD), (EndpointStatus.ON_DEAD_NODE, "node is dead")),
+        (view(state=DEAD, draining=True), (EndpointStatus.ON_DEAD_NODE, "node is dead")),
+        (left_alone(), (EndpointStatus.READY_ON_SUSPECT_NODE, "node's daemon is down")),
+        (
+            left_alone(health=Health.HEALTHY),
+            (EndpointStatus.READY_ON_SUSPECT_NODE, "node's daemon is down"),
+        ),
         (left_alone(health=Health.UNHEALTHY), (EndpointStatus.NOT_READY, "unhealthy")),
         (left_alone(draining=True), (EndpointStatus.NOT_READY, "draining")),
-        (view(state=LEFT), (EndpointStatus.GONE, "node has left")),
+        (view(state=LEFT), (EndpointStatus.EXCLUDED, "node has left")),
     ],
     ids=[
         "no-check",
@@ -120,36 +128,36 @@ def test_the_best_standing_that_is_there_is_served(
     known: tuple[EndpointView, ...], used: tuple[EndpointView, ...], is_last_resort: bool
 ) -> None:
     """Something is served as long as anything is known to run, and it is the best there is."""
-    selection = select(known)
+    selection = select_endpoints(known)
     assert selection.used == used
     assert selection.is_last_resort is is_last_resort
-    assert [each.view for each in selection.judged] == list(known)
-    assert [each.view for each in selection.judged if each.is_used] == list(used)
+    assert [each.view for each in selection.decisions] == list(known)
+    assert [each.view for each in selection.decisions if each.is_used] == list(used)
 
 
 def test_the_newest_task_of_a_slot_is_served() -> None:
     """Of two ready tasks of one slot only that of the higher (epoch, task id) is served."""
     old, new, other = view(1, epoch=1, task=9), view(1, epoch=2, task=3), view(2)
-    selection = select((old, new, other))
+    selection = select_endpoints((old, new, other))
     assert selection.used == (new, other)
-    assert selection.judged[0].reason == "older task of the slot"
+    assert selection.decisions[0].reason == "older task of the slot"
     twin = view(1, epoch=2, task=4)
-    assert select((new, twin)).used == (twin,)
+    assert select_endpoints((new, twin)).used == (twin,)
 
 
 def test_a_new_task_that_is_not_ready_displaces_nothing() -> None:
     """While the replacement starts, the old task of the slot goes on being served."""
     old, new = view(1, epoch=1, task=9), view(1, epoch=2, task=3, health=Health.STARTING)
-    assert select((old, new)).used == (old,)
+    assert select_endpoints((old, new)).used == (old,)
 
 
 def test_other_networks_are_not_served() -> None:
     """An asker gets only endpoints that share a network with it, not even as a last resort."""
     near, far = view(1), view(2, networks=("shop_back",))
-    selection = select((near, far), frozenset({"shop_default"}))
+    selection = select_endpoints((near, far), frozenset({"shop_default"}))
     assert selection.used == (near,)
-    assert selection.judged[1].reason == "another network"
-    assert select((far,), frozenset({"shop_default"})).used == ()
+    assert selection.decisions[1].reason == "another network"
+    assert select_endpoints((far,), frozenset({"shop_default"})).used == ()
 
 
 @pytest.mark.parametrize(
@@ -166,4 +174,4 @@ def test_other_networks_are_not_served() -> None:
 )
 def test_clients_have_somewhere_to_go(found: list[EndpointView], expected: bool) -> None:
     """Only what takes new work counts."""
-    assert has_ready(found) is expected
+    assert has_ready_endpoint(found) is expected

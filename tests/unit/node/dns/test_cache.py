@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dray.node.dns.core.cache import VARIANTS_BYTES_MAX, ResponseCache
-from dray.node.dns.core.resolver import Answer
+from dray.node.dns.core.resolver import EncodedResponse
 from dray.node.dns.core.zone import HOST_CLIENT
 from tests.dns_world import an_asker
 
@@ -13,16 +13,18 @@ BLOG = an_asker("blog")
 
 def an_answer(
     *variants: bytes, keys: tuple[str, ...] = ("web.shop",), brief: bool = False
-) -> Answer:
+) -> EncodedResponse:
     """Return an answer of these variants; each gets an id in front."""
-    return Answer(tuple(b"ID" + each for each in variants or (b"x",)), frozenset(keys), brief)
+    return EncodedResponse(
+        tuple(b"ID" + each for each in variants or (b"x",)), frozenset(keys), brief
+    )
 
 
 def test_variants_in_turn() -> None:
     """Each variant is sent in turn, without its id."""
     cache = ResponseCache()
     cache.put(SHOP, b"q", an_answer(b"1", b"2"))
-    sent = cache.ready(SHOP)[b"q"]
+    sent = cache.get_response_table(SHOP)[b"q"]
     assert [next(sent) for _ in range(5)] == [b"1", b"2", b"1", b"2", b"1"]
 
 
@@ -30,20 +32,20 @@ def test_askers_are_apart() -> None:
     """An answer for one asker is not another's."""
     cache = ResponseCache()
     cache.put(SHOP, b"q", an_answer())
-    assert b"q" not in cache.ready(BLOG)
-    assert b"q" in cache.ready(SHOP)
+    assert b"q" not in cache.get_response_table(BLOG)
+    assert b"q" in cache.get_response_table(SHOP)
 
 
 def test_forget_by_key() -> None:
     """A changed key drops what depends on it, in a table that is in use, and nothing else."""
     cache = ResponseCache()
-    table = cache.ready(SHOP)
+    table = cache.get_response_table(SHOP)
     cache.put(SHOP, b"1", an_answer(keys=("a", "b")))
     cache.put(SHOP, b"2", an_answer(keys=("b",)))
     cache.put(SHOP, b"3", an_answer(keys=("c",)))
-    cache.forget(["b", "nothing"])
+    cache.invalidate_zone_keys(["b", "nothing"])
     assert list(table) == [b"3"]
-    cache.forget(["c"])
+    cache.invalidate_zone_keys(["c"])
     assert (list(table), cache.size_bytes, len(cache)) == ([], 0, 0)
     cache.put(SHOP, b"4", an_answer())
     assert list(table) == [b"4"]
@@ -52,17 +54,17 @@ def test_forget_by_key() -> None:
 def test_what_was_asked_for_is_told_when_it_is_dropped() -> None:
     """An answer that was made ahead counts from the first time that somebody gets it."""
     cache = ResponseCache()
-    table = cache.ready(SHOP)
+    table = cache.get_response_table(SHOP)
     cache.put(SHOP, b"1", an_answer())
     cache.put(SHOP, b"2", an_answer(b"1", b"2"), is_ahead=True)
     cache.put(SHOP, b"3", an_answer(), is_ahead=True)
     assert [next(table[b"2"]) for _ in range(3)] == [b"1", b"2", b"1"]
-    assert sorted(cache.forget(["web.shop"])) == [(SHOP, b"1"), (SHOP, b"2")]
-    assert cache.lacks(SHOP, b"1")
-    assert not cache.lacks(BLOG, b"1")  # it is not known
+    assert sorted(cache.invalidate_zone_keys(["web.shop"])) == [(SHOP, b"1"), (SHOP, b"2")]
+    assert cache.is_response_missing(SHOP, b"1")
+    assert not cache.is_response_missing(BLOG, b"1")  # it is not known
     cache.put(SHOP, b"1", an_answer(), is_ahead=True)
-    assert not cache.lacks(SHOP, b"1")
-    assert cache.forget(["web.shop"]) == []
+    assert not cache.is_response_missing(SHOP, b"1")
+    assert cache.invalidate_zone_keys(["web.shop"]) == []
 
 
 def test_brief_answers() -> None:
@@ -71,13 +73,13 @@ def test_brief_answers() -> None:
     cache.put(SHOP, b"1", an_answer(brief=True))
     cache.put(SHOP, b"2", an_answer())
     cache.drop_short_lived()
-    assert list(cache.ready(SHOP)) == [b"2"]
+    assert list(cache.get_response_table(SHOP)) == [b"2"]
 
 
 def test_only_what_can_come_again_is_kept() -> None:
     """An answer to a query that never comes again is not kept."""
     cache = ResponseCache()
-    cache.put(SHOP, b"1", Answer((b"IDx",), is_reusable=False))
+    cache.put(SHOP, b"1", EncodedResponse((b"IDx",), is_cacheable=False))
     assert len(cache) == 0
 
 
@@ -86,7 +88,7 @@ def test_bounded_by_asker() -> None:
     cache = ResponseCache(answers_per_asker_max=2)
     for query in (b"1", b"2", b"3"):
         cache.put(SHOP, query, an_answer())
-    assert list(cache.ready(SHOP)) == [b"2", b"3"]
+    assert list(cache.get_response_table(SHOP)) == [b"2", b"3"]
 
 
 def test_bounded_in_bytes() -> None:
@@ -96,9 +98,9 @@ def test_bounded_in_bytes() -> None:
     for number in range(100):
         cache.put(SHOP, b"%d" % number, an_answer(b"x" * 500))
         assert cache.size_bytes <= 20_000
-    assert b"q" in cache.ready(BLOG)
-    assert 5 < len(cache.ready(SHOP)) < 30
-    assert b"99" in cache.ready(SHOP)
+    assert b"q" in cache.get_response_table(BLOG)
+    assert 5 < len(cache.get_response_table(SHOP)) < 30
+    assert b"99" in cache.get_response_table(SHOP)
 
 
 def test_many_large_variants() -> None:
@@ -115,8 +117,8 @@ def test_replaced() -> None:
     size = cache.size_bytes
     cache.put(SHOP, b"q", an_answer(b"new", keys=("b",)))
     assert cache.size_bytes == size
-    cache.forget(["a"])
-    assert next(cache.ready(SHOP)[b"q"]) == b"new"
+    cache.invalidate_zone_keys(["a"])
+    assert next(cache.get_response_table(SHOP)[b"q"]) == b"new"
 
 
 def test_retain() -> None:
@@ -124,8 +126,8 @@ def test_retain() -> None:
     cache = ResponseCache()
     cache.put(SHOP, b"q", an_answer())
     cache.put(HOST_CLIENT, b"q", an_answer())
-    cache.retain([HOST_CLIENT])
+    cache.retain_clients([HOST_CLIENT])
     assert len(cache) == 1
-    cache.retain([])
+    cache.retain_clients([])
     assert cache.size_bytes == 0
-    assert b"q" not in cache.ready(SHOP)
+    assert b"q" not in cache.get_response_table(SHOP)

@@ -6,7 +6,7 @@ import asyncio
 
 from dray.model import EndpointView, MemberState, ServiceKey
 from dray.node.dns.core.feed import DeltaEncoder, ViewReplica
-from dray.node.dns.frames import Kind, frame, read_frame
+from dray.node.dns.frames import Kind, encode_frame, read_frame
 from tests.dns_world import HOME, WEB, World, an_endpoint, node_id
 
 
@@ -21,8 +21,8 @@ class Rig:
     def tell(self, service: ServiceKey = WEB) -> list[int | EndpointView]:
         """Tell of a service as it is now; return what was sent of its endpoints."""
         view = self.world.view()
-        update = self.sent.update(view, service)
-        assert self.mirror.put(update) == service
+        update = self.sent.encode_update(view, service)
+        assert self.mirror.apply_update(update) == service
         assert self.mirror.endpoints(service) == view.endpoints(service)
         return update[-1]
 
@@ -63,10 +63,10 @@ def test_a_service_that_is_gone_is_told_anew() -> None:
     rig = Rig()
     rig.world.web(1)
     first = rig.tell()
-    assert rig.sent.services() == {WEB}
+    assert rig.sent.sent_services() == {WEB}
     rig.world.withdraw("b", WEB)
     assert rig.tell() == []
-    assert (rig.sent.services(), rig.mirror.service(WEB)) == (frozenset(), None)
+    assert (rig.sent.sent_services(), rig.mirror.service(WEB)) == (frozenset(), None)
     rig.world.web(1)
     assert rig.tell() == first
 
@@ -88,9 +88,9 @@ async def test_messages_arrive_as_they_were_sent() -> None:
     """Endpoints are written in a way of their own; what ends within a message is no message."""
     world = World()
     world.web(1, 2, 3)
-    update = DeltaEncoder().update(world.view(), WEB)
+    update = DeltaEncoder().encode_update(world.view(), WEB)
     reader = asyncio.StreamReader()
-    reader.feed_data(frame(Kind.SERVICES, [update]) + frame(Kind.START)[:-1])
+    reader.feed_data(encode_frame(Kind.SERVICES, [update]) + encode_frame(Kind.START)[:-1])
     reader.feed_eof()
     assert await read_frame(reader) == (Kind.SERVICES, [update])
     assert await read_frame(reader) is None

@@ -90,19 +90,19 @@ def test_what_is_told_wins() -> None:
 def test_rates() -> None:
     """A client that has used its burst up goes on at the rate; another one is not affected."""
     rates = ClientRateLimiter(rate_per_s=10.0, burst=5.0, clients_max=2)
-    assert [rates.allows("a", 0.0) for _ in range(7)] == [True] * 5 + [False] * 2
-    assert rates.allows("b", 0.0)
-    assert rates.allows("a", 0.1)
-    assert not rates.allows("a", 0.1)
-    assert [rates.allows("a", 100.0) for _ in range(7)].count(True) == 5
+    assert [rates.try_acquire("a", 0.0) for _ in range(7)] == [True] * 5 + [False] * 2
+    assert rates.try_acquire("b", 0.0)
+    assert rates.try_acquire("a", 0.1)
+    assert not rates.try_acquire("a", 0.1)
+    assert [rates.try_acquire("a", 100.0) for _ in range(7)].count(True) == 5
 
 
 def test_rates_are_of_few_clients() -> None:
     """Of more clients than there is room for, the one that was unused longest starts again."""
     rates = ClientRateLimiter(rate_per_s=0.0, burst=1.0, clients_max=2)
-    assert rates.allows("a", 0.0)
-    assert rates.allows("b", 0.0)
-    assert not rates.allows("a", 0.0)
-    assert rates.allows("c", 0.0)
-    assert not rates.allows("a", 0.0)
-    assert rates.allows("b", 0.0)
+    assert rates.try_acquire("a", 0.0)
+    assert rates.try_acquire("b", 0.0)
+    assert not rates.try_acquire("a", 0.0)
+    assert rates.try_acquire("c", 0.0)
+    assert not rates.try_acquire("a", 0.0)
+    assert rates.try_acquire("b", 0.0)

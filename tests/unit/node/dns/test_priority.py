@@ -2,31 +2,31 @@
 
 from __future__ import annotations
 
-from dray.node.dns.priority import COOLDOWN_S, CPU_CHECK_INTERVAL_S, PriorityPolicy
+from dray.node.dns.priority import CPU_CHECK_INTERVAL_S, REALTIME_COOLDOWN_S, PriorityPolicy
 
 
 def after(*shares: float) -> PriorityPolicy:
     """Return what came of looks, each of which found such a share of a processor used."""
     urgency = PriorityPolicy()
     for share in shares:
-        urgency.note(share * CPU_CHECK_INTERVAL_S, CPU_CHECK_INTERVAL_S)
+        urgency.record_cpu_usage(share * CPU_CHECK_INTERVAL_S, CPU_CHECK_INTERVAL_S)
     return urgency
 
 
 def test_who_needs_little_stays_urgent() -> None:
     """Usual use changes nothing."""
-    assert after(*[0.05] * 100).is_urgent
+    assert after(*[0.05] * 100).is_realtime
 
 
 def test_a_flood_takes_it_at_once() -> None:
     """From the first look that found much used on it is as any other process."""
-    assert not after(0.01, 0.9).is_urgent
-    assert PriorityPolicy().note(0.9 * CPU_CHECK_INTERVAL_S, CPU_CHECK_INTERVAL_S)
+    assert not after(0.01, 0.9).is_realtime
+    assert PriorityPolicy().record_cpu_usage(0.9 * CPU_CHECK_INTERVAL_S, CPU_CHECK_INTERVAL_S)
 
 
 def test_it_comes_back_after_a_while() -> None:
     """Only after it was modest for some time in a row."""
-    calm = [0.1] * (round(COOLDOWN_S / CPU_CHECK_INTERVAL_S) + 1)
-    assert after(0.9, *calm).is_urgent
-    assert not after(0.9, *calm[2:]).is_urgent
-    assert not after(0.9, *calm[2:], 0.9, *calm[2:]).is_urgent
+    calm = [0.1] * (round(REALTIME_COOLDOWN_S / CPU_CHECK_INTERVAL_S) + 1)
+    assert after(0.9, *calm).is_realtime
+    assert not after(0.9, *calm[2:]).is_realtime
+    assert not after(0.9, *calm[2:], 0.9, *calm[2:]).is_realtime

@@ -8,9 +8,9 @@ from dray.addresses import HostPort
 from dray.node.dns.core.config import UPSTREAM_TIMEOUT_S
 from dray.node.dns.core.resolv_conf import (
     HostResolvConf,
-    container_resolv_conf,
     parse_resolv_conf,
-    upstreams_of,
+    render_container_resolv_conf,
+    select_upstreams,
 )
 
 SERVERS = ("10.192.0.1",)
@@ -45,13 +45,13 @@ def test_the_machines_own(text: str, expected: HostResolvConf) -> None:
 def test_never_to_ourselves() -> None:
     """An upstream that is ourselves is left out; the same address at another port is not us."""
     machine = HostResolvConf(("10.192.0.1", "192.0.2.1"))
-    assert upstreams_of(machine, [HostPort("10.192.0.1", 53)]) == (HostPort("192.0.2.1", 53),)
-    assert len(upstreams_of(machine, [HostPort("10.192.0.1", 5_353)])) == 2
+    assert select_upstreams(machine, [HostPort("10.192.0.1", 53)]) == (HostPort("192.0.2.1", 53),)
+    assert len(select_upstreams(machine, [HostPort("10.192.0.1", 5_353)])) == 2
 
 
 def test_a_container_of_a_project() -> None:
     """Short names are those of the project, then of the zone, then of the machine's domains."""
-    assert container_resolv_conf(SERVERS, "shop", machine_search=("example.com",)) == (
+    assert render_container_resolv_conf(SERVERS, "shop", machine_search=("example.com",)) == (
         "nameserver 10.192.0.1\n"
         "search shop.dray.internal dray.internal example.com\n"
         "options ndots:1 timeout:5 timeout:1 attempts:5\n"
@@ -73,19 +73,19 @@ def as_glibc(text: str, option: str) -> int:
 
 def test_both_libraries_wait_for_slow_answers() -> None:
     """Each waits as long as an answer may take, and asks again each second."""
-    text = container_resolv_conf(SERVERS, "shop")
+    text = render_container_resolv_conf(SERVERS, "shop")
     total_s = as_musl(text, "timeout")
     assert total_s > UPSTREAM_TIMEOUT_S
     assert total_s / as_musl(text, "attempts") == 1
     assert as_glibc(text, "timeout") == 1
     assert as_glibc(text, "timeout") * as_glibc(text, "attempts") > UPSTREAM_TIMEOUT_S
-    own = container_resolv_conf(SERVERS, "shop", dns_opt=("timeout:3",))
+    own = render_container_resolv_conf(SERVERS, "shop", dns_opt=("timeout:3",))
     assert (as_musl(own, "timeout"), as_glibc(own, "timeout")) == (3, 3)
 
 
 def test_what_the_service_names() -> None:
     """Domains and options take the place of ours, "." means no domain; its servers come last."""
-    assert container_resolv_conf(
+    assert render_container_resolv_conf(
         SERVERS,
         "shop",
         dns=("192.0.2.1", "192.0.2.2"),
@@ -95,12 +95,12 @@ def test_what_the_service_names() -> None:
         "nameserver 10.192.0.1\nnameserver 192.0.2.1\nnameserver 192.0.2.2\nsearch a.example\n"
         "options timeout:5 timeout:1 attempts:5 ndots:3 rotate\n"
     )
-    assert "search" not in container_resolv_conf(SERVERS, "shop", dns_search=(".",))
+    assert "search" not in render_container_resolv_conf(SERVERS, "shop", dns_search=(".",))
 
 
 def test_as_long_as_everybody_reads() -> None:
     """No more servers and domains are named than C libraries read, the project's first."""
-    text = container_resolv_conf(
+    text = render_container_resolv_conf(
         tuple(f"10.192.0.{n}" for n in range(1, 6)),
         "shop",
         machine_search=tuple(f"{'x' * 60}{n}.example" for n in range(9)),

@@ -10,14 +10,14 @@ import dns.message
 import dns.rcode
 import pytest
 
-from dray.node.dns.core.resolver import Answer, Forward, resolve
+from dray.node.dns.core.resolver import EncodedResponse, ForwardDecision, resolve
 from dray.node.dns.core.wire import (
     TCP_BYTES_MAX,
     UDP_BYTES_MAX,
     UDP_BYTES_MIN,
-    Malformed,
+    MalformedQuery,
     Query,
-    limit_bytes,
+    max_udp_response_bytes,
     parse_query,
 )
 from dray.node.dns.core.zone import HOST_CLIENT, DnsClient
@@ -31,7 +31,7 @@ def answered(
     world: World | None = None,
     size_bytes_max: int = TCP_BYTES_MAX,
     asker: DnsClient = SHOP,
-) -> Answer | Forward:
+) -> EncodedResponse | ForwardDecision:
     """Return what comes of a datagram from a client of shop."""
     world = world or World()
     world.zone.update(world.view())
@@ -40,9 +40,9 @@ def answered(
     return resolve(query, world.zone, asker, random.Random(1), size_bytes_max)
 
 
-def read(answer: Answer | Forward) -> dns.message.Message:
+def read(answer: EncodedResponse | ForwardDecision) -> dns.message.Message:
     """Return the first variant as dnspython reads it."""
-    assert isinstance(answer, Answer)
+    assert isinstance(answer, EncodedResponse)
     return dns.message.from_wire(answer.variants[0])
 
 
@@ -73,7 +73,7 @@ def test_what_is_not_ours_is_forwarded() -> None:
 
     So they are to a container that has other servers: it asks those next.
     """
-    assert isinstance(answered(query_bytes("example.com")), Forward)
+    assert isinstance(answered(query_bytes("example.com")), ForwardDecision)
     asker = replace(SHOP, has_servers=True)
     assert read(answered(query_bytes("example.com"), asker=asker)).rcode() == dns.rcode.REFUSED
     query = dns.message.make_query("example.com", "A", flags=0)
@@ -140,9 +140,9 @@ def test_truncation(payload: int | None, limit: int) -> None:
     data = query_bytes("web.shop.dray.internal", payload=payload)
     query = parse_query(data)
     assert isinstance(query, Query)
-    assert limit_bytes(query) == limit
+    assert max_udp_response_bytes(query) == limit
     answer = answered(data, world, limit)
-    assert isinstance(answer, Answer)
+    assert isinstance(answer, EncodedResponse)
     seen: set[str] = set()
     for variant in answer.variants:
         message = dns.message.from_wire(variant)
@@ -162,7 +162,7 @@ def test_each_address_comes_first_equally() -> None:
     world.web(*range(1, 11))
     for payload in (None, 1_232):
         answer = answered(query_bytes("web", payload=payload), world)
-        assert isinstance(answer, Answer)
+        assert isinstance(answer, EncodedResponse)
         lists = [list(texts(dns.message.from_wire(variant))) for variant in answer.variants]
         assert sorted(found[0] for found in lists) == sorted(lists[0])
         assert all(sorted(found) == sorted(lists[0]) for found in lists)
@@ -173,7 +173,7 @@ def test_one_answer_for_a_vip() -> None:
     world = World()
     world.web(*range(1, 11), vip="10.224.0.1")
     answer = answered(query_bytes("web"), world)
-    assert isinstance(answer, Answer)
+    assert isinstance(answer, EncodedResponse)
     assert len(answer.variants) == 1
     assert list(texts(read(answer))) == ["10.224.0.1"]
 
@@ -181,14 +181,14 @@ def test_one_answer_for_a_vip() -> None:
 def test_what_is_kept_and_how_long() -> None:
     """Answers about nodes are kept for a second; those to queries with options not at all."""
     kept = answered(query_bytes("b.node.dray.internal"))
-    assert isinstance(kept, Answer)
-    assert (kept.is_brief, kept.is_reusable) == (True, True)
+    assert isinstance(kept, EncodedResponse)
+    assert (kept.is_short_lived, kept.is_cacheable) == (True, True)
     query = dns.message.make_query(
         "web.shop.dray.internal", "A", options=[dns.edns.CookieOption(b"c" * 8, b"")]
     )
     with_cookie = answered(query.to_wire())
-    assert isinstance(with_cookie, Answer)
-    assert not with_cookie.is_reusable
+    assert isinstance(with_cookie, EncodedResponse)
+    assert not with_cookie.is_cacheable
 
 
 @pytest.mark.parametrize(
@@ -223,13 +223,13 @@ def test_what_is_kept_and_how_long() -> None:
 def test_malformed(data: bytes, code: str | None) -> None:
     """What is no query gets a code, or nothing when an answer could start a loop."""
     found = parse_query(data)
-    assert isinstance(found, Malformed)
+    assert isinstance(found, MalformedQuery)
     assert found.reason
     if code is None:
-        assert found.answer is None
+        assert found.error_response is None
     else:
-        assert found.answer is not None
-        message = dns.message.from_wire(found.answer)
+        assert found.error_response is not None
+        message = dns.message.from_wire(found.error_response)
         assert dns.rcode.to_text(message.rcode()) == code
         assert message.id == int.from_bytes(data[:2], "big")
 
@@ -242,4 +242,4 @@ def test_the_node_itself_has_no_short_names() -> None:
     query = parse_query(query_bytes("web"))
     assert isinstance(query, Query)
     found = resolve(query, world.zone, HOST_CLIENT, random.Random(1), TCP_BYTES_MAX)
-    assert isinstance(found, Forward)
+    assert isinstance(found, ForwardDecision)

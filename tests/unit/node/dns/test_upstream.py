@@ -11,23 +11,23 @@ import dns.rrset
 import pytest
 
 from dray.node.dns.core.upstream import (
-    SERVE_STALE_S,
-    Question,
-    Rejected,
+    SERVE_STALE_MAX_AGE_S,
+    RejectionReason,
     UpstreamCache,
+    UpstreamQuestion,
     UpstreamResponse,
-    accept,
     adapt_response,
-    failure,
-    question_bytes,
-    question_of,
+    build_servfail_response,
+    encode_upstream_query,
+    to_upstream_question,
+    validate_response,
 )
 from dray.node.dns.core.wire import Query, parse_query
 from tests.dns_world import query_bytes, texts
 
 IDENT = 99
 ASKED = "www.example.com."
-QUESTION = Question(("www", "example", "com"), 1)
+QUESTION = UpstreamQuestion(("www", "example", "com"), 1)
 
 
 def a_query(name: str = ASKED, *, ident: int = 4711, payload: int | None = None) -> Query:
@@ -48,21 +48,21 @@ def a_response(*addresses: str, ttl_s: int = 60, name: str = ASKED) -> dns.messa
 
 def taken(response: dns.message.Message) -> UpstreamResponse:
     """Return the answer in the form that is kept."""
-    kept = accept(QUESTION, IDENT, response.to_wire(), "192.0.2.53")
+    kept = validate_response(QUESTION, IDENT, response.to_wire(), "192.0.2.53")
     assert isinstance(kept, UpstreamResponse), kept
     return kept
 
 
 def test_the_question_upstream() -> None:
     """What is asked upstream is the client's question, with EDNS and its marks as the client's."""
-    query = dns.message.from_wire(question_bytes(question_of(a_query()), 7))
+    query = dns.message.from_wire(encode_upstream_query(to_upstream_question(a_query()), 7))
     assert (query.id, query.edns, query.question[0].name.to_text()) == (7, -1, ASKED)
     assert query.flags & dns.flags.RD
     wanted = dns.message.make_query(ASKED, "AAAA", want_dnssec=True, payload=4_096)
     wanted.flags |= dns.flags.CD
     parsed = parse_query(wanted.to_wire())
     assert isinstance(parsed, Query)
-    query = dns.message.from_wire(question_bytes(question_of(parsed), 7))
+    query = dns.message.from_wire(encode_upstream_query(to_upstream_question(parsed), 7))
     assert (query.edns, query.payload) == (0, 1_232)
     assert query.ednsflags & dns.flags.DO
     assert query.flags & dns.flags.CD
@@ -142,22 +142,25 @@ def test_only_what_is_beside_the_answer_does_not_fit() -> None:
 )
 def test_what_is_no_answer(data: bytes) -> None:
     """Anything but a whole answer to this very question is passed over."""
-    assert accept(QUESTION, IDENT, data, "192.0.2.53") is Rejected.NOT_THE_ANSWER
+    assert (
+        validate_response(QUESTION, IDENT, data, "192.0.2.53")
+        is RejectionReason.INVALID_OR_MISMATCHED
+    )
 
 
 def test_another_type_is_no_answer() -> None:
     """The type must agree as well."""
-    other = Question(QUESTION.labels, 28)
-    found = accept(other, IDENT, a_response("192.0.2.1").to_wire(), "192.0.2.53")
-    assert found is Rejected.NOT_THE_ANSWER
+    other = UpstreamQuestion(QUESTION.labels, 28)
+    found = validate_response(other, IDENT, a_response("192.0.2.1").to_wire(), "192.0.2.53")
+    assert found is RejectionReason.INVALID_OR_MISMATCHED
 
 
 def test_truncated() -> None:
     """A truncated answer is to be asked for again."""
     response = a_response()
     response.flags |= dns.flags.TC
-    found = accept(QUESTION, IDENT, response.to_wire(), "192.0.2.53")
-    assert found is Rejected.TRUNCATED
+    found = validate_response(QUESTION, IDENT, response.to_wire(), "192.0.2.53")
+    assert found is RejectionReason.TRUNCATED
 
 
 def test_how_long_a_no_holds() -> None:
@@ -180,7 +183,7 @@ def test_how_long_a_yes_holds(given: int, kept: int) -> None:
 
 def test_a_failure_is_told() -> None:
     """Without any answer the client is told SERVFAIL, with its question."""
-    told = dns.message.from_wire(failure(a_query(payload=1_232), 1_232))
+    told = dns.message.from_wire(build_servfail_response(a_query(payload=1_232), 1_232))
     assert told.rcode() == dns.rcode.SERVFAIL
     assert told.question[0].name.to_text() == ASKED
 
@@ -193,8 +196,8 @@ def test_kept_until_it_runs_out() -> None:
     assert answers.get(QUESTION, 0.0) == (kept, 60)
     assert answers.get(QUESTION, 59.5) == (kept, 1)
     assert answers.get(QUESTION, 60.0) is None
-    assert answers.stale(QUESTION, 60.0) == kept
-    assert answers.stale(QUESTION, 60.0 + SERVE_STALE_S) is None
+    assert answers.get_stale(QUESTION, 60.0) == kept
+    assert answers.get_stale(QUESTION, 60.0 + SERVE_STALE_MAX_AGE_S) is None
 
 
 def test_a_failure_does_not_displace_an_answer() -> None:
@@ -205,17 +208,17 @@ def test_a_failure_does_not_displace_an_answer() -> None:
     answers = UpstreamCache()
     answers.put(QUESTION, failed, 0.0)
     assert answers.get(QUESTION, 0.5) == (failed, 1)
-    assert answers.stale(QUESTION, 0.5) is None
+    assert answers.get_stale(QUESTION, 0.5) is None
     kept = taken(a_response("192.0.2.1"))
     answers.put(QUESTION, kept, 1.0)
     answers.put(QUESTION, failed, 100.0)
-    assert answers.stale(QUESTION, 100.0) == kept
+    assert answers.get_stale(QUESTION, 100.0) == kept
 
 
 def test_bounds() -> None:
     """Beyond the bounds the answer that was unused for longest goes."""
     kept = taken(a_response("192.0.2.1"))
-    questions = [Question((f"n{number}",), 1) for number in range(4)]
+    questions = [UpstreamQuestion((f"n{number}",), 1) for number in range(4)]
     answers = UpstreamCache(kept_max=3)
     for question in questions[:3]:
         answers.put(question, kept, 0.0)

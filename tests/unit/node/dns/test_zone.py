@@ -12,9 +12,9 @@ from dray.model import (
     ServiceKey,
     ServiceRevision,
 )
-from dray.node.dns.core.names import stack_names
+from dray.node.dns.core.names import split_swarm_service_name
 from dray.node.dns.core.zone import HOST_CLIENT, DnsClient
-from dray.node.gossip.core.facts.packing import pack_service
+from dray.node.gossip.core.facts.packing import encode_service_facts
 from tests.dns_world import WEB, World, an_asker, an_endpoint, labels_of, texts
 
 DB = ServiceKey("shop", "my_db")
@@ -128,8 +128,8 @@ def test_what_exists_and_whose_it_is(name: str, exists: bool, is_ours: bool) -> 
     """Everything below the zone is answered here; outside, only what a short name finds."""
     world = two_projects()
     world.zone.update(world.view())
-    found = world.zone.find(labels_of(name), SHOP)
-    assert (found.exists, found.is_ours) == (exists, is_ours)
+    found = world.zone.look_up(labels_of(name), SHOP)
+    assert (found.exists, found.is_authoritative) == (exists, is_ours)
 
 
 @pytest.mark.parametrize(
@@ -163,9 +163,9 @@ def test_names_that_swarm_answers(name: str, asker: DnsClient, expected: list[st
 
 def test_readings_of_a_stacks_name() -> None:
     """Both parts may have underscores, and neither is empty."""
-    assert list(stack_names("my_shop_web")) == [("my", "shop_web"), ("my_shop", "web")]
-    assert list(stack_names("_dmarc")) == list(stack_names("shop_")) == []
-    assert list(stack_names("shop_web.example")) == []
+    assert list(split_swarm_service_name("my_shop_web")) == [("my", "shop_web"), ("my_shop", "web")]
+    assert list(split_swarm_service_name("_dmarc")) == list(split_swarm_service_name("shop_")) == []
+    assert list(split_swarm_service_name("shop_web.example")) == []
 
 
 def test_other_names_come_before_swarms() -> None:
@@ -203,7 +203,7 @@ def test_a_dot_within_a_label_is_no_separator() -> None:
     """A label that holds a dot never means two labels."""
     world = two_projects()
     world.zone.update(world.view())
-    assert not world.zone.find(("1.web", "shop", "dray", "internal"), SHOP).exists
+    assert not world.zone.look_up(("1.web", "shop", "dray", "internal"), SHOP).exists
 
 
 def test_both_families() -> None:
@@ -253,7 +253,7 @@ def test_reverse(address: str, asker: DnsClient, expected: list[str]) -> None:
 def test_reverse_of_an_address_that_a_file_names() -> None:
     """It is the service's name, for who is on the network that it is of."""
     world = World()
-    value = pack_service(
+    value = encode_service_facts(
         ServiceFacts(
             ServiceRevision(1),
             "10.224.0.1",
@@ -266,7 +266,7 @@ def test_reverse_of_an_address_that_a_file_names() -> None:
     name = ["web.shop.dray.internal."]
     assert list(texts(world.ask("9.0.5.10.in-addr.arpa", "PTR", SHOP))) == name
     assert list(texts(world.ask("9.0.6.10.in-addr.arpa", "PTR", DnsClient()))) == name
-    assert not world.zone.find(labels_of("9.0.5.10.in-addr.arpa"), BLOG).is_ours
+    assert not world.zone.look_up(labels_of("9.0.5.10.in-addr.arpa"), BLOG).is_authoritative
     assert world.addresses("web", SHOP) == ["10.224.0.1"], "a name leads to the VIP as before"
 
 
@@ -277,7 +277,7 @@ def test_reverse_of_others(name: str) -> None:
     """Reverse names outside of the cluster's ranges are not answered here."""
     world = two_projects()
     world.zone.update(world.view())
-    assert not world.zone.find(labels_of(name), SHOP).is_ours
+    assert not world.zone.look_up(labels_of(name), SHOP).is_authoritative
 
 
 def test_links() -> None:
@@ -347,7 +347,7 @@ def test_last_resort() -> None:
     world.set_member("b", MemberState.DEAD)
     assert world.addresses("web", SHOP) == ["10.192.0.1"]
     assert world.addresses("1.web", SHOP) == ["10.192.0.1"]
-    assert world.zone.find(("web",), SHOP).is_last_resort
+    assert world.zone.look_up(("web",), SHOP).uses_unready_endpoints
     world.set_member("b", MemberState.LEFT)
     assert world.addresses("web", SHOP) == []
 

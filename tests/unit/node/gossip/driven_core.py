@@ -7,12 +7,12 @@ from collections.abc import Callable
 
 from dray.model import Member, MemberState, ReachKind
 from dray.names import ClusterId, NodeId, id_text
-from dray.node.gossip.core.config import Identity, Parameters
+from dray.node.gossip.core.config import NodeIdentity, SwimParameters
 from dray.node.gossip.core.interface import (
-    Address,
     ArmTimer,
     DatagramReceived,
     Effect,
+    GossipAddress,
     PublishFact,
     SendDatagram,
     TcpProbeFinished,
@@ -21,68 +21,72 @@ from dray.node.gossip.core.interface import (
 )
 from dray.node.gossip.core.members.rumours import Rumour
 from dray.node.gossip.core.swim import SwimCore
-from dray.node.gossip.core.wire.datagrams import decode, encode, encode_rumour
+from dray.node.gossip.core.wire.datagrams import decode_datagram, encode_datagram, encode_rumour
 from dray.node.gossip.core.wire.messages import (
     Datagram,
-    Gossip,
     Message,
+    PiggybackOnly,
     Ping,
-    Sender,
+    SenderHeader,
     cluster_tag,
 )
 from tests.contract.facts.builders import node_id
 
 CLUSTER = ClusterId(id_text(bytes(16)))
 # Probes are rare, so that a test decides what happens meanwhile.
-PARAMETERS = Parameters(probe_period_s=30.0, tombstone_keep_s=20.0, gone_keep_s=30.0)
-ME = Sender(node_id("me"), 10, 0, "me", Address("127.0.0.1", 1))
+PARAMETERS = SwimParameters(
+    probe_period_s=30.0, tombstone_retention_s=20.0, departed_member_retention_s=30.0
+)
+ME = SenderHeader(node_id("me"), 10, 0, "me", GossipAddress("127.0.0.1", 1))
 
 
-def sender(name: str, port: int = 2, *, life: int = 1, incarnation: int = 0) -> Sender:
+def sender(name: str, port: int = 2, *, life: int = 1, incarnation: int = 0) -> SenderHeader:
     """Return another node."""
-    return Sender(node_id(name), life, incarnation, name, Address("127.0.0.1", port))
+    return SenderHeader(node_id(name), life, incarnation, name, GossipAddress("127.0.0.1", port))
 
 
-def datagram(by: Sender, message: Message, *items: bytes, digest: int = 0) -> DatagramReceived:
+def datagram(
+    by: SenderHeader, message: Message, *items: bytes, digest: int = 0
+) -> DatagramReceived:
     """Return the event of a datagram from another node."""
-    data = encode(cluster_tag(CLUSTER), by, digest, message, items)
+    data = encode_datagram(cluster_tag(CLUSTER), by, digest, message, items)
     return DatagramReceived(by.address, data)
 
 
 class Bench:
     """A started core, its clock, and its newest timers."""
 
-    def __init__(self, parameters: Parameters = PARAMETERS) -> None:
-        identity = Identity(CLUSTER, ME.node_id, ME.name, ME.address, ME.life)
+    def __init__(self, parameters: SwimParameters = PARAMETERS) -> None:
+        identity = NodeIdentity(CLUSTER, ME.node_id, ME.name, ME.address, ME.boot_number)
         self.core = SwimCore(identity, parameters, random.Random(1))
         self.now_s = 100.0
         self.timers: dict[TimerKey, ArmTimer] = {}
         self.told: list[Effect] = []
         self._take(self.core.start(self.now_s))
 
-    def _take(self, effects: list[Effect]) -> list[tuple[Address, Datagram]]:
+    def _take(self, effects: list[Effect]) -> list[tuple[GossipAddress, Datagram]]:
         sent = []
         for effect in effects:
             if isinstance(effect, ArmTimer):
                 self.timers[effect.key] = effect
             elif isinstance(effect, SendDatagram):
-                decoded = decode(effect.data)
+                decoded = decode_datagram(effect.data)
                 assert isinstance(decoded, Datagram)
-                sent.append((effect.to, decoded))
+                sent.append((effect.destination, decoded))
             else:
                 self.told.append(effect)
         return sent
 
     def hear(
-        self, by: Sender, message: Message, *items: bytes, digest: int | None = None
-    ) -> list[tuple[Address, Datagram]]:
+        self, by: SenderHeader, message: Message, *items: bytes, digest: int | None = None
+    ) -> list[tuple[GossipAddress, Datagram]]:
         """Give the core a datagram; return what it sends. The digest agrees unless given."""
         event = datagram(by, message, *items, digest=digest or 0)
         return self._take(self.core.handle(event, self.now_s))
 
     def fire(
         self, kind: str, about: NodeId | str = "", *, late_s: float = 0.0
-    ) -> list[tuple[Address, Datagram]]:
+    ) -> list[tuple[GossipAddress, Datagram]]:
         """Let time pass until a timer is due (and `late_s` more), and fire it."""
         timer = self.timers.pop(TimerKey(kind, about))
         self.now_s = max(self.now_s, timer.at_s) + late_s
@@ -118,14 +122,14 @@ class Bench:
         return self.member(name).state
 
 
-def rumour(by: Sender, state: MemberState, *, incarnation: int | None = None) -> bytes:
+def rumour(by: SenderHeader, state: MemberState, *, incarnation: int | None = None) -> bytes:
     """Return a rumour about a node, at its incarnation unless given."""
     at = by.incarnation if incarnation is None else incarnation
     is_alive = state is MemberState.ALIVE
     return encode_rumour(
         Rumour(
             by.node_id,
-            by.life,
+            by.boot_number,
             at,
             state,
             by.name if is_alive else "",
@@ -146,7 +150,7 @@ def probe_of(bench: Bench) -> Ping:
 
 def suspected(bench: Bench) -> None:
     """Bring the core to suspect a."""
-    bench.hear(A, Gossip())
+    bench.hear(A, PiggybackOnly())
     probe_of(bench)
     bench.fire("ask", A.node_id)
     bench.fire("verdict", A.node_id)

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from dray.model import Fact, FactKey, FactView, Member, MemberState, ReachKind
 from dray.node.core.usable_endpoints import EndpointStatus, classify_endpoint
-from dray.node.gossip.core.facts.carryover import CARRYOVER_TTL_S, Carryover
+from dray.node.gossip.core.facts.carryover import RETAINED_FACT_TTL_S, RestartFactRetainer
 from dray.node.gossip.core.facts.store import FactStore
 from tests.contract.facts.builders import WEB, fact, member, node_id, service_fact
 
@@ -18,7 +18,7 @@ class Reader:
 
     def __init__(self) -> None:
         self.store = FactStore()
-        self.carryover = Carryover(self.store.view())
+        self.carryover = RestartFactRetainer(self.store.view())
         self.hear(
             member("a"), fact("a", SUBNET.name, b"net"), service_fact("a", 1, 2, vip="10.0.0.9")
         )
@@ -30,8 +30,8 @@ class Reader:
                 self.store.put_member(change)
             else:
                 self.store.merge(change, 0.0)
-            self.carryover.follow(self.store.view(), self.store.take_changed_keys(), 0.0)
-        return self.carryover.view(self.store.view())
+            self.carryover.track_view_change(self.store.view(), self.store.take_changed_keys(), 0.0)
+        return self.carryover.with_retained_facts(self.store.view())
 
 
 def slots(view: FactView) -> list[int]:
@@ -57,8 +57,8 @@ def test_a_new_life_drops_nothing_before_its_facts_arrive() -> None:
 def test_old_endpoints_keep_their_standing() -> None:
     """A node that is back after a power cut does not make its old endpoints ready."""
     for seen, kept in (
-        (ReachKind.SILENT, EndpointStatus.LOST),
-        (ReachKind.REFUSED, EndpointStatus.RESERVE),
+        (ReachKind.SILENT, EndpointStatus.ON_DEAD_NODE),
+        (ReachKind.REFUSED, EndpointStatus.READY_ON_SUSPECT_NODE),
     ):
         dead = replace(member("a", MemberState.DEAD), seen=seen)
         view = Reader().hear(dead, member("a", life=2))
@@ -69,8 +69,8 @@ def test_what_the_new_life_does_not_publish_expires() -> None:
     """Readers see the expiry as a newer view, and later changes as usual."""
     reader = Reader()
     between = reader.hear(member("a", life=2))
-    assert not reader.carryover.expire(reader.store.view(), CARRYOVER_TTL_S - 1)
-    assert reader.carryover.expire(reader.store.view(), CARRYOVER_TTL_S)
+    assert not reader.carryover.expire_retained_facts(reader.store.view(), RETAINED_FACT_TTL_S - 1)
+    assert reader.carryover.expire_retained_facts(reader.store.view(), RETAINED_FACT_TTL_S)
     expired = reader.hear()
     assert (slots(expired), list(expired.services()), expired.fact(SUBNET)) == ([], [], None)
     assert expired.sequence > between.sequence

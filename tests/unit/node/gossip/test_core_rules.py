@@ -7,11 +7,11 @@ import pytest
 from dray.errors import InvalidRequest
 from dray.model import Fact, FactKey, FactVersion, MemberState, ReachKind
 from dray.names import ClusterId
-from dray.node.gossip.core.config import Identity
+from dray.node.gossip.core.config import NodeIdentity
 from dray.node.gossip.core.facts.fragments import fragment_fact
 from dray.node.gossip.core.interface import (
-    Address,
     DatagramReceived,
+    GossipAddress,
     LoopLagged,
     MemberChanged,
     StartTcpProbe,
@@ -19,14 +19,14 @@ from dray.node.gossip.core.interface import (
     TimerKey,
 )
 from dray.node.gossip.core.members.rumours import Rumour
-from dray.node.gossip.core.wire.datagrams import encode
+from dray.node.gossip.core.wire.datagrams import encode_datagram
 from dray.node.gossip.core.wire.messages import (
     Ack,
-    Gossip,
     Nack,
+    PiggybackOnly,
     Ping,
     PingRequest,
-    Sender,
+    SenderHeader,
     cluster_tag,
 )
 from tests.contract.facts.builders import node_id
@@ -61,7 +61,7 @@ def test_a_ping_is_answered_where_it_came_from() -> None:
 def test_every_datagram_introduces_its_sender() -> None:
     """Whoever speaks is a member from then on, where it says it is, and its contact is noted."""
     bench = Bench()
-    bench.hear(A, Gossip())
+    bench.hear(A, PiggybackOnly())
     member = bench.member("a")
     assert (member.state, member.gossip_port) == (MemberState.ALIVE, 2)
     assert member.last_contact_at_s == bench.now_s
@@ -71,25 +71,25 @@ def test_every_datagram_introduces_its_sender() -> None:
 def test_another_cluster_is_dropped() -> None:
     """A datagram of another cluster, or one that bears our own id, is counted and dropped."""
     bench = Bench()
-    data = encode(cluster_tag(ClusterId("other")), A, 0, Ping(1, None))
+    data = encode_datagram(cluster_tag(ClusterId("other")), A, 0, Ping(1, None))
     assert bench.core.handle(DatagramReceived(A.address, data), 100.0) == []
     assert bench.core.handle(datagram(ME, Ping(1, None)), 100.0) == []
-    assert (bench.core.counts.foreign, bench.core.counts.own) == (1, 1)
+    assert (bench.core.counters.foreign, bench.core.counters.own) == (1, 1)
 
 
 def test_an_older_life_is_dropped() -> None:
     """Once a new life was heard of, a late datagram of the older one changes nothing."""
     bench = Bench()
-    bench.hear(sender("a", 5, life=2), Gossip())
+    bench.hear(sender("a", 5, life=2), PiggybackOnly())
     assert bench.hear(A, Ping(1, None)) == []
     assert (bench.member("a").life, bench.member("a").gossip_port) == (2, 5)
-    assert bench.core.counts.stale == 1
+    assert bench.core.counters.stale == 1
 
 
 def test_a_probe_that_is_answered() -> None:
     """An answer to our own probe is seen evidence, with its time, and measures the round trip."""
     bench = Bench()
-    bench.hear(A, Gossip())
+    bench.hear(A, PiggybackOnly())
     ping = probe_of(bench)
     bench.now_s += 0.04
     bench.hear(A, Ack(ping.sequence))
@@ -105,7 +105,7 @@ def test_a_probe_that_is_answered() -> None:
 def test_an_answer_from_another_does_not_count() -> None:
     """Somebody else's answer with the right number does not answer for the target."""
     bench = Bench()
-    bench.hear(A, Gossip())
+    bench.hear(A, PiggybackOnly())
     ping = probe_of(bench)
     bench.hear(B, Ack(ping.sequence))
     bench.fire("ask", A.node_id)
@@ -116,17 +116,17 @@ def test_an_answer_from_another_does_not_count() -> None:
 def test_helpers_are_asked_and_vouch() -> None:
     """Without an answer others are asked; who is reached by a helper is silent, not suspect."""
     bench = Bench()
-    bench.hear(A, Gossip())
+    bench.hear(A, PiggybackOnly())
     ping = probe_of(bench)
     for other in (B, C):
-        bench.hear(other, Gossip())
+        bench.hear(other, PiggybackOnly())
     asked = bench.fire("ask", A.node_id)
     assert [(to, d.message) for to, d in asked[:1]] == [(A.address, ping)], "it is pinged again"
     assert {to for to, _ in asked[1:]} == {B.address, C.address}
     assert all(d.message == PingRequest(ping.sequence, A.node_id, A.address) for _, d in asked[1:])
     (reach,) = (effect for effect in bench.told if isinstance(effect, StartTcpProbe))
-    assert (reach.target, reach.to) == (A.node_id, A.address)
-    bench.hear(B, Ack(ping.sequence, A.node_id, A.life, A.incarnation))
+    assert (reach.target, reach.destination) == (A.node_id, A.address)
+    bench.hear(B, Ack(ping.sequence, A.node_id, A.boot_number, A.incarnation))
     bench.fire("verdict", A.node_id)
     assert bench.state("a") is MemberState.ALIVE
     assert bench.core.evidence(bench.now_s) == (), "hearsay is no evidence of ours"
@@ -143,10 +143,10 @@ def test_helpers_are_asked_and_vouch() -> None:
 def test_a_node_doubts_itself_when_no_helper_answers(nacks: int, scale: float) -> None:
     """Half of a cluster that is cut off is no reason to wait longer for the rest."""
     bench = Bench()
-    bench.hear(A, Gossip())
+    bench.hear(A, PiggybackOnly())
     ping = probe_of(bench)
     for other in (B, C):
-        bench.hear(other, Gossip())
+        bench.hear(other, PiggybackOnly())
     bench.fire("ask", A.node_id)
     for helper in (B, C)[:nacks]:
         bench.hear(helper, Nack(ping.sequence))
@@ -169,12 +169,12 @@ def test_a_helper_says_when_it_was_not_answered() -> None:
 def test_a_helper_passes_the_answer_on() -> None:
     """Asked to probe, it pings the target, and its answer goes to who asked, once."""
     bench = Bench()
-    bench.hear(B, Gossip())
+    bench.hear(B, PiggybackOnly())
     sent = bench.hear(A, PingRequest(99, B.node_id, B.address))
     pings = [(to, d.message) for to, d in sent if isinstance(d.message, Ping)]
     assert [to for to, _ in pings] == [B.address]
     passed = bench.hear(B, Ack(pings[0][1].sequence))
-    assert (A.address, Ack(99, B.node_id, B.life, B.incarnation)) in [
+    assert (A.address, Ack(99, B.node_id, B.boot_number, B.incarnation)) in [
         (to, d.message) for to, d in passed
     ]
     assert bench.hear(B, Ack(pings[0][1].sequence)) == []
@@ -185,9 +185,9 @@ def test_silence_is_suspicion_then_death() -> None:
     bench = Bench()
     suspected(bench)
     start_s = bench.now_s
-    assert buried(bench) == PARAMETERS.last_chances
+    assert buried(bench) == PARAMETERS.final_pings
     # Nobody else could agree, so it is twice the shortest time.
-    last_chances_s = PARAMETERS.last_chances * PARAMETERS.last_chance_gap_s
+    last_chances_s = PARAMETERS.final_pings * PARAMETERS.final_ping_interval_s
     assert bench.now_s - start_s == pytest.approx(2 * PARAMETERS.suspicion_s + last_chances_s)
     assert bench.state("a") is MemberState.DEAD
     changes = [e.after.state for e in bench.told if isinstance(e, MemberChanged)]
@@ -198,10 +198,10 @@ def test_a_suspect_hears_of_it_and_refutes() -> None:
     """A suspect that speaks is told at once; its raised incarnation ends the suspicion."""
     bench = Bench()
     suspected(bench)
-    told = [item for _, d in bench.hear(A, Gossip()) for item in d.items]
+    told = [item for _, d in bench.hear(A, PiggybackOnly()) for item in d.items]
     assert Rumour(A.node_id, 1, 0, MemberState.SUSPECT, accuser=ME.node_id) in told
     assert bench.state("a") is MemberState.SUSPECT, "its silence is not explained by an old word"
-    bench.hear(sender("a", 2, incarnation=1), Gossip())
+    bench.hear(sender("a", 2, incarnation=1), PiggybackOnly())
     assert bench.state("a") is MemberState.ALIVE
     timer = bench.timers[TimerKey("suspicion", A.node_id)]
     bench.core.handle(TimerFired(timer.key, timer.generation), timer.at_s)
@@ -213,9 +213,9 @@ def test_an_ended_suspicion_does_not_shorten_the_next() -> None:
     bench = Bench()
     suspected(bench)
     first = bench.timers[TimerKey("suspicion", A.node_id)]
-    bench.hear(sender("a", 2, incarnation=1), Gossip())
+    bench.hear(sender("a", 2, incarnation=1), PiggybackOnly())
     bench.now_s += 2.0
-    bench.hear(B, Gossip(), rumour(A, MemberState.SUSPECT, incarnation=1))
+    bench.hear(B, PiggybackOnly(), rumour(A, MemberState.SUSPECT, incarnation=1))
     assert bench.state("a") is MemberState.SUSPECT
     bench.core.handle(TimerFired(first.key, first.generation), first.at_s)
     assert bench.state("a") is MemberState.SUSPECT
@@ -224,23 +224,23 @@ def test_an_ended_suspicion_does_not_shorten_the_next() -> None:
 def test_it_refutes_what_is_said_of_itself() -> None:
     """Held dead by others, it raises its incarnation above theirs, and spreads that."""
     bench = Bench()
-    bench.hear(B, Gossip(), rumour(ME, MemberState.DEAD, incarnation=4))
+    bench.hear(B, PiggybackOnly(), rumour(ME, MemberState.DEAD, incarnation=4))
     assert bench.member("me").incarnation == 5
     assert bench.state("me") is MemberState.ALIVE
     (_, answer), *_ = bench.hear(B, Ping(1, None))
     assert answer.sender.incarnation == 5
-    assert bench.core.counts.refutations == 1
-    bench.hear(B, Gossip(), rumour(ME, MemberState.SUSPECT, incarnation=4))
+    assert bench.core.counters.refutations == 1
+    bench.hear(B, PiggybackOnly(), rumour(ME, MemberState.SUSPECT, incarnation=4))
     assert bench.member("me").incarnation == 5, "an older word needs no answer"
 
 
 def test_a_rumour_of_a_later_life_of_ours_is_not_refuted() -> None:
     """Another daemon with our id and a later life cannot be outranked: counted, nothing more."""
     bench = Bench()
-    clone = Sender(ME.node_id, 11, 0, "me", ME.address)
-    bench.hear(B, Gossip(), rumour(clone, MemberState.SUSPECT))
+    clone = SenderHeader(ME.node_id, 11, 0, "me", ME.address)
+    bench.hear(B, PiggybackOnly(), rumour(clone, MemberState.SUSPECT))
     assert bench.member("me").life == 10
-    assert bench.core.counts.own == 1
+    assert bench.core.counters.own == 1
 
 
 @pytest.mark.parametrize("kind", ["ask", "suspicion"])
@@ -254,18 +254,18 @@ def test_it_does_not_judge_by_time_it_missed(kind: str) -> None:
         buried(bench)
         assert bench.state("a") is MemberState.DEAD, "put off, not given up"
     else:
-        bench.hear(A, Gossip())
+        bench.hear(A, PiggybackOnly())
         probe_of(bench)
         bench.fire(kind, A.node_id, late_s=30.0)
         assert TimerKey("verdict", A.node_id) not in bench.timers
         assert bench.state("a") is MemberState.ALIVE
-    assert bench.core.counted()["late"] == 1
+    assert bench.core.counter_values()["late"] == 1
 
 
 def test_its_own_lateness_suspends_verdicts() -> None:
     """While the driver says that the loop runs late, a verdict waits."""
     bench = Bench()
-    bench.hear(A, Gossip())
+    bench.hear(A, PiggybackOnly())
     probe_of(bench)
     bench.fire("ask", A.node_id)
     bench.core.handle(LoopLagged(0.9), bench.now_s + 0.2)
@@ -278,7 +278,7 @@ def test_its_own_lateness_suspends_verdicts() -> None:
 def test_a_busy_machine_misses_nobody_for_longer() -> None:
     """However often the loop runs late, probes stay as frequent, and wait three times as long."""
     bench = Bench()
-    bench.hear(A, Gossip())
+    bench.hear(A, PiggybackOnly())
     for _ in range(20):
         bench.now_s += 0.2
         bench.core.handle(LoopLagged(0.08), bench.now_s)
@@ -300,7 +300,9 @@ def test_the_dead_are_pinged_and_told() -> None:
     (to, sent), *_ = bench.fire("heal")
     assert to == A.address
     assert isinstance(sent.message, Ping)
-    death = Rumour(A.node_id, 1, 0, MemberState.DEAD, accuser=ME.node_id, reach=ReachKind.SILENT)
+    death = Rumour(
+        A.node_id, 1, 0, MemberState.DEAD, accuser=ME.node_id, accuser_probe_result=ReachKind.SILENT
+    )
     assert sent.items[0] == death
     bench.hear(sender("a", 2, incarnation=1), Ack(sent.message.sequence))
     assert bench.state("a") is MemberState.ALIVE
@@ -312,10 +314,10 @@ def test_the_gone_are_forgotten() -> None:
     bench = Bench()
     suspected(bench)
     buried(bench)
-    bench.now_s += PARAMETERS.gone_keep_s + 1.0
+    bench.now_s += PARAMETERS.departed_member_retention_s + 1.0
     bench.fire("heal")
     assert bench.core.view().member(A.node_id) is None
-    bench.hear(B, Gossip(), rumour(A, MemberState.DEAD))
+    bench.hear(B, PiggybackOnly(), rumour(A, MemberState.DEAD))
     assert bench.core.view().member(A.node_id) is None
 
 
@@ -324,10 +326,10 @@ def test_a_deleted_fact_that_turns_up_is_deleted_again() -> None:
     bench = Bench()
     bench.publish("node:x", b"old")
     bench.publish("node:x", None)
-    bench.now_s += PARAMETERS.tombstone_keep_s + 1.0
+    bench.now_s += PARAMETERS.tombstone_retention_s + 1.0
     bench.fire("heal")
     zombie = Fact(FactKey(ME.node_id, "node:x"), FactVersion(10, 1), b"old")
-    bench.hear(B, Gossip(), *fragment_fact(zombie))
+    bench.hear(B, PiggybackOnly(), *fragment_fact(zombie))
     assert bench.core.view().fact(zombie.key) is None
     spread = [item for _, d in bench.fire("spread") for item in d.items]
     deletions = [item for item in spread if not isinstance(item, Rumour) and item.data is None]
@@ -340,7 +342,7 @@ def test_an_older_value_of_its_own_fact_is_ignored() -> None:
     bench.publish("node:x", b"old")
     bench.publish("node:x", b"new")
     copy = Fact(FactKey(ME.node_id, "node:x"), FactVersion(10, 1), b"old")
-    bench.hear(B, Gossip(), *fragment_fact(copy))
+    bench.hear(B, PiggybackOnly(), *fragment_fact(copy))
     fact = bench.core.view().fact(copy.key)
     assert fact is not None
     assert (fact.value, fact.version.version) == (b"new", 2)
@@ -352,4 +354,4 @@ def test_an_older_value_of_its_own_fact_is_ignored() -> None:
 def test_an_identity_that_cannot_be_told_is_refused(name: str, host: str, life: int) -> None:
     """A name, address or life that no datagram can carry is refused at once, not in mid-work."""
     with pytest.raises(InvalidRequest, match="cannot gossip"):
-        Identity(CLUSTER, ME.node_id, name, Address(host, 1), life)
+        NodeIdentity(CLUSTER, ME.node_id, name, GossipAddress(host, 1), life)

@@ -19,39 +19,49 @@ from dray.model import (
     ServiceRevision,
 )
 from dray.names import NodeId
-from dray.node.gossip.core.broadcast_queue import ITEMS_MAX, BroadcastQueue, pack_items, sends_max
-from dray.node.gossip.core.config import Parameters
+from dray.node.gossip.core.broadcast_queue import (
+    QUEUED_ITEMS_MAX,
+    BroadcastQueue,
+    pack_items,
+    retransmit_limit,
+)
+from dray.node.gossip.core.config import SwimParameters
 from dray.node.gossip.core.facts.fragments import PARTIAL_FACTS_MAX, FactReassembler
-from dray.node.gossip.core.facts.packing import pack_service
-from dray.node.gossip.core.facts.store import TOMBSTONES_MAX, FactStore, MergeResult, bucket_of
-from dray.node.gossip.core.interface import Address, TimerFired, TimerKey
-from dray.node.gossip.core.members.probing import next_turn, targets
-from dray.node.gossip.core.members.roster import MEMBERS_KNOWN_MAX, Roster, sample
+from dray.node.gossip.core.facts.packing import encode_service_facts
+from dray.node.gossip.core.facts.store import (
+    TOMBSTONES_PER_NODE_MAX,
+    FactStore,
+    MergeResult,
+    digest_bucket_of,
+)
+from dray.node.gossip.core.interface import GossipAddress, TimerFired, TimerKey
+from dray.node.gossip.core.members.probing import next_probe_round, probe_ring_offsets
+from dray.node.gossip.core.members.roster import KNOWN_MEMBERS_MAX, MemberList, sample_node_ids
 from dray.node.gossip.core.members.rumours import (
     GOSSIPED_STATES,
     Rumour,
     apply_rumour,
-    precedence,
+    rumour_precedence,
 )
 from dray.node.gossip.core.members.suspicion import suspicion_timeout_s
 from dray.node.gossip.core.outbox import Timers
-from dray.node.gossip.core.wire.binary import Malformed
-from dray.node.gossip.core.wire.messages import BUCKETS, FactPiece
+from dray.node.gossip.core.wire.binary import MalformedData
+from dray.node.gossip.core.wire.messages import DIGEST_BUCKET_COUNT, FactFragment
 from tests.contract.facts.builders import endpoint, fact, member, node_id
 
 
 @pytest.mark.parametrize(("members", "sends"), [(1, 4), (9, 4), (10, 8), (99, 8), (100, 12)])
 def test_sends_grow_with_the_logarithm(members: int, sends: int) -> None:
     """News is sent 4 · ⌈log10(n + 1)⌉ times."""
-    assert sends_max(members, 4) == sends
+    assert retransmit_limit(members, 4) == sends
 
 
 def test_news_is_sent_a_bounded_number_of_times() -> None:
     """Every item is taken as often as it may be, those taken least first, and is then gone."""
     queue = BroadcastQueue()
     for name in "abc":
-        queue.put(name, name.encode())
-    taken = [queue.take(2, times_max=2) for _ in range(4)]
+        queue.enqueue(name, name.encode())
+    taken = [queue.take_for_datagram(2, times_max=2) for _ in range(4)]
     assert sorted(itertools.chain(*taken)) == [b"a", b"a", b"b", b"b", b"c", b"c"]
     assert taken[0] == [b"c", b"b"]
     assert b"a" in taken[1]
@@ -61,30 +71,30 @@ def test_news_is_sent_a_bounded_number_of_times() -> None:
 def test_newer_news_replaces_older() -> None:
     """Of one subject only the newest item is spread, from the start."""
     queue = BroadcastQueue()
-    queue.put("a", b"old")
-    queue.take(10, times_max=9)
-    queue.put("a", b"new")
-    assert [queue.take(10, times_max=2) for _ in range(3)] == [[b"new"], [b"new"], []]
+    queue.enqueue("a", b"old")
+    queue.take_for_datagram(10, times_max=9)
+    queue.enqueue("a", b"new")
+    assert [queue.take_for_datagram(10, times_max=2) for _ in range(3)] == [[b"new"], [b"new"], []]
 
 
 def test_news_has_a_limit() -> None:
     """Beyond the limit the item that was sent most makes room."""
     queue = BroadcastQueue()
-    queue.put("first", b"x")
-    queue.take(1, times_max=9)
-    for number in range(ITEMS_MAX):
-        queue.put(number, b"y")
-    assert len(queue) == ITEMS_MAX
-    assert b"x" not in queue.take(10_000, times_max=9)
+    queue.enqueue("first", b"x")
+    queue.take_for_datagram(1, times_max=9)
+    for number in range(QUEUED_ITEMS_MAX):
+        queue.enqueue(number, b"y")
+    assert len(queue) == QUEUED_ITEMS_MAX
+    assert b"x" not in queue.take_for_datagram(10_000, times_max=9)
 
 
 def test_a_large_item_does_not_block_small_ones() -> None:
     """What does not fit is passed over, and waits for more room."""
     queue = BroadcastQueue()
-    queue.put("small", b"s")
-    queue.put("large", b"l" * 100)
-    assert queue.take(10, times_max=1) == [b"s"]
-    assert queue.take(100, times_max=1) == [b"l" * 100]
+    queue.enqueue("small", b"s")
+    queue.enqueue("large", b"l" * 100)
+    assert queue.take_for_datagram(10, times_max=1) == [b"s"]
+    assert queue.take_for_datagram(100, times_max=1) == [b"l" * 100]
 
 
 def test_fill_keeps_order_and_room() -> None:
@@ -96,10 +106,10 @@ def test_fill_keeps_order_and_room() -> None:
     assert list(pack_items([], 10)) == []
 
 
-def piece(name: str, index: int, count: int, version: int = 1) -> FactPiece:
+def piece(name: str, index: int, count: int, version: int = 1) -> FactFragment:
     """Return a piece of a fact of node a."""
     key = FactKey(node_id("a"), name)
-    return FactPiece(key, FactVersion(1, version), index, count, bytes([index]))
+    return FactFragment(key, FactVersion(1, version), index, count, bytes([index]))
 
 
 @pytest.mark.parametrize("order", list(itertools.permutations(range(3))))
@@ -141,7 +151,10 @@ def test_each_member_is_probed_once_in_every_turn() -> None:
         for turn in range(3 * count):
             for wanted in range(1, 6):
                 chosen = [
-                    [(place + 1 + step) % count for step in targets(turn, count - 1, wanted)]
+                    [
+                        (place + 1 + step) % count
+                        for step in probe_ring_offsets(turn, count - 1, wanted)
+                    ]
                     for place in range(count)
                 ]
                 for number, probed in enumerate(zip(*chosen, strict=True)):
@@ -153,13 +166,13 @@ def test_each_member_is_probed_once_in_every_turn() -> None:
 def test_each_node_probes_all_others_in_a_round() -> None:
     """In as many turns as there are others each of them is the target once."""
     for others in range(1, 9):
-        seen = [targets(turn, others, 1) for turn in range(7, 7 + others)]
+        seen = [probe_ring_offsets(turn, others, 1) for turn in range(7, 7 + others)]
         assert sorted(step for steps in seen for step in steps) == list(range(others))
 
 
 def test_nobody_else_is_nobody_to_probe() -> None:
     """With nobody present there is no target."""
-    assert targets(5, 0, 3) == []
+    assert probe_ring_offsets(5, 0, 3) == []
 
 
 @pytest.mark.parametrize("count", [2, 3, 5, 8, 64])
@@ -170,8 +183,8 @@ def test_no_member_waits_much_longer_than_a_period(count: int) -> None:
     for place in range(count):
         at_s = begin_s
         while at_s < begin_s + 3 * count * period_s:
-            at_s, turn = next_turn(at_s, place, count, period_s)
-            (step,) = targets(turn, count - 1, 1)
+            at_s, turn = next_probe_round(at_s, place, count, period_s)
+            (step,) = probe_ring_offsets(turn, count - 1, 1)
             probed.setdefault((place + 1 + step) % count, []).append(at_s)
             at_s += period_s / 2
     for times in probed.values():
@@ -184,7 +197,7 @@ def test_a_turn_is_now_or_later_and_at_most_a_period_away() -> None:
     """The next turn never lies in the past."""
     for now_s in (0.0, 0.25, 12.999, 1e9 + 0.1):
         for place in range(4):
-            at_s, _ = next_turn(now_s, place, 4, 0.5)
+            at_s, _ = next_probe_round(now_s, place, 4, 0.5)
             assert now_s <= at_s + 1e-6 < now_s + 0.5 + 2e-6
 
 
@@ -194,20 +207,20 @@ def test_samples_are_different_and_leave_one_out() -> None:
     rng = random.Random(1)
     seen: set[NodeId] = set()
     for _ in range(200):
-        chosen = sample(rng, names, 3, but=names[0])
+        chosen = sample_node_ids(rng, names, 3, but=names[0])
         assert len(set(chosen)) == 3
         seen.update(chosen)
     assert seen == set(names[1:])
-    assert sample(rng, names[:1], 3, but=names[0]) == []
+    assert sample_node_ids(rng, names[:1], 3, but=names[0]) == []
 
 
-def roster_of(names: Iterable[str]) -> tuple[Roster, list[NodeId]]:
+def roster_of(names: Iterable[str]) -> tuple[MemberList, list[NodeId]]:
     """Return a roster in which these others are present, and their ids in the order of the ring."""
-    roster = Roster(FactStore(), random.Random(1))
+    roster = MemberList(FactStore(), random.Random(1))
     for name in names:
-        where = Address("10.0.0.1", 7946)
+        where = GossipAddress("10.0.0.1", 7946)
         alive = Rumour(node_id(name), 1, 0, MemberState.ALIVE, name, where)
-        roster.apply(alive, 0.0, is_direct=False)
+        roster.apply_rumour(alive, 0.0, is_direct=False)
     return roster, sorted(map(node_id, names))
 
 
@@ -228,7 +241,7 @@ def test_news_passes_over_those_who_may_not_live() -> None:
     """A suspect has no place on the ring of news: who follows it is told instead."""
     roster, ring = roster_of("abcdefgh")
     suspect = Rumour(ring[1], 1, 0, MemberState.SUSPECT, accuser=ring[5])
-    roster.apply(suspect, 1.0, is_direct=False)
+    roster.apply_rumour(suspect, 1.0, is_direct=False)
     told = [member.node_id for member in roster.choose_recipients(ring[0], 3)]
     assert told[:2] == ring[2:4]
 
@@ -257,13 +270,13 @@ def test_precedence_is_a_total_order() -> None:
         for incarnation in (0, 1)
         for state in GOSSIPED_STATES
     ]
-    assert sorted(ordered, key=precedence) == ordered
-    assert len({precedence(rumour) for rumour in ordered}) == len(ordered)
+    assert sorted(ordered, key=rumour_precedence) == ordered
+    assert len({rumour_precedence(rumour) for rumour in ordered}) == len(ordered)
 
 
 def test_a_new_life_is_not_seen_yet() -> None:
     """What was seen of the old life says nothing of the new one; what was heard is kept apart."""
-    rumour = Rumour(node_id("a"), 2, 0, MemberState.ALIVE, "a", Address("127.0.0.2", 9))
+    rumour = Rumour(node_id("a"), 2, 0, MemberState.ALIVE, "a", GossipAddress("127.0.0.2", 9))
     known = member("a", MemberState.DEAD)
     after = apply_rumour(known, rumour, 7.0, is_direct=True)
     assert after.state_since_s == 7.0
@@ -275,22 +288,22 @@ def test_a_new_life_is_not_seen_yet() -> None:
 def test_the_roster_has_limits() -> None:
     """Members beyond the limit are refused; who is gone longest makes room for who is there."""
     store = FactStore()
-    roster = Roster(store, random.Random(1))
+    roster = MemberList(store, random.Random(1))
 
     def hear(number: int, state: MemberState) -> bool:
-        address = Address("127.0.0.1", 1)
+        address = GossipAddress("127.0.0.1", 1)
         rumour = Rumour(node_id(f"{number}"), 1, 0, state, f"{number}", address)
-        return roster.apply(rumour, float(number), is_direct=False) is not None
+        return roster.apply_rumour(rumour, float(number), is_direct=False) is not None
 
     accepted = sum(hear(number, MemberState.ALIVE) for number in range(MEMBERS_MAX + 50))
-    assert accepted == roster.present == MEMBERS_MAX - 1
+    assert accepted == roster.present_peer_count == MEMBERS_MAX - 1
     for number in range(300):
         assert hear(number, MemberState.DEAD)
     assert all(hear(2_000 + number, MemberState.ALIVE) for number in range(300))
-    assert len(store) == MEMBERS_KNOWN_MAX
+    assert len(store) == KNOWN_MEMBERS_MAX
     assert store.member(node_id("0")) is None
     assert store.member(node_id("299")) is not None
-    assert all(size <= size_max for size, size_max in roster.sizes().values())
+    assert all(size <= size_max for size, size_max in roster.state_sizes_and_limits().values())
 
 
 def test_a_timer_counts_once_and_only_the_newest() -> None:
@@ -298,12 +311,12 @@ def test_a_timer_counts_once_and_only_the_newest() -> None:
     timers = Timers()
     key = TimerKey("x", "a")
     first, second = timers.arm("x", "a", 1.0), timers.arm("x", "a", 2.0)
-    assert timers.take(TimerFired(key, first.generation)) is None
-    assert timers.take(TimerFired(key, second.generation)) == 2.0
-    assert timers.take(TimerFired(key, second.generation)) is None
+    assert timers.pop_due_time(TimerFired(key, first.generation)) is None
+    assert timers.pop_due_time(TimerFired(key, second.generation)) == 2.0
+    assert timers.pop_due_time(TimerFired(key, second.generation)) is None
     third = timers.arm("x", "a", 3.0)
     timers.disarm("x", "a")
-    assert timers.take(TimerFired(key, third.generation)) is None
+    assert timers.pop_due_time(TimerFired(key, third.generation)) is None
 
 
 def test_facts_of_strangers_and_too_many_are_refused() -> None:
@@ -322,19 +335,19 @@ def test_tombstones_have_a_limit_and_an_age() -> None:
     """A node's deletions are remembered up to a number and an age; the oldest go first."""
     store = FactStore()
     store.put_member(member("a"))
-    for number in range(TOMBSTONES_MAX + 10):
+    for number in range(TOMBSTONES_PER_NODE_MAX + 10):
         store.merge(fact("a", f"x{number}", None, version=number + 1), float(number))
-    assert store.tombstones == TOMBSTONES_MAX
-    assert "x9" not in store.facts_of(node_id("a")).facts
+    assert store.tombstone_count == TOMBSTONES_PER_NODE_MAX
+    assert "x9" not in store.get_node_facts(node_id("a")).facts
     store.drop_tombstones(before_s=100.0)
-    assert store.tombstones == TOMBSTONES_MAX - 90
+    assert store.tombstone_count == TOMBSTONES_PER_NODE_MAX - 90
     assert store.merge(fact("a", "x50", b"again", version=51), 200.0) is MergeResult.TAKEN
 
 
 def test_buckets_are_all_used() -> None:
     """Members spread over all buckets, so that a sync looks at few of them."""
-    used = {bucket_of(node_id(f"{number}")) for number in range(2_000)}
-    assert used == set(range(BUCKETS))
+    used = {digest_bucket_of(node_id(f"{number}")) for number in range(2_000)}
+    assert used == set(range(DIGEST_BUCKET_COUNT))
 
 
 @pytest.mark.parametrize(
@@ -344,15 +357,15 @@ def test_buckets_are_all_used() -> None:
 def test_parameters_out_of_bounds_are_refused(name: str, value: float) -> None:
     """A number out of its bounds is refused, by name."""
     with pytest.raises(InvalidRequest, match=name):
-        Parameters(**{name: value})  # type: ignore[arg-type]
+        SwimParameters(**{name: value})  # type: ignore[arg-type]
 
 
 def test_parameters_that_contradict_are_refused() -> None:
     """Limits of one time have an order, and more cannot agree than are asked."""
     with pytest.raises(InvalidRequest, match="probe_timeout_min_s"):
-        Parameters(probe_timeout_min_s=0.6, probe_timeout_max_s=0.5)
+        SwimParameters(probe_timeout_min_s=0.6, probe_timeout_max_s=0.5)
     with pytest.raises(InvalidRequest, match="witnesses"):
-        Parameters(confirmations=4, witnesses=3)
+        SwimParameters(confirmations=4, witnesses=3)
 
 
 @pytest.mark.parametrize(
@@ -363,18 +376,22 @@ def test_a_suspicion_shrinks_as_witnesses_agree(
     confirmed: int, needed: int, timeout_s: float
 ) -> None:
     """From the longest to the shortest time, the first that agree counting most."""
-    found_s = suspicion_timeout_s(Parameters(), confirmed, needed)
+    found_s = suspicion_timeout_s(SwimParameters(), confirmed, needed)
     assert found_s == pytest.approx(timeout_s, abs=0.001)
 
 
 def test_a_suspicion_that_nobody_can_confirm() -> None:
     """Of two nodes one decides alone: it waits twice the shortest time."""
-    assert suspicion_timeout_s(Parameters(), 0, 0) == 2.4
+    assert suspicion_timeout_s(SwimParameters(), 0, 0) == 2.4
 
 
 def test_packing_refuses_by_value() -> None:
     """More endpoints than a node can have, and ids that are none, are returned as errors."""
     service = ServiceKey("shop", "web")
     many = tuple(endpoint(slot, service) for slot in range(1, 510))
-    assert isinstance(pack_service(ServiceFacts(ServiceRevision(1), endpoints=many)), Malformed)
-    assert isinstance(pack_service(ServiceFacts(ServiceRevision(1), endpoints=many[:508])), bytes)
+    assert isinstance(
+        encode_service_facts(ServiceFacts(ServiceRevision(1), endpoints=many)), MalformedData
+    )
+    assert isinstance(
+        encode_service_facts(ServiceFacts(ServiceRevision(1), endpoints=many[:508])), bytes
+    )

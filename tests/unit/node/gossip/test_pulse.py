@@ -12,11 +12,11 @@ from dray.model import Member, MemberState
 from dray.node.gossip.core.interface import EchoRepliesStopped, SendDatagram
 from dray.node.gossip.core.members.echo_monitor import (
     ECHO_INTERVAL_S,
-    FILTERED_RETRY_ECHOES,
+    ICMP_FILTERED_RETRY_TICKS,
     EchoMonitor,
-    EchoPort,
+    EchoTransport,
 )
-from dray.node.gossip.core.wire.messages import Gossip
+from dray.node.gossip.core.wire.messages import PiggybackOnly
 from tests.contract.facts.builders import node_id
 from tests.unit.node.gossip.driven_core import ME, A, B, Bench, C, suspected
 
@@ -24,7 +24,7 @@ NEXT = Member(node_id("a"), "a", "10.0.0.2", 7946, 1, 0, MemberState.ALIVE)
 STEADY = "+" * 10
 
 
-class Link(EchoPort):
+class Link(EchoTransport):
     """Answers a request while it is up."""
 
     def __init__(self) -> None:
@@ -32,12 +32,12 @@ class Link(EchoPort):
         self.asked = 0
         self._answering = ""
 
-    def ask(self, host: str) -> None:
+    def send_echo_request(self, host: str) -> None:
         """Count a request."""
         self.asked += 1
         self._answering = host if self.is_up else ""
 
-    def has_answered(self, host: str) -> bool:
+    def has_new_reply(self, host: str) -> bool:
         """Return whether the last one was answered."""
         answering, self._answering = self._answering, ""
         return answering == host
@@ -89,7 +89,7 @@ def test_a_firewall_is_asked_twice_a_minute_until_it_is_opened() -> None:
     before = link.asked
     silences(pulse, link, "-" * round(60 / ECHO_INTERVAL_S))
     assert link.asked - before == 2
-    assert silences(pulse, link, "+" * FILTERED_RETRY_ECHOES + STEADY + "---")
+    assert silences(pulse, link, "+" * ICMP_FILTERED_RETRY_TICKS + STEADY + "---")
 
 
 def test_a_quarter_lost_adds_less_than_a_probe_to_a_hundred() -> None:
@@ -108,21 +108,21 @@ def pinged(bench: Bench, name: str) -> int:
 def test_silence_begins_one_probe_and_is_no_evidence() -> None:
     """None while one is under way, and none of itself or a stranger."""
     bench = Bench()
-    bench.hear(A, Gossip())
+    bench.hear(A, PiggybackOnly())
     assert [pinged(bench, name) for name in ("a", "a", "me", "unknown")] == [1, 0, 0, 0]
     assert bench.state("a") is MemberState.ALIVE
     assert bench.core.evidence(bench.now_s) == ()
-    assert bench.core.counted()["hastened"] == 1
+    assert bench.core.counter_values()["hastened"] == 1
 
 
 def test_the_neighbour_is_the_next_living_member() -> None:
     """A suspect is left to its witnesses."""
     bench = Bench()
-    assert bench.core.neighbour() is None
+    assert bench.core.ring_successor() is None
     suspected(bench)
-    assert bench.core.neighbour() is None
+    assert bench.core.ring_successor() is None
     assert pinged(bench, "a") == 0
-    bench.hear(B, Gossip())
-    bench.hear(C, Gossip())
+    bench.hear(B, PiggybackOnly())
+    bench.hear(C, PiggybackOnly())
     ring = sorted((B.node_id, C.node_id), key=lambda each: (each < ME.node_id, each))
-    assert bench.core.neighbour() == bench.core.view().member(ring[0])
+    assert bench.core.ring_successor() == bench.core.view().member(ring[0])

@@ -9,22 +9,22 @@ import pytest
 from dray.model import FaultKind, MemberState, ReachKind
 from dray.names import NodeId
 from dray.node.gossip.core.interface import (
-    Address,
     EvidenceChanged,
+    GossipAddress,
     MemberChanged,
-    Remove,
+    RemoveMembers,
     TimerKey,
     ViewChanged,
 )
 from dray.node.gossip.core.members.rumours import Rumour
-from dray.node.gossip.core.wire.datagrams import encode, encode_rumour
+from dray.node.gossip.core.wire.datagrams import encode_datagram, encode_rumour
 from dray.node.gossip.core.wire.messages import (
     Ack,
     Datagram,
-    Gossip,
+    PiggybackOnly,
     Ping,
-    Sender,
-    Verify,
+    SenderHeader,
+    VerifySuspect,
     WrongTarget,
     cluster_tag,
 )
@@ -44,26 +44,26 @@ from tests.unit.node.gossip.driven_core import (
 )
 
 
-def accusation(by: Sender, about: Sender, reach: ReachKind | None = None) -> bytes:
+def accusation(by: SenderHeader, about: SenderHeader, reach: ReachKind | None = None) -> bytes:
     """Return the rumour by which a node accuses another."""
     rumour = Rumour(
-        about.node_id, about.life, about.incarnation, MemberState.SUSPECT, accuser=by.node_id
+        about.node_id, about.boot_number, about.incarnation, MemberState.SUSPECT, accuser=by.node_id
     )
-    return encode_rumour(dataclasses.replace(rumour, reach=reach))
+    return encode_rumour(dataclasses.replace(rumour, accuser_probe_result=reach))
 
 
 def test_witnesses_are_told_at_once() -> None:
     """The first suspector asks the witnesses of the suspect to look, with the accusation."""
     bench = Bench()
-    bench.hear(A, Gossip())
+    bench.hear(A, PiggybackOnly())
     probe_of(bench)
     for other in (B, C):
-        bench.hear(other, Gossip())
+        bench.hear(other, PiggybackOnly())
     bench.fire("ask", A.node_id)
     sent = bench.fire("verdict", A.node_id)
-    asked = {to: d for to, d in sent if isinstance(d.message, Verify)}
+    asked = {to: d for to, d in sent if isinstance(d.message, VerifySuspect)}
     assert set(asked) == {B.address, C.address}
-    assert asked[B.address].message == Verify(A.node_id, A.life, A.incarnation)
+    assert asked[B.address].message == VerifySuspect(A.node_id, A.boot_number, A.incarnation)
     assert {r.accuser for r in asked[B.address].items if isinstance(r, Rumour)} == {ME.node_id}
 
 
@@ -71,12 +71,12 @@ def test_a_witness_looks_for_itself_and_agrees() -> None:
     """Asked to verify, it pings the suspect and asks its kernel; silence makes it agree."""
     bench = Bench()
     for other in (A, B, C):
-        bench.hear(other, Gossip())
+        bench.hear(other, PiggybackOnly())
     bench.now_s += 3.0
-    sent = bench.hear(B, Verify(A.node_id, A.life, A.incarnation))
+    sent = bench.hear(B, VerifySuspect(A.node_id, A.boot_number, A.incarnation))
     assert bench.state("a") is MemberState.SUSPECT
     pings = sum(to == A.address and isinstance(d.message, Ping) for to, d in sent)
-    told: list[tuple[Address, Datagram]] = []
+    told: list[tuple[GossipAddress, Datagram]] = []
     while TimerKey("verify", A.node_id) in bench.timers:
         sent = bench.fire("verify", A.node_id)
         pings += sum(to == A.address and isinstance(d.message, Ping) for to, d in sent)
@@ -93,15 +93,15 @@ def test_a_witness_that_is_answered_does_not_agree() -> None:
     """Whoever answers its witness is no suspect to it for longer than it takes to refute."""
     bench = Bench()
     for other in (A, B, C):
-        bench.hear(other, Gossip())
+        bench.hear(other, PiggybackOnly())
     bench.now_s += 3.0
-    bench.hear(B, Verify(A.node_id, A.life, A.incarnation))
-    bench.hear(A, Gossip())
+    bench.hear(B, VerifySuspect(A.node_id, A.boot_number, A.incarnation))
+    bench.hear(A, PiggybackOnly())
     bench.fire("verify", A.node_id)
     assert TimerKey("verify", A.node_id) not in bench.timers
     (found,) = bench.core.evidence(bench.now_s)
     assert (found.target, found.reach) == (A.node_id, ReachKind.ANSWERED)
-    assert found.last_contact_s == pytest.approx(PARAMETERS.verify_gap_s)
+    assert found.last_contact_s == pytest.approx(PARAMETERS.verify_ping_interval_s)
 
 
 def test_agreement_shortens_a_suspicion() -> None:
@@ -109,17 +109,19 @@ def test_agreement_shortens_a_suspicion() -> None:
     bench = Bench()
     others = [sender(name, 10 + index) for index, name in enumerate("defgh")]
     for other in (A, *others):
-        bench.hear(other, Gossip())
+        bench.hear(other, PiggybackOnly())
     bench.now_s += 3.0
     start_s = bench.now_s
     ends = []
     for other in others[:4]:
-        bench.hear(other, Gossip(), accusation(other, A))
+        bench.hear(other, PiggybackOnly(), accusation(other, A))
         ends.append(bench.timers[TimerKey("suspicion", A.node_id)].at_s - start_s)
     assert ends == sorted(ends, reverse=True)
-    assert ends[0] == pytest.approx(PARAMETERS.suspicion_s * PARAMETERS.suspicion_factor)
+    assert ends[0] == pytest.approx(
+        PARAMETERS.suspicion_s * PARAMETERS.suspicion_timeout_max_factor
+    )
     assert ends[3] == pytest.approx(PARAMETERS.suspicion_s)
-    bench.hear(others[0], Gossip(), accusation(others[0], A))
+    bench.hear(others[0], PiggybackOnly(), accusation(others[0], A))
     assert bench.timers[TimerKey("suspicion", A.node_id)].at_s - start_s == ends[3]
 
 
@@ -127,14 +129,14 @@ def test_two_refusals_end_it_sooner() -> None:
     """Two kernels' word that nobody listens there ends it soon; a single one may be a restart."""
     bench = Bench()
     for other in (A, B, C):
-        bench.hear(other, Gossip())
+        bench.hear(other, PiggybackOnly())
     bench.now_s += 3.0
     start_s = bench.now_s
-    bench.hear(B, Gossip(), accusation(B, A, ReachKind.REFUSED))
+    bench.hear(B, PiggybackOnly(), accusation(B, A, ReachKind.REFUSED))
     one_s = bench.timers[TimerKey("suspicion", A.node_id)].at_s - start_s
-    bench.hear(C, Gossip(), accusation(C, A, ReachKind.REFUSED))
+    bench.hear(C, PiggybackOnly(), accusation(C, A, ReachKind.REFUSED))
     two_s = bench.timers[TimerKey("suspicion", A.node_id)].at_s - start_s
-    assert one_s > two_s == pytest.approx(PARAMETERS.refused_s)
+    assert one_s > two_s == pytest.approx(PARAMETERS.suspicion_timeout_if_refused_s)
     buried(bench)
     assert bench.member("a").heard_reach is ReachKind.REFUSED
 
@@ -169,7 +171,7 @@ def test_an_accepted_connection_is_a_stall() -> None:
         return bench.state("a") is MemberState.DEAD
 
     bench.until("suspicion", A.node_id, is_dead)
-    assert bench.now_s - start_s == pytest.approx(PARAMETERS.stalled_s, abs=1.0)
+    assert bench.now_s - start_s == pytest.approx(PARAMETERS.stalled_until_dead_s, abs=1.0)
 
 
 @pytest.mark.parametrize("by", ["itself", "another witness"])
@@ -177,25 +179,27 @@ def test_a_starved_member_that_still_speaks_is_not_buried(by: str) -> None:
     """A word now and then, though it never refutes, puts the death of a stalled member off."""
     bench = Bench()
     for other in (A, B, C):
-        bench.hear(other, Gossip())
+        bench.hear(other, PiggybackOnly())
     probe_until_suspected(bench)
     bench.reach("a", ReachKind.ACCEPTED)
     buried(bench)
     start_s = bench.now_s
     heard_s = start_s
     told: list[NodeId] = []
-    while bench.now_s < start_s + 3 * PARAMETERS.stalled_s:
+    while bench.now_s < start_s + 3 * PARAMETERS.stalled_until_dead_s:
         assert bench.state("a") is MemberState.STALLED
-        if bench.now_s - heard_s > PARAMETERS.stalled_s - 3.0:
+        if bench.now_s - heard_s > PARAMETERS.stalled_until_dead_s - 3.0:
             heard_s = bench.now_s
             by_other = by == "another witness"
             sent = (
-                bench.hear(B, Ack(0, A.node_id, A.life, 0))
+                bench.hear(B, Ack(0, A.node_id, A.boot_number, 0))
                 if by_other
                 else bench.hear(A, Ack(9_999))
             )
             told += [
-                d.message.about for _, d in sent if isinstance(d.message, Ack) and d.message.about
+                d.message.indirect_target
+                for _, d in sent
+                if isinstance(d.message, Ack) and d.message.indirect_target
             ]
         bench.reach("a", ReachKind.ACCEPTED)
         bench.fire("suspicion", A.node_id)
@@ -206,7 +210,7 @@ def test_a_starved_member_that_still_speaks_is_not_buried(by: str) -> None:
         return bench.state("a") is MemberState.DEAD
 
     bench.until("suspicion", A.node_id, is_dead)
-    assert bench.now_s - heard_s == pytest.approx(PARAMETERS.stalled_s, abs=2.0)
+    assert bench.now_s - heard_s == pytest.approx(PARAMETERS.stalled_until_dead_s, abs=2.0)
 
 
 def probe_until_suspected(bench: Bench) -> None:
@@ -237,7 +241,7 @@ def test_a_stalled_machine_that_is_gone_is_dead_soon() -> None:
         return bench.state("a") is MemberState.DEAD
 
     bench.until("suspicion", A.node_id, is_dead)
-    assert bench.now_s - start_s <= 3 * PARAMETERS.stalled_check_s
+    assert bench.now_s - start_s <= 3 * PARAMETERS.stalled_check_interval_s
 
 
 def test_a_stalled_member_comes_back_with_a_word() -> None:
@@ -246,22 +250,22 @@ def test_a_stalled_member_comes_back_with_a_word() -> None:
     suspected(bench)
     bench.reach("a", ReachKind.ACCEPTED)
     buried(bench)
-    told = [item for _, d in bench.hear(A, Gossip()) for item in d.items]
+    told = [item for _, d in bench.hear(A, PiggybackOnly()) for item in d.items]
     assert MemberState.STALLED in {r.state for r in told if isinstance(r, Rumour)}
-    bench.hear(sender("a", 2, incarnation=1), Gossip())
+    bench.hear(sender("a", 2, incarnation=1), PiggybackOnly())
     assert bench.state("a") is MemberState.ALIVE
 
 
 def test_direct_word_outranks_hearsay() -> None:
     """The death of somebody who has just been heard is taken for a suspicion."""
     bench = Bench()
-    bench.hear(A, Gossip())
-    bench.now_s += PARAMETERS.contact_s / 2
-    death = Rumour(A.node_id, A.life, 0, MemberState.DEAD, accuser=C.node_id)
-    bench.hear(B, Gossip(), encode_rumour(death))
+    bench.hear(A, PiggybackOnly())
+    bench.now_s += PARAMETERS.recent_contact_window_s / 2
+    death = Rumour(A.node_id, A.boot_number, 0, MemberState.DEAD, accuser=C.node_id)
+    bench.hear(B, PiggybackOnly(), encode_rumour(death))
     assert bench.state("a") is MemberState.SUSPECT
-    bench.now_s += PARAMETERS.contact_s
-    bench.hear(B, Gossip(), encode_rumour(death))
+    bench.now_s += PARAMETERS.recent_contact_window_s
+    bench.hear(B, PiggybackOnly(), encode_rumour(death))
     assert bench.state("a") is MemberState.DEAD
 
 
@@ -269,15 +273,15 @@ def test_a_death_that_nobody_vouches_for_is_a_suspicion() -> None:
     """What a sync tells of the dead counts where the member is accused already, nowhere else."""
     bench = Bench()
     for other in (A, B, C):
-        bench.hear(other, Gossip())
+        bench.hear(other, PiggybackOnly())
     bench.now_s += 3.0
-    told = encode_rumour(Rumour(A.node_id, A.life, 0, MemberState.DEAD))
-    bench.hear(B, Gossip(), told)
+    told = encode_rumour(Rumour(A.node_id, A.boot_number, 0, MemberState.DEAD))
+    bench.hear(B, PiggybackOnly(), told)
     assert bench.state("a") is MemberState.SUSPECT
-    bench.hear(C, Gossip(), told)
+    bench.hear(C, PiggybackOnly(), told)
     assert bench.state("a") is MemberState.SUSPECT, "twice told is not vouched for"
-    bench.hear(C, Gossip(), accusation(C, A))
-    bench.hear(B, Gossip(), told)
+    bench.hear(C, PiggybackOnly(), accusation(C, A))
+    bench.hear(B, PiggybackOnly(), told)
     assert bench.state("a") is MemberState.DEAD
 
 
@@ -286,7 +290,7 @@ def test_who_is_heard_is_not_buried() -> None:
     bench = Bench()
     suspected(bench)
     for _ in range(20):
-        bench.hear(A, Gossip())
+        bench.hear(A, PiggybackOnly())
         bench.fire("suspicion", A.node_id)
         assert bench.state("a") is MemberState.SUSPECT
 
@@ -307,11 +311,11 @@ def test_another_owner_of_an_address_says_so() -> None:
 def test_an_answer_on_a_stream_is_life() -> None:
     """Who answers by TCP and not by UDP is no suspect; three times in a row it is a fault."""
     bench = Bench()
-    bench.hear(A, Gossip())
+    bench.hear(A, PiggybackOnly())
     for _ in range(3):
         ping = probe_of(bench)
         bench.fire("ask", A.node_id)
-        data = encode(cluster_tag(CLUSTER), A, 0, Ack(ping.sequence))
+        data = encode_datagram(cluster_tag(CLUSTER), A, 0, Ack(ping.sequence))
         bench.reach("a", ReachKind.ANSWERED, data)
         bench.fire("verdict", A.node_id)
         assert bench.state("a") is MemberState.ALIVE
@@ -323,10 +327,12 @@ def test_an_answer_on_a_stream_is_life() -> None:
 def test_a_stream_answer_of_somebody_else_is_none() -> None:
     """An answer that does not come from the target, or is junk, is no sign of its life."""
     bench = Bench()
-    bench.hear(A, Gossip())
+    bench.hear(A, PiggybackOnly())
     ping = probe_of(bench)
     bench.fire("ask", A.node_id)
-    bench.reach("a", ReachKind.ANSWERED, encode(cluster_tag(CLUSTER), B, 0, Ack(ping.sequence)))
+    bench.reach(
+        "a", ReachKind.ANSWERED, encode_datagram(cluster_tag(CLUSTER), B, 0, Ack(ping.sequence))
+    )
     bench.reach("a", ReachKind.ANSWERED, b"junk")
     bench.fire("verdict", A.node_id)
     assert bench.state("a") is MemberState.SUSPECT
@@ -335,12 +341,12 @@ def test_a_stream_answer_of_somebody_else_is_none() -> None:
 def test_a_link_of_one_direction_is_a_fault() -> None:
     """Somebody who is heard, reached by helpers and never answers directly: a link is half cut."""
     bench = Bench()
-    bench.hear(A, Gossip())
-    bench.hear(B, Gossip())
+    bench.hear(A, PiggybackOnly())
+    bench.hear(B, PiggybackOnly())
     missed = 0
     while missed < 5:
         missed += _vouched(bench)
-        bench.hear(A, Gossip())
+        bench.hear(A, PiggybackOnly())
     kinds = [kind for kind, _ in bench.core.faults(bench.now_s)]
     assert kinds == [FaultKind.ONE_WAY_LINK]
     assert bench.state("a") is MemberState.ALIVE
@@ -357,7 +363,7 @@ def _vouched(bench: Bench) -> int:
             continue
         missed += 1
         bench.fire("ask", A.node_id)
-        bench.hear(B, Ack(ping.sequence, A.node_id, A.life, A.incarnation))
+        bench.hear(B, Ack(ping.sequence, A.node_id, A.boot_number, A.incarnation))
         bench.fire("verdict", A.node_id)
     return missed
 
@@ -365,8 +371,8 @@ def _vouched(bench: Bench) -> int:
 def test_who_is_reached_through_helpers_alone_is_looked_at_again() -> None:
     """Three probes in a row, one each period, are a finding; an answer ends it and the looking."""
     bench = Bench()
-    bench.hear(A, Gossip())
-    bench.hear(B, Gossip())
+    bench.hear(A, PiggybackOnly())
+    bench.hear(B, PiggybackOnly())
     missed = periods = 0
     while missed < 3:
         assert [each for each in bench.core.evidence(bench.now_s) if each.target == A.node_id] == []
@@ -387,7 +393,9 @@ def test_who_is_reached_through_helpers_alone_is_looked_at_again() -> None:
 def test_a_clone_is_a_fault() -> None:
     """Another daemon that gossips with this node's id, in another life, is reported."""
     bench = Bench()
-    bench.hear(Sender(ME.node_id, 11, 0, "me", Address("127.0.0.9", 9)), Gossip())
+    bench.hear(
+        SenderHeader(ME.node_id, 11, 0, "me", GossipAddress("127.0.0.9", 9)), PiggybackOnly()
+    )
     assert [kind for kind, _ in bench.core.faults(bench.now_s)] == [FaultKind.CLONE]
     assert bench.core.faults(bench.now_s + 100.0) == ()
 
@@ -395,8 +403,8 @@ def test_a_clone_is_a_fault() -> None:
 def test_a_removed_member_stays_removed() -> None:
     """No later life of a member that an operator removed comes back, not even an unknown one's."""
     bench = Bench()
-    bench.hear(A, Gossip())
-    bench.core.handle(Remove((A.node_id, B.node_id)), bench.now_s)
+    bench.hear(A, PiggybackOnly())
+    bench.core.handle(RemoveMembers((A.node_id, B.node_id)), bench.now_s)
     for back in (sender("a", 2, life=99, incarnation=3), sender("b", 3, life=99)):
         assert bench.hear(back, Ping(1, None)) == []
         assert bench.state(back.name) is MemberState.LEFT
@@ -405,7 +413,7 @@ def test_a_removed_member_stays_removed() -> None:
         (A.node_id, MemberState.LEFT),
         (B.node_id, MemberState.LEFT),
     }
-    bench.now_s += PARAMETERS.gone_keep_s + 1.0
+    bench.now_s += PARAMETERS.departed_member_retention_s + 1.0
     bench.fire("heal")
     assert bench.state("a") is MemberState.LEFT, "it is not forgotten either"
 
@@ -414,10 +422,10 @@ def test_most_silent_means_cut_off() -> None:
     """Who cannot reach most of the others labels its evidence, and still gives it."""
     bench = Bench()
     for other in (A, B, C):
-        bench.hear(other, Gossip())
+        bench.hear(other, PiggybackOnly())
     bench.now_s += 3.0
     for other in (A, B):
-        bench.hear(C, Verify(other.node_id, other.life, other.incarnation))
+        bench.hear(C, VerifySuspect(other.node_id, other.boot_number, other.incarnation))
         while TimerKey("verify", other.node_id) in bench.timers:
             bench.fire("verify", other.node_id)
     evidence = bench.core.evidence(bench.now_s)

@@ -12,37 +12,41 @@ from dray.node.gossip.core.broadcast_queue import pack_items
 from dray.node.gossip.core.facts.fragments import FactReassembler
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.gossip.core.facts.sync import (
-    CHUNK_BYTES,
-    Reply,
-    answer_buckets,
-    answer_facts,
-    answer_members,
-    answer_pull,
-    pull_entries,
+    PULL_CHUNK_BYTES,
+    SyncReply,
+    build_pull_request,
+    respond_to_bucket_digests,
+    respond_to_fact_list,
+    respond_to_member_list,
+    respond_to_pull,
 )
-from dray.node.gossip.core.interface import DATAGRAM_BYTES_MAX, Address
-from dray.node.gossip.core.members.rumours import Rumour, apply_rumour, precedence
-from dray.node.gossip.core.wire.binary import Malformed
-from dray.node.gossip.core.wire.datagrams import decode, decode_streamed, encode
+from dray.node.gossip.core.interface import DATAGRAM_BYTES_MAX, GossipAddress
+from dray.node.gossip.core.members.rumours import Rumour, apply_rumour, rumour_precedence
+from dray.node.gossip.core.wire.binary import MalformedData
+from dray.node.gossip.core.wire.datagrams import (
+    decode_datagram,
+    decode_stream_message,
+    encode_datagram,
+)
 from dray.node.gossip.core.wire.messages import (
-    BUCKETS,
+    DIGEST_BUCKET_COUNT,
     Datagram,
-    FactPiece,
-    Gossip,
+    FactFragment,
     Message,
-    Sender,
+    PiggybackOnly,
+    SenderHeader,
     SyncBuckets,
     SyncFacts,
     SyncMembers,
 )
 from tests.contract.facts.builders import fact, member, node_id
 
-LONGEST = Sender(
+LONGEST = SenderHeader(
     node_id("s"),
     2**63 - 1,
     2**32 - 1,
     "n" * 63,
-    Address("fe80:1111:2222:3333:4444:5555:6666:7777", 1),
+    GossipAddress("fe80:1111:2222:3333:4444:5555:6666:7777", 1),
 )
 ROOM_BYTES = 1_020  # what the longest sender leaves
 
@@ -59,18 +63,18 @@ class Side:
         self.store = FactStore()
         self.pieces = FactReassembler()
 
-    def answer(self, message: Message) -> Reply:
+    def answer(self, message: Message) -> SyncReply:
         """Return the answer to a step."""
         if isinstance(message, SyncBuckets):
-            return Reply(messages=list(answer_buckets(self.store, message, first=3)))
+            return SyncReply(messages=list(respond_to_bucket_digests(self.store, message, first=3)))
         if isinstance(message, SyncMembers):
-            return answer_members(self.store, message)
+            return respond_to_member_list(self.store, message)
         assert isinstance(message, SyncFacts)
-        return answer_facts(self.store, message)
+        return respond_to_fact_list(self.store, message)
 
-    def take(self, item: Rumour | FactPiece) -> None:
+    def take(self, item: Rumour | FactFragment) -> None:
         """Take an item over, as a core does."""
-        if isinstance(item, FactPiece):
+        if isinstance(item, FactFragment):
             whole = self.pieces.add(item)
             if whole is not None:
                 self.store.merge(whole, 0.0)
@@ -82,7 +86,7 @@ class Side:
                 item.node_id, item.name, host, port, item.life, item.incarnation, item.state
             )
             self.store.put_member(known)
-        elif known is not None and precedence(item) > precedence(known):
+        elif known is not None and rumour_precedence(item) > rumour_precedence(known):
             self.store.put_member(apply_rumour(known, item, 0.0, is_direct=False))
 
 
@@ -94,9 +98,9 @@ def sync(one: Side, other: Side) -> int:
     ]
     while waiting:
         source, target, message, items = waiting.pop(0)
-        data = encode(bytes(8), LONGEST, 0, message, items)
+        data = encode_datagram(bytes(8), LONGEST, 0, message, items)
         assert len(data) <= DATAGRAM_BYTES_MAX
-        decoded = decode(data)
+        decoded = decode_datagram(data)
         assert isinstance(decoded, Datagram)
         sent += 1
         assert sent < 2_000, "it does not end"
@@ -112,9 +116,9 @@ def sync(one: Side, other: Side) -> int:
     return sent
 
 
-def decode_items(group: list[bytes]) -> tuple[Rumour | FactPiece, ...]:
+def decode_items(group: list[bytes]) -> tuple[Rumour | FactFragment, ...]:
     """Return items as they arrive."""
-    decoded = decode(encode(bytes(8), LONGEST, 0, Gossip(), group))
+    decoded = decode_datagram(encode_datagram(bytes(8), LONGEST, 0, PiggybackOnly(), group))
     assert isinstance(decoded, Datagram)
     return decoded.items
 
@@ -207,7 +211,7 @@ def test_a_sync_of_equals_sends_nothing() -> None:
         many_members(side)
         many_facts(side)
     assert sync(one, other) == 1
-    lists = answer_buckets(one.store, SyncBuckets((0,) * BUCKETS), first=0)
+    lists = respond_to_bucket_digests(one.store, SyncBuckets((0,) * DIGEST_BUCKET_COUNT), first=0)
     for message in lists:
         reply = other.answer(message)
         assert (reply.items, reply.messages) == ([], [])
@@ -219,17 +223,23 @@ def test_the_dead_of_one_side_are_doubted(are_ours_dead: bool) -> None:
     here, there = Side(), Side()
     the_dead(here if are_ours_dead else there)
     the_living(there if are_ours_dead else here)
-    lists = list(answer_buckets(there.store, SyncBuckets((0,) * BUCKETS), first=0))
+    lists = list(
+        respond_to_bucket_digests(there.store, SyncBuckets((0,) * DIGEST_BUCKET_COUNT), first=0)
+    )
     if not are_ours_dead:
         assert lists == []
-        lists = list(answer_buckets(here.store, SyncBuckets((0,) * BUCKETS), first=0))
+        lists = list(
+            respond_to_bucket_digests(here.store, SyncBuckets((0,) * DIGEST_BUCKET_COUNT), first=0)
+        )
         here, there = there, here
     reply = [here.answer(message) for message in lists]
     told = decode_items([item for one in reply for item in one.items])
     assert sorted(told, key=repr) == sorted(
         (Rumour(node_id(name), 1, 0, MemberState.DEAD) for name in "abc"), key=repr
     )
-    assert sorted(n for one in reply for n in one.doubted) == sorted(node_id(n) for n in "abc")
+    assert sorted(n for one in reply for n in one.members_to_recheck) == sorted(
+        node_id(n) for n in "abc"
+    )
 
 
 def test_a_pull_brings_everything_in_chunks() -> None:
@@ -244,19 +254,21 @@ def test_a_pull_brings_everything_in_chunks() -> None:
             other.store.merge(fact(f"m{number}", "x", bytes(15_000)), 0.0)
         after, chunks = None, 0
         while chunks == 0 or after is not None:
-            answer, items = answer_pull(other.store, pull_entries(one.store, after))
-            assert sum(map(len, items)) <= CHUNK_BYTES + 2 * FACTS_BYTES_MAX
-            data = encode(bytes(8), LONGEST, 0, answer, items)
-            decoded = decode_streamed(data)
+            answer, items = respond_to_pull(other.store, build_pull_request(one.store, after))
+            assert sum(map(len, items)) <= PULL_CHUNK_BYTES + 2 * FACTS_BYTES_MAX
+            data = encode_datagram(bytes(8), LONGEST, 0, answer, items)
+            decoded = decode_stream_message(data)
             assert isinstance(decoded, Datagram)
-            assert decode(data) == Malformed(
+            assert decode_datagram(data) == MalformedData(
                 f"{len(data)} bytes where the limit is {DATAGRAM_BYTES_MAX}"
             )
             for item in decoded.items:
                 one.take(item)
-            after, chunks = answer.until, chunks + 1
+            after, chunks = answer.until_node_id, chunks + 1
         assert chunks > 2
         for name in ("a", "m0", "m39"):
-            assert one.store.facts_of(node_id(name)) == other.store.facts_of(node_id(name))
+            assert one.store.get_node_facts(node_id(name)) == other.store.get_node_facts(
+                node_id(name)
+            )
         if begin is nothing:
             assert one.store.digest == other.store.digest

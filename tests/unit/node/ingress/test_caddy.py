@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from dray.cluster.node_messages import IngressCertificate, IngressConfig, IngressTarget
 from dray.model import IngressRoute, IngressScheme, ServiceKey
-from dray.node.ingress.core.caddy import caddy_config
+from dray.node.ingress.core.caddy import build_caddy_config
 
 WEB: Final = ServiceKey("shop", "my_web")
 TOLD: Final = IngressConfig(
@@ -23,7 +23,7 @@ TOLD: Final = IngressConfig(
 
 
 def _servers(told: IngressConfig) -> Any:
-    return caddy_config(told, "/run/x", "10.0.0.1:53")["apps"]["http"]["servers"]
+    return build_caddy_config(told, "/run/x", "10.0.0.1:53")["apps"]["http"]["servers"]
 
 
 def test_the_closest_route_is_tried_first() -> None:

@@ -12,7 +12,7 @@ from dray.cluster.ingress import CONFIG
 from dray.cluster.node_messages import IngressConfig, IngressTarget
 from dray.daemon.log import get_logger
 from dray.model import IngressRoute, ServiceKey
-from dray.node.ingress.proxy import RETRY_INTERVAL_S, Proxy
+from dray.node.ingress.proxy import RETRY_INTERVAL_S, ProxyConfigurator
 
 
 async def test_a_proxy_does_not_start_again_with_what_it_has_refused(
@@ -22,18 +22,20 @@ async def test_a_proxy_does_not_start_again_with_what_it_has_refused(
     clock = ManualClock()
     asked: asyncio.Queue[bytes] = asyncio.Queue()
 
-    async def load(_: Proxy, data: bytes) -> str | None:
+    async def load(_: ProxyConfigurator, data: bytes) -> str | None:
         asked.put_nowait(data)
         return "no" if asked_for.has_access_log else None
 
-    monkeypatch.setattr(Proxy, "_load", load)
-    proxy = Proxy(tmp_path / "run", tmp_path, lambda: "10.0.0.1:53", clock, get_logger("ingress"))
+    monkeypatch.setattr(ProxyConfigurator, "_post_config", load)
+    proxy = ProxyConfigurator(
+        tmp_path / "run", tmp_path, lambda: "10.0.0.1:53", clock, get_logger("ingress")
+    )
     running = asyncio.create_task(proxy.run())
     asked_for = IngressConfig(is_served=True)
-    proxy.take(asked_for)
+    proxy.set_config(asked_for)
     taken = await asked.get()
     asked_for = IngressConfig(is_served=True, has_access_log=True)
-    proxy.take(asked_for)
+    proxy.set_config(asked_for)
     refused = await asked.get()
     await clock.advance(RETRY_INTERVAL_S)
     assert await asked.get() == refused != taken
@@ -50,21 +52,21 @@ async def test_an_older_proxy_gets_what_it_understands(
     asked: list[bool] = []
     is_there = True
 
-    async def load(_: Proxy, data: bytes) -> str | None:
+    async def load(_: ProxyConfigurator, data: bytes) -> str | None:
         asked.append(b"stream_close_delay" in data)
         if not is_there:
             return ""
         return 'json: unknown field "stream_close_delay"' if asked[-1] else None
 
-    monkeypatch.setattr(Proxy, "_load", load)
+    monkeypatch.setattr(ProxyConfigurator, "_post_config", load)
     route = IngressTarget(ServiceKey("shop", "web"), "", IngressRoute("a.test", 80))
     told = IngressConfig((route,), is_served=True)
     log = get_logger("ingress")
-    proxy = Proxy(tmp_path / "run", tmp_path, lambda: "10.0.0.1:53", ManualClock(), log)
-    assert await proxy.tell(told, b"") is None
-    assert await proxy.tell(told, b"") is None
+    proxy = ProxyConfigurator(tmp_path / "run", tmp_path, lambda: "10.0.0.1:53", ManualClock(), log)
+    assert await proxy.load_config(told, b"") is None
+    assert await proxy.load_config(told, b"") is None
     is_there = False
-    assert await proxy.tell(told, b"") == ""
+    assert await proxy.load_config(told, b"") == ""
     is_there = True
-    assert await proxy.tell(told, b"") is None
+    assert await proxy.load_config(told, b"") is None
     assert asked == [True, False, False, False, True, False]

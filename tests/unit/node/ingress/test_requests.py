@@ -13,8 +13,12 @@ from dray.cluster.ingress import REQUESTS
 from dray.model import DURATIONS_S, ServiceKey
 from dray.names import TaskId
 from dray.node.ingress.core import requests
-from dray.node.ingress.core.requests import SAMPLE_EVERY, SAMPLED_FROM, RequestCounter
-from dray.node.ingress.requests import ProxyRequests
+from dray.node.ingress.core.requests import (
+    SAMPLE_EVERY_NTH,
+    SAMPLING_THRESHOLD_PER_S,
+    RequestCounter,
+)
+from dray.node.ingress.requests import AccessLogTailer
 from tests.builders import task_id
 from tests.dns_world import World
 
@@ -45,9 +49,9 @@ def test_requests_are_counted_by_route_and_task() -> None:
     counter = RequestCounter()
     said = _line(0) + _line(503) + _line(to="[fd00::2]:80") + _line(502, to="") + _line(to="x:1")
     said += b'{"level":"error","ts":1,"user_id":"","duration":0,"status":404}\nnonsense\n[]\n'
-    counter.take(said[:100], _task_of)
-    counter.take(said[100:], _task_of)
-    found = {each.task_id: each for each in counter.entries()}
+    counter.consume_log_chunk(said[:100], _task_of)
+    counter.consume_log_chunk(said[100:], _task_of)
+    found = {each.task_id: each for each in counter.route_counts()}
     assert {each: (it.requests, it.errors) for each, it in found.items()} == {
         task_id(1): (2, 1),
         task_id(2): (1, 0),
@@ -61,17 +65,22 @@ def test_requests_are_counted_by_route_and_task() -> None:
 def test_a_line_of_a_busy_second_stands_for_many_requests() -> None:
     """From where Caddy leaves lines out; failures have a sample of their own."""
     counter = RequestCounter()
-    counter.take(_line() * (SAMPLED_FROM + 2) + _line(500) + _line(at_s=2.0), _task_of)
-    (found,) = counter.entries()
-    assert (found.requests, found.errors) == (SAMPLED_FROM + 2 * SAMPLE_EVERY + 2, 1)
+    counter.consume_log_chunk(
+        _line() * (SAMPLING_THRESHOLD_PER_S + 2) + _line(500) + _line(at_s=2.0), _task_of
+    )
+    (found,) = counter.route_counts()
+    assert (found.requests, found.errors) == (
+        SAMPLING_THRESHOLD_PER_S + 2 * SAMPLE_EVERY_NTH + 2,
+        1,
+    )
 
 
 def test_the_least_lately_asked_are_forgotten_first(monkeypatch: pytest.MonkeyPatch) -> None:
     """However many containers come and go."""
-    monkeypatch.setattr(requests, "ENTRIES_MAX", 1)
+    monkeypatch.setattr(requests, "COUNTER_ENTRIES_MAX", 1)
     counter = RequestCounter()
-    counter.take(_line() + _line(to="[fd00::2]:80"), _task_of)
-    assert [each.task_id for each in counter.entries()] == [task_id(2)]
+    counter.consume_log_chunk(_line() + _line(to="[fd00::2]:80"), _task_of)
+    assert [each.task_id for each in counter.route_counts()] == [task_id(2)]
 
 
 def test_the_log_is_read_on_when_the_proxy_begins_a_new_file(tmp_path: Path) -> None:
@@ -80,15 +89,15 @@ def test_the_log_is_read_on_when_the_proxy_begins_a_new_file(tmp_path: Path) -> 
     world.web(1)
     path.parent.mkdir()
     path.write_bytes(_line(to=to))
-    proxy = ProxyRequests(tmp_path, world.view, ManualClock())
-    proxy.skip()
-    proxy.read()
-    assert not proxy.entries()
+    proxy = AccessLogTailer(tmp_path, world.view, ManualClock())
+    proxy.seek_to_end()
+    proxy.read_new_lines()
+    assert not proxy.route_counts()
     with path.open("ab") as log:
         log.write(_line(to=to))
     path.rename(path.with_suffix(".old"))
     path.write_bytes(_line(to=to) * 2)
-    proxy.read()
+    proxy.read_new_lines()
     proxy.close()
-    (found,) = proxy.entries()
+    (found,) = proxy.route_counts()
     assert (found.task_id, found.requests) == (world.view().endpoints(WEB)[0].endpoint.task_id, 3)

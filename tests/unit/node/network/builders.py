@@ -13,9 +13,9 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import NodeId, TaskId, id_text
-from dray.node.network.core.table.ruleset import Layout
+from dray.node.network.core.table.ruleset import AddressLayout
 
-LAYOUT = Layout("10.192.2.0/23", "10.192.0.0/11", "10.224.0.0/16")
+LAYOUT = AddressLayout("10.192.2.0/23", "10.192.0.0/11", "10.224.0.0/16")
 VIP = "10.224.0.1"
 
 

@@ -1,4 +1,4 @@
-"""A small model of nftables: carries out what `TableState` writes, or refuses it as the kernel."""
+"""A small model of nftables: carries out what `NftTableState` writes, or refuses it as the kernel."""
 
 from __future__ import annotations
 

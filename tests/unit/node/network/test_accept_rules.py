@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from dray.node.network.core.accept_rules import accept_steps, find_dray_handles, find_dray_rules
+from dray.node.network.core.accept_rules import (
+    find_dray_rule_handles,
+    find_dray_rules,
+    plan_accept_rules,
+)
 from dray.node.network.core.observed import DockerNetwork, ObservedNetwork
-from dray.node.network.core.steps import StepKind
-from dray.node.network.core.table.ruleset import Layout
+from dray.node.network.core.steps import RepairStepKind
+from dray.node.network.core.table.ruleset import AddressLayout
 
-LAYOUT = Layout("10.192.2.0/23", "10.192.0.0/11", "10.224.0.0/16")
+LAYOUT = AddressLayout("10.192.2.0/23", "10.192.0.0/11", "10.224.0.0/16")
 NETWORK = DockerNetwork("10.192.2.0/23", "10.192.2.1", "dray0", 1450, masquerades=False)
 OTHERS = [
     "-A FORWARD -i dray0 ! -o dray0 -j ACCEPT",
@@ -24,9 +28,11 @@ def test_every_rule_that_is_added_is_known_again() -> None:
     """Whichever chain it is for, and whatever other rules lie around it."""
     added = []
     for chain in ("FORWARD", "DOCKER-USER"):
-        observed = ObservedNetwork({}, (), {}, chain, docker_network=NETWORK, raw_rules=())
-        for step in accept_steps(LAYOUT, observed):
-            if step.kind is StepKind.FORWARD_RULE:
+        observed = ObservedNetwork(
+            {}, (), {}, chain, docker_network=NETWORK, raw_prerouting_rules=()
+        )
+        for step in plan_accept_rules(LAYOUT, observed):
+            if step.kind is RepairStepKind.FORWARD_RULE:
                 added.append(f"-A {chain} {step.command}")
             else:
                 added.append(f"-A {step.command.partition('-I ')[2]}")
@@ -42,4 +48,4 @@ def test_rules_in_dockers_own_chain() -> None:
 		ip daddr 10.192.2.9 iifname != "dray0" counter packets 0 bytes 0 drop # handle 12
 	}
 }"""
-    assert find_dray_handles(listing) == [31]
+    assert find_dray_rule_handles(listing) == [31]

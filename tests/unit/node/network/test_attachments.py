@@ -9,27 +9,27 @@ from dray.node.network.core.attachments import (
     AttachedTask,
     Attachments,
     adopt_address,
-    pack,
+    parse_attachments,
     release_address,
-    unpack,
+    serialize_attachments,
 )
-from dray.node.network.core.ipam import Allocated, allocate, empty_pool
-from dray.node.network.core.table.isolation import LocalTask
+from dray.node.network.core.ipam import AddressAllocation, allocate_address, empty_pool
+from dray.node.network.core.table.isolation import TaskFirewallInfo
 from dray.node.network.core.table.load_balancing import NodePort
 from tests.unit.node.network.builders import LAYOUT, task_id
 
 ADDRESS = "10.192.2.2"
 TASK = AttachedTask(
     ServiceKey("shop", "web"),
-    LocalTask(ADDRESS, "02:42:0a:c0:02:02", ("shop_default",), True),
+    TaskFirewallInfo(ADDRESS, "02:42:0a:c0:02:02", ("shop_default",), True),
     (NodePort("tcp", "", 8080, 80),),
 )
 
 
 def attached() -> Attachments:
     """Return a state in which task 1 is attached."""
-    outcome = allocate(empty_pool(LAYOUT.subnet), task_id(1), 0.0)
-    assert isinstance(outcome, Allocated)
+    outcome = allocate_address(empty_pool(LAYOUT.subnet), task_id(1), 0.0)
+    assert isinstance(outcome, AddressAllocation)
     assert outcome.address == ADDRESS
     return Attachments(outcome.pool, {task_id(1): TASK})
 
@@ -37,18 +37,25 @@ def attached() -> Attachments:
 def test_what_is_written_is_read() -> None:
     """The file holds addresses, rests, networks and ports."""
     state = release_address(adopt_address(attached(), task_id(2), "10.192.2.5"), task_id(2), 77.5)
-    assert state.pool.resting == {"10.192.2.5": 77.5}
-    assert unpack(pack(state), LAYOUT.subnet) == state
+    assert state.address_pool.quarantined_since_unix_s == {"10.192.2.5": 77.5}
+    assert parse_attachments(serialize_attachments(state), LAYOUT.subnet) == state
 
 
 @pytest.mark.parametrize(
     "data",
-    [None, b"", b"{", b"[]", b'{"format": 1}', pack(attached()).replace(b"2.0/23", b"4.0/23")],
+    [
+        None,
+        b"",
+        b"{",
+        b"[]",
+        b'{"format": 1}',
+        serialize_attachments(attached()).replace(b"2.0/23", b"4.0/23"),
+    ],
     ids=["none", "empty", "torn", "list", "short", "other-subnet"],
 )
 def test_a_file_that_says_nothing_useful(data: bytes | None) -> None:
     """It is as good as none: what runs is adopted from the engine."""
-    assert unpack(data, LAYOUT.subnet) == Attachments(empty_pool(LAYOUT.subnet))
+    assert parse_attachments(data, LAYOUT.subnet) == Attachments(empty_pool(LAYOUT.subnet))
 
 
 def test_adopting_a_known_task_changes_nothing() -> None:
@@ -62,5 +69,5 @@ def test_adopting_an_unknown_task() -> None:
     """It is on no network until it is attached; one that was remembered there has lost it."""
     state = adopt_address(attached(), task_id(2), ADDRESS)
     assert set(state.tasks) == {task_id(2)}
-    assert state.tasks[task_id(2)].filtered.networks == ()
+    assert state.tasks[task_id(2)].firewall_info.networks == ()
     assert adopt_address(state, task_id(3), "192.0.2.1") is state

@@ -10,13 +10,17 @@ import pytest
 
 from dray.machine.tools import CommandFailed
 from dray.model import Fact, FactKey, FactVersion, Member, MemberState, ServiceKey
-from dray.node.gossip.core.facts.packing import pack_service, service_fact_name
+from dray.node.gossip.core.facts.packing import encode_service_facts, service_fact_name
 from dray.node.gossip.core.facts.store import FactStore
-from dray.node.network.balancer import Balancer
+from dray.node.network.balancer import LoadBalancerTable
 from dray.node.network.core.attachments import AttachedTask
-from dray.node.network.core.table.isolation import LocalTask, derive_mac_address
-from dray.node.network.core.table.load_balancing import NodePort, ServiceTable, service_table
-from dray.node.network.core.table.state import network_name
+from dray.node.network.core.table.isolation import TaskFirewallInfo, derive_mac_address
+from dray.node.network.core.table.load_balancing import (
+    NodePort,
+    ServiceEntries,
+    build_service_entries,
+)
+from dray.node.network.core.table.state import network_set_name
 from tests.builders import a_port
 from tests.lab.ports import free_port
 from tests.unit.node.network.builders import facts, node_id, task_id, view
@@ -26,14 +30,16 @@ WEB = ServiceKey("shop", "web")
 OTHERS = ("10.192.4.3", "10.192.6.4", "10.192.8.5")
 PORT = NodePort("tcp", "127.0.0.1", 8081, 80)
 
-Change = Callable[[Balancer], None]
+Change = Callable[[LoadBalancerTable], None]
 
 
 def task(last: int, *networks: str, ports: tuple[NodePort, ...] = ()) -> AttachedTask:
     """Return a container of this node."""
     address = f"10.192.2.{last}"
     return AttachedTask(
-        WEB, LocalTask(address, derive_mac_address(address), networks, may_leave=True), ports
+        WEB,
+        TaskFirewallInfo(address, derive_mac_address(address), networks, allows_egress=True),
+        ports,
     )
 
 
@@ -42,7 +48,7 @@ def changes() -> list[Change]:
     store = FactStore()
 
     def hear(node: int, *addresses: str, version: int = 1) -> Change:
-        def take(balancer: Balancer) -> None:
+        def take(balancer: LoadBalancerTable) -> None:
             heard(store, node, *addresses, version=version)
             balancer.set_view(store.view())
 
@@ -54,7 +60,7 @@ def changes() -> list[Change]:
         lambda balancer: balancer.set_task(task_id(1), task(9, "shop_back", "shop_default")),
         lambda balancer: balancer.set_task(task_id(1), task(9, "shop_default", ports=(PORT,))),
         hear(1, "10.192.2.9"),
-        Balancer.end_handover,
+        LoadBalancerTable.end_handover,
         hear(3, version=2),
     ]
 
@@ -72,13 +78,13 @@ def test_written_together_or_one_by_one() -> None:
     one_by_one, in_turn = started()
     for change in changes():
         change(together)
-    together.write()
+    together.write_changes()
     for change in changes():
         change(one_by_one)
-        one_by_one.write()
+        one_by_one.write_changes()
     assert outcome(at_once) == outcome(in_turn)
     assert at_once.served() == ["10.192.2.9", "10.192.4.3", "10.192.8.5"]
-    assert OTHERS[0] in at_once.nft.elements[network_name("shop_default")]
+    assert OTHERS[0] in at_once.nft.elements[network_set_name("shop_default")]
     assert PORT.host_ip in next(iter(at_once.nft.elements["ats"]))
     assert not at_once.ended & set(at_once.served())
 
@@ -92,8 +98,8 @@ def test_what_was_to_go_is_gone_after_writes_that_failed(monkeypatch: pytest.Mon
         balancer.set_view(store.view())
         if addresses:
             balancer.end_handover()
-            balancer.write()
-            assert addresses[0] in firewall.nft.elements[network_name("shop_default")]
+            balancer.write_changes()
+            assert addresses[0] in firewall.nft.elements[network_set_name("shop_default")]
 
     def refuse(text: str) -> None:
         raise CommandFailed("no memory")
@@ -101,10 +107,10 @@ def test_what_was_to_go_is_gone_after_writes_that_failed(monkeypatch: pytest.Mon
     with monkeypatch.context() as broken:
         broken.setattr(firewall.nft, "carry_out", refuse)
         with pytest.raises(CommandFailed):
-            balancer.write()
-    assert not balancer.is_whole()
-    balancer.write()
-    assert OTHERS[0] not in firewall.nft.elements[network_name("shop_default")]
+            balancer.write_changes()
+    assert not balancer.is_table_intact()
+    balancer.write_changes()
+    assert OTHERS[0] not in firewall.nft.elements[network_set_name("shop_default")]
 
 
 def test_a_port_goes_to_who_publishes_it_now() -> None:
@@ -119,14 +125,14 @@ def test_a_port_goes_to_who_publishes_it_now() -> None:
         told = replace(
             facts(""), published=(port,), endpoints=(view(node, service=service).endpoint,)
         )
-        value = pack_service(told) if is_there else None
+        value = encode_service_facts(told) if is_there else None
         name = FactKey(node_id(node), service_fact_name(ServiceKey("shop", service)))
         assert value is None or isinstance(value, bytes)
         store.merge(Fact(name, FactVersion(1, version), value), 0.0)
 
     def leads_to() -> str:
         balancer.set_view(store.view())
-        balancer.write()
+        balancer.write_changes()
         return firewall.nft.elements["pub_0"].get(key, "")
 
     def put(node: int, state: MemberState = MemberState.ALIVE) -> None:
@@ -147,25 +153,25 @@ def test_a_port_goes_to_who_publishes_it_now() -> None:
     put(3, MemberState.DEAD)
     assert leads_to() == first
     assert "published by shop/old" in balancer.problems()[0]
-    balancer._claims.close()
+    balancer._port_claims.close()
 
 
 def test_a_service_is_worked_out_once_a_write(monkeypatch: pytest.MonkeyPatch) -> None:
     """However often gossip told of it; a task that publishes nothing of its own costs none."""
     worked_out = 0
 
-    def counted(*arguments: Any) -> ServiceTable:
+    def counted(*arguments: Any) -> ServiceEntries:
         nonlocal worked_out
         worked_out += 1
-        return service_table(*arguments)
+        return build_service_entries(*arguments)
 
-    monkeypatch.setattr("dray.node.network.balancer.service_table", counted)
+    monkeypatch.setattr("dray.node.network.balancer.build_service_entries", counted)
     balancer, _ = started()
     for change in changes():
         change(balancer)
     worked_out = 0
-    balancer.write()
+    balancer.write_changes()
     assert worked_out == 1
     balancer.set_task(task_id(2), task(10, "shop_default"))
-    balancer.write()
+    balancer.write_changes()
     assert worked_out == 1

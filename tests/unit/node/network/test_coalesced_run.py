@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from dray.node.network.coalesced_run import CoalescedRun
+from dray.node.network.coalesced_run import CoalescingRunner
 
 
 class State:
@@ -17,7 +17,7 @@ class State:
         self.brought: list[int] = []
         self.gate = asyncio.Event()
         self.fails = 0
-        self.job = CoalescedRun(self.run, asyncio.Lock())
+        self.job = CoalescingRunner(self.run, asyncio.Lock())
 
     async def run(self) -> None:
         """Bring the value of now, after a while."""
@@ -32,7 +32,7 @@ class State:
         """Change the value, and return it once it was brought."""
         self.value += 1
         value = self.value
-        await self.job.request()
+        await self.job.run_and_wait()
         assert self.brought[-1] >= value
         return value
 

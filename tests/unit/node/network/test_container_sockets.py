@@ -8,7 +8,10 @@ import socket
 import pytest
 
 from dray.errors import Unavailable
-from dray.node.network.linux.container_sockets import count_inbound_connections, open_connections
+from dray.node.network.linux.container_sockets import (
+    count_inbound_connections,
+    count_open_connections,
+)
 
 HEAD = "  sl  local_address rem_address   st tx_queue rx_queue\n"
 TCP = HEAD + (
@@ -39,6 +42,6 @@ def test_a_process_tells() -> None:
     """The kernel's own table is read; this process has no client but itself."""
     listening = socket.create_server(("127.0.0.1", 0))
     with listening, socket.create_connection(listening.getsockname()):
-        assert open_connections(os.getpid()) == 0
+        assert count_open_connections(os.getpid()) == 0
     with pytest.raises(Unavailable, match="process 9999999"):
-        open_connections(9_999_999)
+        count_open_connections(9_999_999)

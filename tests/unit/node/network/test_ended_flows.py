@@ -18,8 +18,8 @@ from dray.node.interfaces import NetworkConfig
 from dray.node.network import table_writer
 from dray.node.network.balancer import CONNTRACK_DELAY_MAX_S
 from dray.node.network.faults import NetworkFaults
-from dray.node.network.linux.hairpins import Hairpins
-from dray.node.network.linux.port_claims import Claims
+from dray.node.network.linux.hairpins import HairpinModeTracker
+from dray.node.network.linux.port_claims import PortClaims
 from tests.unit.node.network.builders import LAYOUT, node_id
 from tests.unit.node.network.test_previous_table import WrittenFirewall, heard
 
@@ -51,7 +51,7 @@ class Node(WrittenFirewall):
         self._views: asyncio.Queue[FactView] = asyncio.Queue()
         self._version = 0
 
-    def end_flows(self, addresses: Collection[str]) -> None:
+    def delete_conntrack_entries(self, addresses: Collection[str]) -> None:
         """Take as long as on a busy machine."""
         if self.is_broken:
             raise Unavailable("no netlink")
@@ -79,12 +79,12 @@ async def following(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
     """Give a node whose table leads to four endpoints."""
     node: Any = Node()
     monkeypatch.setattr(table_writer, "Firewall", lambda: node)
-    monkeypatch.setattr(Hairpins, "allow", lambda _: None)
-    writer = table_writer.TableWriter(Claims(), node, node.faults, node.clock, 0.0)
+    monkeypatch.setattr(HairpinModeTracker, "enable_on_new_ports", lambda _: None)
+    writer = table_writer.TableWriter(PortClaims(), node, node.faults, node.clock, 0.0)
     ranges = (LAYOUT.subnet, LAYOUT.range_cidr, LAYOUT.vip_range_cidr)
     await writer.start(NetworkConfig(node_id(1), "10.0.0.1", *ranges), {}, "")
     async with asyncio.TaskGroup() as group:
-        loop = group.create_task(writer.follow(node))
+        loop = group.create_task(writer.sync_with_gossip(node))
         await node.serve(A, B, C, D)
         yield node
         loop.cancel()
@@ -117,8 +117,8 @@ async def test_a_failed_search_is_a_fault_until_one_works(monkeypatch: pytest.Mo
         node.is_broken = True
         await node.serve(B, C, D)
         await node.serve(C, D)
-        assert node.faults.has("table")
+        assert node.faults.has_faults("table")
         node.is_broken = False
         await node.clock.advance(CONNTRACK_DELAY_MAX_S)
         assert node.searches == [{A, B}]
-        assert not node.faults.has("table")
+        assert not node.faults.has_faults("table")

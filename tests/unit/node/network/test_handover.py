@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from dray.model import Fact, FactKey, FactVersion, Member, MemberState, ServiceKey
-from dray.node.gossip.core.facts.packing import pack_service, service_fact_name
+from dray.node.gossip.core.facts.packing import encode_service_facts, service_fact_name
 from dray.node.gossip.core.facts.store import FactStore
-from dray.node.network.core.table.handover import HANDOVER_MAX_S, QUIET_S, Handover
+from dray.node.network.core.table.handover import (
+    GOSSIP_QUIET_PERIOD_S,
+    HANDOVER_MAX_S,
+    TableHandover,
+)
 from tests.unit.node.network.builders import facts, node_id
 
 OWN, PEER, OTHER = node_id(1), node_id(2), node_id(3)
@@ -26,14 +30,14 @@ class Gossip:
     def learn(self, node: int, service: str) -> None:
         """Let it learn what a node publishes of a service."""
         key = FactKey(node_id(node), service_fact_name(ServiceKey("shop", service)))
-        value = pack_service(facts())
+        value = encode_service_facts(facts())
         assert isinstance(value, bytes)
         self.store.merge(Fact(key, FactVersion(1, 1), value), 0.0)
 
 
-def seen(gossip: Gossip, handover: Handover, now_s: float) -> Handover:
+def seen(gossip: Gossip, handover: TableHandover, now_s: float) -> TableHandover:
     """Return the state after the store's view, with two peers to hear of."""
-    return handover.seen(gossip.store.view(), OWN, {PEER, OTHER}, now_s)
+    return handover.updated_with_view(gossip.store.view(), OWN, {PEER, OTHER}, now_s)
 
 
 def test_nothing_heard_is_not_the_same_as_nothing_there() -> None:
@@ -41,44 +45,47 @@ def test_nothing_heard_is_not_the_same_as_nothing_there() -> None:
     gossip = Gossip()
     gossip.hear(1)
     gossip.learn(1, "web")
-    handover = seen(gossip, Handover(100.0), 130.0)
-    assert handover.ends_s == 100.0 + HANDOVER_MAX_S
+    handover = seen(gossip, TableHandover(100.0), 130.0)
+    assert handover.ends_at_s == 100.0 + HANDOVER_MAX_S
 
 
 def test_it_is_over_a_moment_after_peers_were_heard() -> None:
     """Each further member and service puts the end off; what only repeats itself does not."""
     gossip = Gossip()
     gossip.hear(2)
-    handover = seen(gossip, Handover(100.0), 101.0)
-    assert handover.ends_s == 101.0 + QUIET_S
+    handover = seen(gossip, TableHandover(100.0), 101.0)
+    assert handover.ends_at_s == 101.0 + GOSSIP_QUIET_PERIOD_S
     gossip.learn(2, "web")
     handover = seen(gossip, handover, 102.5)
-    assert handover.ends_s == 102.5 + QUIET_S
+    assert handover.ends_at_s == 102.5 + GOSSIP_QUIET_PERIOD_S
     gossip.learn(2, "web")
     handover = seen(gossip, handover, 103.0)
-    assert handover.ends_s == 102.5 + QUIET_S
+    assert handover.ends_at_s == 102.5 + GOSSIP_QUIET_PERIOD_S
 
 
 def test_news_that_never_ends_does_not_put_it_off_for_ever() -> None:
     """The long bound holds in any case."""
     gossip = Gossip()
     gossip.hear(2)
-    handover = seen(gossip, Handover(100.0), 100.0 + HANDOVER_MAX_S - 0.5)
-    assert handover.ends_s == 100.0 + HANDOVER_MAX_S
+    handover = seen(gossip, TableHandover(100.0), 100.0 + HANDOVER_MAX_S - 0.5)
+    assert handover.ends_at_s == 100.0 + HANDOVER_MAX_S
 
 
 def test_a_dead_peer_was_not_heard() -> None:
     """What is only known to be dead says nothing about the others."""
     gossip = Gossip()
     gossip.hear(2, MemberState.DEAD)
-    assert seen(gossip, Handover(100.0), 101.0).ends_s == 100.0 + HANDOVER_MAX_S
+    assert seen(gossip, TableHandover(100.0), 101.0).ends_at_s == 100.0 + HANDOVER_MAX_S
 
 
 def test_a_node_alone_waits_for_its_own_services() -> None:
     """Without peers to hear of, what it publishes itself is all there is."""
     gossip = Gossip()
     gossip.hear(1)
-    alone = Handover(100.0).seen(gossip.store.view(), OWN, (), 101.0)
-    assert alone.ends_s == 100.0 + HANDOVER_MAX_S
+    alone = TableHandover(100.0).updated_with_view(gossip.store.view(), OWN, (), 101.0)
+    assert alone.ends_at_s == 100.0 + HANDOVER_MAX_S
     gossip.learn(1, "web")
-    assert alone.seen(gossip.store.view(), OWN, (), 102.0).ends_s == 102.0 + QUIET_S
+    assert (
+        alone.updated_with_view(gossip.store.view(), OWN, (), 102.0).ends_at_s
+        == 102.0 + GOSSIP_QUIET_PERIOD_S
+    )

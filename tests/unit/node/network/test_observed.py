@@ -8,14 +8,14 @@ from dray.errors import PeerMisbehaved
 from dray.node.network.core.observed import (
     Link,
     Route,
+    find_detached_container_veths,
+    find_unbridged_veths,
     parse_fdb,
+    parse_iptables_rules,
     parse_links,
     parse_neighbours,
+    parse_nft_chains,
     parse_routes,
-    parse_rules,
-    table_chains,
-    unattached_interfaces,
-    unbridged_links,
 )
 
 ROUTES = """[
@@ -68,8 +68,8 @@ def test_links() -> None:
         "vxlan",
         1364,
         is_up=False,
-        hardware="02:42:0a:c0:00:00",
-        details={"id": "7777", "port": "4790", "learning": "false"},
+        mac_address="02:42:0a:c0:00:00",
+        link_options={"id": "7777", "port": "4790", "learning": "false"},
     )
 
 
@@ -77,7 +77,7 @@ def test_flags_of_a_tunnel() -> None:
     """iproute2 before 6.4 prints true for one that is set, later releases null."""
     for printed in ("true", "null"):
         found = parse_links(LINKS.replace('"learning"', f'"gpe":{printed},"learning"'))
-        assert found["dray-vx"].details["gpe"] == "true"
+        assert found["dray-vx"].link_options["gpe"] == "true"
 
 
 def test_what_leads_into_the_tunnel() -> None:
@@ -98,7 +98,9 @@ def test_containers_that_are_off_the_bridge() -> None:
         Link("veth3", "veth", index=13),
         Link("eth0", index=14),
     ]
-    assert unattached_interfaces({link.name: link for link in links}, {11, 12, 14}) == ("veth1",)
+    assert find_detached_container_veths({link.name: link for link in links}, {11, 12, 14}) == (
+        "veth1",
+    )
 
 
 def test_who_is_asked_for_containers() -> None:
@@ -107,8 +109,8 @@ def test_who_is_asked_for_containers() -> None:
     port = Link("veth0", kind="veth", index=4, master="dray0")
     coming = Link("veth2", kind="veth", index=6, peer="veth0")  # on its way into a container
     loose = Link("veth1", kind="veth", index=5)
-    assert unbridged_links({link.name: link for link in (uplink, port, coming)}) == ()
-    assert unbridged_links({link.name: link for link in (uplink, port, loose)}) == (loose,)
+    assert find_unbridged_veths({link.name: link for link in (uplink, port, coming)}) == ()
+    assert find_unbridged_veths({link.name: link for link in (uplink, port, loose)}) == (loose,)
 
 
 def test_nothing_was_printed() -> None:
@@ -128,7 +130,7 @@ def test_something_else_was_printed(text: str) -> None:
 def test_rules_of_iptables() -> None:
     """By chain; policies and empty chains bring none."""
     shown = "-P INPUT DROP\n-N DOCKER-USER\n-A INPUT -i lo -j ACCEPT\n-A FORWARD -j DOCKER-USER\n"
-    assert parse_rules(shown) == {
+    assert parse_iptables_rules(shown) == {
         "INPUT": ("-A INPUT -i lo -j ACCEPT",),
         "FORWARD": ("-A FORWARD -j DOCKER-USER",),
     }
@@ -137,12 +139,12 @@ def test_rules_of_iptables() -> None:
 def test_chains() -> None:
     """Every chain of a listing with its rules, nothing of sets."""
     rules = "\t\tmeta l4proto tcp reject with tcp reset\n\t\treject\n"
-    assert table_chains(LISTING, "ip dray") == {"deny": rules, "empty": ""}
+    assert parse_nft_chains(LISTING, "ip dray") == {"deny": rules, "empty": ""}
 
 
 @pytest.mark.parametrize("own", ["table ip dray {\n}\n", "table ip dray2 {\n}\n", ""])
 def test_chains_of_other_tables(own: str) -> None:
     """A table without chains, or none, has none of those that stand beside it."""
     other = LISTING.replace("ip dray", "ip nat")
-    assert table_chains(own + other, "ip dray") == {}
-    assert table_chains(other + own, "ip dray") == {}
+    assert parse_nft_chains(own + other, "ip dray") == {}
+    assert parse_nft_chains(other + own, "ip dray") == {}

@@ -6,24 +6,24 @@ import pytest
 
 from dray.node.interfaces import NetworkPeer
 from dray.node.network import peer_paths
-from dray.node.network.peer_paths import PeerPaths
+from dray.node.network.peer_paths import PeerPathMonitor
 from tests.unit.node.network.builders import node_id
 from tests.unit.node.network.test_plan import RIGHT
 
 PEER = NetworkPeer(node_id(2), "192.0.2.2", "10.192.4.0/23")
 
 
-async def tested(monkeypatch: pytest.MonkeyPatch, *sizes: int) -> PeerPaths:
+async def tested(monkeypatch: pytest.MonkeyPatch, *sizes: int) -> PeerPathMonitor:
     """Return the paths after tests in which packets of these sizes came back."""
-    paths = PeerPaths(0.0)
-    paths.learn(RIGHT)
+    paths = PeerPathMonitor(0.0)
+    paths.load_observed_mtus(RIGHT)
     for size in sizes:
 
         async def passing(addresses, largest, size=size):
             return dict.fromkeys(addresses, size)
 
         monkeypatch.setattr(peer_paths, "probe_path_mtus", passing)
-        await paths.test([PEER], 0.0)
+        await paths.probe_peers([PEER], 0.0)
     return paths
 
 
@@ -34,19 +34,19 @@ async def tested(monkeypatch: pytest.MonkeyPatch, *sizes: int) -> PeerPaths:
 )
 async def test_the_path_mtu(monkeypatch: pytest.MonkeyPatch, sizes, mtu) -> None:
     """The route gets what passes, until a full packet passes again."""
-    assert (await tested(monkeypatch, *sizes)).mtus.get(PEER.subnet) == mtu
+    assert (await tested(monkeypatch, *sizes)).path_mtus_by_subnet.get(PEER.subnet) == mtu
 
 
 @pytest.mark.parametrize(("before", "mtu"), [(1450, None), (1350, 1350)])
 async def test_limited_pings(monkeypatch: pytest.MonkeyPatch, before: int, mtu) -> None:
     """A firewall passes a small one and drops the rest: no route gets an MTU of 28 bytes."""
     paths = await tested(monkeypatch, before, 28, 28)
-    assert paths.mtus.get(PEER.subnet) == mtu
-    assert paths.unreachable == ()
+    assert paths.path_mtus_by_subnet.get(PEER.subnet) == mtu
+    assert paths.unreachable_messages == ()
 
 
 async def test_a_peer_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
     """Once may be chance; it is reported after the second test."""
-    assert (await tested(monkeypatch, 0)).unreachable == ()
-    (said,) = (await tested(monkeypatch, 0, 0)).unreachable
+    assert (await tested(monkeypatch, 0)).unreachable_messages == ()
+    (said,) = (await tested(monkeypatch, 0, 0)).unreachable_messages
     assert said.startswith("192.0.2.2 does not respond through the tunnel")

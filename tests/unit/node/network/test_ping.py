@@ -6,8 +6,8 @@ import struct
 
 import pytest
 
-from dray.node.core.icmp import echo_request, parse_echo_reply
-from dray.node.network.linux.ping import packet_sizes
+from dray.node.core.icmp import build_echo_request, parse_echo_reply
+from dray.node.network.linux.ping import mtu_probe_sizes
 
 ADDRESSES = bytes([10, 192, 4, 1, 10, 192, 2, 1])
 
@@ -21,19 +21,19 @@ def packet(icmp: bytes, options: bytes = b"") -> bytes:
 @pytest.mark.parametrize(("identifier", "sequence"), [(0, 0), (1, 2), (0xFFFF, 0xFFFF)])
 def test_requests_add_up(identifier: int, sequence: int) -> None:
     """The checksum makes the ones' complement sum of the message all ones."""
-    total = sum(struct.unpack("!4H", echo_request(identifier, sequence)))
+    total = sum(struct.unpack("!4H", build_echo_request(identifier, sequence)))
     assert (total & 0xFFFF) + (total >> 16) == 0xFFFF
 
 
 def test_a_request_has_the_size_that_is_tried() -> None:
     """With the 20 bytes of the IPv4 header; zeros do not change the checksum."""
-    assert echo_request(1, 2, 1450) == echo_request(1, 2) + bytes(1450 - 28)
+    assert build_echo_request(1, 2, 1450) == build_echo_request(1, 2) + bytes(1450 - 28)
 
 
 def test_usual_packet_sizes_are_tried() -> None:
     """Those of common networks within a few bytes, whatever the interface says."""
     for interface in (1_450, 8_950):
-        sizes = packet_sizes(interface)
+        sizes = mtu_probe_sizes(interface)
         assert sizes[0] == interface
         assert sizes[-1] < 576
         assert len(sizes) < 150

@@ -9,7 +9,13 @@ import pytest
 
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.network.core.observed import DockerNetwork, Link, ObservedNetwork, Route
-from dray.node.network.core.plan import SYSCTLS, Plan, StepKind, peer_steps, plan
+from dray.node.network.core.plan import (
+    REQUIRED_SYSCTLS,
+    RepairPlan,
+    RepairStepKind,
+    plan_network_repairs,
+    plan_peer_changes,
+)
 from tests.unit.node.network.builders import LAYOUT, node_id
 
 CONFIG = NetworkConfig(
@@ -34,10 +40,10 @@ LINKS = {
         "bridge",
         1450,
         addresses=("10.192.2.1/23",),
-        hardware="02:42:0a:c0:02:01",
-        details={"nf_call_iptables": "1"},
+        mac_address="02:42:0a:c0:02:01",
+        link_options={"nf_call_iptables": "1"},
     ),
-    "dray-vx": Link("dray-vx", "vxlan", 1450, hardware="02:42:0a:c0:02:00", details=TUNNEL),
+    "dray-vx": Link("dray-vx", "vxlan", 1450, mac_address="02:42:0a:c0:02:00", link_options=TUNNEL),
 }
 GATEWAY = "10.192.2.1"
 PEER_TWO = Route("10.192.4.0/23", "dray-vx", gateway="10.192.4.0", source=GATEWAY)
@@ -64,11 +70,11 @@ DOCKER = DockerNetwork(LAYOUT.subnet, GATEWAY, "dray0", 1450, masquerades=False)
 RIGHT = ObservedNetwork(
     LINKS,
     ROUTES,
-    {**SYSCTLS, "net.bridge.bridge-nf-call-iptables": "0"},
+    {**REQUIRED_SYSCTLS, "net.bridge.bridge-nf-call-iptables": "0"},
     forward_rules=(*RULES, "-A DOCKER-USER -j RETURN"),
     docker_network=DOCKER,
-    neighbours={"10.192.4.0": HARDWARE_TWO, "10.192.6.0": HARDWARE_THREE},
-    ends={HARDWARE_TWO: "192.0.2.2", HARDWARE_THREE: "192.0.2.3"},
+    tunnel_neighbours={"10.192.4.0": HARDWARE_TWO, "10.192.6.0": HARDWARE_THREE},
+    tunnel_fdb={HARDWARE_TWO: "192.0.2.2", HARDWARE_THREE: "192.0.2.3"},
     input_rules=tuple(f"-A INPUT {rule}" for rule in INPUT_RULES),
 )
 
@@ -79,7 +85,7 @@ def without_link(name: str) -> ObservedNetwork:
     routes = tuple(route for route in ROUTES if route.device != name)
     gone: dict[str, str] = {}
     kept = replace(RIGHT, links=links, routes=routes)
-    return replace(kept, neighbours=gone, ends=gone) if name == "dray-vx" else kept
+    return replace(kept, tunnel_neighbours=gone, tunnel_fdb=gone) if name == "dray-vx" else kept
 
 
 def with_link(name: str, **changes: object) -> ObservedNetwork:
@@ -94,18 +100,18 @@ def with_routes(change: Callable[[Route], Route | None]) -> ObservedNetwork:
     return replace(RIGHT, routes=tuple(route for route in changed if route is not None))
 
 
-def commands(found: Plan) -> list[str]:
+def commands(found: RepairPlan) -> list[str]:
     """Return the commands of a plan."""
     return [step.command for step in found.steps]
 
 
 def test_nothing_is_done_to_what_is_right() -> None:
     """A machine whose network is in order is left alone."""
-    assert plan(CONFIG, RIGHT) == Plan()
+    assert plan_network_repairs(CONFIG, RIGHT) == RepairPlan()
 
 
 OFF = {"net.ipv4.ip_forward": "0"}
-IN_USE = replace(DOCKER, is_kept=True)
+IN_USE = replace(DOCKER, has_stopped_containers=True)
 DOCKER_DROP = "-A PREROUTING -d 10.192.2.9/32 ! -i dray0 -j DROP"
 RAW_RULE = "PREROUTING -d 10.192.2.0/23 -i dray-vx -j ACCEPT"
 DOCKER_CHAINS = {
@@ -124,7 +130,7 @@ CASES: dict[str, tuple[ObservedNetwork, list[str]]] = {
         ["link set dray0 address 02:42:0a:c0:02:01"],
     ),
     "strays": (
-        replace(RIGHT, strays=("veth1", "veth2")),
+        replace(RIGHT, detached_veths=("veth1", "veth2")),
         [
             "link set veth1 master dray0 up", "link set veth1 type bridge_slave hairpin on",
             "link set veth2 master dray0 up", "link set veth2 type bridge_slave hairpin on",
@@ -155,18 +161,18 @@ CASES: dict[str, tuple[ObservedNetwork, list[str]]] = {
         [PEER_COMMAND],
     ),
     "peer-moved": (
-        replace(RIGHT, ends={**RIGHT.ends, HARDWARE_TWO: "192.0.2.9"}), [END_COMMAND],
+        replace(RIGHT, tunnel_fdb={**RIGHT.tunnel_fdb, HARDWARE_TWO: "192.0.2.9"}), [END_COMMAND],
     ),
     "peer-neighbour": (
-        replace(RIGHT, neighbours={"10.192.6.0": HARDWARE_THREE}), [NEIGHBOUR_COMMAND],
+        replace(RIGHT, tunnel_neighbours={"10.192.6.0": HARDWARE_THREE}), [NEIGHBOUR_COMMAND],
     ),
-    "peer-end": (replace(RIGHT, ends={HARDWARE_THREE: "192.0.2.3"}), [END_COMMAND]),
+    "peer-end": (replace(RIGHT, tunnel_fdb={HARDWARE_THREE: "192.0.2.3"}), [END_COMMAND]),
     "peer-gone": (
         replace(
             RIGHT,
             routes=(*ROUTES, replace(PEER_TWO, destination="10.192.8.0/23")),
-            neighbours={**RIGHT.neighbours, "10.192.8.0": "02:42:0a:c0:08:00"},
-            ends={**RIGHT.ends, "02:42:0a:c0:08:00": "192.0.2.4"},
+            tunnel_neighbours={**RIGHT.tunnel_neighbours, "10.192.8.0": "02:42:0a:c0:08:00"},
+            tunnel_fdb={**RIGHT.tunnel_fdb, "02:42:0a:c0:08:00": "192.0.2.4"},
         ),
         [
             "route delete 10.192.8.0/23 dev dray-vx",
@@ -189,8 +195,8 @@ CASES: dict[str, tuple[ObservedNetwork, list[str]]] = {
             "-i dray0 -j ACCEPT",
         ],
     ),
-    "table": (replace(RIGHT, is_table_whole=False), [""]),
-    "no-module": (replace(RIGHT, sysctls=SYSCTLS), ["br_netfilter"]),
+    "table": (replace(RIGHT, is_nft_table_intact=False), [""]),
+    "no-module": (replace(RIGHT, sysctls=REQUIRED_SYSCTLS), ["br_netfilter"]),
     "bridge-gone": (without_link("dray0"), ["link add dray0 type bridge"]),
     "no-docker-network": (replace(without_link("dray0"), docker_network=None), ["1450"]),
     "no-forwarding-for-a-new-network": (
@@ -200,13 +206,13 @@ CASES: dict[str, tuple[ObservedNetwork, list[str]]] = {
     "other-options": (
         replace(RIGHT, docker_network=replace(DOCKER, masquerades=True)), ["dray", "1450"],
     ),
-    "upgraded-engine": (replace(RIGHT, opens_networks=True), ["dray", "1450"]),
+    "upgraded-engine": (replace(RIGHT, supports_nat_unprotected=True), ["dray", "1450"]),
     "containers-keep-an-older-network": (
-        replace(RIGHT, opens_networks=True, docker_network=IN_USE, raw_rules=(DOCKER_DROP,)),
+        replace(RIGHT, supports_nat_unprotected=True, docker_network=IN_USE, raw_prerouting_rules=(DOCKER_DROP,)),
         [f"-t raw -I {RAW_RULE}"],
     ),
     "docker-drops-first": (
-        replace(RIGHT, docker_network=IN_USE, raw_rules=(DOCKER_DROP, f"-A {RAW_RULE}")),
+        replace(RIGHT, docker_network=IN_USE, raw_prerouting_rules=(DOCKER_DROP, f"-A {RAW_RULE}")),
         [f"-t raw -I {RAW_RULE}"],
     ),
     "an-older-network-and-nftables": (
@@ -227,21 +233,23 @@ CASES: dict[str, tuple[ObservedNetwork, list[str]]] = {
 def test_an_open_network_needs_no_way_past_docker() -> None:
     """Docker 28 and later leaves its containers to dray's filter, if the network says so."""
     for network in (
-        replace(DOCKER, is_open=True),
-        replace(DOCKER, is_open=True, containers=("a",)),
+        replace(DOCKER, is_nat_unprotected=True),
+        replace(DOCKER, is_nat_unprotected=True, running_containers=("a",)),
     ):
-        observed = replace(RIGHT, docker_network=network, opens_networks=True, raw_rules=())
-        assert plan(CONFIG, observed) == Plan()
+        observed = replace(
+            RIGHT, docker_network=network, supports_nat_unprotected=True, raw_prerouting_rules=()
+        )
+        assert plan_network_repairs(CONFIG, observed) == RepairPlan()
 
 
 @pytest.mark.parametrize("case", CASES)
 def test_one_fault_is_one_repair(case: str) -> None:
     """Each thing that is wrong is put right by its own steps, which say what is wrong."""
     observed, expected = CASES[case]
-    found = plan(CONFIG, observed)
+    found = plan_network_repairs(CONFIG, observed)
     assert commands(found) == expected
     assert all(step.problem for step in found.steps)
-    assert not found.blocked
+    assert not found.blocking_problems
 
 
 TUNNEL_COMMAND = (
@@ -253,7 +261,7 @@ PEER_COMMANDS = {PEER_COMMAND, NEIGHBOUR_COMMAND, END_COMMAND}
 
 def test_a_lost_tunnel_is_made_again_with_all_its_entries() -> None:
     """What the kernel dropped with the interface is written again in the same pass."""
-    found = commands(plan(CONFIG, without_link("dray-vx")))
+    found = commands(plan_network_repairs(CONFIG, without_link("dray-vx")))
     assert found[:2] == [TUNNEL_COMMAND, "link set dray-vx mtu 1450 up"]
     assert len(found) == 2 + 2 * len(PEER_COMMANDS)
     assert set(found) > PEER_COMMANDS
@@ -261,7 +269,7 @@ def test_a_lost_tunnel_is_made_again_with_all_its_entries() -> None:
 
 def test_a_tunnel_that_was_down_keeps_its_forwarding_table() -> None:
     """The kernel drops routes and neighbours with a link that goes down, whatever was read."""
-    found = commands(plan(CONFIG, with_link("dray-vx", is_up=False)))
+    found = commands(plan_network_repairs(CONFIG, with_link("dray-vx", is_up=False)))
     assert found[0] == "link set dray-vx mtu 1450 up"
     assert len(found) == 5
     assert set(found) > PEER_COMMANDS - {END_COMMAND}
@@ -280,7 +288,7 @@ def test_a_tunnel_that_was_down_keeps_its_forwarding_table() -> None:
 )
 def test_a_tunnel_of_another_form_is_made_anew(changed: dict[str, object]) -> None:
     """With everything that belongs to it: the kernel drops it with the interface."""
-    found = commands(plan(CONFIG, with_link("dray-vx", **changed)))
+    found = commands(plan_network_repairs(CONFIG, with_link("dray-vx", **changed)))
     assert found[:3] == [
         "link delete dray-vx", TUNNEL_COMMAND, "link set dray-vx mtu 1450 up",
     ]  # fmt: skip
@@ -290,34 +298,37 @@ def test_a_tunnel_of_another_form_is_made_anew(changed: dict[str, object]) -> No
 @pytest.mark.parametrize("flags", [{}, {"external": "false", "vnifilter": "false"}])
 def test_a_tunnel_is_ours_whatever_release_describes_it(flags: dict[str, str]) -> None:
     """From iproute2 6.4 on, flags that are off are said too."""
-    assert plan(CONFIG, with_link("dray-vx", details={**TUNNEL, **flags})) == Plan()
+    assert (
+        plan_network_repairs(CONFIG, with_link("dray-vx", details={**TUNNEL, **flags}))
+        == RepairPlan()
+    )
 
 
 def test_a_machine_after_its_start() -> None:
     """The engine's network first; everything else is planned once the bridge is there."""
-    bare = ObservedNetwork({"eth0": LINKS["eth0"]}, ROUTES[:2], {}, is_table_whole=False)
-    assert [step.kind for step in plan(CONFIG, bare).steps] == [
-        StepKind.MODULE, StepKind.SYSCTL, StepKind.DOCKER_NETWORK,
+    bare = ObservedNetwork({"eth0": LINKS["eth0"]}, ROUTES[:2], {}, is_nft_table_intact=False)
+    assert [step.kind for step in plan_network_repairs(CONFIG, bare).steps] == [
+        RepairStepKind.LOAD_KERNEL_MODULE, RepairStepKind.SYSCTL, RepairStepKind.CREATE_DOCKER_NETWORK,
     ]  # fmt: skip
 
 
 def test_without_an_engine_the_rest_is_repaired() -> None:
     """While Docker is away its network waits; tunnel, filter and settings do not."""
-    away = replace(without_link("dray0"), is_engine_there=False, docker_network=None)
-    found = plan(CONFIG, replace(away, is_table_whole=False))
-    assert found.waiting
-    assert StepKind.TABLE in {step.kind for step in found.steps}
-    running = replace(RIGHT, is_engine_there=False, docker_network=None)
-    assert plan(CONFIG, running) == Plan()
+    away = replace(without_link("dray0"), is_engine_reachable=False, docker_network=None)
+    found = plan_network_repairs(CONFIG, replace(away, is_nft_table_intact=False))
+    assert found.transient_problems
+    assert RepairStepKind.REBUILD_NFT_TABLE in {step.kind for step in found.steps}
+    running = replace(RIGHT, is_engine_reachable=False, docker_network=None)
+    assert plan_network_repairs(CONFIG, running) == RepairPlan()
 
 
 def test_the_packet_size_follows_the_machines_interface() -> None:
     """A machine behind a smaller interface has a smaller tunnel; one in use keeps its network."""
     small = {**LINKS, "eth0": replace(LINKS["eth0"], mtu=1400)}
-    found = plan(CONFIG, replace(RIGHT, links=small))
+    found = plan_network_repairs(CONFIG, replace(RIGHT, links=small))
     assert commands(found) == ["dray", "1350"]
-    used = replace(DOCKER, containers=("web",))
-    found = plan(CONFIG, replace(RIGHT, links=small, docker_network=used))
+    used = replace(DOCKER, running_containers=("web",))
+    found = plan_network_repairs(CONFIG, replace(RIGHT, links=small, docker_network=used))
     assert commands(found) == ["link set dray-vx mtu 1350 up"]
 
 
@@ -335,7 +346,9 @@ def test_the_packet_size_follows_the_machines_interface() -> None:
             CONFIG,
             replace(
                 RIGHT,
-                docker_network=replace(DOCKER, subnet="10.192.9.0/24", containers=("a", "b")),
+                docker_network=replace(
+                    DOCKER, subnet="10.192.9.0/24", running_containers=("a", "b")
+                ),
             ),
             "containers are attached to it (a, b): remove them",
         ),
@@ -347,9 +360,9 @@ def test_what_a_person_has_to_do_first(
     config: NetworkConfig, observed: ObservedNetwork, said: str
 ) -> None:
     """What dray cannot or must not put right is said, and nothing is touched."""
-    found = plan(config, observed)
+    found = plan_network_repairs(config, observed)
     assert found.steps == ()
-    assert said in "; ".join(found.blocked)
+    assert said in "; ".join(found.blocking_problems)
 
 
 def test_a_change_of_peers_needs_no_look_at_the_machine() -> None:
@@ -357,9 +370,12 @@ def test_a_change_of_peers_needs_no_look_at_the_machine() -> None:
     own, two, three = CONFIG.peers
     moved = replace(two, address="192.0.2.9")
     new = NetworkPeer(node_id(4), "192.0.2.4", "10.192.8.0/23")
-    steps = peer_steps(CONFIG, replace(CONFIG, peers=(own, moved, new)))
+    steps = plan_peer_changes(CONFIG, replace(CONFIG, peers=(own, moved, new)))
     assert steps is not None
-    assert {step.kind for step in steps} == {StepKind.IP, StepKind.BRIDGE}
+    assert {step.kind for step in steps} == {
+        RepairStepKind.IP_COMMAND,
+        RepairStepKind.BRIDGE_COMMAND,
+    }
     hardware = "02:42:0a:c0:08:00"
     assert [step.command for step in steps] == [
         f"route delete {three.subnet} dev dray-vx",
@@ -370,7 +386,7 @@ def test_a_change_of_peers_needs_no_look_at_the_machine() -> None:
         END_COMMAND.replace("192.0.2.2", moved.address),
         f"fdb replace {hardware} dev dray-vx dst 192.0.2.4 self permanent",
     ]
-    assert peer_steps(CONFIG, CONFIG) == ()
+    assert plan_peer_changes(CONFIG, CONFIG) == ()
 
 
 def test_a_subnet_that_another_peer_has_too_stays() -> None:
@@ -378,8 +394,8 @@ def test_a_subnet_that_another_peer_has_too_stays() -> None:
     own, two, three = CONFIG.peers
     again = NetworkPeer(node_id(4), "192.0.2.4", three.subnet)
     both = replace(CONFIG, peers=(own, two, again, three))
-    assert peer_steps(both, CONFIG) == ()
-    steps = peer_steps(both, replace(CONFIG, peers=(own, two, again)))
+    assert plan_peer_changes(both, CONFIG) == ()
+    steps = plan_peer_changes(both, replace(CONFIG, peers=(own, two, again)))
     assert steps is not None
     assert [step.command for step in steps] == [
         f"fdb replace {HARDWARE_THREE} dev dray-vx dst 192.0.2.4 self permanent"
@@ -389,12 +405,12 @@ def test_a_subnet_that_another_peer_has_too_stays() -> None:
 def test_a_low_path_mtu_is_in_the_route() -> None:
     """Only in the route to that peer, in full plans and in changes of peers."""
     mtus = {"10.192.4.0/23": 1350}
-    assert commands(plan(CONFIG, RIGHT, mtus)) == [f"{PEER_COMMAND} mtu lock 1350"]
+    assert commands(plan_network_repairs(CONFIG, RIGHT, mtus)) == [f"{PEER_COMMAND} mtu lock 1350"]
     routes = with_routes(lambda route: replace(route, mtu=1350) if route == PEER_TWO else route)
-    assert plan(CONFIG, routes, mtus) == Plan()
-    assert commands(plan(CONFIG, routes)) == [PEER_COMMAND]
+    assert plan_network_repairs(CONFIG, routes, mtus) == RepairPlan()
+    assert commands(plan_network_repairs(CONFIG, routes)) == [PEER_COMMAND]
     alone = replace(CONFIG, peers=CONFIG.peers[:1])
-    steps = peer_steps(alone, CONFIG, mtus)
+    steps = plan_peer_changes(alone, CONFIG, mtus)
     assert steps is not None
     assert f"{PEER_COMMAND} mtu lock 1350" in [step.command for step in steps]
 
@@ -402,4 +418,4 @@ def test_a_low_path_mtu_is_in_the_route() -> None:
 def test_any_other_change_needs_one() -> None:
     """A node that has another address or subnet is looked at as a whole."""
     for other in (replace(CONFIG, address="192.0.2.9"), replace(CONFIG, subnet="10.192.8.0/23")):
-        assert peer_steps(CONFIG, other) is None
+        assert plan_peer_changes(CONFIG, other) is None

@@ -9,16 +9,16 @@ from dray.clock import ManualClock
 from dray.machine.tools import CommandFailed
 from dray.model import Fact, FactKey, FactVersion, Health, Member, MemberState, ServiceKey
 from dray.names import TaskId
-from dray.node.gossip.core.facts.packing import pack_service, service_fact_name
+from dray.node.gossip.core.facts.packing import encode_service_facts, service_fact_name
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.interfaces import NetworkConfig
-from dray.node.network.balancer import Balancer
+from dray.node.network.balancer import LoadBalancerTable
 from dray.node.network.core.attachments import AttachedTask
-from dray.node.network.core.table.isolation import LocalTask, derive_mac_address
+from dray.node.network.core.table.isolation import TaskFirewallInfo, derive_mac_address
 from dray.node.network.core.table.previous_table import PreviousTable
-from dray.node.network.core.table.state import Entry, TableState
+from dray.node.network.core.table.state import NftEntry, NftTableState
 from dray.node.network.linux.firewall import Firewall
-from dray.node.network.linux.port_claims import Claims
+from dray.node.network.linux.port_claims import PortClaims
 from tests.unit.node.network.builders import LAYOUT, VIP, facts, node_id, task_id, view
 from tests.unit.node.network.nft_model import Nft
 
@@ -88,22 +88,22 @@ class WrittenFirewall(Firewall):
         self.nft = Nft()
         self.ended: set[str] = set()
 
-    def rebuild(self, tables: TableState) -> None:
+    def rebuild_table(self, tables: NftTableState) -> None:
         """Replace the table."""
-        self.nft.carry_out(tables.rebuild_text())
-        tables.written()
-        self.update(tables)
+        self.nft.carry_out(tables.render_rebuild_transaction())
+        tables.mark_written()
+        self.update_table(tables)
 
-    def update(self, tables: TableState) -> None:
+    def update_table(self, tables: NftTableState) -> None:
         """Write what changed, or else all."""
         try:
-            self.nft.carry_out(tables.change_text())
+            self.nft.carry_out(tables.render_update_transaction())
         except CommandFailed:
-            self.rebuild(tables)
+            self.rebuild_table(tables)
         else:
-            tables.written()
+            tables.mark_written()
 
-    def end_flows(self, addresses: Collection[str]) -> None:
+    def delete_conntrack_entries(self, addresses: Collection[str]) -> None:
         """Note whose connections are ended."""
         self.ended |= set(addresses)
 
@@ -114,17 +114,19 @@ class WrittenFirewall(Firewall):
         return sorted(self.nft.elements[f"vip_{place}"][vip] for place in range(count))
 
 
-def started() -> tuple[Balancer, WrittenFirewall]:
+def started() -> tuple[LoadBalancerTable, WrittenFirewall]:
     """Return a balancer that has found the table, with one container left."""
     config = NetworkConfig(
         node_id(1), "10.0.0.1", LAYOUT.subnet, LAYOUT.range_cidr, LAYOUT.vip_range_cidr
     )
     firewall = WrittenFirewall()
-    balancer = Balancer(config, firewall, Claims(), ManualClock())
-    local = LocalTask(LOCAL, derive_mac_address(LOCAL), ("shop_default",), may_leave=True)
+    balancer = LoadBalancerTable(config, firewall, PortClaims(), ManualClock())
+    local = TaskFirewallInfo(
+        LOCAL, derive_mac_address(LOCAL), ("shop_default",), allows_egress=True
+    )
     balancer.set_task(task_id(7), AttachedTask(ServiceKey("shop", "web"), local))
-    balancer.take_over(LISTING)
-    balancer.write()
+    balancer.inherit_previous_table(LISTING)
+    balancer.write_changes()
     return balancer, firewall
 
 
@@ -143,7 +145,7 @@ def heard(
         replace(view(number, health=health).endpoint, address=address)
         for number, address in enumerate(addresses, 1)
     )
-    value = pack_service(replace(facts(), endpoints=endpoints))
+    value = encode_service_facts(replace(facts(), endpoints=endpoints))
     assert isinstance(value, bytes)
     key = FactKey(node_id(node), service_fact_name(ServiceKey("shop", "web")))
     store.merge(Fact(key, FactVersion(1, version), value), 0.0)
@@ -152,17 +154,17 @@ def heard(
 def test_what_the_table_led_to_is_read() -> None:
     """Every place of every key; one of which a place is missing is left out."""
     entries = PreviousTable(LISTING).entries()
-    assert entries[Entry("vips", VIP)] == "goto vip_pick_4"
-    assert [entries[Entry(f"vip_{place}", VIP)] for place in range(4)] == [
+    assert entries[NftEntry("vips", VIP)] == "goto vip_pick_4"
+    assert [entries[NftEntry(f"vip_{place}", VIP)] for place in range(4)] == [
         LOCAL, GONE, REMOTE, UNHEARD,
     ]  # fmt: skip
-    assert entries[Entry("pubs", "tcp . 8080")] == "goto pub_stick_2"
-    assert Entry("pubs", "udp . 53") not in entries
-    assert {entry.key for entry in entries if entry.name == "known"} == {
+    assert entries[NftEntry("pubs", "tcp . 8080")] == "goto pub_stick_2"
+    assert NftEntry("pubs", "udp . 53") not in entries
+    assert {entry.key for entry in entries if entry.set_name == "known"} == {
         LOCAL, GONE, REMOTE, UNHEARD,
     }  # fmt: skip
-    assert Entry("net_0123456789ab", REMOTE) in entries
-    assert not any(entry.name == "peers" for entry in entries)
+    assert NftEntry("net_0123456789ab", REMOTE) in entries
+    assert not any(entry.set_name == "peers" for entry in entries)
 
 
 def test_what_cannot_be_read_is_left_out() -> None:
@@ -174,12 +176,12 @@ def test_what_cannot_be_read_is_left_out() -> None:
 def test_clients_of_one_that_is_gone_are_spread_over_the_others() -> None:
     """A service with session affinity keeps the number of its places."""
     earlier = PreviousTable(LISTING)
-    assert earlier.drop(lambda address: address == LOCAL)
-    assert not earlier.drop(lambda address: address == LOCAL)
+    assert earlier.drop_backends(lambda address: address == LOCAL)
+    assert not earlier.drop_backends(lambda address: address == LOCAL)
     entries = earlier.entries()
-    assert entries[Entry("pubs", "tcp . 8080")] == "goto pub_stick_2"
-    assert entries[Entry("pub_0", "tcp . 8080")] == f"{REMOTE} . 80"
-    assert entries[Entry("vips", VIP)] == "goto vip_pick_3"
+    assert entries[NftEntry("pubs", "tcp . 8080")] == "goto pub_stick_2"
+    assert entries[NftEntry("pub_0", "tcp . 8080")] == f"{REMOTE} . 80"
+    assert entries[NftEntry("vips", VIP)] == "goto vip_pick_3"
 
 
 def test_a_start_serves_what_was_served_but_this_nodes_dead() -> None:
@@ -187,9 +189,11 @@ def test_a_start_serves_what_was_served_but_this_nodes_dead() -> None:
     balancer, firewall = started()
     assert firewall.served() == sorted([LOCAL, REMOTE, UNHEARD])
     assert firewall.served("10.224.0.2") == []
-    new = LocalTask("10.192.2.9", derive_mac_address("10.192.2.9"), ("x",), may_leave=True)
+    new = TaskFirewallInfo(
+        "10.192.2.9", derive_mac_address("10.192.2.9"), ("x",), allows_egress=True
+    )
     balancer.set_task(task_id(9), AttachedTask(ServiceKey("shop", "db"), new))
-    balancer.write()
+    balancer.write_changes()
     assert firewall.served() == sorted([LOCAL, REMOTE, UNHEARD])
     assert balancer.problems() == ()
 
@@ -198,7 +202,7 @@ def test_a_container_of_this_node_that_ends_is_out_at_once() -> None:
     """The earlier table must not lead to it, whatever gossip says or not."""
     balancer, firewall = started()
     balancer.set_task(TaskId(task_id(7)), None)
-    balancer.write()
+    balancer.write_changes()
     assert firewall.served() == sorted([REMOTE, UNHEARD])
 
 
@@ -208,7 +212,7 @@ def test_what_this_node_publishes_counts_for_its_own_containers() -> None:
     store = FactStore()
     heard(store, 1)
     balancer.set_view(store.view())
-    balancer.write()
+    balancer.write_changes()
     assert firewall.served() == sorted([REMOTE, UNHEARD])
 
 
@@ -218,11 +222,11 @@ def test_a_service_that_gossip_tells_of_replaces_its_entries() -> None:
     store = FactStore()
     heard(store, 2, REMOTE, health=Health.STARTING)
     balancer.set_view(store.view())
-    balancer.write()
+    balancer.write_changes()
     assert firewall.served() == sorted([LOCAL, REMOTE, UNHEARD])
     heard(store, 2, REMOTE, version=2)
     balancer.set_view(store.view())
-    balancer.write()
+    balancer.write_changes()
     assert firewall.served() == [REMOTE]
 
 
@@ -233,7 +237,7 @@ def test_in_the_end_gossip_alone_counts() -> None:
     heard(store, 2, REMOTE, health=Health.STARTING)
     balancer.set_view(store.view())
     balancer.end_handover()
-    balancer.write()
+    balancer.write_changes()
     assert firewall.served() == [REMOTE]
     assert "8080" not in str(firewall.nft.elements["pubs"])
     assert firewall.ended == {LOCAL, UNHEARD}

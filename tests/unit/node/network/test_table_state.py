@@ -2,37 +2,39 @@
 
 from __future__ import annotations
 
-from dray.node.network.core.table.load_balancing import NodePort, service_table
-from dray.node.network.core.table.ruleset import BASE_CHAINS, Layout, base_table_commands
-from dray.node.network.core.table.state import ELEMENTS_PER_COMMAND, Entry, TableState
+from dray.node.network.core.table.load_balancing import NodePort, build_service_entries
+from dray.node.network.core.table.ruleset import BASE_CHAINS, AddressLayout, base_table_commands
+from dray.node.network.core.table.state import ELEMENTS_PER_COMMAND, NftEntry, NftTableState
 from tests.unit.node.network.builders import LAYOUT, VIP, facts, view
 from tests.unit.node.network.nft_model import Nft
 
 
-def started() -> tuple[TableState, Nft]:
+def started() -> tuple[NftTableState, Nft]:
     """Return empty tables that were written."""
-    tables, nft = TableState(LAYOUT), Nft()
-    nft.carry_out(tables.rebuild_text())
-    tables.written()
+    tables, nft = NftTableState(LAYOUT), Nft()
+    nft.carry_out(tables.render_rebuild_transaction())
+    tables.mark_written()
     return tables, nft
 
 
-def written(tables: TableState, nft: Nft) -> str:
+def written(tables: NftTableState, nft: Nft) -> str:
     """Carry out what changed; return it."""
-    text = tables.change_text()
+    text = tables.render_update_transaction()
     nft.carry_out(text)
-    tables.written()
+    tables.mark_written()
     return text
 
 
 def test_one_changed_endpoint_is_one_changed_element() -> None:
     """Replacing one of three endpoints touches nothing else, and no chain."""
     tables, nft = started()
-    first = service_table(facts(), [view(1), view(2), view(3)], [], LAYOUT)
-    tables.put("web", first.entries)
+    first = build_service_entries(facts(), [view(1), view(2), view(3)], [], LAYOUT)
+    tables.set_owner_entries("web", first.entries)
     written(tables, nft)
-    second = service_table(facts(), [view(1), view(9), view(3)], [], LAYOUT, first.places)
-    tables.put("web", second.entries)
+    second = build_service_entries(
+        facts(), [view(1), view(9), view(3)], [], LAYOUT, first.backend_order
+    )
+    tables.set_owner_entries("web", second.entries)
     assert written(tables, nft).splitlines() == [
         f"delete element ip dray vip_1 {{ {VIP} : 10.192.4.2 }}",
         f"add element ip dray vip_1 {{ {VIP} : 10.192.4.9 }}",
@@ -42,23 +44,23 @@ def test_one_changed_endpoint_is_one_changed_element() -> None:
 def test_nothing_changed() -> None:
     """What is as it was is not written again."""
     tables, nft = started()
-    table = service_table(facts(), [view(1)], [NodePort("tcp", "", 80, 80)], LAYOUT)
-    tables.put("web", table.entries)
+    table = build_service_entries(facts(), [view(1)], [NodePort("tcp", "", 80, 80)], LAYOUT)
+    tables.set_owner_entries("web", table.entries)
     written(tables, nft)
-    tables.put("web", dict(table.entries))
+    tables.set_owner_entries("web", dict(table.entries))
     assert written(tables, nft) == ""
 
 
 def test_an_owner_that_goes_leaves_what_others_want() -> None:
     """An entry of two owners stays until both are gone."""
     tables, nft = started()
-    shared = Entry("known", "10.192.4.1")
-    tables.put("a", {shared: ""})
-    tables.put("b", {shared: ""})
+    shared = NftEntry("known", "10.192.4.1")
+    tables.set_owner_entries("a", {shared: ""})
+    tables.set_owner_entries("b", {shared: ""})
     written(tables, nft)
-    tables.put("a", {})
+    tables.set_owner_entries("a", {})
     assert written(tables, nft) == ""
-    tables.put("b", {})
+    tables.set_owner_entries("b", {})
     written(tables, nft)
     assert nft.elements["known"] == {}
     assert tables.owners() == frozenset()
@@ -67,24 +69,24 @@ def test_an_owner_that_goes_leaves_what_others_want() -> None:
 def test_a_key_that_two_want() -> None:
     """The lower owner is served, both are named, and the other one inherits."""
     tables, nft = started()
-    key = Entry("pub_0", "tcp . 80")
-    base = service_table(facts(), [view(1)], [NodePort("tcp", "", 80, 80)], LAYOUT).entries
-    tables.put("b", {**base, key: "10.192.4.9 . 80"})
-    tables.put("a", base)
+    key = NftEntry("pub_0", "tcp . 80")
+    base = build_service_entries(facts(), [view(1)], [NodePort("tcp", "", 80, 80)], LAYOUT).entries
+    tables.set_owner_entries("b", {**base, key: "10.192.4.9 . 80"})
+    tables.set_owner_entries("a", base)
     written(tables, nft)
     assert nft.elements["pub_0"]["tcp . 80"] == "10.192.4.1 . 80"
-    assert tables.contested() == {key: ("a", "b")}
-    tables.put("a", {})
+    assert tables.conflicting_entries() == {key: ("a", "b")}
+    tables.set_owner_entries("a", {})
     written(tables, nft)
     assert nft.elements["pub_0"]["tcp . 80"] == "10.192.4.9 . 80"
-    assert tables.contested() == {}
+    assert tables.conflicting_entries() == {}
 
 
 def test_chains_of_networks_are_made_with_their_sets() -> None:
     """The chain of a container on two networks names both sets, also while these are empty."""
     tables, nft = started()
-    chain = tables.group("to", ("a", "b"))
-    tables.put("task", {Entry("locals", "10.192.2.2"): f"goto {chain}"})
+    chain = tables.register_network_group("to", ("a", "b"))
+    tables.set_owner_entries("task", {NftEntry("locals", "10.192.2.2"): f"goto {chain}"})
     written(tables, nft)
     assert len(nft.chains[chain]) == 3
     assert nft.chains[chain][-1] == "goto refuse"
@@ -93,15 +95,15 @@ def test_chains_of_networks_are_made_with_their_sets() -> None:
 def test_the_whole_table_is_written_anew() -> None:
     """Whatever is there, one transaction leads to what is wanted, around other addresses too."""
     tables, nft = started()
-    entries = service_table(facts(affinity=True), [view(1), view(2)], [], LAYOUT).entries
-    tables.put("web", entries)
+    entries = build_service_entries(facts(affinity=True), [view(1), view(2)], [], LAYOUT).entries
+    tables.set_owner_entries("web", entries)
     fresh = Nft()
-    fresh.carry_out(tables.rebuild_text())
-    tables.written()
+    fresh.carry_out(tables.render_rebuild_transaction())
+    tables.mark_written()
     written(tables, nft)
     assert fresh.elements["vips"] == {VIP: "goto vip_stick_64"}
-    other = Layout("10.192.8.0/23", LAYOUT.range_cidr, LAYOUT.vip_range_cidr)
-    text = tables.rebuild_text(other)
+    other = AddressLayout("10.192.8.0/23", LAYOUT.range_cidr, LAYOUT.vip_range_cidr)
+    text = tables.render_rebuild_transaction(other)
     assert "snat to 10.192.8.1" in text
     assert tables.layout == other
 
@@ -109,9 +111,9 @@ def test_the_whole_table_is_written_anew() -> None:
 def test_text_that_was_not_carried_out_is_written_again() -> None:
     """Without `written` the same changes are in the next text, together with later ones."""
     tables, nft = started()
-    tables.put("a", {Entry("known", "10.192.4.1"): ""})
-    lost = tables.change_text()
-    tables.put("b", {Entry("known", "10.192.4.2"): ""})
+    tables.set_owner_entries("a", {NftEntry("known", "10.192.4.1"): ""})
+    lost = tables.render_update_transaction()
+    tables.set_owner_entries("b", {NftEntry("known", "10.192.4.2"): ""})
     text = written(tables, nft)
     assert "10.192.4.1" in lost
     assert set(nft.elements["known"]) == {"10.192.4.1", "10.192.4.2"}
@@ -122,9 +124,12 @@ def test_long_lists_are_cut() -> None:
     """A command names a bounded number of elements."""
     tables, nft = started()
     count = ELEMENTS_PER_COMMAND * 2 + 1
-    tables.put(
+    tables.set_owner_entries(
         "a",
-        {Entry("known", f"10.{200 + n // 65536}.{n // 256}.{n % 256}"): "" for n in range(count)},
+        {
+            NftEntry("known", f"10.{200 + n // 65536}.{n // 256}.{n % 256}"): ""
+            for n in range(count)
+        },
     )
     assert len(written(tables, nft).splitlines()) == 3
     assert len(nft.elements["known"]) == count
@@ -137,6 +142,6 @@ def test_the_skeleton_holds_the_addresses_it_was_made_with() -> None:
     nft.carry_out(text)
     assert nft.chains.keys() == BASE_CHAINS
     assert LAYOUT.gateway == "10.192.2.1"
-    assert LAYOUT.gateway_interface == "10.192.2.1/23"
+    assert LAYOUT.gateway_cidr == "10.192.2.1/23"
     for part in ("snat to 10.192.2.1", LAYOUT.subnet, LAYOUT.range_cidr, LAYOUT.vip_range_cidr):
         assert part in text

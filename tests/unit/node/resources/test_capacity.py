@@ -10,13 +10,18 @@ from dray.model import FaultKind
 from dray.node.resources.core.capacity import (
     DiskReading,
     HostReading,
-    Reserve,
-    capacity_of,
-    disk_faults,
-    reserve_of,
-    usage_of,
+    SystemReserve,
+    compute_capacity,
+    compute_node_usage,
+    compute_system_reserve,
+    find_disk_faults,
 )
-from dray.node.resources.proc_files import find_cgroup, read_disk, read_host_counters, read_task
+from dray.node.resources.proc_files import (
+    find_cgroup,
+    read_disk,
+    read_host_counters,
+    read_task_counters,
+)
 
 GIB = 1024**3
 DISK = DiskReading("/var/lib/docker", 100 * GIB, 40 * GIB, 1_000_000, 500_000)
@@ -29,34 +34,36 @@ def a_reading(at_s: float = 10.0, busy_s: float = 5.0) -> HostReading:
 
 def test_capacity_is_what_is_left_of_the_machine() -> None:
     """The reserve is never given to tasks; small machines keep at most a quarter back."""
-    reserve = reserve_of(a_reading())
-    capacity = capacity_of(a_reading(), reserve, 508)
+    reserve = compute_system_reserve(a_reading())
+    capacity = compute_capacity(a_reading(), reserve, 508)
     assert (capacity.cpu_millis, capacity.tasks_max) == (3920, 508)
     assert capacity.memory_bytes == 16 * GIB - 16 * GIB // 20
     assert capacity.disk_bytes == 100 * GIB
-    assert capacity_of(a_reading(), Reserve(9_999, 99 * GIB), 1).cpu_millis == 0
-    assert reserve_of(a_reading(), memory_bytes=GIB) == Reserve(reserve.cpu_millis, GIB)
-    assert reserve_of(a_reading(), 0) == Reserve(0, reserve.memory_bytes)
+    assert compute_capacity(a_reading(), SystemReserve(9_999, 99 * GIB), 1).cpu_millis == 0
+    assert compute_system_reserve(a_reading(), memory_bytes=GIB) == SystemReserve(
+        reserve.cpu_millis, GIB
+    )
+    assert compute_system_reserve(a_reading(), 0) == SystemReserve(0, reserve.memory_bytes)
 
 
 def test_use_is_the_difference_of_two_readings() -> None:
     """The first reading says nothing of the CPU; noise below the steps is no news."""
-    assert usage_of(None, a_reading()).cpu_millis == 0
-    usage = usage_of(a_reading(10.0, 5.0), a_reading(15.0, 11.0))
+    assert compute_node_usage(None, a_reading()).cpu_millis == 0
+    usage = compute_node_usage(a_reading(10.0, 5.0), a_reading(15.0, 11.0))
     assert usage.cpu_millis == 1200
     assert usage.memory_bytes == 4 * GIB
     assert usage.disk_bytes == 60 * GIB
-    assert usage == usage_of(a_reading(10.0, 5.0), a_reading(15.0, 11.01))
+    assert usage == compute_node_usage(a_reading(10.0, 5.0), a_reading(15.0, 11.01))
 
 
 def test_disks_that_run_short_are_faults_with_the_next_step() -> None:
     """Bytes and inodes apart; a disk that cannot be read is none."""
-    assert disk_faults((DISK, DiskReading("/x", 0, 0))) == {}
-    full = disk_faults((DiskReading("/d", 100 * GIB, GIB, 100, 2),))
+    assert find_disk_faults((DISK, DiskReading("/x", 0, 0))) == {}
+    full = find_disk_faults((DiskReading("/d", 100 * GIB, GIB, 100, 2),))
     assert full.keys() == {FaultKind.DISK_FULL, FaultKind.INODES_LOW}
     assert "docker image prune --all" in full[FaultKind.DISK_FULL]
     small = DiskReading("/d", 10 * GIB, GIB)
-    assert disk_faults((small,)) == {}
+    assert find_disk_faults((small,)) == {}
 
 
 def test_the_machine_and_a_process_can_be_read() -> None:
@@ -74,5 +81,5 @@ def test_the_machine_and_a_process_can_be_read() -> None:
     assert find_cgroup(2**22 + 1) is None
     group = find_cgroup(os.getpid())
     assert group is not None
-    found = read_task(group, 1.0)
+    found = read_task_counters(group, 1.0)
     assert found is None or found.memory_bytes >= 0

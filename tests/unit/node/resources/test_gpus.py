@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from dray.model import Gpu
-from dray.node.resources.gpus import GpuReading, GpuSource, NvidiaGpus, gpus_from_smi
+from dray.node.resources.gpus import GpuReading, GpuSource, NvidiaGpus, parse_smi_output
 
 A = "GPU-11111111-2222-3333-4444-555555555555"
 B = "GPU-66666666-7777-8888-9999-000000000000"
@@ -23,7 +23,7 @@ class FakeGpus:
     def __init__(self, *readings: GpuReading) -> None:
         self._left = list(readings)
 
-    async def glance(self) -> GpuReading:
+    async def read_without_smi(self) -> GpuReading:
         """See nothing at once."""
         return GpuReading()
 
@@ -101,4 +101,4 @@ async def test_gpus_listed_after_a_warning_are_found(tmp_path: Path, warning_fir
 def test_lines_that_are_no_gpu_are_left_out() -> None:
     """Memory that is not told is 0; a warning between the lines is not a GPU."""
     text = f"Warning: persistence mode is off\n{A}, H100, [N/A]\n{A}\n,,\n"
-    assert gpus_from_smi(text) == (Gpu(A, "H100"),)
+    assert parse_smi_output(text) == (Gpu(A, "H100"),)

@@ -12,10 +12,10 @@ import pytest
 from dray.clock import SystemClock
 from dray.daemon.log import get_logger
 from dray.model import FaultKind
-from dray.node.agent.faults import Faults
+from dray.node.agent.faults import FaultRegistry
 from dray.node.resources.core.capacity import DiskReading
 from dray.node.resources.monitor import HostMonitor
-from dray.node.resources.proc_files import ProcessGroup, TaskReading
+from dray.node.resources.proc_files import CgroupFiles, TaskReading
 from dray.views import UsageQuery, UsageSeries
 from tests.builders import a_slot, task_id
 from tests.fakes.engine import FakeEngine
@@ -28,16 +28,16 @@ def engine() -> FakeEngine:
     return FakeEngine(lambda: 1_700_000_000.0)
 
 
-def a_watch(engine: FakeEngine, folder: Path) -> tuple[HostMonitor, Faults]:
+def a_watch(engine: FakeEngine, folder: Path) -> tuple[HostMonitor, FaultRegistry]:
     """Return who watches a machine, and what it has told."""
     clock = SystemClock()
-    faults = Faults(clock, get_logger("faults"))
+    faults = FaultRegistry(clock, get_logger("faults"))
     return HostMonitor(FakeRuntime(engine), dict, faults, clock, folder), faults
 
 
-def told(faults: Faults) -> dict[FaultKind, str]:
+def told(faults: FaultRegistry) -> dict[FaultKind, str]:
     """Return the faults that stand."""
-    return {fault.kind: fault.message for fault in faults.all()}
+    return {fault.kind: fault.message for fault in faults.list_faults()}
 
 
 async def test_an_engine_whose_restart_would_end_containers_is_a_fault(
@@ -61,13 +61,13 @@ async def test_an_engine_that_is_away_is_a_fault_and_no_more(
     """What was known of it stays; it is over when the engine answers."""
     watch, faults = a_watch(engine, tmp_path)
     await watch.refresh_engine_info()
-    before = watch.engine
+    before = watch.engine_info
     assert before is not None
     engine.go_away()
     await watch.refresh_engine_info()
     assert told(faults).keys() == {FaultKind.DOCKER_AWAY}
     assert "containers keep running" in told(faults)[FaultKind.DOCKER_AWAY]
-    assert watch.engine == before
+    assert watch.engine_info == before
     engine.come_back()
     await watch.refresh_engine_info()
     assert told(faults) == {}
@@ -85,14 +85,14 @@ async def test_a_full_disk_of_images_is_a_fault_wherever_it_is(
         return full if folder == "/images" else DiskReading(folder, 100 * 2**30, 50 * 2**30)
 
     monkeypatch.setattr("dray.node.resources.monitor.read_disk", read)
-    monkeypatch.setattr("dray.node.resources.monitor.containerd_folder", lambda: "/images")
+    monkeypatch.setattr("dray.node.resources.monitor.find_containerd_root", lambda: "/images")
     watch, faults = a_watch(engine, tmp_path)
     await watch.refresh_engine_info()
-    await watch.measure()
+    await watch.measure_host()
     assert FaultKind.DISK_FULL not in told(faults)
-    assert watch.engine is not None
-    watch.engine = dataclasses.replace(watch.engine, images_in_containerd=True)
-    await watch.measure()
+    assert watch.engine_info is not None
+    watch.engine_info = dataclasses.replace(watch.engine_info, images_in_containerd=True)
+    await watch.measure_host()
     assert "free at /images" in told(faults)[FaultKind.DISK_FULL]
 
 
@@ -105,22 +105,22 @@ async def test_what_a_task_uses_is_kept_by_its_slot(
         for at_s in (10.0, 20.0)
     )
 
-    async def found(*_: object) -> ProcessGroup:
-        return cast("ProcessGroup", SimpleNamespace(pid=0))
+    async def found(*_: object) -> CgroupFiles:
+        return cast("CgroupFiles", SimpleNamespace(pid=0))
 
-    monkeypatch.setattr("dray.node.resources.monitor.read_task", lambda *_: next(readings))
-    monkeypatch.setattr(HostMonitor, "_find_group", found)
+    monkeypatch.setattr("dray.node.resources.monitor.read_task_counters", lambda *_: next(readings))
+    monkeypatch.setattr(HostMonitor, "_find_container_cgroup", found)
     clock, slot = SystemClock(), a_slot(1)
     watch = HostMonitor(
         FakeRuntime(engine),
         lambda: {task_id(1): "container"},
-        Faults(clock, get_logger("faults")),
+        FaultRegistry(clock, get_logger("faults")),
         clock,
         tmp_path,
         slots=lambda: {task_id(1): slot},
     )
     for _ in range(2):
         await watch._measure_tasks()
-    (kept,) = watch.recent.history(UsageQuery(slot.project)).slots
+    (kept,) = watch.usage_recorder.query_history(UsageQuery(slot.project)).slots
     assert kept.slot == slot
     assert kept.used == UsageSeries((250,), (8 << 20,), (500,), (5,), (0,))

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from dray.node.resources.core.mounts import MOUNTS_MAX, network_mounts
+from dray.node.resources.core.mounts import MOUNTS_MAX, parse_network_mounts
 
 ROOT = "22 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw"
 
 
 def found(*lines: str) -> dict[str, str]:
     """Return the exports by path."""
-    return {each.path: each.export for each in network_mounts("\n".join((ROOT, *lines)) + "\n")}
+    return {
+        each.path: each.export for each in parse_network_mounts("\n".join((ROOT, *lines)) + "\n")
+    }
 
 
 @pytest.mark.parametrize(
@@ -67,11 +69,11 @@ def test_the_list_is_bounded() -> None:
 
 def test_what_cannot_be_read_is_nothing() -> None:
     """A short line, and a list without a root."""
-    assert network_mounts("") == ()
-    assert network_mounts("30 22 0:50 - nfs4 files:/srv rw\n") == ()
+    assert parse_network_mounts("") == ()
+    assert parse_network_mounts("30 22 0:50 - nfs4 files:/srv rw\n") == ()
 
 
 def test_the_same_list_is_read_once() -> None:
     """A machine with thousands of mounts is looked at every few seconds."""
     text = f"{ROOT}\n30 22 0:50 / /srv rw - nfs4 files:/srv rw\n"
-    assert network_mounts(text) is network_mounts(str(text.encode(), "ascii"))
+    assert parse_network_mounts(text) is parse_network_mounts(str(text.encode(), "ascii"))

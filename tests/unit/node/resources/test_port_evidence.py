@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dray.node.network.linux import container_sockets
-from dray.node.resources.core.port_schedule import READS_MAX, PortSchedule
+from dray.node.resources.core.port_schedule import POLLS_PER_ROUND_MAX, PortPollSchedule
 from dray.node.resources.monitor import _has_replied
 from dray.node.resources.proc_files import TaskReading
 
@@ -17,7 +17,7 @@ def test_only_ports_that_others_reach_are_listening(monkeypatch):
     rows = ["00000000:0050 00000000:0000 0A", "0100007F:1F90 00000000:0000 0A"]
     rows.append("0200000A:9C40 0300000A:1538 01")
     table = "header\n" + "".join(f"0: {row}\n" for row in rows)
-    monkeypatch.setattr(container_sockets, "_tables", lambda _: [table, table])
+    monkeypatch.setattr(container_sockets, "_read_tcp_tables", lambda _: [table, table])
     assert container_sockets.listening_ports(1) == (80,)
 
 
@@ -35,10 +35,10 @@ def test_a_reply_is_data_after_an_accepted_connection(connections, sent_bytes, e
 
 def test_ports_are_read_less_often_with_age():
     """A node with hundreds of containers reads only some at a time, new ones first."""
-    schedule = PortSchedule()
-    reads = [at_s for at_s in range(0, 7_200, 5) if schedule.take_due(["web"], at_s)]
+    schedule = PortPollSchedule()
+    reads = [at_s for at_s in range(0, 7_200, 5) if schedule.pop_due_containers(["web"], at_s)]
     assert reads[:5] == [0, 5, 10, 15, 20]
     assert len([at_s for at_s in reads if at_s >= 3_600]) == 4
-    names = [str(number) for number in range(READS_MAX + 3)]
-    assert len(schedule.take_due(names, 8_000.0)) == READS_MAX
-    assert schedule.take_due(names, 8_005.0)[:3] == names[-3:]
+    names = [str(number) for number in range(POLLS_PER_ROUND_MAX + 3)]
+    assert len(schedule.pop_due_containers(names, 8_000.0)) == POLLS_PER_ROUND_MAX
+    assert schedule.pop_due_containers(names, 8_005.0)[:3] == names[-3:]

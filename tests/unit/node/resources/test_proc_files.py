@@ -6,7 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from dray.node.resources.proc_files import ProcessGroup, TaskReading, containerd_folder, read_task
+from dray.node.resources.proc_files import (
+    CgroupFiles,
+    TaskReading,
+    find_containerd_root,
+    read_task_counters,
+)
 
 NO_PID = 2**22 + 1  # above what any kernel gives: it has no network to read
 V1 = {
@@ -25,11 +30,11 @@ V2 = {
 }
 
 
-def group(folder: Path, files: dict[str, str], *, is_v2: bool) -> ProcessGroup:
+def group(folder: Path, files: dict[str, str], *, is_v2: bool) -> CgroupFiles:
     """Write the files of a container."""
     for name, text in files.items():
         (folder / name).write_text(text)
-    return ProcessGroup(
+    return CgroupFiles(
         NO_PID,
         cpu=folder / "cpu",
         memory=folder / "memory",
@@ -45,7 +50,7 @@ def group(folder: Path, files: dict[str, str], *, is_v2: bool) -> ProcessGroup:
 )
 def test_counters_are_read(tmp_path: Path, files: dict[str, str], is_v2: bool, cpu_ns: int) -> None:
     """Files that the kernel could drop at once do not count as memory in use."""
-    found = read_task(group(tmp_path, files, is_v2=is_v2), 1.0)
+    found = read_task_counters(group(tmp_path, files, is_v2=is_v2), 1.0)
     assert found == TaskReading(1.0, cpu_ns, 4_000_000, 3, 0, 0, 4097, 8192)
 
 
@@ -54,7 +59,7 @@ def test_a_container_that_has_gone_has_no_counters(tmp_path: Path, name: str) ->
     """Its files vanish between two readings; no process and no disk counters are no reason."""
     whole = group(tmp_path, V2, is_v2=True)
     (tmp_path / name).unlink()
-    assert read_task(whole, 1.0) is None
+    assert read_task_counters(whole, 1.0) is None
 
 
 def test_a_kernel_that_counts_less_gives_less(tmp_path: Path) -> None:
@@ -63,7 +68,9 @@ def test_a_kernel_that_counts_less_gives_less(tmp_path: Path) -> None:
     (tmp_path / "pids").unlink()
     (tmp_path / "io").write_text("")
     (tmp_path / "memory.stat").write_text("anon 1\n")
-    assert read_task(some, 1.0) == TaskReading(1.0, 7_000_000_000, 5_000_000, 0, 0, 0, 0, 0)
+    assert read_task_counters(some, 1.0) == TaskReading(
+        1.0, 7_000_000_000, 5_000_000, 0, 0, 0, 0, 0
+    )
 
 
 @pytest.mark.parametrize(
@@ -80,4 +87,4 @@ def test_where_containerd_keeps_images(tmp_path: Path, config: str | None, folde
     path = tmp_path / "config.toml"
     if config is not None:
         path.write_text(config)
-    assert containerd_folder(path) == folder
+    assert find_containerd_root(path) == folder

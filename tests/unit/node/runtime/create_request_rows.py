@@ -30,14 +30,14 @@ from dray.model import (
 )
 from dray.names import ClusterId, TaskId
 from dray.node.runtime.docker.core.create_request import (
-    API_OLDEST,
+    API_VERSION_MIN,
     ApiVersion,
-    identity_labels,
+    build_identity_labels,
 )
 from dray.node.runtime.interface import (
     ContainerIdentity,
     ContainerNetwork,
-    HostPort,
+    HostPortBinding,
 )
 
 IDENTITY = ContainerIdentity(ClusterId("cluster"), TaskId("task"), 4, SlotKey("shop", "web", 2))
@@ -64,10 +64,10 @@ class Row:
     change: Change
     where: tuple[str, ...]
     told: Any
-    api: ApiVersion = API_OLDEST
+    api: ApiVersion = API_VERSION_MIN
 
 
-def spec(path: str, value: Any, where: str, told: Any, api: ApiVersion = API_OLDEST) -> Row:
+def spec(path: str, value: Any, where: str, told: Any, api: ApiVersion = API_VERSION_MIN) -> Row:
     """Return a row about a field of the spec itself."""
     return Row(path, {path: value}, tuple(where.split(".")) if where else (), told, api)
 
@@ -90,19 +90,23 @@ def blkio(field: str, value: Any, where: str, told: Any) -> Row:
     return Row(f"limits.blkio.{field}", change, ("HostConfig", where), told)
 
 
-def mount(field: str, value: Mount, where: str, told: Any, api: ApiVersion = API_OLDEST) -> Row:
+def mount(
+    field: str, value: Mount, where: str, told: Any, api: ApiVersion = API_VERSION_MIN
+) -> Row:
     """Return a row about a field of a mount; `where` is a kind of mounts of the host config."""
     keys = ("HostConfig", where) if where else ()
     return Row(f"mounts.{field}", {"mounts": (value,)}, keys, told, api)
 
 
-def check(field: str, value: Healthcheck, told: Any, api: ApiVersion = API_OLDEST) -> Row:
+def check(field: str, value: Healthcheck, told: Any, api: ApiVersion = API_VERSION_MIN) -> Row:
     """Return a row about a field of the health check."""
     where = () if isinstance(told, str) else ("Healthcheck",)
     return Row(f"healthcheck.{field}", {"healthcheck": value}, where, told, api)
 
 
-def network(field: str, told: Any, *where: str, api: ApiVersion = API_OLDEST, **made: Any) -> Row:
+def network(
+    field: str, told: Any, *where: str, api: ApiVersion = API_VERSION_MIN, **made: Any
+) -> Row:
     """Return a row about a field of the network."""
     change = {"request_network": ContainerNetwork(**{"name": "dray", **made})}
     return Row(f"network.{field}", change, where, told, api)
@@ -431,7 +435,7 @@ ROWS = (
     spec("runtime", "runsc", "HostConfig.Runtime", "runsc"),
     spec("isolation", "default", "HostConfig.Isolation", "default"),
     # ---- the request around the spec ----
-    Row("request.identity", {}, ("Labels",), identity_labels(IDENTITY)),
+    Row("request.identity", {}, ("Labels",), build_identity_labels(IDENTITY)),
     Row("request.hostname", {"request_hostname": "web.2"}, ("Hostname",), "web.2"),
     Row(
         "request.volumes_from",
@@ -523,10 +527,12 @@ ROWS = (
             {"53/udp": [{"HostIp": "10.0.0.1", "HostPort": "5353"}]},
             "HostConfig",
             "PortBindings",
-            ports=(HostPort(53, 5353, "udp", "10.0.0.1"),),
+            ports=(HostPortBinding(53, 5353, "udp", "10.0.0.1"),),
         )
         for field in ("target", "published", "protocol", "host_ip")
     ),
-    network("ports.target", {"80/tcp": {}}, "ExposedPorts", ports=(HostPort(80, 8080),)),
-    network("ports.target", "ports cannot be published", name="none", ports=(HostPort(80, 80),)),
+    network("ports.target", {"80/tcp": {}}, "ExposedPorts", ports=(HostPortBinding(80, 8080),)),
+    network(
+        "ports.target", "ports cannot be published", name="none", ports=(HostPortBinding(80, 80),)
+    ),
 )

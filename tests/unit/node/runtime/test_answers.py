@@ -10,13 +10,13 @@ from dray.model import Health, SlotKey
 from dray.names import ClusterId, TaskId
 from dray.node.runtime.docker.core.answers import (
     container_from_inspect,
-    engine_info,
     event_from_json,
-    health_from_list,
-    unix_ns_from_text,
+    health_from_list_entry,
+    parse_engine_info,
+    parse_rfc3339_ns,
     usage_from_stats,
 )
-from dray.node.runtime.docker.core.create_request import identity_labels
+from dray.node.runtime.docker.core.create_request import build_identity_labels
 from dray.node.runtime.docker.pull import LayerProgress
 from dray.node.runtime.interface import (
     ContainerIdentity,
@@ -46,7 +46,7 @@ def inspected(**state: Any) -> dict[str, Any]:
         "Name": "/web.1",
         "Image": "sha256:1",
         "State": told,
-        "Config": {"Labels": identity_labels(IDENTITY)},
+        "Config": {"Labels": build_identity_labels(IDENTITY)},
         "NetworkSettings": {"Networks": {"dray": {"IPAddress": "10.192.0.2"}, "b": None}},
     }
 
@@ -118,7 +118,7 @@ def test_a_failed_check_is_told_with_its_output() -> None:
 )
 def test_a_list_says_what_the_check_says(status: str, health: Health) -> None:
     """The words that the engine has for people are read."""
-    assert health_from_list({"Status": status}) is health
+    assert health_from_list_entry({"Status": status}) is health
 
 
 @pytest.mark.parametrize(
@@ -156,7 +156,7 @@ def test_what_never_ran_has_no_exit_status(status: str) -> None:
 )
 def test_times_keep_their_nanoseconds(text: str, unix_ns: int | None) -> None:
     """Nine digits and any zone are read exactly; nonsense is None."""
-    assert unix_ns_from_text(text) == unix_ns
+    assert parse_rfc3339_ns(text) == unix_ns
 
 
 @pytest.mark.parametrize(
@@ -179,7 +179,7 @@ def test_events_are_read_by_their_action(action: str, kind: RuntimeEventKind | N
     told = {
         "Type": "container",
         "Action": action,
-        "Actor": {"ID": "abc", "Attributes": identity_labels(IDENTITY)},
+        "Actor": {"ID": "abc", "Attributes": build_identity_labels(IDENTITY)},
         "timeNano": 1_500_000_000,
     }
     found = event_from_json(told)
@@ -233,7 +233,7 @@ def test_the_machine_is_named_as_images_name_it() -> None:
         "DockerRootDir": "/var/lib/docker",
         "LiveRestoreEnabled": True,
     }
-    found = engine_info(told)
+    found = parse_engine_info(told)
     assert (found.architecture, found.cgroup_version, found.live_restore) == ("amd64", 1, True)
 
 
@@ -247,9 +247,9 @@ def test_labels_of_an_engine_are_read() -> None:
         "LiveRestoreEnabled": True,
     }
     labels = ["storage=ssd", "storage=nvme", "plain", "expression=a=b", "empty="]
-    found = engine_info({**told, "Labels": labels}).labels
+    found = parse_engine_info({**told, "Labels": labels}).labels
     assert found == (("empty", ""), ("expression", "a=b"), ("storage", "nvme"))
-    assert engine_info({**told, "Labels": None}).labels == ()
+    assert parse_engine_info({**told, "Labels": None}).labels == ()
 
 
 def test_progress_is_summed_over_layers() -> None:
@@ -258,18 +258,18 @@ def test_progress_is_summed_over_layers() -> None:
     Of a layer that waits for its turn the size is not known.
     """
     layers = LayerProgress()
-    assert layers.take({"status": "Pulling from web", "id": "1"}) is None
-    assert layers.take({"status": "Already exists", "id": "a"}) == PullProgress(1, 1, 0, 0)
-    assert layers.take({"status": "Pulling fs layer", "id": "b"}) == PullProgress(
+    assert layers.update({"status": "Pulling from web", "id": "1"}) is None
+    assert layers.update({"status": "Already exists", "id": "a"}) == PullProgress(1, 1, 0, 0)
+    assert layers.update({"status": "Pulling fs layer", "id": "b"}) == PullProgress(
         1, 2, 0, 0, has_sizes=False
     )
     half = {"status": "Downloading", "id": "b", "progressDetail": {"current": 5, "total": 10}}
-    assert layers.take(half) == PullProgress(1, 2, 5, 10)
-    assert layers.take({"status": "Download complete", "id": "b"}) == PullProgress(1, 2, 10, 10)
+    assert layers.update(half) == PullProgress(1, 2, 5, 10)
+    assert layers.update({"status": "Download complete", "id": "b"}) == PullProgress(1, 2, 10, 10)
     extracting = {"status": "Extracting", "id": "b", "progressDetail": {"current": 1}}
-    assert layers.take(extracting) == PullProgress(1, 2, 10, 10)
-    assert layers.take({"status": "Pull complete", "id": "b"}) == PullProgress(2, 2, 10, 10)
-    assert layers.take({"status": "Digest: sha256:1"}) is None
+    assert layers.update(extracting) == PullProgress(1, 2, 10, 10)
+    assert layers.update({"status": "Pull complete", "id": "b"}) == PullProgress(2, 2, 10, 10)
+    assert layers.update({"status": "Digest: sha256:1"}) is None
 
 
 @pytest.mark.parametrize(
@@ -293,4 +293,4 @@ def test_where_images_are(driver: object, address: str | None, is_elsewhere: boo
         "DriverStatus": driver,
         **({"Containerd": {"Address": address}} if address else {}),
     }
-    assert engine_info(told).images_in_containerd is is_elsewhere
+    assert parse_engine_info(told).images_in_containerd is is_elsewhere

@@ -29,17 +29,17 @@ from dray.model import (
 )
 from dray.node.runtime.docker.core.create_request import (
     CreateBody,
-    create_body,
+    build_create_body,
+    build_identity_labels,
     identity_from_labels,
-    identity_labels,
+    list_required_volumes,
     needs_image_entrypoint,
-    volumes_needed,
 )
 from dray.node.runtime.interface import (
     ContainerNetwork,
     ContainerRequest,
-    HostPort,
-    Refusal,
+    HostPortBinding,
+    RefusalKind,
     Refused,
 )
 from tests.unit.node.runtime.create_request_rows import (
@@ -71,7 +71,7 @@ PARTS: Mapping[str, type] = {
     "limits": ResourceLimits,
     "limits.blkio": BlkioLimits,
     "network": ContainerNetwork,
-    "network.ports": HostPort,
+    "network.ports": HostPortBinding,
     "request.devices": DeviceRequest,
 }
 REQUEST_FIELDS_TESTED_ALONE = {"name", "spec", "network"}
@@ -99,7 +99,7 @@ def made(row: Row) -> CreateBody | Refused:
     around = {key.removeprefix(AROUND): change[key] for key in change.keys() - own.keys()}
     asked = ContainerSpec(**{"image": IMAGE, **own})
     request = ContainerRequest("name", IDENTITY, asked, **around)
-    return create_body(request, api=row.api, image_entrypoint=("/image/entry",))
+    return build_create_body(request, api=row.api, image_entrypoint=("/image/entry",))
 
 
 @pytest.mark.parametrize(
@@ -110,7 +110,7 @@ def test_a_field_is_told_or_refused(row: Row) -> None:
     found = made(row)
     if not row.where:
         assert isinstance(found, Refused)
-        assert found.refusal is Refusal.INVALID
+        assert found.kind is RefusalKind.INVALID
         assert row.told in found.message
         return
     assert isinstance(found, CreateBody), found
@@ -188,7 +188,7 @@ def test_an_empty_spec_says_only_what_dray_decides() -> None:
 def test_more_processors_than_there_are_is_no_limit(cpus: int, nano_cpus: float | None) -> None:
     """The engine refuses such a limit, and a file is written for machines of several sizes."""
     spec = ContainerSpec(IMAGE, limits=ResourceLimits(cpu_millis=4_000))
-    found = create_body(ContainerRequest("name", IDENTITY, spec), cpus=cpus)
+    found = build_create_body(ContainerRequest("name", IDENTITY, spec), cpus=cpus)
     assert isinstance(found, CreateBody)
     assert found.body["HostConfig"].get("NanoCpus") == nano_cpus  # type: ignore[union-attr]
 
@@ -235,19 +235,19 @@ def test_named_volumes_are_needed_once() -> None:
         Mount(VOLUME, "", "/4"),
         Mount(BIND, "/s", "/5"),
     )
-    assert volumes_needed(ContainerSpec(IMAGE, mounts=mounts)) == ("b", "a")
+    assert list_required_volumes(ContainerSpec(IMAGE, mounts=mounts)) == ("b", "a")
 
 
 def test_identity_survives_its_labels() -> None:
     """What is written into labels is read out again."""
-    assert identity_from_labels({**identity_labels(IDENTITY), "other": "x"}) == IDENTITY
+    assert identity_from_labels({**build_identity_labels(IDENTITY), "other": "x"}) == IDENTITY
 
 
-@pytest.mark.parametrize("name", sorted(identity_labels(IDENTITY)))
+@pytest.mark.parametrize("name", sorted(build_identity_labels(IDENTITY)))
 @pytest.mark.parametrize("value", [None, "", "0", "-1", "x", "²"])
 def test_incomplete_labels_are_nobodys(name: str, value: str | None) -> None:
     """A container whose labels lack something, or say nonsense, is not one of dray's."""
-    labels = identity_labels(IDENTITY)
+    labels = build_identity_labels(IDENTITY)
     if value is None:
         del labels[name]
     else:

@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 
 from dray.errors import DeadlineExceeded
-from dray.node.runtime.docker.adapter import STUCK_MAX, DockerRuntime, slow_call_limit
-from dray.node.runtime.docker.client import EngineClient, EngineRefusal
+from dray.node.runtime.docker.adapter import STUCK_STARTS_MAX, DockerRuntime, concurrent_start_limit
+from dray.node.runtime.docker.client import EngineApiError, EngineClient
 
 
 @pytest.mark.parametrize(("cores", "calls"), [(1, 3), (2, 3), (3, 4), (4, 5), (11, 12), (64, 12)])
 def test_starts_at_once_go_by_the_cores(cores: int, calls: int) -> None:
     """One for each core and one to spare, within limits."""
-    assert slow_call_limit(cores) == calls
+    assert concurrent_start_limit(cores) == calls
 
 
 async def test_a_few_starts_that_hang_hold_up_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -23,14 +23,14 @@ async def test_a_few_starts_that_hang_hold_up_no_other(monkeypatch: pytest.Monke
     monkeypatch.setattr("os.cpu_count", lambda: 2)
     runtime = DockerRuntime(Path("/nowhere"), answer_timeout_s=0.6)
     async with contextlib.AsyncExitStack() as hanging:
-        for _ in range(slow_call_limit(2) + STUCK_MAX):
-            await hanging.enter_async_context(runtime._room())
+        for _ in range(concurrent_start_limit(2) + STUCK_STARTS_MAX):
+            await hanging.enter_async_context(runtime._acquire_start_slot())
         with pytest.raises(DeadlineExceeded, match="busy starting"):
-            await hanging.enter_async_context(runtime._room())
+            await hanging.enter_async_context(runtime._acquire_start_slot())
     async with contextlib.AsyncExitStack() as others:
-        for _ in range(slow_call_limit(2)):
-            await others.enter_async_context(runtime._room())
-        assert runtime._slow.locked()
+        for _ in range(concurrent_start_limit(2)):
+            await others.enter_async_context(runtime._acquire_start_slot())
+        assert runtime._start_semaphore.locked()
     await runtime.close()
 
 
@@ -48,7 +48,7 @@ async def test_an_upgraded_engine_is_spoken_to_in_its_new_version(
             return {"ApiVersion": next(versions)}
         if target.startswith("/v1.41/"):
             text = "client version 1.41 is too old. Minimum supported API version is 1.44"
-            raise EngineRefusal(400, text)
+            raise EngineApiError(400, text)
         return "done"
 
     monkeypatch.setattr(client, "_call", answer)

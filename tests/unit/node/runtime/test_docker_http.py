@@ -12,8 +12,8 @@ import pytest
 
 from dray.errors import PeerMisbehaved, Unavailable
 from dray.node.runtime.docker.client import EngineClient
-from dray.node.runtime.docker.http import PIECE_BYTES_MAX, EngineSocket, EngineStream
-from dray.node.runtime.docker.streams import filter_by_time, framed_lines, terminal_lines
+from dray.node.runtime.docker.http import CHUNK_BYTES_MAX, EngineSocket, EngineStream
+from dray.node.runtime.docker.streams import filter_by_time, read_multiplexed_log, read_tty_log
 from dray.node.runtime.interface import LogQuery, LogStream
 
 STAMPS = tuple(f"2024-01-01T00:00:00.00000000{n}Z ".encode() for n in range(1, 6))
@@ -22,7 +22,7 @@ NS = 1_704_067_200_000_000_000
 
 def stream(*pieces: bytes, headers: Mapping[str, str] | None = None) -> EngineStream:
     """Return a stream whose body has arrived in these pieces, and then ended."""
-    reader = asyncio.StreamReader(limit=PIECE_BYTES_MAX)
+    reader = asyncio.StreamReader(limit=CHUNK_BYTES_MAX)
     for piece in pieces:
         reader.feed_data(piece)
     reader.feed_eof()
@@ -64,13 +64,13 @@ async def test_lines_are_found_over_pieces() -> None:
     """Lines come whole, however they were cut; the last one may lack its end."""
     chunked = {"transfer-encoding": "chunked"}
     found = stream(b"2\r\na\n\r\n3\r\nbb\n\r\n1\r\nc\r\n0\r\n\r\n", headers=chunked)
-    assert [await found.line() for _ in range(4)] == [b"a\n", b"bb\n", b"c", b""]
+    assert [await found.read_line() for _ in range(4)] == [b"a\n", b"bb\n", b"c", b""]
 
 
 async def test_a_line_has_a_limit() -> None:
     """A line that never ends is given up."""
     with pytest.raises(PeerMisbehaved):
-        await stream(b"x" * 5000).line(bytes_max=1000)
+        await stream(b"x" * 5000).read_line(bytes_max=1000)
 
 
 async def test_reading_can_be_mixed() -> None:
@@ -78,8 +78,8 @@ async def test_reading_can_be_mixed() -> None:
     found = stream(b"abcdef\nrest")
     assert await found.read_exactly(2) == b"ab"
     assert await found.peek(3) == b"cde"
-    assert await found.line_upto(3) == b"cde"
-    assert await found.line_upto(30) == b"f\n"
+    assert await found.read_line_up_to(3) == b"cde"
+    assert await found.read_line_up_to(30) == b"f\n"
     assert await found.read(2) == b"re"
     assert await found.read_exactly(10) == b"st"
     assert await found.read() == b""
@@ -98,7 +98,7 @@ async def test_frames_become_lines_of_two_streams() -> None:
         + frame(1, STAMPS[2] + b"part")
         + frame(1, STAMPS[3] + b"\n")
     )
-    found = [line async for line in framed_lines(stream(data))]
+    found = [line async for line in read_multiplexed_log(stream(data))]
     assert [(line.stream, line.unix_ns - NS, line.data, line.partial) for line in found] == [
         (LogStream.STDOUT, 1, b"out", False),
         (LogStream.STDERR, 2, b"err\r", False),
@@ -109,8 +109,10 @@ async def test_frames_become_lines_of_two_streams() -> None:
 
 async def test_a_huge_message_comes_in_parts() -> None:
     """No chunk is larger than 64 KiB, and nothing is lost."""
-    message = b"x" * (PIECE_BYTES_MAX * 2 + 5)
-    found = [line async for line in framed_lines(stream(frame(1, STAMPS[0] + message + b"\n")))]
+    message = b"x" * (CHUNK_BYTES_MAX * 2 + 5)
+    found = [
+        line async for line in read_multiplexed_log(stream(frame(1, STAMPS[0] + message + b"\n")))
+    ]
     assert [line.partial for line in found] == [True, True, False]
     assert b"".join(line.data for line in found) == message
 
@@ -119,7 +121,7 @@ async def test_nonsense_in_logs_is_misbehaviour() -> None:
     """A frame of no known stream, or a line without a time, is not guessed at."""
     for data in (frame(7, STAMPS[0] + b"a\n"), frame(1, b"no time\n")):
         with pytest.raises(PeerMisbehaved):
-            assert [line async for line in framed_lines(stream(data))]
+            assert [line async for line in read_multiplexed_log(stream(data))]
 
 
 async def test_terminal_output_is_cut_where_docker_cut_it() -> None:
@@ -131,7 +133,7 @@ async def test_terminal_output_is_cut_where_docker_cut_it() -> None:
         + STAMPS[3] + b"\r\n"
         + STAMPS[4] + b"end"
     )  # fmt: skip
-    found = [line async for line in terminal_lines(stream(data))]
+    found = [line async for line in read_tty_log(stream(data))]
     assert [(line.unix_ns - NS, line.data, line.partial) for line in found] == [
         (1, b"one", False),
         (2, b"x" * 16384, True),
@@ -144,7 +146,7 @@ async def test_terminal_output_is_cut_where_docker_cut_it() -> None:
 async def test_a_longer_terminal_line_stays_whole() -> None:
     """A log driver that does not cut at 16 KiB gets its line in one."""
     line = b"y" * 20000
-    found = [each async for each in terminal_lines(stream(STAMPS[0] + line + b"\r\n"))]
+    found = [each async for each in read_tty_log(stream(STAMPS[0] + line + b"\r\n"))]
     assert [each.data for each in found] == [line]
 
 
@@ -153,7 +155,7 @@ async def test_since_is_exclusive_and_until_inclusive() -> None:
     data = b"".join(frame(1, stamp + b"a\n") for stamp in STAMPS)
 
     async def times(query: LogQuery) -> list[int]:
-        lines = filter_by_time(framed_lines(stream(data)), query)
+        lines = filter_by_time(read_multiplexed_log(stream(data)), query)
         return [line.unix_ns - NS async for line in lines]
 
     assert await times(LogQuery(since_unix_ns=NS + 3)) == [4, 5]
@@ -166,7 +168,7 @@ async def test_an_answer_has_a_limit(
     monkeypatch: pytest.MonkeyPatch, size: int, *, is_taken: bool
 ) -> None:
     """A larger one is refused for its size, not read in part and taken for broken JSON."""
-    monkeypatch.setattr("dray.node.runtime.docker.client.ANSWER_BYTES_MAX", 20)
+    monkeypatch.setattr("dray.node.runtime.docker.client.RESPONSE_BYTES_MAX", 20)
 
     @contextlib.asynccontextmanager
     async def answering(*_: object, **__: object) -> AsyncIterator[EngineStream]:
@@ -176,7 +178,7 @@ async def test_an_answer_has_a_limit(
     client = EngineClient(Path("engine.sock"), answer_timeout_s=1.0)
     monkeypatch.setattr(EngineSocket, "stream", answering)
     if is_taken:
-        assert len(await client.version()) == 18
+        assert len(await client.fetch_version()) == 18
         return
     with pytest.raises(PeerMisbehaved, match="larger than"):
-        await client.version()
+        await client.fetch_version()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dray.model import ResourceLimits
-from dray.node.runtime.docker.core.answers import dropped_settings, engine_info
+from dray.node.runtime.docker.core.answers import find_dropped_settings, parse_engine_info
 
 NO = "Your kernel does not support "
 OR = " or the cgroup is not mounted. "
@@ -38,7 +38,7 @@ WARNINGS = (
 def test_a_dropped_setting_has_its_name(warning: str, key: str) -> None:
     """Each sentence is about one key."""
     limits = ResourceLimits(memory_bytes=2**30, memory_swap_bytes=2**31)
-    assert dropped_settings([warning], limits) == (key,)
+    assert find_dropped_settings([warning], limits) == (key,)
 
 
 @pytest.mark.parametrize(
@@ -52,7 +52,7 @@ def test_a_dropped_setting_has_its_name(warning: str, key: str) -> None:
 )
 def test_what_nobody_asked_for_is_not_missed(warning: str) -> None:
     """With a memory limit alone the engine would limit swap by itself."""
-    assert dropped_settings([warning], ResourceLimits(memory_bytes=2**30)) == ()
+    assert find_dropped_settings([warning], ResourceLimits(memory_bytes=2**30)) == ()
 
 
 def test_what_a_machine_cannot_limit_is_a_fact_of_it() -> None:
@@ -71,5 +71,9 @@ def test_what_a_machine_cannot_limit_is_a_fact_of_it() -> None:
         "CPUSet": True,
         "PidsLimit": True,
     }
-    found = engine_info(told)
-    assert (found.unlimited, found.cpus, found.cgroup_version) == (("memory", "swap"), 4, 2)
+    found = parse_engine_info(told)
+    assert (found.unsupported_limits, found.cpus, found.cgroup_version) == (
+        ("memory", "swap"),
+        4,
+        2,
+    )

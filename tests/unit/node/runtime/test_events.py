@@ -13,9 +13,9 @@ import pytest
 from dray.errors import Unavailable
 from dray.node.runtime.docker.core.inspect_cache import InspectCache
 from dray.node.runtime.docker.events import BACKOFF_MAX_S, BACKOFF_MIN_S, EventHub
-from dray.node.runtime.docker.http import PIECE_BYTES_MAX, EngineStream
+from dray.node.runtime.docker.http import CHUNK_BYTES_MAX, EngineStream
 from dray.node.runtime.interface import RuntimeEvent, RuntimeEventKind
-from dray.node.runtime.listener import BACKLOG_EVENTS_MAX, Listener
+from dray.node.runtime.listener import BACKLOG_EVENTS_MAX, EventListener
 
 DIED = RuntimeEventKind.DIED
 
@@ -49,7 +49,7 @@ class Engine:
         if self.is_away:
             raise Unavailable("away")
         self.opened += 1
-        self.reader = asyncio.StreamReader(limit=PIECE_BYTES_MAX)
+        self.reader = asyncio.StreamReader(limit=CHUNK_BYTES_MAX)
         try:
             yield EngineStream(self.reader, cast("asyncio.StreamWriter", None), 200, {})
         finally:
@@ -64,22 +64,22 @@ class Engine:
 
 async def test_a_listener_hears_its_container_and_what_concerns_all() -> None:
     """Events of other containers are left out; those without a container are for everybody."""
-    own, every = Listener("a"), Listener("")
+    own, every = EventListener("a"), EventListener("")
     for listener in (own, every):
         for container_id in ("a", "b", ""):
             listener.put(event(container_id))
-        listener.end()
+        listener.close()
     assert [e.container_id async for e in own] == ["a", ""]
     assert [e.container_id async for e in every] == ["a", "b", ""]
 
 
 async def test_a_slow_listener_is_told_to_look_again() -> None:
     """A full backlog is given up for one RECONNECTED; what comes after it is kept."""
-    listener = Listener("")
+    listener = EventListener("")
     for _ in range(BACKLOG_EVENTS_MAX + 1):
         listener.put(event("old"))
     listener.put(event("new"))
-    listener.end()
+    listener.close()
     found = [(e.kind, e.container_id) async for e in listener]
     assert found == [(RuntimeEventKind.RECONNECTED, ""), (DIED, "new")]
 
@@ -167,7 +167,7 @@ async def test_a_kill_for_memory_is_known_though_the_exit_came_first(told: str) 
         if told == "before":
             engine.reader.feed_data(line("a", "oom"))
             await listener.next()
-        asking = asyncio.create_task(engine.hub.was_oom("a"))
+        asking = asyncio.create_task(engine.hub.was_oom_killed("a"))
         engine.reader.feed_data(line("a") + line("b", "oom"))
         if told == "after":
             engine.reader.feed_data(line("a", "oom"))

@@ -16,14 +16,14 @@ from dray.node.runtime.interface import (
     ContainerNetwork,
     ContainerRequest,
     ContainerState,
-    Created,
+    CreateResult,
     LogQuery,
     LogStream,
-    Refusal,
+    RefusalKind,
     Refused,
     Runtime,
     RuntimeEventKind,
-    Started,
+    StartResult,
 )
 from tests.fakes.engine import Call, FakeEngine, FakeProgram
 from tests.fakes.runtime import FakeRuntime
@@ -48,8 +48,8 @@ def request(name: str, address: str = "") -> ContainerRequest:
 async def running(runtime: Runtime, name: str = "web-1", address: str = "") -> str:
     """Make and start a container; return its id."""
     made = await runtime.create(request(name, address))
-    assert isinstance(made, Created)
-    assert await runtime.start(made.container_id) == Started(made.container_id)
+    assert isinstance(made, CreateResult)
+    assert await runtime.start(made.container_id) == StartResult(made.container_id)
     return made.container_id
 
 
@@ -66,7 +66,7 @@ async def test_ids_and_times_are_the_same_in_every_run() -> None:
     for _ in range(2):
         runtime = FakeRuntime(engine())
         await running(runtime)
-        found.append(await runtime.containers(CLUSTER))
+        found.append(await runtime.list_containers(CLUSTER))
     assert found[0] == found[1]
 
 
@@ -103,7 +103,7 @@ async def test_the_next_call_can_be_refused(call: Call) -> None:
     """A scripted refusal is given once, to the call that it is for."""
     fake = engine()
     runtime = FakeRuntime(fake)
-    refusal = Refused(Refusal.DISK_FULL, "no space", retryable=True)
+    refusal = Refused(RefusalKind.DISK_FULL, "no space", retryable=True)
     fake.refuse(call, refusal)
 
     async def tried(name: str) -> list[object]:
@@ -184,12 +184,12 @@ async def test_an_address_serves_one_running_container() -> None:
     runtime = FakeRuntime(fake)
     first = await running(runtime, "web-1", "10.0.0.2")
     made = await runtime.create(request("web-2", "10.0.0.2"))
-    assert isinstance(made, Created)
+    assert isinstance(made, CreateResult)
     refused = await runtime.start(made.container_id)
     assert isinstance(refused, Refused)
-    assert refused.refusal is Refusal.ADDRESS_TAKEN
+    assert refused.kind is RefusalKind.ADDRESS_TAKEN
     fake.end(first, 0)
-    assert await runtime.start(made.container_id) == Started(made.container_id)
+    assert await runtime.start(made.container_id) == StartResult(made.container_id)
     assert (await seen(runtime, made.container_id)).ipv4_address == "10.0.0.2"
 
 

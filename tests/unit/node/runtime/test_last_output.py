@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from dray.node.runtime.core.last_output import (
+from dray.node.runtime.core.output_tail import (
     OUTPUT_LENGTH_MAX,
     describe_check_failure,
-    last_output,
+    format_output_tail,
 )
 
 
@@ -25,13 +25,13 @@ from dray.node.runtime.core.last_output import (
 )
 def test_output_becomes_one_line_of_text(said: str | bytes, words: str) -> None:
     """Nothing of it moves a cursor, and all of it can be encoded."""
-    assert last_output(said) == words
-    assert last_output(said).encode().decode().isprintable()
+    assert format_output_tail(said) == words
+    assert format_output_tail(said).encode().decode().isprintable()
 
 
 def test_the_end_of_long_output_is_kept() -> None:
     """There stands what went wrong."""
-    words = last_output("x" * 100_000 + " no table")
+    words = format_output_tail("x" * 100_000 + " no table")
     assert len(words) == OUTPUT_LENGTH_MAX
     assert words.startswith("…x")
     assert words.endswith("x no table")

@@ -7,8 +7,8 @@ from typing import Final
 
 import pytest
 
-from dray.node.agent.tasks.platforms import read_emulated
-from dray.node.runtime.core.platforms import architectures, is_foreign
+from dray.node.agent.tasks.platforms import read_emulated_architectures
+from dray.node.runtime.core.platforms import is_foreign_platform, parse_emulated_architectures
 
 ARM64: Final = "7f454c460201010000000000000000000200b700"
 S390X: Final = "7f454c4602020100000000000000000000020016"  # the one with its bytes the other way
@@ -39,22 +39,22 @@ def test_an_image_is_foreign_when_the_processor_does_not_run_it(
     image: str, node: str, expected: bool
 ) -> None:
     """What is not known is not foreign."""
-    assert is_foreign(image, node) is expected
+    assert is_foreign_platform(image, node) is expected
 
 
 def test_emulated_processors_are_read_from_the_kernels_patterns() -> None:
     """Whatever the handlers are called; those that are off, and other formats, do not count."""
-    assert architectures([handler(ARM64), handler(S390X)]) == {"arm64", "s390x"}
+    assert parse_emulated_architectures([handler(ARM64), handler(S390X)]) == {"arm64", "s390x"}
     others = [handler(ARM64, "disabled"), handler("4d5a"), handler("7f454c46"), "", "enabled\n"]
-    assert architectures(others) == frozenset()
+    assert parse_emulated_architectures(others) == frozenset()
 
 
 def test_a_kernel_that_does_not_tell_is_not_taken_for_one_without(tmp_path: Path) -> None:
     """binfmt_misc may be mounted elsewhere only."""
-    assert read_emulated(tmp_path / "absent") is None
-    assert read_emulated(tmp_path) is None
+    assert read_emulated_architectures(tmp_path / "absent") is None
+    assert read_emulated_architectures(tmp_path) is None
     (tmp_path / "register").touch(0o200)
     (tmp_path / "status").write_text("enabled\n")
-    assert read_emulated(tmp_path) == frozenset()
+    assert read_emulated_architectures(tmp_path) == frozenset()
     (tmp_path / "any-name").write_text(handler(ARM64))
-    assert read_emulated(tmp_path) == frozenset({"arm64"})
+    assert read_emulated_architectures(tmp_path) == frozenset({"arm64"})

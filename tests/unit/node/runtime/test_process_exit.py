@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.node.runtime.process_exit import on_process_exit
+from dray.node.runtime.process_exit import watch_process_exit
 
 LIMIT_S = 10.0
 
@@ -26,7 +26,7 @@ async def test_the_end_is_noticed(is_its: bool) -> None:
         *(sys.executable, "-S", "-c", "input()"), stdin=asyncio.subprocess.PIPE
     )
     noticed = asyncio.Event()
-    async with on_process_exit(process.pid, group, noticed.set):
+    async with watch_process_exit(process.pid, group, noticed.set):
         assert not noticed.is_set()
         process.kill()
         await process.wait()
@@ -40,6 +40,6 @@ async def test_the_end_is_noticed(is_its: bool) -> None:
 async def test_nothing_to_notice(process_id: int) -> None:
     """A container without a process, or whose process is gone by then, is just waited for."""
     noticed = asyncio.Event()
-    async with on_process_exit(process_id, "f" * 64, noticed.set):
+    async with watch_process_exit(process_id, "f" * 64, noticed.set):
         await asyncio.sleep(0)
     assert not noticed.is_set()

@@ -12,8 +12,13 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from dray.access.authority import Authority, key_pem, new_key, signer_id
-from dray.access.ca_rotation import CaBundle, EtcdStartRecord, trusted_ids
+from dray.access.authority import (
+    CertificateAuthority,
+    generate_private_key,
+    private_key_to_pem,
+    read_issuer_id,
+)
+from dray.access.ca_rotation import CaBundle, EtcdStartRecord, get_trusted_ca_ids
 from dray.access.identity import Identity, IdentityKind
 from dray.clock import SystemClock
 from dray.daemon.log import get_logger
@@ -25,10 +30,10 @@ from dray.scheduler.access.core.etcd_ca_rotation import etcd_ca_ids, managers_on
 from dray.scheduler.access.etcd_certificates import EtcdCertificateSync
 from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import AUTHORITY, CLUSTER, scheduler_key
+from dray.scheduler.store.core.keys import CA_KEY, CLUSTER_KEY, scheduler_key
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord
 from dray.scheduler.store.interface import Put, Txn
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 from dray.tls import Tls, TlsFiles
 from tests.builders import CLUSTER_ID, an_id
 from tests.fakes.store import MemoryData, MemoryStore
@@ -36,7 +41,7 @@ from tests.fakes.store import MemoryData, MemoryStore
 ME = SchedulerId(an_id(1))
 NOW_S = SystemClock().unix_s()
 SEALER = Sealer(b"s" * KEY_BYTES, secrets.token_bytes)
-OLD, NEW = (Authority.new(NOW_S) for _ in range(2))
+OLD, NEW = (CertificateAuthority.new(NOW_S) for _ in range(2))
 HOSTS = ("192.0.2.1", "127.0.0.1", "localhost")
 
 
@@ -57,13 +62,15 @@ class Hasty:
 def files(tmp_path: Path) -> TlsFiles:
     """Return a manager's files, with the old authority; its etcd has been started."""
     found = TlsFiles(*(tmp_path / name for name in ("store.pem", "store.key", "store-ca.pem")))
-    key = new_key()
+    key = generate_private_key()
     identity = Identity(IdentityKind.SCHEDULER, HOSTS[0])
-    found.cert.write_bytes(OLD.certify(key.public_key(), identity, NOW_S, valid_s=9e7, hosts=HOSTS))
-    found.key.write_bytes(key_pem(key))
+    found.cert.write_bytes(
+        OLD.issue_certificate(key.public_key(), identity, NOW_S, valid_s=9e7, hosts=HOSTS)
+    )
+    found.key.write_bytes(private_key_to_pem(key))
     found.ca.write_bytes(OLD.pem)
-    found.ca.with_suffix(".key").write_bytes(key_pem(OLD.key))
-    EtcdStartRecord.note(found.ca)
+    found.ca.with_suffix(".key").write_bytes(private_key_to_pem(OLD.key))
+    EtcdStartRecord.write_for_this_process(found.ca)
     return found
 
 
@@ -72,9 +79,9 @@ async def following(files: TlsFiles, shown: list[Tls], answering: list[bool]) ->
     """Lend a function that stores other authorities, and waits until the manager has followed."""
     store = MemoryStore(MemoryData(SystemClock().monotonic_s))
     entry = Put(scheduler_key(ME), encode(SchedulerRecord(ME, "192.0.2.1:7400")))
-    await store.commit(Txn((), (Put(CLUSTER, encode(ClusterRecord(CLUSTER_ID))), entry)))
+    await store.commit(Txn((), (Put(CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID))), entry)))
     log = get_logger(__name__)
-    mirror = Mirror(store, clock=SystemClock(), rng=random.Random(1), log=log)
+    mirror = StoreCache(store, clock=SystemClock(), rng=random.Random(1), log=log)
 
     async def show(tls: Tls) -> None:
         shown.append(tls)
@@ -85,9 +92,9 @@ async def following(files: TlsFiles, shown: list[Tls], answering: list[bool]) ->
     identity = EtcdCertificateSync(files, ME, SEALER, store, show, all_answer, log)
     tasks = [asyncio.create_task(each) for each in (mirror.run(), identity.run(mirror, Hasty()))]
 
-    async def follow(*authorities: Authority) -> tuple[str, ...]:
+    async def follow(*authorities: CertificateAuthority) -> tuple[str, ...]:
         record = AuthorityRecord((), tuple(encrypt_ca(each, SEALER, NOW_S) for each in authorities))
-        await store.commit(Txn((), (Put(AUTHORITY, encode(record)),)))
+        await store.commit(Txn((), (Put(CA_KEY, encode(record)),)))
         async with asyncio.timeout(10.0):
             while not mirror.revision or mirror.snapshot.authority != record:
                 await asyncio.sleep(0.001)
@@ -113,7 +120,7 @@ async def test_etcd_goes_on_until_the_old_authority_ends(
 
     def end(pid: int) -> None:
         ended.append(pid)
-        EtcdStartRecord.note(files.ca)  # as the next one does
+        EtcdStartRecord.write_for_this_process(files.ca)  # as the next one does
 
     monkeypatch.setattr(etcd_certificates, "_end_etcd", end)
     shown: list[Tls] = []
@@ -130,17 +137,17 @@ async def test_etcd_goes_on_until_the_old_authority_ends(
 
         both = await follow(NEW, OLD)
         authorities, certificate = await read(files.ca), await read(files.cert)
-        assert trusted_ids(authorities) == both
-        assert signer_id(certificate) == both[0]
+        assert get_trusted_ca_ids(authorities) == both
+        assert read_issuer_id(certificate) == both[0]
         lineage = CaBundle.from_pem(authorities, await read(files.ca.with_suffix(".key")))
-        assert certificate.endswith(lineage.endorsements)
+        assert certificate.endswith(lineage.cross_signed_certificates)
         assert shown == [await asyncio.to_thread(files.read)]
         assert ended == []
 
         alone = await follow(NEW)
         assert len(ended) == 1
         assert answering == []
-        assert trusted_ids(await read(files.ca)) == alone
+        assert get_trusted_ca_ids(await read(files.ca)) == alone
         started = await asyncio.to_thread(EtcdStartRecord.read, files.ca)
         assert started is not None
         assert started.trusted == alone
@@ -150,7 +157,9 @@ async def test_a_manager_that_follows_late_is_endorsed_by_the_old_authority(
     files: TlsFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It was off while the authority was replaced: other servers may still trust the old one."""
-    monkeypatch.setattr(etcd_certificates, "_end_etcd", lambda _: EtcdStartRecord.note(files.ca))
+    monkeypatch.setattr(
+        etcd_certificates, "_end_etcd", lambda _: EtcdStartRecord.write_for_this_process(files.ca)
+    )
     async with following(files, [], [True, True]) as follow:
         await follow(NEW)
         shown = await asyncio.to_thread(files.cert.read_bytes)
@@ -158,7 +167,7 @@ async def test_a_manager_that_follows_late_is_endorsed_by_the_old_authority(
         own.verify_directly_issued_by(endorsement)
         endorsement.verify_directly_issued_by(OLD.certificate)
 
-        newest = Authority.new(NOW_S)
+        newest = CertificateAuthority.new(NOW_S)
         await follow(newest, NEW)
         shown = await asyncio.to_thread(files.cert.read_bytes)
         issuers = [each.issuer for each in x509.load_pem_x509_certificates(shown)]

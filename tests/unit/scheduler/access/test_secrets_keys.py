@@ -12,13 +12,13 @@ from dray.model import ClusterRecord, ContentKind, ContentRef, StoreRevision
 from dray.names import RequestId, SchedulerId
 from dray.scheduler.access.core.secrets_keys import (
     activate_newest_key,
-    first_record,
+    initial_sealing_record,
     resolve_keys,
     schedulers_missing_key,
     values_with_old_key,
 )
 from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer, key_number
-from dray.scheduler.api.writes.core.cluster.secrets_keys import retire, rotate
+from dray.scheduler.api.writes.core.cluster.secrets_keys import retire_old_keys, rotate_key
 from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.store.core.records import ContentRecord, SchedulerRecord
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -55,7 +55,7 @@ def told(snapshot: Snapshot, *holders: SchedulerId) -> Snapshot:
 def test_each_step_leaves_everything_readable() -> None:
     """Whatever a scheduler had in its file at a power cut, it opens what was sealed until then."""
     by_old, by_new = sealer(OLD).seal(SECRET), sealer(NEW).seal(SECRET)
-    made = rotate(stored(OLD), sealer(OLD), NEW, CALL).after
+    made = rotate_key(stored(OLD), sealer(OLD), NEW, CALL).snapshot_after
     assert made.sealing is not None
     for file in (OLD, OLD + NEW):
         assert resolve_keys(made.sealing, file) == OLD + NEW
@@ -67,15 +67,17 @@ def test_each_step_leaves_everything_readable() -> None:
     for file in (OLD, OLD + NEW, NEW + OLD):
         found = sealer(resolve_keys(record, file))
         assert found.keys == NEW + OLD
-        assert found.open(by_old).content == found.open(by_new).content == b"hunter2"
+        assert found.unseal(by_old).content == found.unseal(by_new).content == b"hunter2"
     sealing = replace(made, sealing=record)
     assert values_with_old_key(sealing, record) == ("secret",)
     with pytest.raises(
         FailedPrecondition, match="1 values are still encrypted with an older key, such as secret"
     ):
-        retire(sealing, sealer(NEW, OLD))
+        retire_old_keys(sealing, sealer(NEW, OLD))
 
-    last = retire(replace(sealing, sealed_by={"secret": key_number(NEW)}), sealer(NEW, OLD)).after
+    last = retire_old_keys(
+        replace(sealing, sealed_by={"secret": key_number(NEW)}), sealer(NEW, OLD)
+    ).snapshot_after
     assert last.sealing is not None
     for file in (NEW + OLD, NEW):
         assert resolve_keys(last.sealing, file) == NEW
@@ -85,7 +87,7 @@ def test_each_step_leaves_everything_readable() -> None:
 
 def test_a_key_that_was_replaced_by_hand_has_values_left() -> None:
     """The first in the file counts; nothing is in the store about it."""
-    record = first_record(sealer(NEW, OLD))
+    record = initial_sealing_record(sealer(NEW, OLD))
     assert values_with_old_key(stored(OLD), record) == ("secret",)
     assert (
         values_with_old_key(stored(NEW), record)
@@ -96,9 +98,9 @@ def test_a_key_that_was_replaced_by_hand_has_values_left() -> None:
 
 def test_one_who_was_away_for_several_replacements_opens_the_chain() -> None:
     """Each key is sealed with the one before it."""
-    made = rotate(stored(OLD), sealer(OLD), NEW, CALL).after
+    made = rotate_key(stored(OLD), sealer(OLD), NEW, CALL).snapshot_after
     record = activate_newest_key(told(made, ONE, TWO))
-    made = rotate(replace(made, sealing=record), sealer(NEW, OLD), NEWEST, CALL).after
+    made = rotate_key(replace(made, sealing=record), sealer(NEW, OLD), NEWEST, CALL).snapshot_after
     record = activate_newest_key(told(made, ONE, TWO))
     assert record is not None
     assert resolve_keys(record, OLD) == NEWEST + NEW + OLD
@@ -106,25 +108,27 @@ def test_one_who_was_away_for_several_replacements_opens_the_chain() -> None:
 
 def test_a_replacement_waits_for_the_one_before() -> None:
     """Else a scheduler could be left without a key that is needed."""
-    made = rotate(stored(OLD), sealer(OLD), NEW, CALL).after
+    made = rotate_key(stored(OLD), sealer(OLD), NEW, CALL).snapshot_after
     for snapshot, said in (
         (made, "have not stored the new key yet: 10.0.0.1:1, 10.0.0.2:1"),
         (told(made, ONE, TWO), "not in use yet"),
     ):
         with pytest.raises(FailedPrecondition, match=said):
-            rotate(snapshot, sealer(OLD, NEW), NEWEST, CALL)
+            rotate_key(snapshot, sealer(OLD, NEW), NEWEST, CALL)
         with pytest.raises(FailedPrecondition, match=said):
-            retire(snapshot, sealer(OLD, NEW))
+            retire_old_keys(snapshot, sealer(OLD, NEW))
 
 
 def test_the_old_key_stays_while_a_manager_is_off() -> None:
     """It would come back with that one alone, and could open nothing."""
-    made = rotate(stored(OLD), sealer(OLD), NEW, CALL).after
+    made = rotate_key(stored(OLD), sealer(OLD), NEW, CALL).snapshot_after
     record = activate_newest_key(told(made, ONE, TWO))
     sealing = replace(made, sealing=record, sealed_by={"secret": key_number(NEW)})
     with pytest.raises(FailedPrecondition, match=r"no scheduler is running on 10\.0\.0\.3, "):
-        retire(sealing, sealer(NEW, OLD), ["10.0.0.1", "10.0.0.3", "10.0.0.2"])
-    last = retire(sealing, sealer(NEW, OLD), ["10.0.0.1", "10.0.0.2"]).after.sealing
+        retire_old_keys(sealing, sealer(NEW, OLD), ["10.0.0.1", "10.0.0.3", "10.0.0.2"])
+    last = retire_old_keys(
+        sealing, sealer(NEW, OLD), ["10.0.0.1", "10.0.0.2"]
+    ).snapshot_after.sealing
     assert last is not None
     assert len(last.keys) == 1
 
@@ -132,4 +136,4 @@ def test_the_old_key_stays_while_a_manager_is_off() -> None:
 def test_a_cluster_without_a_key_has_none_to_replace() -> None:
     """It says where to read on."""
     with pytest.raises(FailedPrecondition, match="no secrets key"):
-        rotate(stored(OLD), Sealer(), NEW, CALL)
+        rotate_key(stored(OLD), Sealer(), NEW, CALL)

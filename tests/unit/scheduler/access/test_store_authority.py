@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.access.authority import Authority
+from dray.access.authority import CertificateAuthority
 from dray.errors import FailedPrecondition
 from dray.model import ClusterRecord, StoreRevision
 from dray.names import RequestId, SchedulerId
@@ -18,12 +18,12 @@ from dray.scheduler.access.core.etcd_ca_rotation import (
 )
 from dray.scheduler.api.writes.core.cluster import ca_rotation
 from dray.scheduler.api.writes.core.draft import WriteContext
-from dray.scheduler.store.core.keys import AUTHORITY
+from dray.scheduler.store.core.keys import CA_KEY
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord, SigningKey
 from dray.scheduler.store.core.snapshot import Snapshot
 from tests.builders import CLUSTER_ID, an_id
 
-OF_CLUSTER, OLD, NEW = (SigningKey(Authority.new(0.0).pem) for _ in range(3))
+OF_CLUSTER, OLD, NEW = (SigningKey(CertificateAuthority.new(0.0).pem) for _ in range(3))
 IDS = [SchedulerId(an_id(number)) for number in (1, 2, 3)]
 ADDRESSES = tuple(f"192.0.2.{number}:7400" for number in (1, 2, 3))
 OLD_ID, NEW_ID = (etcd_ca_ids(AuthorityRecord(store=(each,)))[0] for each in (OLD, NEW))
@@ -36,20 +36,21 @@ def stored(*held: EtcdTlsState | None) -> Snapshot:
         SchedulerRecord(each, address) for each, address in zip(IDS, ADDRESSES, strict=False)
     ]
     told = [
-        entry if own is None else own.told(entry) for entry, own in zip(entries, held, strict=False)
+        entry if own is None else own.apply_to_record(entry)
+        for entry, own in zip(entries, held, strict=False)
     ]
     return Snapshot(
         ClusterRecord(CLUSTER_ID),
         StoreRevision(5),
         authority=AuthorityRecord((OF_CLUSTER,), (OLD,)),
         schedulers={each.scheduler_id: each for each in told},
-        mod_revisions={AUTHORITY: StoreRevision(5)},
+        mod_revisions={CA_KEY: StoreRevision(5)},
     )
 
 
 def replaced(snapshot: Snapshot) -> Snapshot:
     """Return the cluster with a new authority of both kinds."""
-    return ca_rotation.replace(snapshot, OF_CLUSTER, NEW, CALL).after
+    return ca_rotation.add_signing_ca(snapshot, OF_CLUSTER, NEW, CALL).snapshot_after
 
 
 def saying(snapshot: Snapshot, *held: EtcdTlsState) -> Snapshot:
@@ -66,13 +67,15 @@ def test_the_old_one_goes_when_every_manager_shows_the_new_one() -> None:
     assert managers_on_old_ca(made) == ADDRESSES
     late = saying(made, new, old, new)
     with pytest.raises(FailedPrecondition, match=ADDRESSES[1]):
-        ca_rotation.retire(late, {}, CALL, caller="", force=False)
+        ca_rotation.retire_old_cas(late, {}, CALL, caller="", force=False)
     ready = saying(made, new, new, new)
     assert managers_on_old_ca(ready) == ()
     with pytest.raises(FailedPrecondition, match=r"192\.0\.2\.9:7404"):
-        ca_rotation.retire(ready, {}, CALL, caller="", away=("192.0.2.9:7404",), force=False)
+        ca_rotation.retire_old_cas(
+            ready, {}, CALL, caller="", away=("192.0.2.9:7404",), force=False
+        )
     for snapshot in (ready, late):
-        last = ca_rotation.retire(snapshot, {}, CALL, caller="", force=True).after
+        last = ca_rotation.retire_old_cas(snapshot, {}, CALL, caller="", force=True).snapshot_after
         assert last.authority == AuthorityRecord((OF_CLUSTER,), (NEW,))
 
 
@@ -81,7 +84,7 @@ def test_servers_start_again_one_after_the_other() -> None:
     old, new = EtcdTlsState(NEW_ID, (OLD_ID,)), EtcdTlsState(NEW_ID, (NEW_ID,))
     made = replaced(stored(old, old, old))
     assert not any(is_next_to_restart(made, each) for each in IDS)
-    last = ca_rotation.retire(made, {}, CALL, caller="", force=False).after
+    last = ca_rotation.retire_old_cas(made, {}, CALL, caller="", force=False).snapshot_after
 
     def turns(*held: EtcdTlsState) -> list[bool]:
         return [is_next_to_restart(saying(last, *held), each) for each in IDS]
@@ -95,10 +98,10 @@ def test_servers_start_again_one_after_the_other() -> None:
 
 def test_older_releases_keep_the_authority_of_etcd() -> None:
     """That of machines and people is replaced all the same, and the reply names them."""
-    draft = ca_rotation.replace(
+    draft = ca_rotation.add_signing_ca(
         stored(EtcdTlsState(OLD_ID, (OLD_ID,)), None), OF_CLUSTER, NEW, CALL
     )
-    assert draft.after.authority == AuthorityRecord((OF_CLUSTER, OF_CLUSTER), (OLD,))
+    assert draft.snapshot_after.authority == AuthorityRecord((OF_CLUSTER, OF_CLUSTER), (OLD,))
     assert draft.reply.managers == (ADDRESSES[1],)
 
 
@@ -106,14 +109,14 @@ def test_the_next_one_waits_for_servers_that_still_forget_the_last() -> None:
     """What it signs is endorsed by stored ones alone, and such a server trusts none of them."""
     waiting, done = EtcdTlsState(NEW_ID, (OLD_ID,)), EtcdTlsState(NEW_ID, (NEW_ID,))
     made = replaced(stored(waiting, waiting, waiting))
-    last = ca_rotation.retire(made, {}, CALL, caller="", force=True).after
-    newest = SigningKey(Authority.new(0.0).pem)
+    last = ca_rotation.retire_old_cas(made, {}, CALL, caller="", force=True).snapshot_after
+    newest = SigningKey(CertificateAuthority.new(0.0).pem)
     for held, hindered in (
         ((waiting, waiting, waiting), ADDRESSES),
         ((done, waiting, done), ADDRESSES[1:2]),
         ((done, done, done), ()),
     ):
-        draft = ca_rotation.replace(saying(last, *held), OF_CLUSTER, newest, CALL)
+        draft = ca_rotation.add_signing_ca(saying(last, *held), OF_CLUSTER, newest, CALL)
         assert draft.reply.managers == hindered
-        assert draft.after.authority is not None
-        assert draft.after.authority.store == ((NEW,) if hindered else (newest, NEW))
+        assert draft.snapshot_after.authority is not None
+        assert draft.snapshot_after.authority.store == ((NEW,) if hindered else (newest, NEW))

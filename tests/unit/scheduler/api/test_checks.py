@@ -16,7 +16,7 @@ from dray.model import (
 )
 from dray.names import RequestId
 from dray.scheduler.api.writes.core.draft import WriteContext
-from dray.scheduler.api.writes.core.projects import has_failed, revert_service
+from dray.scheduler.api.writes.core.projects import has_failed_rollout_or_job, revert_service
 from dray.scheduler.api.writes.core.rules.checks import check_project, check_replica_capacity
 from dray.scheduler.store.core.records import JobVerdict, ProjectRecord, RolloutVerdict
 from dray.views import RolloutState
@@ -47,9 +47,12 @@ def test_an_update_that_was_given_up_is_tried_again(state: RolloutState, is_fail
     """When the same is asked for once more; one of an earlier revision is no matter."""
     snapshot = a_snapshot([a_record(revision=2)])
     verdict = RolloutVerdict(a_key(), state, ServiceRevision(1), ServiceRevision(2), 0.0)
-    assert has_failed(replace(snapshot, rollouts={a_key(): verdict}), a_key()) is is_failed
+    assert (
+        has_failed_rollout_or_job(replace(snapshot, rollouts={a_key(): verdict}), a_key())
+        is is_failed
+    )
     earlier = replace(verdict, to_revision=ServiceRevision(1))
-    assert not has_failed(replace(snapshot, rollouts={a_key(): earlier}), a_key())
+    assert not has_failed_rollout_or_job(replace(snapshot, rollouts={a_key(): earlier}), a_key())
 
 
 @pytest.mark.parametrize(("exit_code", "is_failed"), [(0, False), (3, True)])
@@ -58,7 +61,7 @@ def test_a_job_that_has_failed_is_run_again(exit_code: int, is_failed: bool) -> 
     job = a_service(mode=ServiceMode(ServiceModeKind.REPLICATED_JOB, 1))
     verdict = JobVerdict(a_slot(), ServiceRevision(1), exit_code, "")
     snapshot = replace(a_snapshot([a_record(job)]), job_verdicts={a_slot(): verdict})
-    assert has_failed(snapshot, a_key()) is is_failed
+    assert has_failed_rollout_or_job(snapshot, a_key()) is is_failed
 
 
 def test_what_is_stored_goes_on_to_work() -> None:
@@ -90,5 +93,5 @@ def test_a_stop_and_a_start_are_no_way_back() -> None:
         revisions={(a_key(), each.revision): each for each in kept},
     )
     draft = revert_service(snapshot, "shop", "web", None, WriteContext(RequestId(an_id(9)), 1.0))
-    newest = draft.after.services[a_key()]
+    newest = draft.snapshot_after.services[a_key()]
     assert (newest.reverted_from, newest.spec.mode.replicas) == (1, 2)

@@ -74,7 +74,7 @@ async def test_a_refusal_is_made_from_the_newest_view(
         return Draft((), (), view, ScaleServicesResponse())
 
     source: Any = Follower(seen + offset, is_deaf=is_deaf)
-    limits = CommitLimits(refusal_s=0.01)
+    limits = CommitLimits(catch_up_before_refusal_s=0.01)
     commits = Committer(store, source, clock=ManualClock(), ids=CountingIds(), limits=limits)
     if is_refused:
         with pytest.raises(NotFound, match="no project shop"):

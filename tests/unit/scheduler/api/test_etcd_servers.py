@@ -10,8 +10,8 @@ from dray.model import Fault, FaultKind, NodeCondition, NodeUsage, StoreRevision
 from dray.names import SchedulerId
 from dray.scheduler.api.core.etcd_servers import etcd_statuses
 from dray.scheduler.api.core.interfaces import LeaderState
-from dray.scheduler.api.core.state import State
-from dray.scheduler.planning.reconcile import NodeObservation, Observed, TaskIndex
+from dray.scheduler.api.core.state import ClusterState
+from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
 from dray.scheduler.store.core.records import SchedulerRecord
 from dray.scheduler.store.interface import StoreMember, StoreStatus
 from dray.views import EtcdStatus
@@ -30,8 +30,8 @@ def status(
     full_here: str = "",
 ) -> EtcdStatus:
     """Return the status of a server, with what the leader knows of node n2."""
-    memory = LeaderState(Observed({node_id(2): node})) if node else None
-    state = State(a_snapshot(nodes=[a_node(2)]), TaskIndex(), memory, 9.0)
+    memory = LeaderState(ObservedState({node_id(2): node})) if node else None
+    state = ClusterState(a_snapshot(nodes=[a_node(2)]), TaskIndex(), memory, 9.0)
     store = StoreStatus((member,), StoreRevision(812))
     (found,) = etcd_statuses(store, state, here, full_here)
     return found
@@ -74,7 +74,7 @@ def test_a_scheduler_knows_its_own_machine(host: str) -> None:
 
 def test_the_folder_of_an_etcd_that_dray_runs_is_named() -> None:
     """It is another one than a package's, and so is its unit."""
-    state = State(a_snapshot(), TaskIndex(), None, 9.0)
+    state = ClusterState(a_snapshot(), TaskIndex(), None, 9.0)
     store = StoreStatus((silent(),), StoreRevision(812))
     (full,) = etcd_statuses(store, state, ADDRESS, "n2", is_own=True)
     (other,) = etcd_statuses(store, state, "", "", is_own=True)
@@ -125,7 +125,7 @@ def test_a_server_that_could_not_be_saved_says_so(host: str, here: str, is_told:
     scheduler = SchedulerRecord(SchedulerId(an_id(2)), f"{ADDRESS}:7400", backup_problem="no room")
     snapshot = replace(a_snapshot(), schedulers={scheduler.scheduler_id: scheduler})
     store = StoreStatus((StoreMember(f"{host}:7404", healthy=True),), StoreRevision(812))
-    (found,) = etcd_statuses(store, State(snapshot, TaskIndex(), None, 9.0), here, "")
+    (found,) = etcd_statuses(store, ClusterState(snapshot, TaskIndex(), None, 9.0), here, "")
     assert found.is_healthy
     assert found.problems == (("the last daily backup failed: no room",) if is_told else ())
 

@@ -11,7 +11,7 @@ from dray.scheduler.api.core.events import (
     EventDraft,
     desired_state_events,
     event_puts,
-    newest_first,
+    events_newest_first,
 )
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import parse_key
@@ -41,11 +41,11 @@ def test_events_are_numbered_and_the_oldest_make_room() -> None:
     ring: Ring = {}
     for count in (1, 3, 30, 1, 90, 7):
         add(ring, count)
-        sequences = [event.sequence for event in newest_first(ring)]
+        sequences = [event.sequence for event in events_newest_first(ring)]
         assert len(sequences) <= LIMIT
         assert sequences == list(range(sequences[0], sequences[0] - len(sequences), -1))
-    assert newest_first(ring)[0].sequence == 132
-    assert len(newest_first(ring)) > LIMIT - EVENTS_PER_SLOT
+    assert events_newest_first(ring)[0].sequence == 132
+    assert len(events_newest_first(ring)) > LIMIT - EVENTS_PER_SLOT
 
 
 def test_a_few_events_are_one_write() -> None:

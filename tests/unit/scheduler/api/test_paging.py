@@ -21,11 +21,11 @@ async def test_a_list_is_kept_while_it_is_read() -> None:
     pages = Paginator(SchedulerId(an_id(1)), states, clock)
     token, found = "", list[int]()
     for _ in range(4):
-        page = pages.page(10, token, lambda _: range(100))
+        page = pages.get_page(10, token, lambda _: range(100))
         token = page.next_token
         found += page.items
         await clock.advance(0.9 * LIST_TTL_S)
     assert found == list(range(40))
     await clock.advance(0.2 * LIST_TTL_S)
     with pytest.raises(DrayError, match="has expired"):
-        pages.page(10, token, lambda _: range(100))
+        pages.get_page(10, token, lambda _: range(100))

@@ -30,8 +30,8 @@ def a_store() -> Snapshot:
 
 def after(part: ProjectSpec, *removed: str) -> ProjectSpec:
     """Return the project when a part of it was applied."""
-    wanted = ApplyRequest(part, is_partial=True, removed=frozenset(removed))
-    return apply_project(a_store(), wanted, CALL).after.projects["shop"].spec
+    wanted = ApplyRequest(part, is_partial=True, removed_paths=frozenset(removed))
+    return apply_project(a_store(), wanted, CALL).snapshot_after.projects["shop"].spec
 
 
 def test_a_volume_is_removed_by_name() -> None:

@@ -174,7 +174,7 @@ def test_two_changes_at_once_do_not_both_fit() -> None:
         users={"dan": dan(cpus=8)},
         mod_revisions={key: StoreRevision(7)},
     )
-    call = replace(CALL, by="dan")
+    call = replace(CALL, user="dan")
     guard = Compare(key, CompareField.MOD_REVISION, StoreRevision(7))
     more = scale_services(store, "shop", {"web": 4}, call)
     assert guard in more.compares
@@ -292,7 +292,7 @@ def test_a_quota_is_stored(
     snapshot = replace(a_snapshot(), users={"dan": known})
     projects = ("shop",) if role is Role.DEPLOYER else ()
     draft = set_user(snapshot, User("dan", role, projects, quota=given), CALL)
-    assert draft.after.users["dan"].quota == after
+    assert draft.snapshot_after.users["dan"].quota == after
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from dray.scheduler.api.writes.core.projects import (
     revert_service,
     scale_services,
 )
-from dray.scheduler.api.writes.core.rules.autoscaled_replicas import scale_notes
+from dray.scheduler.api.writes.core.rules.autoscaled_replicas import manual_scale_warnings
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ChangeKind
@@ -44,7 +44,7 @@ def applied(store: Snapshot, service: ServiceSpec) -> Draft:
 
 def replicas(draft: Draft) -> int:
     """Return how many replicas the service has afterwards."""
-    return draft.after.services[a_key()].spec.mode.replicas
+    return draft.snapshot_after.services[a_key()].spec.mode.replicas
 
 
 def test_the_same_file_changes_nothing() -> None:
@@ -77,7 +77,7 @@ def test_a_new_file_goes_on_with_what_runs(
 def test_an_older_revision_comes_back_with_what_runs() -> None:
     """It had three replicas, and the load of today needs seven."""
     draft = revert_service(a_store(7), "shop", "web", 1, CALL)
-    assert draft.after.services[a_key()].spec.task.container.image.reference == "web:0"
+    assert draft.snapshot_after.services[a_key()].spec.task.container.image.reference == "web:0"
     assert replicas(draft) == 7
 
 
@@ -85,11 +85,11 @@ def test_a_user_scales_within_the_bounds_and_switches_off() -> None:
     """The answer says for how long the number holds."""
     draft = scale_services(a_store(7), "shop", {"web": 9}, CALL)
     assert replicas(draft) == 9
-    (note,) = scale_notes(draft.after, "shop", ["web"])
+    (note,) = manual_scale_warnings(draft.snapshot_after, "shop", ["web"])
     assert "it keeps 9 for 5 minutes" in note
     draft = scale_services(a_store(7), "shop", {"web": 0}, CALL)
     assert replicas(draft) == 0
-    assert not list(scale_notes(draft.after, "shop", ["web"]))
+    assert not list(manual_scale_warnings(draft.snapshot_after, "shop", ["web"]))
     for wanted in (1, 11):
         with pytest.raises(FailedPrecondition, match="from 2 to 10 replicas"):
             scale_services(a_store(7), "shop", {"web": wanted}, CALL)

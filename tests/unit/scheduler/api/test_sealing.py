@@ -35,7 +35,7 @@ def test_what_is_sealed_is_opened_again() -> None:
     assert b"hunter2" not in one.content
     assert one.content != two.content
     assert one.sealed_by
-    assert sealer().open(one).content == b"hunter2"
+    assert sealer().unseal(one).content == b"hunter2"
 
 
 def test_configs_and_clusters_without_a_key_are_left_alone() -> None:
@@ -43,24 +43,24 @@ def test_configs_and_clusters_without_a_key_are_left_alone() -> None:
     config = replace(SECRET, ref=replace(SECRET.ref, kind=ContentKind.CONFIG))
     assert sealer().seal(config) == config
     assert NO_SEALER.seal(SECRET) == SECRET
-    assert sealer().open(SECRET) == SECRET
+    assert sealer().unseal(SECRET) == SECRET
     with pytest.raises(FailedPrecondition, match="has no key"):
-        NO_SEALER.open(sealer().seal(SECRET))
+        NO_SEALER.unseal(sealer().seal(SECRET))
 
 
 def test_another_key_or_another_place_is_refused() -> None:
     """A wrong key, changed bytes and a secret under another name are told apart from success."""
     stored = sealer().seal(SECRET)
     with pytest.raises(FailedPrecondition, match="another key"):
-        sealer(b"x" * KEY_BYTES).open(stored)
+        sealer(b"x" * KEY_BYTES).unseal(stored)
     with pytest.raises(FailedPrecondition, match="was changed"):
-        sealer().open(
+        sealer().unseal(
             replace(stored, content=stored.content[:-1] + bytes([stored.content[-1] ^ 1]))
         )
     with pytest.raises(FailedPrecondition, match="was changed"):
-        sealer().open(replace(stored, ref=replace(stored.ref, key="other")))
+        sealer().unseal(replace(stored, ref=replace(stored.ref, key="other")))
     with pytest.raises(FailedPrecondition, match="was changed"):
-        sealer().open(replace(stored, content=b""))
+        sealer().unseal(replace(stored, content=b""))
 
 
 def test_the_first_of_several_keys_seals_and_all_open() -> None:
@@ -68,12 +68,12 @@ def test_the_first_of_several_keys_seals_and_all_open() -> None:
     other = b"o" * KEY_BYTES
     old, new = sealer().seal(SECRET), sealer(other).seal(SECRET)
     both = sealer(other + KEY)
-    assert both.seal(SECRET).sealed_by == both.number == key_number(other)
-    assert both.open(old).content == both.open(new).content == b"hunter2"
-    both.take(other)
-    assert both.open(new).content == b"hunter2"
+    assert both.seal(SECRET).sealed_by == both.active_key_number == key_number(other)
+    assert both.unseal(old).content == both.unseal(new).content == b"hunter2"
+    both.set_keys(other)
+    assert both.unseal(new).content == b"hunter2"
     with pytest.raises(FailedPrecondition, match="another key"):
-        both.open(old)
+        both.unseal(old)
 
 
 def test_a_key_is_a_file_of_its_length(tmp_path: Path) -> None:

@@ -25,7 +25,7 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import SchedulerRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Committed, Conflict, Put, Txn
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 from dray.views import ApplyProjectResponse
 from tests.builders import CLUSTER_ID, CountingIds, a_service, an_id
 from tests.fakes.store import MemoryData, MemoryStore
@@ -67,9 +67,9 @@ class World:
     calls: int = 0
 
     @asynccontextmanager
-    async def mirrored(self) -> AsyncIterator[Mirror]:
+    async def mirrored(self) -> AsyncIterator[StoreCache]:
         """Run a mirror that starts from what is stored."""
-        mirror = Mirror(
+        mirror = StoreCache(
             MemoryStore(self.data),
             clock=SystemClock(),
             rng=random.Random(1),
@@ -85,7 +85,7 @@ class World:
                 each.cancel()
             await asyncio.wait(running)
 
-    async def _read(self, mirror: Mirror) -> None:
+    async def _read(self, mirror: StoreCache) -> None:
         """Remember each state of the project that differs from the one before."""
         revision = StoreRevision(0)
         while True:
@@ -95,7 +95,9 @@ class World:
             if not self.seen or self.seen[-1] != state:
                 self.seen.append(state)
 
-    async def write(self, mirror: Mirror, asked: Asked, store: MemoryStore | None = None) -> None:
+    async def write(
+        self, mirror: StoreCache, asked: Asked, store: MemoryStore | None = None
+    ) -> None:
         """Carry out a write by a scheduler with that view."""
         self.calls += 1
         request_id = RequestId(an_id(self.calls))
@@ -105,7 +107,7 @@ class World:
             clock=SystemClock(),
             ids=CountingIds(1000 * self.calls),
         )
-        call = WriteContext(request_id, float(self.calls), in_use=lambda _: set())
+        call = WriteContext(request_id, float(self.calls), revisions_in_use=lambda _: set())
 
         def draft(view: Snapshot) -> Draft:
             return replace(asked(view, call), reply=ApplyProjectResponse())
@@ -145,7 +147,7 @@ def _removing(snapshot: Snapshot, call: WriteContext) -> Draft:
 async def _made() -> World:
     """Return a world with a project of many services."""
     world = World()
-    cluster = Put(keys.CLUSTER, encode(ClusterRecord(CLUSTER_ID)))
+    cluster = Put(keys.CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID)))
     await MemoryStore(world.data).commit(Txn((), (cluster,)))
     async with world.mirrored() as mirror:
         await world.write(mirror, _applying("a:1", 0, SERVICES))
@@ -212,7 +214,7 @@ async def test_of_two_writers_each_is_seen_whole() -> None:
 async def test_a_large_environment_is_stored_once() -> None:
     """Whatever services and revisions have it; a change of the image writes it no second time."""
     world = await _made()
-    prefix = keys.prefix_of(keys.Kind.ENVIRONMENT, "shop")
+    prefix = keys.prefix_of(keys.KeyKind.ENVIRONMENT, "shop")
     assert len(world.data.items(prefix)) == 3
     before = {item.mod_revision for item in world.data.items(prefix)}
     async with world.mirrored() as mirror:

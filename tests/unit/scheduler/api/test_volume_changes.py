@@ -150,7 +150,7 @@ def test_services_follow_a_volume_that_was_moved() -> None:
     """It counts as made there, so that an empty one never takes its place."""
     call = WriteContext(RequestId(an_id(9)), 7.0)
     store = replace(a_store(PLAIN), nodes={node_id(2): a_node(2)})
-    after = move_volume(store, "shop", "shop_data", "n2", call).after
+    after = move_volume(store, "shop", "shop_data", "n2", call).snapshot_after
     old = VolumeCopy(node_id(1), "", 1, is_made=True)  # until it is removed
     pin = VolumePin("shop", "shop_data", node_id(2), 7.0, True, "", 2, "n2", (old,))
     assert after.volume_pins == {VolumeKey("shop", "shop_data"): pin}

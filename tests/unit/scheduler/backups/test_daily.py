@@ -14,16 +14,16 @@ import pytest
 from dray.cli.commands import backup
 from dray.clock import ManualClock, SystemClock
 from dray.daemon.log import get_logger
-from dray.host.layout import Layout
+from dray.host.layout import HostLayout
 from dray.model import ClusterRecord, StoreRevision
 from dray.names import SchedulerId
 from dray.scheduler.backups.daily import BackupConfig, DailyBackups, backup_command
 from dray.scheduler.settings import SchedulerSettings
 from dray.scheduler.store.core.codec import decode_as, encode
-from dray.scheduler.store.core.keys import CLUSTER, scheduler_key
+from dray.scheduler.store.core.keys import CLUSTER_KEY, scheduler_key
 from dray.scheduler.store.core.records import SchedulerRecord
 from dray.scheduler.store.interface import Put, Txn
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 from tests.builders import CLUSTER_ID, an_id
 from tests.fakes.store import MemoryData, MemoryStore
 
@@ -75,10 +75,10 @@ def plan(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> BackupConfig:
 async def backups(plan: BackupConfig, store: MemoryStore, clock, argv):
     """Lend the task of backups that are made for a cluster with one scheduler."""
     lease = await store.grant_lease(60)
-    await store.commit(Txn((), (Put(CLUSTER, encode(ClusterRecord(CLUSTER_ID))),)))
+    await store.commit(Txn((), (Put(CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID))),)))
     record = SchedulerRecord(ME, "192.0.2.1:7400")
     await store.commit(Txn((), (Put(scheduler_key(ME), encode(record), lease),)))
-    mirror = Mirror(store, clock=SystemClock(), rng=random.Random(1), log=LOG)
+    mirror = StoreCache(store, clock=SystemClock(), rng=random.Random(1), log=LOG)
     daily = DailyBackups(plan, ME, store, mirror, clock, LOG, argv)
     tasks = [asyncio.create_task(mirror.run())]
     try:
@@ -102,7 +102,7 @@ async def problem(store: MemoryStore) -> str:
 
 async def test_a_failure_is_told_and_tried_again_after_an_hour(plan):
     """The entry in the store says so until a backup was made; then the day is over."""
-    calls = plan.folder.parent / "calls"
+    calls = plan.directory.parent / "calls"
     store = MemoryStore(MemoryData(ManualClock().monotonic_s))
     clock = Hurried(hours=1)
     async with backups(plan, store, clock, ("sh", "-c", STAND_IN)):
@@ -136,7 +136,7 @@ async def test_what_cannot_be_run_is_a_failure_too(plan, argv, told):
 async def test_a_backup_ends_with_its_scheduler(plan):
     """As by Ctrl-C, so that it removes what it has written."""
     script = "trap 'touch ended; exit 1' INT; touch began; while :; do sleep 0.01; done"
-    began, ended = (plan.folder.with_name(name) for name in ("began", "ended"))
+    began, ended = (plan.directory.with_name(name) for name in ("began", "ended"))
     store = MemoryStore(MemoryData(ManualClock().monotonic_s))
     async with backups(plan, store, Hurried(hours=1), ("sh", "-c", script)):
         while not await asyncio.to_thread(began.exists):
@@ -150,10 +150,10 @@ def test_the_command_is_one_that_dray_takes(plan):
     parser = argparse.ArgumentParser()
     backup.add_arguments(parser)
     given = parser.parse_args(argv[argv.index("backup") + 1 :])
-    assert (given.file, given.keep) == (str(plan.folder), 3)
-    assert (given.key_file, given.passphrase_file) == (str(plan.key), None)
+    assert (given.file, given.keep) == (str(plan.directory), 3)
+    assert (given.key_file, given.passphrase_file) == (str(plan.key_file), None)
 
 
 def test_backups_lie_where_the_machine_has_its_data():
     """`dray leave` removes them, and `dray restore` keeps them."""
-    assert SchedulerSettings.model_fields["backup_dir"].default == Layout().backups
+    assert SchedulerSettings.model_fields["backup_dir"].default == HostLayout().backup_directory

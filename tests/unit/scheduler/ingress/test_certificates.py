@@ -9,18 +9,18 @@ from typing import Any
 
 import pytest
 
-from dray.access.authority import Authority, PrivateKey, key_pem
+from dray.access.authority import CertificateAuthority, PrivateKey, private_key_to_pem
 from dray.clock import ManualClock
 from dray.daemon.log import get_logger
 from dray.errors import FailedPrecondition, NotFound, ResourceExhausted
 from dray.scheduler.api.core.sealing import KEY_BYTES, NO_SEALER, Sealer
 from dray.scheduler.ingress import orders
-from dray.scheduler.ingress.certificates import Certificates, IssuerDependencies
+from dray.scheduler.ingress.certificates import CertificateIssuer, IssuerDependencies
 from dray.scheduler.ingress.core.routes import RequiredCertificate
 from dray.scheduler.ingress.dns_records import DnsRecords
 from dray.scheduler.ingress.pem import CertificateAndKey, issue_local_certificate
 from dray.scheduler.store.core.codec import decode_as, encode
-from dray.scheduler.store.core.keys import LEADER, Kind, ingress_key, prefix_of
+from dray.scheduler.store.core.keys import LEADER_KEY, KeyKind, ingress_key, prefix_of
 from dray.scheduler.store.core.records import IngressKey
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Conflict, Put, Txn
 from tests.fakes.store import MemoryData, MemoryStore
@@ -35,7 +35,7 @@ class Stored:
 
     async def wait_revision(self, _: int) -> None:
         """Read all keys again."""
-        found = (await self.store.list(prefix_of(Kind.INGRESS_KEY))).items
+        found = (await self.store.list(prefix_of(KeyKind.INGRESS_KEY))).items
         keys = [decode_as(item, IngressKey) for item in found]
         self.snapshot = replace(self.snapshot, ingress_keys={key.name: key for key in keys})
 
@@ -50,7 +50,7 @@ def _around(
         store,
         mirror,
         sealer,
-        Compare(LEADER, CompareField.MOD_REVISION, 0),  # type: ignore[arg-type]
+        Compare(LEADER_KEY, CompareField.MOD_REVISION, 0),  # type: ignore[arg-type]
         read,
         tuple,
         DnsRecords("", get_logger("ingress")),
@@ -81,12 +81,14 @@ async def test_no_certificate_is_ordered_twice_while_the_store_takes_none(
     mirror.snapshot = with_routes(ROUTES[:1])
     issued: list[str] = []
 
-    async def issue(_: Certificates, asked: RequiredCertificate) -> CertificateAndKey:
+    async def issue(_: CertificateIssuer, asked: RequiredCertificate) -> CertificateAndKey:
         issued.append(asked.host)
-        return issue_local_certificate(Authority.new(clock.unix_s()), asked.host, clock.unix_s())
+        return issue_local_certificate(
+            CertificateAuthority.new(clock.unix_s()), asked.host, clock.unix_s()
+        )
 
-    monkeypatch.setattr(Certificates, "_issue_certificate", issue)
-    running = asyncio.create_task(Certificates(_around(store, mirror, clock)).run())
+    monkeypatch.setattr(CertificateIssuer, "_issue_certificate", issue)
+    running = asyncio.create_task(CertificateIssuer(_around(store, mirror, clock)).run())
     await clock.advance(20.0)
     assert not mirror.snapshot.ingress_keys
     store.is_full = False
@@ -104,14 +106,14 @@ async def test_a_certificate_is_stored_sealed_and_a_failure_with_its_reason() ->
     mirror: Any = Stored(store)
     sealer = Sealer(secrets.token_bytes(KEY_BYTES), secrets.token_bytes)
 
-    running = asyncio.create_task(Certificates(_around(store, mirror, clock, sealer)).run())
+    running = asyncio.create_task(CertificateIssuer(_around(store, mirror, clock, sealer)).run())
     await clock.advance(2.0)
     running.cancel()
     await asyncio.wait({running})
     keys = mirror.snapshot.ingress_keys
-    assert keys["shop.internal"].sealed_by == sealer.number
+    assert keys["shop.internal"].sealed_by == sealer.active_key_number
     assert b"PRIVATE KEY" not in keys["shop.internal"].private_key
-    assert b"PRIVATE KEY" in sealer.open_key(keys["shop.internal"]).private_key
+    assert b"PRIVATE KEY" in sealer.unseal_ingress_key(keys["shop.internal"]).private_key
     assert "no such secret" in keys["own.example.com"].problem
     assert keys["own.example.com"].failures == 1
 
@@ -127,11 +129,11 @@ async def test_an_account_is_registered_with_one_key_whatever_fails(
     keys: list[bytes] = []
 
     async def register(_: object, key: PrivateKey) -> str:
-        keys.append(key_pem(key))
+        keys.append(private_key_to_pem(key))
         raise FailedPrecondition("it does not answer")
 
     monkeypatch.setattr(orders, "register_account", register)
-    running = asyncio.create_task(Certificates(_around(store, mirror, clock)).run())
+    running = asyncio.create_task(CertificateIssuer(_around(store, mirror, clock)).run())
     deadline = asyncio.get_running_loop().time() + 20.0
     while len(keys) < 2 and asyncio.get_running_loop().time() < deadline:
         await clock.advance(30.0)
@@ -152,7 +154,7 @@ async def test_what_was_dated_by_a_wrong_clock_is_redone() -> None:
     await store.commit(Txn((), (Put(ingress_key(unused.name), encode(unused)),)))
     await mirror.wait_revision(0)
 
-    running = asyncio.create_task(Certificates(_around(store, mirror, clock)).run())
+    running = asyncio.create_task(CertificateIssuer(_around(store, mirror, clock)).run())
     for time_s in (right_s + 70 * 86_400.0, right_s):
         clock.set_unix(time_s)
         await clock.advance(4.0)
@@ -172,7 +174,7 @@ async def test_clients_accept_the_certificate_while_the_leaders_clock_is_wrong(j
     store = MemoryStore(MemoryData(clock.monotonic_s))
     mirror: Any = Stored(store)
     await mirror.wait_revision(0)
-    running = asyncio.create_task(Certificates(_around(store, mirror, clock)).run())
+    running = asyncio.create_task(CertificateIssuer(_around(store, mirror, clock)).run())
     await clock.advance(4.0)
     right_s = clock.unix_s() + 200 * 86_400.0
     clock.set_unix(right_s)

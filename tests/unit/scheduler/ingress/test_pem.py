@@ -9,12 +9,12 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from josepy.json_util import encode_b64jose
 from josepy.jwk import JWKEC
 
-from dray.access.authority import Authority, key_pem, new_key
+from dray.access.authority import CertificateAuthority, generate_private_key, private_key_to_pem
 from dray.errors import InvalidRequest
 from dray.scheduler.ingress.pem import (
     issue_local_certificate,
+    jwk_thumbprint,
     parse_certificate_secret,
-    thumbprint,
     validity_period,
 )
 
@@ -23,20 +23,20 @@ NOW_S = 1_800_000_000.0
 
 def test_the_thumbprint_is_that_of_the_standard() -> None:
     """As another implementation of RFC 7638 has it."""
-    key = new_key()
-    assert thumbprint(key) == encode_b64jose(JWKEC(key=key).thumbprint())
+    key = generate_private_key()
+    assert jwk_thumbprint(key) == encode_b64jose(JWKEC(key=key).thumbprint())
 
 
 def test_a_secret_may_have_certificate_and_key_in_any_order() -> None:
     """What does not belong together, or to the name, is refused."""
-    authority = Authority.new(NOW_S)
+    authority = CertificateAuthority.new(NOW_S)
     chain, key = issue_local_certificate(authority, "*.example.com", NOW_S)
     whole = chain + authority.pem
     for content in (whole + key, key + b"\n" + whole):
         assert parse_certificate_secret(content, "a.example.com", NOW_S)[1].strip() == key.strip()
     for content, host, now_s in (
         (chain, "a.example.com", NOW_S),
-        (chain + key_pem(new_key()), "a.example.com", NOW_S),
+        (chain + private_key_to_pem(generate_private_key()), "a.example.com", NOW_S),
         (chain + key, "a.b.example.com", NOW_S),
         (chain + key, "a.example.com", NOW_S * 2),
         (b"nothing", "a.example.com", NOW_S),
@@ -48,7 +48,7 @@ def test_a_secret_may_have_certificate_and_key_in_any_order() -> None:
 
 def test_proxies_get_nothing_of_a_secret_that_they_could_refuse() -> None:
     """They would refuse the certificates of everybody with it."""
-    authority = Authority.new(NOW_S)
+    authority = CertificateAuthority.new(NOW_S)
     chain, key = issue_local_certificate(authority, "a.example.com", NOW_S)
     note = "friendlyName: Köln\n".encode("latin-1")
     assert parse_certificate_secret(note + key + note + chain + note, "a.example.com", NOW_S) == (
@@ -56,7 +56,9 @@ def test_proxies_get_nothing_of_a_secret_that_they_could_refuse() -> None:
         key,
     )
     unusual: Any = ec.generate_private_key(ec.SECP256K1())
-    certificate = authority.certify_host(unusual.public_key(), "a.example.com", NOW_S, valid_s=60.0)
-    for content in (certificate + key_pem(unusual), chain + authority.pem * 10 + key):
+    certificate = authority.issue_host_certificate(
+        unusual.public_key(), "a.example.com", NOW_S, valid_s=60.0
+    )
+    for content in (certificate + private_key_to_pem(unusual), chain + authority.pem * 10 + key):
         with pytest.raises(InvalidRequest):
             parse_certificate_secret(content, "a.example.com", NOW_S)

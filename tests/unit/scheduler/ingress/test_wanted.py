@@ -10,7 +10,7 @@ import pytest
 
 from dray.cluster.ingress import IMAGE, PROXY, Acme, proxy_project
 from dray.cluster.node_messages import IngressConfig
-from dray.convert.node_messages import DOWN
+from dray.convert.node_messages import LEADER_TO_NODE_CONVERTER
 from dray.model import (
     ContentKind,
     ContentRef,
@@ -19,10 +19,10 @@ from dray.model import (
     ProjectSpec,
     ServiceExtensions,
 )
-from dray.scheduler.ingress.core.renewal import backoff_s, due_unix_s
+from dray.scheduler.ingress.core.renewal import renewal_due_unix_s, retry_backoff_s
 from dray.scheduler.ingress.core.routes import (
     LOCAL_ISSUER,
-    TARGETS_BYTES_MAX,
+    ROUTES_BYTES_MAX,
     RequiredCertificate,
     ingress_targets,
     required_certificates,
@@ -88,8 +88,8 @@ def test_a_message_has_room_for_all_but_the_largest_routes() -> None:
     )
     found = ingress_targets(with_routes((*large, *ROUTES)))
     assert {each.route for each in found} > set(ROUTES)
-    message = DOWN.to_proto(IngressConfig(found))
-    assert TARGETS_BYTES_MAX * 0.9 < message.ByteSize() <= TARGETS_BYTES_MAX
+    message = LEADER_TO_NODE_CONVERTER.to_proto(IngressConfig(found))
+    assert ROUTES_BYTES_MAX * 0.9 < message.ByteSize() <= ROUTES_BYTES_MAX
 
 
 PUBLIC: Final = RequiredCertificate("a.example.com", "acme x")
@@ -116,13 +116,13 @@ def test_certificates_are_renewed_at_two_thirds_of_their_life(
     key: IngressKey | None, asked: RequiredCertificate, due_s: float
 ) -> None:
     """A failure delays the next try; another issuer is asked at once."""
-    assert due_unix_s(key, asked) == due_s
+    assert renewal_due_unix_s(key, asked) == due_s
 
 
 def test_an_authority_is_not_asked_more_often_than_it_allows() -> None:
     """Let's Encrypt takes five failures an hour for a name; later there are four a day."""
     tries, at_s = 1, 0.0
-    while (at_s := at_s + backoff_s(tries)) < 3_600:
+    while (at_s := at_s + retry_backoff_s(tries)) < 3_600:
         tries += 1
     assert tries <= 5
-    assert backoff_s(1_000_000) == 6 * 3_600
+    assert retry_backoff_s(1_000_000) == 6 * 3_600

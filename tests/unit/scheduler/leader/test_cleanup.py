@@ -6,14 +6,14 @@ from dataclasses import replace
 
 from dray.model import EnvVar, StoreRevision
 from dray.names import RequestId
-from dray.scheduler.leader.cleanup import UNUSED_RETENTION_S, GarbageTracker
+from dray.scheduler.leader.cleanup import UNUSED_KEY_RETENTION_S, GarbageTracker
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.records import PendingRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from tests.builders import a_key, a_record, a_snapshot, an_id
 
 ENVIRONMENT = keys.environment_key("shop", "a" * 64)
-STAGED = keys.staged_key(RequestId(an_id(1)), 0)
+STAGED = keys.staged_change_key(RequestId(an_id(1)), 0)
 CLAIM = keys.vip_key("10.224.0.9")
 
 
@@ -30,17 +30,17 @@ def _snapshot(**revisions: int) -> Snapshot:
 
 
 def _due(leftovers: GarbageTracker, snapshot: Snapshot, now_s: float) -> set[str]:
-    return {key for key, _ in leftovers.due(snapshot, now_s)}
+    return {key for key, _ in leftovers.find_deletable_keys(snapshot, now_s)}
 
 
 def test_what_was_stored_ahead_goes_after_a_time() -> None:
     """Its writer may still be at work before that; what was stored anew has all its time again."""
     leftovers, snapshot = GarbageTracker(), _snapshot()
     assert _due(leftovers, snapshot, 0.0) == set()
-    assert _due(leftovers, snapshot, UNUSED_RETENTION_S - 1) == set()
+    assert _due(leftovers, snapshot, UNUSED_KEY_RETENTION_S - 1) == set()
     again = replace(snapshot, mod_revisions={**snapshot.mod_revisions, STAGED: StoreRevision(9)})
-    assert _due(leftovers, again, UNUSED_RETENTION_S) == {ENVIRONMENT, CLAIM}
-    assert _due(leftovers, again, 2 * UNUSED_RETENTION_S) == {ENVIRONMENT, CLAIM, STAGED}
+    assert _due(leftovers, again, UNUSED_KEY_RETENTION_S) == {ENVIRONMENT, CLAIM}
+    assert _due(leftovers, again, 2 * UNUSED_KEY_RETENTION_S) == {ENVIRONMENT, CLAIM, STAGED}
 
 
 def test_an_environment_that_a_write_gave_up_goes_at_once() -> None:
@@ -59,6 +59,6 @@ def test_what_is_used_stays() -> None:
     )
     leftovers = GarbageTracker()
     assert _due(leftovers, snapshot, 0.0) == set()
-    assert _due(leftovers, snapshot, 2 * UNUSED_RETENTION_S) == set()
-    assert leftovers.unfinished(snapshot) == []
-    assert leftovers.unfinished(snapshot) == ["shop"]
+    assert _due(leftovers, snapshot, 2 * UNUSED_KEY_RETENTION_S) == set()
+    assert leftovers.find_unfinished_changes(snapshot) == []
+    assert leftovers.find_unfinished_changes(snapshot) == ["shop"]

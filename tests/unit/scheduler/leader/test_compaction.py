@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dray.model import StoreRevision
 from dray.scheduler.leader.compaction import (
+    COMPACT_AFTER_GROWTH_BYTES,
     COMPACTION_INTERVAL_S,
-    GROWTH_BYTES,
     HISTORY_RETENTION_MIN_S,
     HISTORY_RETENTION_S,
     POLL_INTERVAL_S,
@@ -25,7 +25,9 @@ class Clock:
     def look(self, size_bytes: int = MIB) -> StoreRevision | None:
         """Return what is to be forgotten after the time of one look."""
         self.now_s += POLL_INTERVAL_S
-        return self.compaction.due(StoreRevision(int(self.now_s)), size_bytes, self.now_s)
+        return self.compaction.next_revision_to_compact(
+            StoreRevision(int(self.now_s)), size_bytes, self.now_s
+        )
 
 
 def test_history_is_forgotten_by_time() -> None:
@@ -44,10 +46,10 @@ def test_history_is_forgotten_when_the_database_grows() -> None:
     clock = Clock()
     assert clock.look() is None
     assert clock.look() is None
-    due = clock.look(MIB + GROWTH_BYTES)
+    due = clock.look(MIB + COMPACT_AFTER_GROWTH_BYTES)
     assert due is not None
     assert clock.now_s - due >= HISTORY_RETENTION_MIN_S
-    assert clock.look(MIB + GROWTH_BYTES) is None, "growth counts from there"
+    assert clock.look(MIB + COMPACT_AFTER_GROWTH_BYTES) is None, "growth counts from there"
 
 
 def test_a_store_that_went_back_is_not_compacted_ahead_of_itself() -> None:
@@ -56,6 +58,13 @@ def test_a_store_that_went_back_is_not_compacted_ahead_of_itself() -> None:
     for _ in range(10):
         clock.look()
     older = StoreRevision(5)
-    assert clock.compaction.due(older, MIB + GROWTH_BYTES, clock.now_s + 1) is None
-    due = clock.compaction.due(StoreRevision(6), MIB + GROWTH_BYTES, clock.now_s + 30)
+    assert (
+        clock.compaction.next_revision_to_compact(
+            older, MIB + COMPACT_AFTER_GROWTH_BYTES, clock.now_s + 1
+        )
+        is None
+    )
+    due = clock.compaction.next_revision_to_compact(
+        StoreRevision(6), MIB + COMPACT_AFTER_GROWTH_BYTES, clock.now_s + 30
+    )
     assert due == older

@@ -19,15 +19,15 @@ class Streams:
 
     def __init__(self) -> None:
         self.sent: list[tuple[NodeId, StoreRevision]] = []
-        self.pushes: dict[NodeId, AssignmentPush] = {}
+        self.latest_assignments: dict[NodeId, AssignmentPush] = {}
 
-    def push(self, push: AssignmentPush) -> None:
+    def push_assignment(self, push: AssignmentPush) -> None:
         """Remember who was sent which version; the revisions that it runs come with it."""
         assignment = push.assignment
         assert len(assignment.specs) == len({task.slot.service for task in assignment.tasks})
         assert [parts.project for parts in push.projects] == ["shop"] * bool(assignment.tasks)
         self.sent.append((assignment.node_id, assignment.mod_revision))
-        self.pushes[assignment.node_id] = push
+        self.latest_assignments[assignment.node_id] = push
 
     def taken(self) -> list[tuple[NodeId, StoreRevision]]:
         """Return what was told since the last call."""
@@ -47,10 +47,10 @@ async def test_a_node_is_told_what_it_does_not_know_yet() -> None:
     streams = Streams()
     dispatch = Dispatcher(streams, SystemClock())
     snapshot = a_snapshot([a_record()], {1: [a_task(1)], 2: []})
-    assert await dispatch.catch_up(snapshot) == 2
+    assert await dispatch.push_missed_assignments(snapshot) == 2
     assert sorted(streams.taken()) == [(node_id(1), 1), (node_id(2), 1)]
-    assert await dispatch.catch_up(snapshot) == 0
-    assert await dispatch.catch_up(at(snapshot, 2, 7)) == 1
+    assert await dispatch.push_missed_assignments(snapshot) == 0
+    assert await dispatch.push_missed_assignments(at(snapshot, 2, 7)) == 1
     assert streams.taken() == [(node_id(2), 7)]
 
 
@@ -59,13 +59,13 @@ async def test_what_was_committed_is_told_before_the_mirror_has_it() -> None:
     streams = Streams()
     dispatch = Dispatcher(streams, SystemClock())
     snapshot = a_snapshot([a_record()], {1: [a_task(1)]})
-    await dispatch.catch_up(snapshot)
+    await dispatch.push_missed_assignments(snapshot)
     later = at(snapshot, 1, 9)
     streams.taken()
-    await dispatch.committed(snapshot, later.assignments.values(), {})
+    await dispatch.push_committed_assignments(snapshot, later.assignments.values(), {})
     assert streams.taken() == [(node_id(1), 9)]
-    await dispatch.catch_up(snapshot)
-    await dispatch.catch_up(later)
+    await dispatch.push_missed_assignments(snapshot)
+    await dispatch.push_missed_assignments(later)
     assert streams.taken() == []
 
 
@@ -74,8 +74,8 @@ async def test_a_change_of_a_project_reaches_the_nodes_that_run_it() -> None:
     streams = Streams()
     dispatch = Dispatcher(streams, SystemClock())
     snapshot = a_snapshot([a_record()], {1: [a_task(1)], 2: []}, nodes=[a_node(3)])
-    await dispatch.catch_up(snapshot)
+    await dispatch.push_missed_assignments(snapshot)
     streams.taken()
     changed = replace(snapshot, projects={"shop": ProjectRecord(ProjectSpec("shop"))})
-    assert await dispatch.catch_up(changed) == 1
+    assert await dispatch.push_missed_assignments(changed) == 1
     assert streams.taken() == [(node_id(1), 1)]

@@ -51,9 +51,9 @@ class Relays:
 async def asked(questions: ExternalMetrics, bounds: Autoscale) -> dict[str, MetricValue]:
     """Return the last answers, once all questions that are due were answered."""
     async with asyncio.TaskGroup() as group:
-        questions.answers(a_key(), bounds, TASK, NO_SERVICES.__getitem__, group)
+        questions.poll_metric_values(a_key(), bounds, TASK, NO_SERVICES.__getitem__, group)
     async with asyncio.TaskGroup() as group:
-        return questions.answers(a_key(), bounds, TASK, NO_SERVICES.__getitem__, group)
+        return questions.poll_metric_values(a_key(), bounds, TASK, NO_SERVICES.__getitem__, group)
 
 
 async def test_a_command_is_asked_again_after_a_while() -> None:
@@ -79,9 +79,9 @@ async def test_nothing_is_asked_twice_at_once() -> None:
     async with asyncio.TaskGroup() as group:
         for _ in range(3):
             bounds = Autoscale(1, 5, queue=QueueTarget("x", 10))
-            questions.answers(a_key(), bounds, TASK, NO_SERVICES.__getitem__, group)
+            questions.poll_metric_values(a_key(), bounds, TASK, NO_SERVICES.__getitem__, group)
             await clock.advance(3 * MEASURE_INTERVAL_S)
-            questions.forget()
+            questions.drop_unused_measurements()
         relays.answers.set()
     assert len(relays.asked) == 1
 

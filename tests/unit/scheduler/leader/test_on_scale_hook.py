@@ -13,9 +13,9 @@ from dray.daemon.log import get_logger
 from dray.model import ClusterRecord, EventLevel
 from dray.scheduler.api.core.interfaces import LeaderState
 from dray.scheduler.leader.on_scale_hook import OnScaleHook
-from dray.scheduler.planning.reconcile import Observed
+from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.store.core.codec import decode_as, encode
-from dray.scheduler.store.core.keys import CLUSTER, event_key
+from dray.scheduler.store.core.keys import CLUSTER_KEY, event_key
 from dray.scheduler.store.core.records import EventBatch
 from dray.scheduler.store.interface import Compare, CompareField, Put, Txn
 from tests.builders import CLUSTER_ID, a_record, a_slot, a_snapshot
@@ -53,15 +53,15 @@ async def test_a_wish_is_told(tmp_path, script, level, text):
     path = tmp_path / "wish.json"
     clock = Minute()
     store = MemoryStore(MemoryData(clock.monotonic_s))
-    made = await store.commit(Txn((), (Put(CLUSTER, encode(ClusterRecord(CLUSTER_ID))),)))
+    made = await store.commit(Txn((), (Put(CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID))),)))
     snapshot = a_snapshot([a_record()])
-    snapshot.mod_revisions[CLUSTER] = made.revision  # type: ignore[index]
+    snapshot.mod_revisions[CLUSTER_KEY] = made.revision  # type: ignore[index]
     hook = OnScaleHook(
         f"sh -c '{script}' {path}",
-        Compare(CLUSTER, CompareField.MOD_REVISION, made.revision),
+        Compare(CLUSTER_KEY, CompareField.MOD_REVISION, made.revision),
         store=store,
         mirror=SimpleNamespace(snapshot=snapshot),
-        memory=lambda: LeaderState(Observed(), pending_reasons={a_slot(): "no node has room"}),
+        memory=lambda: LeaderState(ObservedState(), pending_reasons={a_slot(): "no node has room"}),
         clock=clock,
         log=get_logger("test"),
     )

@@ -39,7 +39,7 @@ from dray.names import RandomIds
 from dray.scheduler.leader.election.driver import LeaderTerm
 from dray.scheduler.leader.round import SchedulingLoop
 from dray.scheduler.metrics import Metrics
-from dray.scheduler.nodes.streams import Link, NodeStreams
+from dray.scheduler.nodes.streams import NodeConnection, NodeStreams
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import LeaderRecord, ProjectRecord
@@ -53,7 +53,7 @@ from dray.scheduler.store.interface import (
     Put,
     Txn,
 )
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 from dray.views import RoundStatus
 from tests.builders import (
     CLUSTER_ID,
@@ -82,11 +82,11 @@ class World:
         self.clock, self.log = SystemClock(), get_logger(__name__)
         self.data = MemoryData(self.clock.monotonic_s)
         self.user, self.store = MemoryStore(self.data), MemoryStore(self.data)
-        self.mirror = Mirror(self.store, clock=self.clock, rng=random.Random(1), log=self.log)
+        self.mirror = StoreCache(self.store, clock=self.clock, rng=random.Random(1), log=self.log)
         self.rounds: list[RoundStatus] = []
         self.epoch = Epoch(1, 0)
         self.streams: NodeStreams | None = None
-        self.links: list[Link] = []
+        self.links: list[NodeConnection] = []
         self.leading: SchedulingLoop | None = None
 
     async def write(self, *operations: Operation) -> StoreRevision:
@@ -127,7 +127,7 @@ def count(snapshot: Snapshot, service: ServiceKey) -> int:
     return sum(task.slot.service_key == service and not task.stop for task in tasks)
 
 
-def connect(streams: NodeStreams, number: int) -> Link:
+def connect(streams: NodeStreams, number: int) -> NodeConnection:
     """Let a node connect and say that it runs nothing, and has a volume of shop."""
     record = a_node(number)
     config = NodeConfig(record, (), (), ())
@@ -152,13 +152,13 @@ async def leading(executor: ThreadPoolExecutor) -> AsyncIterator[World]:
     """Run a leader's rounds with nodes that are ready."""
     world = World()
     await world.write(
-        Put(keys.CLUSTER, encode(ClusterRecord(CLUSTER_ID))),
+        Put(keys.CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID))),
         *(Put(keys.node_key(node_id(n)), encode(a_node(n))) for n in range(1, NODES + 1)),
     )
     leader = LeaderRecord(an_id(8), CLUSTER_ID, 1, "127.0.0.1:7400")  # type: ignore[arg-type]
-    created = await world.write(Put(keys.LEADER, encode(leader)))
+    created = await world.write(Put(keys.LEADER_KEY, encode(leader)))
     world.epoch = Epoch(1, created)
-    fence = Compare(keys.LEADER, CompareField.CREATE_REVISION, created)
+    fence = Compare(keys.LEADER_KEY, CompareField.CREATE_REVISION, created)
     term = LeaderTerm(world.epoch, fence, 0.0, lambda: float("inf"))
     streams = NodeStreams(
         world.epoch,
@@ -238,15 +238,15 @@ async def test_what_waits_is_known_until_it_is_looked_at_again(
         await world.ask(1)
         await world.ask_for(waiting)
         await world.until(1)
-        while "shop/app" not in rounds.notes:
+        while "shop/app" not in rounds.notes_by_subject:
             await asyncio.sleep(0.01)
-        assert "web" in rounds.notes["shop/app"]
+        assert "web" in rounds.notes_by_subject["shop/app"]
         await world.ask_for(a_service("other"), project="elsewhere")
         while not count(world.mirror.snapshot, a_key("other", "elsewhere")):
             await asyncio.sleep(0.01)
-        assert "shop/app" in rounds.notes
+        assert "shop/app" in rounds.notes_by_subject
         await world.write(Delete(keys.service_key(a_key("app"))))
-        while rounds.notes:
+        while rounds.notes_by_subject:
             await asyncio.sleep(0.01)
 
 
@@ -277,7 +277,7 @@ async def test_a_node_of_which_nothing_can_be_made_stops_nobody(
         snapshot = await world.until(4)
         on_two = {task.slot.service for task in snapshot.assignments[node_id(2)].tasks}
         assert on_two == {"lost"}
-        while not any("n2" in problem for problem in rounds.problems):
+        while not any("n2" in problem for problem in rounds.planning_problems):
             await asyncio.sleep(0.01)
 
 
@@ -290,16 +290,16 @@ async def test_a_deposed_leader_writes_nothing(executor: ThreadPoolExecutor) -> 
             await asyncio.sleep(0.01)
         rounds = len(world.rounds)
         record = a_record(a_service(replicas=3))
-        await world.write(Delete(keys.LEADER), Put(keys.service_key(a_key()), encode(record)))
+        await world.write(Delete(keys.LEADER_KEY), Put(keys.service_key(a_key()), encode(record)))
         while len(world.rounds) == rounds:
             await asyncio.sleep(0.01)
         assert world.mirror.snapshot.assignments == before.assignments
         assert world.rounds[-1].created == 0
 
 
-async def asked_to_remove(link: Link) -> RemoveVolumes:
+async def asked_to_remove(link: NodeConnection) -> RemoveVolumes:
     """Return what a node is told about volumes."""
-    while not isinstance(message := await link.next(), RemoveVolumes):
+    while not isinstance(message := await link.next_message(), RemoveVolumes):
         pass
     return message
 
@@ -327,7 +327,7 @@ async def test_a_deposed_leader_removes_no_volume(executor: ThreadPoolExecutor) 
         spec = ProjectSpec("shop", volumes=(VolumeSpec("data", "shop_data"),))
         record = ProjectRecord(spec, is_removing=True, remove_volumes=True)
         rounds = len(world.rounds)
-        await world.write(Delete(keys.LEADER), Put(keys.project_key("shop"), encode(record)))
+        await world.write(Delete(keys.LEADER_KEY), Put(keys.project_key("shop"), encode(record)))
         while len(world.rounds) == rounds:
             await asyncio.sleep(0.01)
         for link in world.links:

@@ -108,7 +108,7 @@ def test_nodes_that_join_together_ask_for_different_subnets() -> None:
     """What another one is about to get is not asked for."""
     found = find_or_register(HELLO, with_registered(2, 3), 50.0, taken={2, 3})
     assert isinstance(found, Registration)
-    assert found.subnet == 4
+    assert found.subnet_number == 4
     assert found.record.subnet == "10.192.8.0/23"
 
 

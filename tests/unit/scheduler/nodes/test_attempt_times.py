@@ -37,7 +37,7 @@ class Leader:
         )
         sent_unix_s = self.now_unix_s + self.off_s
         message = AttemptReports(is_complete, (here,), sent_unix_s=sent_unix_s)
-        self.memory.take(node_id(1), message, 1.0, self.now_unix_s)
+        self.memory.apply_report(node_id(1), message, 1.0, self.now_unix_s)
         return self.memory.observed().attempts[task_id(1)]
 
 
@@ -82,8 +82,10 @@ def test_a_clock_that_is_put_right_changes_nothing() -> None:
     stamped = replace(began, since_unix_s=NOW_UNIX_S - 3600.0, started_unix_s=NOW_UNIX_S - 3600.0)
     sent_unix_s = leader.now_unix_s
     again = AttemptReports(True, (stamped,), sent_unix_s=sent_unix_s)
-    assert leader.memory.take(node_id(1), again, 1.0, leader.now_unix_s), "the list is complete"
-    assert not leader.memory.take(node_id(1), again, 1.0, leader.now_unix_s)
+    assert leader.memory.apply_report(node_id(1), again, 1.0, leader.now_unix_s), (
+        "the list is complete"
+    )
+    assert not leader.memory.apply_report(node_id(1), again, 1.0, leader.now_unix_s)
     assert leader.memory.observed().attempts[task_id(1)] == began
 
 
@@ -94,7 +96,7 @@ def test_a_node_that_does_not_say_its_time_tells_of_now() -> None:
         RUNNING, since_unix_s=5.0, started_unix_s=5.0, state=AttemptState.PENDING, attempt=2
     )
     message = AttemptReports(False, (replace(said, next_attempt_unix_s=9.0),))
-    leader.memory.take(node_id(1), message, 1.0, NOW_UNIX_S)
+    leader.memory.apply_report(node_id(1), message, 1.0, NOW_UNIX_S)
     kept = leader.memory.observed().attempts[task_id(1)]
     assert kept.since_unix_s == kept.started_unix_s == kept.next_attempt_unix_s == NOW_UNIX_S
 

@@ -6,28 +6,28 @@ import pytest
 
 from dray.model import NodeCondition, ReachKind
 from dray.scheduler.nodes.core.conditions import (
-    ABSENT_AFTER_S,
     AGENT_DOWN_TIMEOUT_S,
-    FEW_REPORTERS_HOLD_S,
+    FEW_REPORTERS_VERDICT_DELAY_S,
     ISOLATED_AFTER_S,
+    NEVER_SEEN_TIMEOUT_S,
     REBOOT_TIMEOUT_S,
     STALLED_TIMEOUT_S,
-    Evidence,
+    PeerEvidence,
     ProbeFinding,
-    Stream,
     StreamKind,
+    StreamStatus,
     node_condition,
 )
 from tests.builders import a_finding
 
 NOW_S = 1000.0
-UP = Stream(StreamKind.UP, 0.0)
-LOST = Stream(StreamKind.LOST, NOW_S - 1.0)
-NONE = Stream(StreamKind.NONE, 0.0)
-LEFT = Stream(StreamKind.LEFT, NOW_S)
-LONG_LOST = Stream(StreamKind.LOST, 0.0)
-REBOOTING = Stream(StreamKind.REBOOTING, NOW_S - 60.0)
-LONG_REBOOTING = Stream(StreamKind.REBOOTING, NOW_S - REBOOT_TIMEOUT_S)
+UP = StreamStatus(StreamKind.UP, 0.0)
+LOST = StreamStatus(StreamKind.LOST, NOW_S - 1.0)
+NONE = StreamStatus(StreamKind.NONE, 0.0)
+LEFT = StreamStatus(StreamKind.LEFT, NOW_S)
+LONG_LOST = StreamStatus(StreamKind.LOST, 0.0)
+REBOOTING = StreamStatus(StreamKind.REBOOTING, NOW_S - 60.0)
+LONG_REBOOTING = StreamStatus(StreamKind.REBOOTING, NOW_S - REBOOT_TIMEOUT_S)
 
 A, S, R, T = ReachKind.ANSWERED, ReachKind.SILENT, ReachKind.REFUSED, ReachKind.ACCEPTED
 C = NodeCondition
@@ -40,9 +40,9 @@ def found(
     return tuple(a_finding(reach, NOW_S - for_s, has_met=has_met) for reach in reaches)
 
 
-def said(reporters: int, *findings: ProbeFinding, may_judge: bool = True) -> Evidence:
+def said(reporters: int, *findings: ProbeFinding, may_judge: bool = True) -> PeerEvidence:
     """Return evidence of a leader that may judge and is not cut off."""
-    return Evidence(reporters, findings, may_judge, half_since_s=NOW_S - 1.0)
+    return PeerEvidence(reporters, findings, may_judge, half_connected_since_s=NOW_S - 1.0)
 
 
 ROWS = {
@@ -113,8 +113,8 @@ def test_the_table(name: str) -> None:
 @pytest.mark.parametrize(
     ("half_for_s", "has_met", "expected"),
     [
-        (ABSENT_AFTER_S, False, C.DOWN),
-        (ABSENT_AFTER_S - 0.1, False, C.UNKNOWN),
+        (NEVER_SEEN_TIMEOUT_S, False, C.DOWN),
+        (NEVER_SEEN_TIMEOUT_S - 0.1, False, C.UNKNOWN),
         (None, False, C.UNKNOWN),
     ],
 )
@@ -124,7 +124,9 @@ def test_a_node_that_nobody_has_seen_since_its_boot_is_absent_after_a_minute(
 ) -> None:
     """The last row needs half of the nodes connected for 60 s, and no peer that ever met it."""
     half_since_s = None if half_for_s is None else NOW_S - half_for_s
-    evidence = Evidence(5, found(*reaches, has_met=has_met), half_since_s=half_since_s)
+    evidence = PeerEvidence(
+        5, found(*reaches, has_met=has_met), half_connected_since_s=half_since_s
+    )
     assert node_condition(NONE, evidence, NOW_S) is expected
     if not reaches:
         assert node_condition(LOST, evidence, NOW_S) is C.UNKNOWN
@@ -132,11 +134,15 @@ def test_a_node_that_nobody_has_seen_since_its_boot_is_absent_after_a_minute(
 
 @pytest.mark.parametrize("stream", [LOST, LONG_LOST, NONE], ids=["lost", "long lost", "none"])
 @pytest.mark.parametrize("reach", [S, R, T])
-def test_with_few_reporters_nobody_is_judged_for_15_s(stream: Stream, reach: ReachKind) -> None:
+def test_with_few_reporters_nobody_is_judged_for_15_s(
+    stream: StreamStatus, reach: ReachKind
+) -> None:
     """It may be the leader that is cut off: it holds, then judges as ever."""
     findings = found(reach, reach, for_s=500)
-    held = Evidence(2, findings, few_since_s=NOW_S - FEW_REPORTERS_HOLD_S + 0.1)
+    held = PeerEvidence(
+        2, findings, few_reporters_since_s=NOW_S - FEW_REPORTERS_VERDICT_DELAY_S + 0.1
+    )
     assert node_condition(stream, held, NOW_S) is C.UNKNOWN
-    over = Evidence(2, findings, few_since_s=NOW_S - FEW_REPORTERS_HOLD_S)
-    plain = Evidence(2, findings)
+    over = PeerEvidence(2, findings, few_reporters_since_s=NOW_S - FEW_REPORTERS_VERDICT_DELAY_S)
+    plain = PeerEvidence(2, findings)
     assert node_condition(stream, over, NOW_S) is node_condition(stream, plain, NOW_S)

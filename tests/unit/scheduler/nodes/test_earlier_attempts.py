@@ -16,7 +16,7 @@ def report(attempt: int, state: AttemptState, exit_code: int | None = None) -> A
 def told(memory: Observations, *reports: AttemptReport, gone: bool = False) -> None:
     """Let the node report."""
     forgotten = (task_id(1),) if gone else ()
-    memory.take(node_id(1), AttemptReports(False, reports, forgotten), 1.0, 1.0)
+    memory.apply_report(node_id(1), AttemptReports(False, reports, forgotten), 1.0, 1.0)
 
 
 def test_former_attempts_are_kept_newest_first() -> None:
@@ -25,7 +25,7 @@ def test_former_attempts_are_kept_newest_first() -> None:
     for attempt in range(1, 15):
         told(memory, report(attempt, AttemptState.RUNNING))
         told(memory, report(attempt, AttemptState.FAILED, exit_code=attempt))
-    kept = memory.earlier()[task_id(1)]
+    kept = memory.earlier_attempts()[task_id(1)]
     assert [each.exit_code for each in kept] == list(range(13, 13 - EARLIER_ATTEMPTS_MAX, -1))
     assert memory.observed().attempts[task_id(1)].exit_code == 14
 
@@ -35,6 +35,6 @@ def test_a_task_that_is_forgotten_leaves_nothing() -> None:
     memory = Observations(0.0)
     told(memory, report(1, AttemptState.FAILED, 1))
     told(memory, report(2, AttemptState.RUNNING))
-    assert len(memory.earlier()[task_id(1)]) == 1
+    assert len(memory.earlier_attempts()[task_id(1)]) == 1
     told(memory, gone=True)
-    assert memory.earlier() == {}
+    assert memory.earlier_attempts() == {}

@@ -10,9 +10,9 @@ from dray.clock import ManualClock
 from dray.daemon.log import get_logger
 from dray.model import GossipKey, NodeCondition, StoreRevision
 from dray.scheduler.api.writes.core.cluster.nodes import GOSSIP_KEYS_MAX, rotate_gossip_key
-from dray.scheduler.nodes.gossip_key_retirement import HELD_S, retire_gossip_keys
+from dray.scheduler.nodes.gossip_key_retirement import RETIREMENT_DELAY_S, retire_gossip_keys
 from dray.scheduler.store.core.codec import decode_as
-from dray.scheduler.store.core.keys import KEYRING
+from dray.scheduler.store.core.keys import GOSSIP_KEYRING_KEY
 from dray.scheduler.store.core.records import KeyringRecord
 from dray.scheduler.store.interface import Put, Txn
 from tests.builders import a_node, a_snapshot, node_id
@@ -43,12 +43,14 @@ async def ring_after(duration_s, streams):
     """Return the keys that are stored some time after a rotation."""
     clock = ManualClock()
     store = MemoryStore(MemoryData(clock.monotonic_s))
-    await store.commit(Txn((), (Put(KEYRING, b""),)))
-    written = (await store.get(KEYRING)).item
+    await store.commit(Txn((), (Put(GOSSIP_KEYRING_KEY, b""),)))
+    written = (await store.get(GOSSIP_KEYRING_KEY)).item
     assert written is not None
     revision = written.mod_revision
     snapshot = replace(
-        a_snapshot(nodes=[a_node(1), a_node(2)]), keyring=RING, mod_revisions={KEYRING: revision}
+        a_snapshot(nodes=[a_node(1), a_node(2)]),
+        keyring=RING,
+        mod_revisions={GOSSIP_KEYRING_KEY: revision},
     )
     task = asyncio.create_task(
         retire_gossip_keys(store, lambda: snapshot, streams, clock, get_logger("nodes"))
@@ -56,7 +58,7 @@ async def ring_after(duration_s, streams):
     await clock.advance(duration_s)
     task.cancel()
     await asyncio.wait({task})
-    item = (await store.get(KEYRING)).item
+    item = (await store.get(GOSSIP_KEYRING_KEY)).item
     assert item is not None
     return decode_as(item, KeyringRecord).keys if item.value else RING
 
@@ -65,8 +67,8 @@ async def ring_after(duration_s, streams):
 async def test_they_go_when_every_node_has_the_new_one(other):
     """A node that is down learns it when it connects."""
     streams = Streams(n1=NodeCondition.READY, n2=other)
-    assert await ring_after(HELD_S, streams) == RING
-    assert await ring_after(HELD_S + 2.0, streams) == RING[:1]
+    assert await ring_after(RETIREMENT_DELAY_S, streams) == RING
+    assert await ring_after(RETIREMENT_DELAY_S + 2.0, streams) == RING[:1]
 
 
 async def test_they_stay_for_a_node_that_only_its_peers_reach():
@@ -80,9 +82,11 @@ async def test_they_stay_for_a_node_that_only_its_peers_reach():
 
 def test_many_replacements_at_once_keep_the_key_that_all_nodes_have():
     """Nodes learn of a ring within half a second, in which several may be removed."""
-    snapshot = replace(a_snapshot(), keyring=(OLD,), mod_revisions={KEYRING: StoreRevision(1)})
+    snapshot = replace(
+        a_snapshot(), keyring=(OLD,), mod_revisions={GOSSIP_KEYRING_KEY: StoreRevision(1)}
+    )
     for number in range(1, 20):
-        snapshot = rotate_gossip_key(snapshot, lambda size: b"x" * size).after
+        snapshot = rotate_gossip_key(snapshot, lambda size: b"x" * size).snapshot_after
         assert snapshot.keyring[0].key_id == number
         assert snapshot.keyring[-1] == replace(OLD, primary=False)
         assert len(snapshot.keyring) == min(number + 1, GOSSIP_KEYS_MAX)

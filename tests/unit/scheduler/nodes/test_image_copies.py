@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from dray.errors import NotFound, Unavailable, Unimplemented
-from dray.scheduler.nodes.image_copies import ImageCopies
+from dray.scheduler.nodes.image_copies import ImageCopier
 from dray.views import ImageLookup
 from tests.builders import node_id
 
@@ -27,9 +27,9 @@ async def copy(*scripts: list[bytes | Exception]) -> bytes:
 
         yield SimpleNamespace(output=output)
 
-    copies = ImageCopies(SimpleNamespace(open=open_relay))
+    copies = ImageCopier(SimpleNamespace(open=open_relay))
     sources = [(node, ImageLookup("app:1")) for node in by_node]
-    return b"".join([piece async for piece in copies.archive(sources)])
+    return b"".join([piece async for piece in copies.stream_archive(sources)])
 
 
 async def test_nodes_that_cannot_send_the_image_are_skipped() -> None:

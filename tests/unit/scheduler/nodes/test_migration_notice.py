@@ -10,7 +10,7 @@ from dray.cluster.node_messages import Rejoin
 from dray.daemon.log import get_logger
 from dray.scheduler.nodes.migration_notice import announce_migration
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import MOVING
+from dray.scheduler.store.core.keys import MIGRATION_TARGET_KEY
 from dray.scheduler.store.core.records import MoveRecord, SchedulerRecord
 from dray.scheduler.store.interface import Put, Txn
 from tests.builders import a_node, a_snapshot, an_id, node_id
@@ -45,8 +45,8 @@ async def told(nodes, schedulers):
     clock, streams = ManualClock(), Streams()
     store = MemoryStore(MemoryData(clock.monotonic_s))
     record = MoveRecord(str(HERE), "worker's", "manager's")
-    await store.commit(Txn((), (Put(MOVING, encode(record)),)))
-    revision = (await store.get(MOVING)).item.mod_revision
+    await store.commit(Txn((), (Put(MIGRATION_TARGET_KEY, encode(record)),)))
+    revision = (await store.get(MIGRATION_TARGET_KEY)).item.mod_revision
     snapshot = replace(
         a_snapshot(nodes=nodes),
         moving=record,
@@ -54,7 +54,7 @@ async def told(nodes, schedulers):
             an_id(number): SchedulerRecord(an_id(number), address, "0.1.0")
             for number, address in enumerate(schedulers, 1)
         },
-        mod_revisions={MOVING: revision},
+        mod_revisions={MIGRATION_TARGET_KEY: revision},
     )
     task = asyncio.create_task(
         announce_migration(store, lambda: snapshot, streams, clock, get_logger("nodes"))
@@ -62,7 +62,7 @@ async def told(nodes, schedulers):
     await clock.advance(3.0)
     task.cancel()
     await asyncio.wait({task})
-    assert (await store.get(MOVING)).item is None
+    assert (await store.get(MIGRATION_TARGET_KEY)).item is None
     return streams.told
 
 

@@ -39,7 +39,7 @@ def a_push(revision: int, *services: str, of: int = 1) -> AssignmentPush:
 
 def taken(outbox: Outbox) -> AssignmentPush:
     """Return the next message, which is an assignment."""
-    message = outbox.take()
+    message = outbox.pop_next()
     assert isinstance(message, AssignmentPush), message
     return message
 
@@ -50,7 +50,7 @@ def test_the_latest_assignment_wins() -> None:
     for revision in (1, 2, 3):
         outbox.put_assignment(a_push(revision, "web"))
     assert taken(outbox).assignment.mod_revision == 3
-    assert outbox.take() is None
+    assert outbox.pop_next() is None
 
 
 def test_what_tasks_run_is_sent_once() -> None:
@@ -83,7 +83,7 @@ def test_many_revisions_go_ahead_of_the_assignment() -> None:
     names = [f"s{number:02}" for number in range(2 * PUSH_SPECS_MAX + 1)]
     outbox = Outbox()
     outbox.put_assignment(a_push(1, *names))
-    ahead = [outbox.take(), outbox.take()]
+    ahead = [outbox.pop_next(), outbox.pop_next()]
     assert all(isinstance(message, SpecPush) for message in ahead)
     push = taken(outbox)
     sent = [spec for message in ahead if isinstance(message, SpecPush) for spec in message.specs]
@@ -97,7 +97,7 @@ def test_small_messages_come_first_and_are_bounded() -> None:
     outbox.put_assignment(a_push(1, "web"))
     assert all(outbox.put(Ping(number)) for number in range(UNSENT_MESSAGES_MAX))
     assert not outbox.put(Ping(0))
-    assert outbox.take() == Ping(0)
+    assert outbox.pop_next() == Ping(0)
 
 
 def test_what_is_whole_each_time_replaces_the_unsent_one() -> None:
@@ -106,6 +106,6 @@ def test_what_is_whole_each_time_replaces_the_unsent_one() -> None:
     config = NodeConfig(a_node())
     for message in (config, Resync("a"), replace(config, removed_nodes=(node_id(2),)), Resync("b")):
         assert outbox.put(message)
-    assert outbox.take() == NodeConfig(a_node(), removed_nodes=(node_id(2),))
-    assert outbox.take() == Resync("b")
-    assert outbox.take() is None
+    assert outbox.pop_next() == NodeConfig(a_node(), removed_nodes=(node_id(2),))
+    assert outbox.pop_next() == Resync("b")
+    assert outbox.pop_next() is None

@@ -14,7 +14,7 @@ from tests.builders import node_id
 async def test_a_relay_that_is_closed_before_the_node_opens_it() -> None:
     """It fails as one that is lost; a cancellation would leave logs and commands hanging."""
     relay = NodeRelay(node_id(1), "n1")
-    opening = asyncio.create_task(relay.opened())
+    opening = asyncio.create_task(relay.wait_until_open())
     await asyncio.sleep(0)
     relay.close()
     with pytest.raises(Unavailable, match="node n1, or the connection to it, was lost"):

@@ -14,7 +14,7 @@ from dray.scheduler.nodes.core.observations import Observations
 from dray.scheduler.nodes.roles import MANAGER_ROLE_GRACE_S, RoleTracker, sync_node_roles
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.store.core.codec import decode_as, encode
-from dray.scheduler.store.core.keys import LEADER, node_key
+from dray.scheduler.store.core.keys import LEADER_KEY, node_key
 from dray.scheduler.store.core.records import SchedulerRecord
 from dray.scheduler.store.interface import Put, Txn
 from tests.builders import EPOCH, a_node, a_snapshot, an_id, an_info, node_id
@@ -25,7 +25,7 @@ def seen(*numbers):
     """Return what these nodes said."""
     observations = Observations(0.0)
     for number in numbers:
-        observations.connected(Hello(an_info(number)), 0.0)
+        observations.record_connected(Hello(an_info(number)), 0.0)
     return observations
 
 
@@ -47,16 +47,18 @@ def names(records):
 def test_a_machine_with_a_scheduler_is_a_manager(address):
     """It is known by its address, or by the node's name."""
     nodes = a_node(1), a_node(2), a_node(3)
-    found = RoleTracker().changed(cluster(*nodes, schedulers=[address]), seen(1, 2, 3), 0.0)
+    found = RoleTracker().find_role_changes(
+        cluster(*nodes, schedulers=[address]), seen(1, 2, 3), 0.0
+    )
     assert names(found) == {"n2": True}
 
 
 def test_the_only_node_is_a_manager():
     """Wherever the scheduler is; as soon as there is another node, only with a scheduler."""
     roles = RoleTracker()
-    assert names(roles.changed(cluster(a_node(1)), seen(1), 0.0)) == {"n1": True}
+    assert names(roles.find_role_changes(cluster(a_node(1)), seen(1), 0.0)) == {"n1": True}
     two = cluster(a_node(1, is_manager=True), a_node(2), schedulers=["127.0.0.2:7400"])
-    assert names(roles.changed(two, seen(1, 2), 1.0)) == {"n1": False, "n2": True}
+    assert names(roles.find_role_changes(two, seen(1, 2), 1.0)) == {"n1": False, "n2": True}
 
 
 def test_a_manager_stays_one_for_a_while():
@@ -64,23 +66,25 @@ def test_a_manager_stays_one_for_a_while():
     roles, nodes = RoleTracker(), (a_node(1, is_manager=True), a_node(2))
     without, back = cluster(*nodes), cluster(*nodes, schedulers=["127.0.0.1:7400"])
     everybody = seen(1, 2)
-    assert roles.changed(without, everybody, 0.0) == []
-    assert roles.changed(without, everybody, MANAGER_ROLE_GRACE_S - 1) == []
-    assert roles.changed(back, everybody, MANAGER_ROLE_GRACE_S) == []
-    assert roles.changed(without, everybody, MANAGER_ROLE_GRACE_S + 1) == []
-    assert roles.changed(without, everybody, 2 * MANAGER_ROLE_GRACE_S) == []
-    assert names(roles.changed(without, everybody, 2 * MANAGER_ROLE_GRACE_S + 1)) == {"n1": False}
+    assert roles.find_role_changes(without, everybody, 0.0) == []
+    assert roles.find_role_changes(without, everybody, MANAGER_ROLE_GRACE_S - 1) == []
+    assert roles.find_role_changes(back, everybody, MANAGER_ROLE_GRACE_S) == []
+    assert roles.find_role_changes(without, everybody, MANAGER_ROLE_GRACE_S + 1) == []
+    assert roles.find_role_changes(without, everybody, 2 * MANAGER_ROLE_GRACE_S) == []
+    assert names(roles.find_role_changes(without, everybody, 2 * MANAGER_ROLE_GRACE_S + 1)) == {
+        "n1": False
+    }
 
 
 def test_nothing_follows_from_silence():
     """A node that has not connected keeps its role, and an entry that is damaged is left alone."""
     roles, nodes = RoleTracker(), (a_node(1, is_manager=True), a_node(2))
     for now_s in (0.0, MANAGER_ROLE_GRACE_S):
-        assert roles.changed(cluster(*nodes), seen(2), now_s) == []
+        assert roles.find_role_changes(cluster(*nodes), seen(2), now_s) == []
     damaged = replace(
         cluster(*nodes, schedulers=["127.0.0.2:7400"]), damaged={node_key(node_id(2)): "cut off"}
     )
-    assert roles.changed(damaged, seen(1, 2), MANAGER_ROLE_GRACE_S) == []
+    assert roles.find_role_changes(damaged, seen(1, 2), MANAGER_ROLE_GRACE_S) == []
 
 
 @pytest.mark.parametrize("leads", [True, False])
@@ -89,7 +93,7 @@ async def test_only_the_leader_writes(leads):
     clock = ManualClock()
     store = MemoryStore(MemoryData(clock.monotonic_s))
     record, key = a_node(1), node_key(node_id(1))
-    await store.commit(Txn((), (Put(LEADER, b"me"), Put(key, encode(record)))))
+    await store.commit(Txn((), (Put(LEADER_KEY, b"me"), Put(key, encode(record)))))
     item = (await store.get(key)).item
     assert item is not None
     written = item.mod_revision
@@ -97,7 +101,7 @@ async def test_only_the_leader_writes(leads):
     snapshot = replace(cluster(record), mod_revisions={key: StoreRevision(written)})
     log = get_logger("nodes")
     streams = NodeStreams(epoch, clock=clock, log=log, registered=frozenset)
-    streams.observations.connected(Hello(an_info(1)), 0.0)
+    streams.observations.record_connected(Hello(an_info(1)), 0.0)
     task = asyncio.create_task(sync_node_roles(store, lambda: snapshot, streams, clock, log))
     await clock.advance(2.0)
     task.cancel()

@@ -36,25 +36,29 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId, SchedulerId
-from dray.scheduler.nodes.core.conditions import LOSSY_HOLD_S, REBOOT_TIMEOUT_S
-from dray.scheduler.nodes.core.observations import LOSSY_PERIOD_S, ConditionChange, Observations
+from dray.scheduler.nodes.core.conditions import LOSSY_NETWORK_VERDICT_DELAY_S, REBOOT_TIMEOUT_S
+from dray.scheduler.nodes.core.observations import (
+    LOSSY_NETWORK_PERIOD_S,
+    ConditionChange,
+    Observations,
+)
 from dray.scheduler.nodes.core.sessions import (
-    LATE_TICK_S,
+    LATE_TICK_THRESHOLD_S,
     PONG_TIMEOUT_S,
     PONG_TIMEOUT_WITH_WITNESSES_S,
     TICK_INTERVAL_S,
-    Assigned,
-    Closed,
+    AssignmentCommitted,
     ConditionsChanged,
     Effect,
     EndStream,
-    Opened,
-    Received,
+    MessageReceived,
     RoundNeeded,
     SendAssignment,
     SendMessage,
     Sessions,
-    Ticked,
+    StreamClosed,
+    StreamOpened,
+    TimerTicked,
 )
 from tests.builders import (
     CLUSTER_ID,
@@ -101,11 +105,13 @@ class Term:
     ) -> list[Effect]:
         """Let a node connect."""
         hello = Hello(an_info(number, life=life))
-        return self.sessions.handle(Opened(stream, hello, a_welcome(number), push), self.now_s)
+        return self.sessions.handle(
+            StreamOpened(stream, hello, a_welcome(number), push), self.now_s
+        )
 
     def say(self, stream: int, message: Up) -> list[Effect]:
         """Let a node say something."""
-        return self.sessions.handle(Received(stream, message, 1e9 + self.now_s), self.now_s)
+        return self.sessions.handle(MessageReceived(stream, message, 1e9 + self.now_s), self.now_s)
 
     def miss(self, stream: int, number: int, reach: ReachKind = ReachKind.SILENT) -> None:
         """Let a node not reach another one."""
@@ -117,7 +123,7 @@ class Term:
         """Let time pass in one step."""
         self.now_s += duration_s
         registered = frozenset(map(node_id, range(1, self.nodes + 1)))
-        return self.sessions.handle(Ticked(registered, self.now_s + 1e6), self.now_s)
+        return self.sessions.handle(TimerTicked(registered, self.now_s + 1e6), self.now_s)
 
     def run(self, duration_s: float) -> list[Effect]:
         """Let time pass in steps of a tick."""
@@ -159,19 +165,23 @@ def test_nodes_with_a_stream_are_known_by_id_and_by_who_comes_next() -> None:
     for stream, number in enumerate((3, 1, 4, 2), start=1):
         term.open(number, stream)
     term.open(1, 9, life=2)
-    term.sessions.handle(Closed(3), term.now_s)
-    assert term.sessions.nodes() == [node_id(1), node_id(2), node_id(3)]
-    assert list(term.sessions.after(node_id(2))) == [node_id(3), node_id(1)]
-    assert list(term.sessions.after(node_id(4))) == [node_id(1), node_id(2), node_id(3)]
+    term.sessions.handle(StreamClosed(3), term.now_s)
+    assert term.sessions.nodes_with_stream() == [node_id(1), node_id(2), node_id(3)]
+    assert list(term.sessions.nodes_after_in_ring(node_id(2))) == [node_id(3), node_id(1)]
+    assert list(term.sessions.nodes_after_in_ring(node_id(4))) == [
+        node_id(1),
+        node_id(2),
+        node_id(3),
+    ]
 
 
 def test_what_was_dispatched_while_a_node_was_away_reaches_it() -> None:
     """The newest version counts, also when the mirror that is read on connecting is behind."""
     term = Term()
     new, old = a_push(1, 9, 1, 2), a_push(1, 5, 1)
-    assert term.sessions.handle(Assigned(new), 0.0) == []
+    assert term.sessions.handle(AssignmentCommitted(new), 0.0) == []
     assert SendAssignment(1, new) in term.open(1, 1, push=old)
-    assert term.sessions.handle(Assigned(old), 0.0) == []
+    assert term.sessions.handle(AssignmentCommitted(old), 0.0) == []
 
 
 def test_a_refused_assignment_is_known_until_one_is_accepted() -> None:
@@ -181,7 +191,7 @@ def test_a_refused_assignment_is_known_until_one_is_accepted() -> None:
     accepted = AssignmentResult(EPOCH, StoreRevision(5), True)
 
     def known() -> str:
-        return term.observations.observed().nodes[node_id(1)].refused
+        return term.observations.observed().nodes[node_id(1)].assignment_rejection
 
     assert term.say(1, refused) == [RoundNeeded(node_id(1))]
     assert known() == "the disk is full"
@@ -214,10 +224,10 @@ def test_an_assignment_is_pushed_once() -> None:
     term = Term()
     push = a_push(1, 9, 1)
     term.open(1, 1, push=push)
-    assert term.sessions.handle(Assigned(a_push(1, 9, 1)), 0.0) == []
+    assert term.sessions.handle(AssignmentCommitted(a_push(1, 9, 1)), 0.0) == []
     changed = replace(push, projects=(ProjectParts("shop"),))
-    assert term.sessions.handle(Assigned(changed), 0.0) == [SendAssignment(1, changed)]
-    assert term.sessions.pushes[node_id(1)] == changed
+    assert term.sessions.handle(AssignmentCommitted(changed), 0.0) == [SendAssignment(1, changed)]
+    assert term.sessions.latest_assignments[node_id(1)] == changed
 
 
 def test_of_two_streams_of_a_node_the_higher_life_stands() -> None:
@@ -243,7 +253,7 @@ def test_a_lower_life_may_connect_when_the_higher_one_is_gone() -> None:
     """Only a stream that is up keeps another one out."""
     term = Term()
     term.open(1, 1, life=5)
-    term.sessions.handle(Closed(1), term.now_s)
+    term.sessions.handle(StreamClosed(1), term.now_s)
     assert isinstance(term.open(1, 2, life=4)[0], SendMessage)
 
 
@@ -296,7 +306,12 @@ def test_a_node_that_a_third_witness_finds_silent_is_down_sooner() -> None:
 
 @pytest.mark.parametrize(
     ("nodes", "alarm_age_s", "held_s"),
-    [(2, 5.0, 2 * LOSSY_HOLD_S), (3, 5.0, LOSSY_HOLD_S), (3, LOSSY_PERIOD_S, 0.0), (4, 5.0, 0.0)],
+    [
+        (2, 5.0, 2 * LOSSY_NETWORK_VERDICT_DELAY_S),
+        (3, 5.0, LOSSY_NETWORK_VERDICT_DELAY_S),
+        (3, LOSSY_NETWORK_PERIOD_S, 0.0),
+        (4, 5.0, 0.0),
+    ],
 )
 def test_after_a_false_alarm_few_witnesses_are_believed_later(
     nodes: int, alarm_age_s: float, held_s: float
@@ -340,7 +355,7 @@ def test_a_leader_that_was_asleep_gives_time_again() -> None:
     term.miss(2, 1)
     term.miss(3, 1)
     assert term.tick() == [SendMessage(1, Ping(1))]
-    term.tick(4.0 + LATE_TICK_S)
+    term.tick(4.0 + LATE_TICK_THRESHOLD_S)
     assert term.condition(1) is NodeCondition.READY
     term.say(1, Pong(1))
     term.run(1.0)
@@ -385,7 +400,7 @@ def test_a_restart_ends_the_stream_and_says_nothing_else() -> None:
     """The leader ends it at once, and judges by evidence as ever."""
     term = settled()
     assert term.say(1, Goodbye(GoodbyeKind.RESTART)) == [EndStream(1)]
-    term.sessions.handle(Closed(1), term.now_s)
+    term.sessions.handle(StreamClosed(1), term.now_s)
     term.miss(2, 1, ReachKind.REFUSED)
     term.miss(3, 1, ReachKind.REFUSED)
     term.run(20.0)
@@ -398,7 +413,7 @@ def test_a_machine_that_restarts_keeps_its_tasks_for_two_minutes() -> None:
     """The silence of a machine that said why it will be silent means nothing at first."""
     term = settled()
     assert term.say(1, Goodbye(GoodbyeKind.REBOOT)) == [EndStream(1)]
-    term.sessions.handle(Closed(1), term.now_s)
+    term.sessions.handle(StreamClosed(1), term.now_s)
     term.miss(2, 1)
     term.miss(3, 1)
     term.run(REBOOT_TIMEOUT_S - 1.0)
@@ -411,13 +426,13 @@ def test_a_node_that_leaves_waits_until_it_has_nothing_to_run() -> None:
     """It is to be emptied first; then its stream is ended, and it is down at once."""
     term = settled()
     push = a_push(1, 5, 1)
-    term.sessions.handle(Assigned(push), term.now_s)
+    term.sessions.handle(AssignmentCommitted(push), term.now_s)
     term.say(1, Goodbye(GoodbyeKind.SHUTDOWN, 30.0))
     assert term.observations.observed().nodes[node_id(1)].is_leaving
     assert EndStream(1) not in term.run(1.0)
-    term.sessions.handle(Assigned(a_push(1, 6)), term.now_s)
+    term.sessions.handle(AssignmentCommitted(a_push(1, 6)), term.now_s)
     assert EndStream(1) in term.tick()
-    term.sessions.handle(Closed(1), term.now_s)
+    term.sessions.handle(StreamClosed(1), term.now_s)
     term.tick()
     assert term.condition(1) is NodeCondition.DOWN
 
@@ -428,7 +443,7 @@ def test_the_end_of_a_stream_says_nothing() -> None:
     report = AttemptReport(task_id(1), 1, AttemptState.RUNNING)
     assert term.say(1, AttemptReports(True, (report,))) == [RoundNeeded(node_id(1))]
     term.miss(2, 1, ReachKind.ANSWERED)
-    term.sessions.handle(Closed(1), term.now_s)
+    term.sessions.handle(StreamClosed(1), term.now_s)
     term.run(30.0)
     assert term.condition(1) is NodeCondition.UNREACHABLE
     assert term.observations.observed().attempts[task_id(1)] == report
@@ -504,7 +519,7 @@ def test_a_node_that_is_removed_is_told_so_and_forgotten() -> None:
     assert ended[0].message is not None
     assert ended[0].message.reason is RefusedReason.REMOVED
     assert node_id(3) not in term.observations.observed().nodes
-    assert term.sessions.handle(Closed(3), term.now_s) == []
+    assert term.sessions.handle(StreamClosed(3), term.now_s) == []
     assert EndStream(3) not in term.tick()
 
 
@@ -523,9 +538,9 @@ def test_a_removed_node_leaves_nothing_behind() -> None:
     term = settled()
     term.say(1, AttemptReports(True, (AttemptReport(task_id(1), 1, AttemptState.RUNNING),)))
     term.miss(1, 2)
-    term.observations.forget(NodeId(node_id(1)))
+    term.observations.forget_node(NodeId(node_id(1)))
     assert reports(term) == set()
-    assert term.observations.evidence() == ()
+    assert term.observations.failed_probe_evidence() == ()
 
 
 def test_whom_the_others_do_not_hear_is_known_before_it_is_judged() -> None:
@@ -534,8 +549,8 @@ def test_whom_the_others_do_not_hear_is_known_before_it_is_judged() -> None:
     for number in (1, 2, 3):
         term.open(number, number)
     term.miss(1, 3)
-    assert not term.observations.unheard()
+    assert not term.observations.silent_nodes()
     term.miss(2, 3)
-    assert term.observations.unheard() == {node_id(3)}
+    assert term.observations.silent_nodes() == {node_id(3)}
     term.miss(2, 3, ReachKind.REFUSED)
-    assert not term.observations.unheard()
+    assert not term.observations.silent_nodes()

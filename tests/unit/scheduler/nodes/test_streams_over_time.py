@@ -39,8 +39,8 @@ async def connect(clock, host=ADDRESS):
     config = NodeConfig(NodeRecord(NODE, CLUSTER_ID, "n1", "10.192.0.0/23"))
     welcome = Welcome(ClusterRecord(CLUSTER_ID), config, an_id(8), "0.1.0", 8)
     link = streams.open(Hello(info), welcome, None)
-    link.host = host
-    assert await link.next() == welcome
+    link.peer_host = host
+    assert await link.next_message() == welcome
     streams.tick()
     return streams, link
 
@@ -63,14 +63,14 @@ async def test_ages_stay_when_the_clock_is_set(step_s):
     observed = streams.observations.observed()
     assert observed.attempts[task_id(1)].started_unix_s == clock.unix_s() - 5.0
     assert observed.nodes[NODE].since_unix_s == clock.unix_s()
-    assert (observed.clock_steps, observed.is_clock_set_back) == (1, step_s < 0)
+    assert (observed.clock_jump_count, observed.is_clock_set_back) == (1, step_s < 0)
 
 
 async def test_a_copy_is_reported_until_it_is_gone():
     """The original keeps its stream."""
     clock = ManualClock()
     streams, link = await connect(clock)
-    finding = asyncio.create_task(streams.find_original(NODE, "copy", ELSEWHERE))
+    finding = asyncio.create_task(streams.find_original_of_clone(NODE, "copy", ELSEWHERE))
     assert await link.next() == Ping(0)
     streams.receive(link, Pong(0))
     assert await finding == ADDRESS
@@ -85,8 +85,8 @@ async def test_a_restart_and_a_reboot_are_no_copies():
     """The stream from before a power cut is still open, but silent."""
     clock = ManualClock()
     streams, _ = await connect(clock)
-    assert await streams.find_original(NODE, "original", ADDRESS) == ""
-    finding = asyncio.create_task(streams.find_original(NODE, "next boot", ELSEWHERE))
+    assert await streams.find_original_of_clone(NODE, "original", ADDRESS) == ""
+    finding = asyncio.create_task(streams.find_original_of_clone(NODE, "next boot", ELSEWHERE))
     await clock.advance(CLONE_CHECK_TIMEOUT_S)
     assert await finding == ""
     assert faults(streams) == {}
@@ -95,7 +95,7 @@ async def test_a_restart_and_a_reboot_are_no_copies():
 async def test_the_host_with_the_nodes_address_is_the_original():
     """A copy that connected while the original was off gives way."""
     streams, link = await connect(ManualClock(), host=ELSEWHERE)
-    assert await streams.find_original(NODE, "back", ADDRESS) == ""
+    assert await streams.find_original_of_clone(NODE, "back", ADDRESS) == ""
     assert (await link.next()).reason is RefusedReason.CLONE
     assert streams.connected() == []
 

@@ -9,7 +9,7 @@ import pytest
 
 from dray.model import DURATIONS_S, RequestCounts, RouteRequests, ServiceKey, ServiceRevision
 from dray.names import TaskId
-from dray.scheduler.nodes.core.traffic import RATE_WINDOW_S, RequestTally, Traffic
+from dray.scheduler.nodes.core.traffic import RATE_WINDOW_S, RequestStats, TrafficAggregator
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from tests.builders import a_task, node_id, task_id
 
@@ -25,26 +25,26 @@ def _find(task: TaskId) -> AssignedTask | None:
 
 def test_counts_are_summed_by_revision_over_nodes_and_restarts() -> None:
     """A node that starts anew counts from zero; the sum goes on."""
-    traffic = Traffic()
-    traffic.take(node_id(1), [ONE], 0.0)
-    assert not traffic.by_revision()
-    traffic.learn(_find)
-    traffic.take(node_id(2), [ONE, replace(ONE, task_id=task_id(2))], 1.0)
-    traffic.take(node_id(1), [replace(ONE, requests=15)], 2.0)
-    traffic.take(node_id(1), [replace(ONE, requests=1, errors=0)], 3.0)
-    traffic.learn(_find)
-    assert traffic.by_revision() == {WEB: {7: RequestCounts(26, 4)}}
+    traffic = TrafficAggregator()
+    traffic.add_report(node_id(1), [ONE], 0.0)
+    assert not traffic.counts_by_revision()
+    traffic.resolve_revisions(_find)
+    traffic.add_report(node_id(2), [ONE, replace(ONE, task_id=task_id(2))], 1.0)
+    traffic.add_report(node_id(1), [replace(ONE, requests=15)], 2.0)
+    traffic.add_report(node_id(1), [replace(ONE, requests=1, errors=0)], 3.0)
+    traffic.resolve_revisions(_find)
+    assert traffic.counts_by_revision() == {WEB: {7: RequestCounts(26, 4)}}
 
 
 def test_rates_are_of_the_last_minute_and_of_this_term() -> None:
     """What a node had counted before the leader was elected is no traffic of now."""
-    traffic = Traffic()
-    traffic.take(node_id(1), [ONE], 0.0)
-    traffic.take(node_id(1), [replace(ONE, requests=40, errors=3, durations=(40,))], 10.0)
+    traffic = TrafficAggregator()
+    traffic.add_report(node_id(1), [ONE], 0.0)
+    traffic.add_report(node_id(1), [replace(ONE, requests=40, errors=3, durations=(40,))], 10.0)
     rates = traffic.rates(20.0)
-    assert rates.passed_s == 20.0
-    assert rates.routes == {(WEB, URL): RequestTally(30, 1, (30,))}
-    assert (rates.of_service(WEB), rates.tasks) == (1.5, {task_id(1): 30})
+    assert rates.window_s == 20.0
+    assert rates.routes == {(WEB, URL): RequestStats(30, 1, (30,))}
+    assert (rates.service_request_rate(WEB), rates.tasks) == (1.5, {task_id(1): 30})
     assert not traffic.rates(20.0 + 2 * RATE_WINDOW_S).routes
 
 
@@ -52,7 +52,7 @@ def test_the_time_that_most_requests_took() -> None:
     """Within the class that it falls into; what took longer than all classes took that long."""
     classes = [0] * len(DURATIONS_S)
     classes[0], classes[4] = 90, 10
-    assert RequestTally(100, 0, tuple(classes)).percentile_s(95) == pytest.approx(0.015)
+    assert RequestStats(100, 0, tuple(classes)).percentile_s(95) == pytest.approx(0.015)
     classes[-1] = 100
-    assert RequestTally(200, 0, tuple(classes)).percentile_s(95) == 10.0
-    assert RequestTally().percentile_s(95) == 0.0
+    assert RequestStats(200, 0, tuple(classes)).percentile_s(95) == 10.0
+    assert RequestStats().percentile_s(95) == 0.0

@@ -11,7 +11,13 @@ import pytest
 from dray.addresses import HostPort
 from dray.daemon.log import get_logger
 from dray.errors import Unavailable
-from dray.scheduler.store.etcd.calls import Effect, Endpoint, Endpoints, EtcdTimeouts, NotApplied
+from dray.scheduler.store.etcd.calls import (
+    CallEffect,
+    EtcdEndpoint,
+    EtcdEndpointPool,
+    EtcdTimeouts,
+    NotApplied,
+)
 from tests.simulation.scheduler.loop import VirtualLoop, run_virtual
 
 
@@ -33,10 +39,10 @@ class Machine:
 def called_after_s(monkeypatch: pytest.MonkeyPatch, *slow_s: float) -> tuple[float, int]:
     """Call servers that take so long to be reached; return when, and which, was called."""
     machines = {HostPort("10.0.0.1", number): each for number, each in enumerate(slow_s, 1)}
-    monkeypatch.setattr(Endpoints, "_endpoint", lambda _, at: Machine(at, machines[at]))
+    monkeypatch.setattr(EtcdEndpointPool, "_endpoint", lambda _, at: Machine(at, machines[at]))
 
     async def main(loop: VirtualLoop) -> tuple[float, int]:
-        endpoints = Endpoints(
+        endpoints = EtcdEndpointPool(
             list(machines),
             None,
             insecure=True,
@@ -45,11 +51,13 @@ def called_after_s(monkeypatch: pytest.MonkeyPatch, *slow_s: float) -> tuple[flo
             log=get_logger(__name__),
         )
 
-        async def attempt(endpoint: Endpoint, left_s: float) -> int:
+        async def attempt(endpoint: EtcdEndpoint, left_s: float) -> int:
             assert left_s > 0
             return cast("Machine", endpoint).address.port
 
-        port = await endpoints.call(attempt, what="a call", effect=Effect.ONCE)
+        port = await endpoints.call_with_failover(
+            attempt, what="a call", effect=CallEffect.NON_IDEMPOTENT_WRITE
+        )
         return loop.time(), port
 
     return run_virtual(main)
@@ -80,7 +88,7 @@ def test_without_any_server_a_call_fails_soon(monkeypatch: pytest.MonkeyPatch) -
 
 def test_a_read_survives_the_removal_of_its_server(monkeypatch):
     """Closing a gRPC channel cancels its calls: the caller retries at another server."""
-    monkeypatch.setattr(Endpoints, "_endpoint", lambda _, at: Machine(at, 0.0))
+    monkeypatch.setattr(EtcdEndpointPool, "_endpoint", lambda _, at: Machine(at, 0.0))
     asked = []
 
     async def attempt(endpoint, _):
@@ -92,10 +100,12 @@ def test_a_read_survives_the_removal_of_its_server(monkeypatch):
     async def main(_):
         addresses = [HostPort("10.0.0.1", port) for port in (1, 2)]
         rng, log = random.Random(1), get_logger(__name__)
-        endpoints = Endpoints(
+        endpoints = EtcdEndpointPool(
             addresses, None, insecure=True, rng=rng, limits=EtcdTimeouts(), log=log
         )
-        return await endpoints.call(attempt, what="a read", effect=Effect.NONE)
+        return await endpoints.call_with_failover(
+            attempt, what="a read", effect=CallEffect.READ_ONLY
+        )
 
     assert run_virtual(main) == "value"
     assert len(set(asked)) == 2

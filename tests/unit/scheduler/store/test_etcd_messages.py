@@ -18,13 +18,13 @@ from dray.errors import (
 from dray.model import StoreRevision
 from dray.scheduler.store.etcd.errors import FailureKind, classify_failure, refusal_error
 from dray.scheduler.store.etcd.messages import (
-    change_of,
-    item_of,
-    member_of,
+    build_txn_request,
+    build_watch_request,
     prefix_end,
     range_of_prefix,
-    txn_request,
-    watch_request,
+    to_change,
+    to_item,
+    to_store_member,
 )
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.scheduler.store.interface import (
@@ -78,7 +78,7 @@ def test_transaction_reads_each_compared_key_once() -> None:
         Compare("/a", CompareField.CREATE_REVISION, StoreRevision(0)),
         Compare("/b", CompareField.CREATE_REVISION, StoreRevision(3)),
     )
-    request = txn_request(Txn(compares, (Put("/c", b"v", LeaseId(9)), Delete("/d"))))
+    request = build_txn_request(Txn(compares, (Put("/c", b"v", LeaseId(9)), Delete("/d"))))
     assert [(c.key, c.target, c.WhichOneof("target_union")) for c in request.compare] == [
         (b"/b", pb.Compare.TARGET_MOD, "mod_revision"),
         (b"/a", pb.Compare.TARGET_CREATE, "create_revision"),
@@ -93,7 +93,7 @@ def test_transaction_reads_each_compared_key_once() -> None:
 
 def test_watch_asks_for_fragments_and_progress() -> None:
     """Without the former a large answer is lost, without the latter an idle watch falls behind."""
-    create = watch_request("/a/", 7).create_request
+    create = build_watch_request("/a/", 7).create_request
     assert (create.key, create.range_end, create.start_revision) == (b"/a/", b"/a0", 7)
     assert create.fragment
     assert create.progress_notify
@@ -103,11 +103,11 @@ def test_items_and_changes() -> None:
     """All fields are carried over; a delete has no item; a key that is no text is shown."""
     kv = pb.KeyValue(key=b"/a", value=b"v", create_revision=2, mod_revision=3, lease=4)
     item = Item("/a", b"v", StoreRevision(2), StoreRevision(3), LeaseId(4))
-    assert item_of(kv) == item
-    assert change_of(pb.Event(kv=kv)) == Change("/a", item)
+    assert to_item(kv) == item
+    assert to_change(pb.Event(kv=kv)) == Change("/a", item)
     gone = pb.Event(kind=pb.Event.KIND_DELETE, kv=pb.KeyValue(key=b"/a", mod_revision=9))
-    assert change_of(gone) == Change("/a", None)
-    assert item_of(pb.KeyValue(key=b"/\xff")).key == "/\\xff"
+    assert to_change(gone) == Change("/a", None)
+    assert to_item(pb.KeyValue(key=b"/\xff")).key == "/\\xff"
 
 
 def test_member_shows_its_own_alarms_only() -> None:
@@ -120,7 +120,7 @@ def test_member_shows_its_own_alarms_only() -> None:
         db_size_in_use_bytes=60,
         errors=["etcdserver: no leader", "memberID:5 alarm:NOSPACE ", "memberID:55 alarm:CORRUPT "],
     )
-    member = member_of("10.0.0.1:2379", status)
+    member = to_store_member("10.0.0.1:2379", status)
     assert member.alarms == ("NOSPACE",)
     assert member.is_leader
     assert (member.size_bytes, member.size_in_use_bytes) == (100, 60)
@@ -132,17 +132,17 @@ def test_member_shows_its_own_alarms_only() -> None:
         (
             Code.UNAVAILABLE,
             "failed to connect to all addresses; last error: x",
-            FailureKind.NOT_DONE,
+            FailureKind.NOT_APPLIED,
         ),
-        (Code.UNAVAILABLE, "etcdserver: no leader", FailureKind.NOT_DONE),
-        (Code.UNKNOWN, "raft proposal dropped", FailureKind.NOT_DONE),
-        (Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests", FailureKind.NOT_DONE),
-        (Code.UNAVAILABLE, "Socket closed", FailureKind.LOST),
-        (Code.UNAVAILABLE, "etcdserver: request timed out", FailureKind.LOST),
-        (Code.UNAVAILABLE, "etcdserver: leader changed", FailureKind.LOST),
-        (Code.DEADLINE_EXCEEDED, "Deadline Exceeded", FailureKind.LOST),
-        (Code.INTERNAL, "Received RST_STREAM with error code 2", FailureKind.LOST),
-        (Code.UNKNOWN, "anything", FailureKind.LOST),
+        (Code.UNAVAILABLE, "etcdserver: no leader", FailureKind.NOT_APPLIED),
+        (Code.UNKNOWN, "raft proposal dropped", FailureKind.NOT_APPLIED),
+        (Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests", FailureKind.NOT_APPLIED),
+        (Code.UNAVAILABLE, "Socket closed", FailureKind.OUTCOME_UNKNOWN),
+        (Code.UNAVAILABLE, "etcdserver: request timed out", FailureKind.OUTCOME_UNKNOWN),
+        (Code.UNAVAILABLE, "etcdserver: leader changed", FailureKind.OUTCOME_UNKNOWN),
+        (Code.DEADLINE_EXCEEDED, "Deadline Exceeded", FailureKind.OUTCOME_UNKNOWN),
+        (Code.INTERNAL, "Received RST_STREAM with error code 2", FailureKind.OUTCOME_UNKNOWN),
+        (Code.UNKNOWN, "anything", FailureKind.OUTCOME_UNKNOWN),
         (Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded", FailureKind.REFUSED),
         (Code.NOT_FOUND, "etcdserver: requested lease not found", FailureKind.REFUSED),
     ],

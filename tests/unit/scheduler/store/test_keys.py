@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dray.scheduler.store.core.keys import ROOT, Kind
+from dray.scheduler.store.core.keys import KEY_ROOT, KeyKind
 
 STORED = """
 assignments authority cluster contents environments events ingress-keys keyring leader
@@ -14,5 +14,5 @@ status/runs status/scaling status/volumes subnets tokens users vips
 
 def test_keys_in_etcd_stay() -> None:
     """A key that is called otherwise hides what older releases have written; new ones may come."""
-    assert ROOT == "/dray/v1/"
-    assert set(STORED.split()) <= {kind.value for kind in Kind}
+    assert KEY_ROOT == "/dray/v1/"
+    assert set(STORED.split()) <= {kind.value for kind in KeyKind}

@@ -12,7 +12,7 @@ import pytest
 
 from dray.errors import AmbiguousWrite, ResourceExhausted, Unavailable
 from dray.model import StoreRevision
-from dray.scheduler.store.interface import Changes, Committed, Compacted, LeaseId, Put, Txn
+from dray.scheduler.store.interface import Committed, Compacted, LeaseId, Put, RevisionChanges, Txn
 from tests.fakes.store import WATCH_CHANGES_MAX, CommitFault, MemoryData, MemoryStore
 
 START = StoreRevision(1)
@@ -34,7 +34,7 @@ def a_put(key: str = "/a", value: bytes = b"", lease: int = 0) -> Txn:
     return Txn((), (Put(key, value, LeaseId(lease)),))
 
 
-async def revisions(watch: AsyncIterator[Changes], count: int) -> list[int]:
+async def revisions(watch: AsyncIterator[RevisionChanges], count: int) -> list[int]:
     """Return the revisions of the next changes."""
     async with asyncio.timeout(5):
         return [(await anext(watch)).revision for _ in range(count)]
@@ -193,7 +193,7 @@ async def test_restore_goes_back() -> None:
 async def test_two_runs_are_the_same() -> None:
     """Many tasks on one store end in the same state each time, with the same history."""
 
-    async def run() -> list[Changes]:
+    async def run() -> list[RevisionChanges]:
         data = MemoryData(Hand())
 
         async def work(number: int) -> None:

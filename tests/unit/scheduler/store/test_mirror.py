@@ -25,11 +25,11 @@ from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import DamagedValue, encode
 from dray.scheduler.store.core.records import LeaderRecord, ScalingVerdict
 from dray.scheduler.store.interface import Committed, Delete, Operation, Put, Txn
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 from tests.builders import CLUSTER_ID, a_key, a_node, a_record, a_service, a_task, an_id, node_id
 from tests.fakes.store import MemoryData, MemoryStore
 
-CLUSTER = Put(keys.CLUSTER, encode(ClusterRecord(CLUSTER_ID)))
+CLUSTER = Put(keys.CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID)))
 DEADLINE_S = 10.0
 
 
@@ -43,9 +43,9 @@ class World:
         self.store = MemoryStore(self.data)
         self.mirror = self.new_mirror()
 
-    def new_mirror(self) -> Mirror:
+    def new_mirror(self) -> StoreCache:
         """Return an empty mirror of the store."""
-        return Mirror(
+        return StoreCache(
             self.store, clock=SystemClock(), rng=random.Random(1), log=get_logger(__name__)
         )
 
@@ -56,7 +56,7 @@ class World:
         return outcome.revision
 
     @asynccontextmanager
-    async def mirrored(self) -> AsyncIterator[Mirror]:
+    async def mirrored(self) -> AsyncIterator[StoreCache]:
         """Make the cluster, and run the mirror."""
         await self.write(CLUSTER)
         running = asyncio.create_task(self.mirror.run())
@@ -110,12 +110,12 @@ async def test_the_leader_is_seen_to_come_and_go() -> None:
     world = World()
     async with world.mirrored() as mirror:
         record = LeaderRecord(an_id(9), CLUSTER_ID, 1, "127.0.0.1:7400")  # type: ignore[arg-type]
-        created = await world.write(Put(keys.LEADER, encode(record)))
+        created = await world.write(Put(keys.LEADER_KEY, encode(record)))
         await mirror.wait_revision(created)
         leader = mirror.snapshot.leader
         assert leader is not None
         assert (leader.record, leader.create_revision) == (record, created)
-        await mirror.wait_revision(await world.write(Delete(keys.LEADER)))
+        await mirror.wait_revision(await world.write(Delete(keys.LEADER_KEY)))
         assert mirror.snapshot.leader is None
 
 
@@ -147,7 +147,7 @@ async def test_a_cluster_that_goes_elsewhere_ends_its_schedulers() -> None:
     running = asyncio.create_task(world.mirror.run())
     async with asyncio.timeout(DEADLINE_S):
         await world.mirror.wait_changed(StoreRevision(0))
-        await world.write(Delete(keys.CLUSTER), Put(keys.MOVED, CLUSTER.value))
+        await world.write(Delete(keys.CLUSTER_KEY), Put(keys.MIGRATED_MARKER_KEY, CLUSTER.value))
         with pytest.raises(FailedPrecondition, match="uses certificates now"):
             await running
     with pytest.raises(Unavailable):
@@ -195,8 +195,8 @@ async def test_a_node_with_a_damaged_entry_does_not_look_removed() -> None:
 async def test_without_a_readable_cluster_there_is_nothing() -> None:
     """The one record that nothing can be done without ends the loop, with its key."""
     world = World()
-    await world.write(Put(keys.CLUSTER, b"\xff"))
-    with pytest.raises(DamagedValue, match=keys.CLUSTER):
+    await world.write(Put(keys.CLUSTER_KEY, b"\xff"))
+    with pytest.raises(DamagedValue, match=keys.CLUSTER_KEY):
         await world.mirror.run()
 
 
@@ -235,9 +235,9 @@ async def test_a_store_that_went_back_is_listed_again() -> None:
         revision = await world.write(Put(keys.node_key(node.node_id), encode(node)))
         await mirror.wait_revision(revision)
         world.data.restore(backup)
-        older = (await world.writer.get(keys.CLUSTER)).revision
+        older = (await world.writer.get(keys.CLUSTER_KEY)).revision
         assert older < revision
-        mirror.check_revision(older, before=revision)
+        mirror.check_for_restore(older, before=revision)
         assert mirror.revision == 0
         assert (await mirror.wait_changed(StoreRevision(0))).revision == older
         assert mirror.snapshot.nodes == {}
@@ -254,7 +254,7 @@ async def test_a_reply_that_others_have_overtaken_is_no_older_store() -> None:
         replied = await world.write(Put(keys.node_key(node_id(1)), encode(a_node(1))))
         later = await world.write(Put(keys.node_key(node_id(2)), encode(a_node(2))))
         await mirror.wait_revision(later)
-        mirror.check_revision(replied, before)
+        mirror.check_for_restore(replied, before)
         assert mirror.revision == later
 
 
@@ -264,14 +264,14 @@ async def test_what_was_told_before_it_was_written_is_taken_over() -> None:
     async with world.mirrored() as mirror:
         stored = Assignment(CLUSTER_ID, node_id(1), Epoch(1, 1), StoreRevision(0), (a_task(5),))
         key = keys.assignment_key(node_id(1))
-        mirror.expect(key, encode(stored), stored)
+        mirror.expect_assignment_write(key, encode(stored), stored)
         revision = await world.write(Put(key, encode(stored)))
         await mirror.wait_revision(revision)
         found = mirror.snapshot.assignments[node_id(1)]
         assert found.mod_revision == revision
         assert found.tasks is stored.tasks
         other = Assignment(CLUSTER_ID, node_id(1), Epoch(1, 2), StoreRevision(0))
-        mirror.expect(key, encode(stored), stored)
+        mirror.expect_assignment_write(key, encode(stored), stored)
         await mirror.wait_revision(await world.write(Put(key, encode(other))))
         assert mirror.snapshot.assignments[node_id(1)].epoch == Epoch(1, 2)
 
@@ -304,16 +304,18 @@ async def test_who_rests_wakes_when_the_store_changes_or_the_time_is_over() -> N
     world = World()
     async with world.mirrored() as mirror:
         clock, seen = ManualClock(), mirror.revision
-        resting = asyncio.create_task(mirror.rest(seen, clock, 1.0, 10.0))
+        resting = asyncio.create_task(mirror.sleep_until_next_poll(seen, clock, 1.0, 10.0))
         await clock.advance(5.0)
         assert not resting.done()
         await mirror.wait_revision(await world.write(Put(keys.node_key(node_id(1)), b"")))
         await resting
-        resting = asyncio.create_task(mirror.rest(seen, clock, 1.0, 10.0))
+        resting = asyncio.create_task(mirror.sleep_until_next_poll(seen, clock, 1.0, 10.0))
         await clock.advance(0.5)
         assert not resting.done()
         await clock.advance(0.5)
         await resting
-        resting = asyncio.create_task(mirror.rest(mirror.revision, clock, 1.0, 10.0))
+        resting = asyncio.create_task(
+            mirror.sleep_until_next_poll(mirror.revision, clock, 1.0, 10.0)
+        )
         await clock.advance(10.0)
         await resting

@@ -187,9 +187,9 @@ def register_node(draft: Draft, node_id: str, name: str, call: WriteContext) -> 
     Raises:
         FailedPrecondition: There is no room for it, or its name is malformed.
     """
-    if node_id in draft.after.nodes:
+    if node_id in draft.snapshot_after.nodes:
         return draft
-    entry = register_new_node(draft.after, NodeId(node_id), name, call.now_unix_s)
+    entry = register_new_node(draft.snapshot_after, NodeId(node_id), name, call.now_unix_s)
     if isinstance(entry, Refused):
         raise FailedPrecondition(entry.message)
     assert entry.txn is not None
@@ -197,8 +197,9 @@ def register_node(draft: Draft, node_id: str, name: str, call: WriteContext) -> 
         draft,
         compares=(*draft.compares, *entry.txn.compares),
         operations=(*draft.operations, *entry.txn.operations),
-        after=dataclasses.replace(
-            draft.after, nodes={**draft.after.nodes, entry.record.node_id: entry.record}
+        snapshot_after=dataclasses.replace(
+            draft.snapshot_after,
+            nodes={**draft.snapshot_after.nodes, entry.record.node_id: entry.record},
         ),
     )
 

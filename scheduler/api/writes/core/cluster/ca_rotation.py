@@ -16,19 +16,21 @@ from dray.scheduler.access.core.etcd_ca_rotation import (
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.planning.reconcile import NodeObservation
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import AUTHORITY, token_key
+from dray.scheduler.store.core.keys import CA_KEY, token_key
 from dray.scheduler.store.core.records import AuthorityRecord, SigningKey
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Operation, Put
 from dray.views import ReplaceAuthorityResponse, RetireAuthoritiesResponse
 
-__all__ = ["replace", "retire"]
+__all__ = ["add_signing_ca", "retire_old_cas"]
 
 _CAS_MAX: Final = 8
 _LISTED_NODES_MAX: Final = 5  # nodes in a message
 
 
-def replace(snapshot: Snapshot, new: SigningKey, of_store: SigningKey, call: WriteContext) -> Draft:
+def add_signing_ca(
+    snapshot: Snapshot, new: SigningKey, of_store: SigningKey, call: WriteContext
+) -> Draft:
     """Add a new signing CA; the older ones stay trusted.
 
     Args:
@@ -56,7 +58,7 @@ def replace(snapshot: Snapshot, new: SigningKey, of_store: SigningKey, call: Wri
     return _authority_draft(snapshot, changed, reply)
 
 
-def retire(
+def retire_old_cas(
     snapshot: Snapshot,
     observed: Mapping[NodeId, NodeObservation],
     call: WriteContext,
@@ -134,8 +136,8 @@ def _authority_draft(
     *more: Operation,
 ) -> Draft:
     return Draft(
-        (Compare(AUTHORITY, CompareField.MOD_REVISION, snapshot.mod_revisions[AUTHORITY]),),
-        (Put(AUTHORITY, encode(record)), *more),
+        (Compare(CA_KEY, CompareField.MOD_REVISION, snapshot.mod_revisions[CA_KEY]),),
+        (Put(CA_KEY, encode(record)), *more),
         dataclasses.replace(snapshot, authority=record),
         reply,
     )

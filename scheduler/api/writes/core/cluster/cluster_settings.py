@@ -8,7 +8,7 @@ from dray.errors import InvalidRequest
 from dray.model.extensions import FAILOVER_DELAY_MAX_S
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import CLUSTER
+from dray.scheduler.store.core.keys import CLUSTER_KEY
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Put
 from dray.views import UpdateClusterResponse
@@ -25,7 +25,7 @@ def update_cluster(
         InvalidRequest: A value is out of range.
         RevisionConflict: The record has another revision than `call.if_revision`.
     """
-    revision = snapshot.mod_revisions[CLUSTER]
+    revision = snapshot.mod_revisions[CLUSTER_KEY]
     check_revision("the cluster", call.if_revision, revision)
     cluster = snapshot.cluster
     if failover_delay_s is not None:
@@ -35,8 +35,8 @@ def update_cluster(
             )
         cluster = replace(cluster, failover_delay_s=failover_delay_s)
     return Draft(
-        (Compare(CLUSTER, CompareField.MOD_REVISION, revision),),
-        () if cluster == snapshot.cluster else (Put(CLUSTER, encode(cluster)),),
+        (Compare(CLUSTER_KEY, CompareField.MOD_REVISION, revision),),
+        () if cluster == snapshot.cluster else (Put(CLUSTER_KEY, encode(cluster)),),
         replace(snapshot, cluster=cluster),
         UpdateClusterResponse(cluster=cluster),
     )

@@ -19,12 +19,12 @@ from dray.model import (
     Taint,
     string_map,
 )
-from dray.scheduler.api.core.lookup import find_node, refuse_damaged
+from dray.scheduler.api.core.lookup import find_node, refuse_if_unreadable
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.nodes.core.condition_messages import describe_condition
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import (
-    KEYRING,
+    GOSSIP_KEYRING_KEY,
     node_key,
     node_name_key,
     node_verdict_key,
@@ -63,7 +63,7 @@ def update_node(snapshot: Snapshot, name: str, change: NodeChange, call: WriteCo
         DrayError: It does not exist, has another revision, or a label is malformed.
     """
     record = find_node(snapshot, name)
-    refuse_damaged(snapshot, node_id=record.node_id)
+    refuse_if_unreadable(snapshot, node_id=record.node_id)
     unchanged = _compare_unchanged(snapshot, record, call)
     _validate_node_change(change)
     labels = {**dict(record.labels), **dict(change.labels)}
@@ -87,7 +87,7 @@ def update_node(snapshot: Snapshot, name: str, change: NodeChange, call: WriteCo
     reply = UpdateNodeResponse()  # the handler adds the node, which is more than its record
     if after == record:
         return Draft((unchanged,), (), snapshot, reply)
-    after = dataclasses.replace(after, by=call.by)
+    after = dataclasses.replace(after, by=call.user)
     nodes = {**snapshot.nodes, record.node_id: after}
     put = Put(unchanged.key, encode(after))
     return Draft((unchanged,), (put,), dataclasses.replace(snapshot, nodes=nodes), reply)
@@ -139,7 +139,7 @@ def remove_node(
     verdict = snapshot.node_verdicts.get(record.node_id)
     if verdict is None or condition is not NodeCondition.DOWN:
         verdict = NodeVerdict(record.node_id)  # the leader counts from when it sees this
-    verdict = dataclasses.replace(verdict, by=call.by)
+    verdict = dataclasses.replace(verdict, by=call.user)
     operations: list[Operation] = [
         Delete(unchanged.key),
         Put(node_verdict_key(record.node_id), encode(verdict)),
@@ -160,7 +160,9 @@ def remove_node(
     if random_bytes is None or snapshot.authority is None or not snapshot.keyring:
         return Draft((unchanged,), tuple(operations), after, reply)
     key = rotate_gossip_key(after, random_bytes)
-    return Draft((unchanged, *key.compares), (*operations, *key.operations), key.after, reply)
+    return Draft(
+        (unchanged, *key.compares), (*operations, *key.operations), key.snapshot_after, reply
+    )
 
 
 def rotate_gossip_key(snapshot: Snapshot, random_bytes: Callable[[int], bytes]) -> Draft:
@@ -181,11 +183,11 @@ def rotate_gossip_key(snapshot: Snapshot, random_bytes: Callable[[int], bytes]) 
     if len(older) == GOSSIP_KEYS_MAX:
         del older[-2]
     keyring = (key, *older)
-    revision = snapshot.mod_revisions.get(KEYRING, StoreRevision(0))
+    revision = snapshot.mod_revisions.get(GOSSIP_KEYRING_KEY, StoreRevision(0))
     ids = tuple(entry.key_id for entry in keyring)
     return Draft(
-        (Compare(KEYRING, CompareField.MOD_REVISION, revision),),
-        (Put(KEYRING, encode(KeyringRecord(keyring))),),
+        (Compare(GOSSIP_KEYRING_KEY, CompareField.MOD_REVISION, revision),),
+        (Put(GOSSIP_KEYRING_KEY, encode(KeyringRecord(keyring))),),
         dataclasses.replace(snapshot, keyring=keyring),
         RotateGossipKeyResponse(key_id=key.key_id, key_ids=ids),
     )

@@ -11,7 +11,7 @@ from dray.model import StoreRevision
 from dray.names import RequestId
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import REBALANCING
+from dray.scheduler.store.core.keys import REBALANCING_SETTINGS_KEY
 from dray.scheduler.store.core.records import (
     MovesRecord,
     MovesRun,
@@ -29,7 +29,7 @@ from dray.views import (
     UpdateRebalancingResponse,
 )
 
-__all__ = ["RebalancingChange", "describe_rebalance_run", "update"]
+__all__ = ["RebalancingChange", "describe_rebalance_run", "update_rebalancing"]
 
 _MINUTES_PER_DAY: Final = 1_440
 
@@ -40,25 +40,25 @@ class RebalancingChange:
 
     Attributes:
         settings: The automatic rebalancing settings.
-        start: The goal of a run to start.
+        start_goal: The goal of a run to start.
         moves_max: The maximum number of moves in that run.
         stop: Start no further moves.
     """
 
     settings: RebalanceSettings | None = None
-    start: RebalanceGoal | None = None
+    start_goal: RebalanceGoal | None = None
     moves_max: int = 0
     stop: bool = False
 
 
-def update(snapshot: Snapshot, change: RebalancingChange, call: WriteContext) -> Draft:
+def update_rebalancing(snapshot: Snapshot, change: RebalancingChange, call: WriteContext) -> Draft:
     """Start or stop a rebalancing run, or change the automatic rebalancing settings.
 
     Raises:
         InvalidRequest: A time of day is none, or moves cannot start and stop at once.
         RevisionConflict: The settings have another revision than `call.if_revision`.
     """
-    if change.start is not None and change.stop:
+    if change.start_goal is not None and change.stop:
         raise InvalidRequest("moves cannot start and stop at once", context={"field": "stop"})
     settings = change.settings
     if settings is not None and not all(
@@ -68,22 +68,22 @@ def update(snapshot: Snapshot, change: RebalancingChange, call: WriteContext) ->
             f"a minute of the day is from 0 to {_MINUTES_PER_DAY - 1}",
             context={"field": "settings"},
         )
-    revision = snapshot.mod_revisions.get(REBALANCING, StoreRevision(0))
+    revision = snapshot.mod_revisions.get(REBALANCING_SETTINGS_KEY, StoreRevision(0))
     check_revision("the rebalancing configuration", call.if_revision, revision)
     record = snapshot.rebalancing or RebalancingRecord()
     after = dataclasses.replace(record, settings=settings or record.settings)
-    if change.start is not None:
-        order = RebalanceOrder(call.request_id, change.start, change.moves_max, call.by)
+    if change.start_goal is not None:
+        order = RebalanceOrder(call.request_id, change.start_goal, change.moves_max, call.user)
         after = dataclasses.replace(after, order=order)
     if change.stop:
         after = dataclasses.replace(after, stopped=_latest_run_id(snapshot, record))
-    unchanged = Compare(REBALANCING, CompareField.MOD_REVISION, revision)
+    unchanged = Compare(REBALANCING_SETTINGS_KEY, CompareField.MOD_REVISION, revision)
     return Draft(
         (unchanged,),
-        () if after == record else (Put(REBALANCING, encode(after)),),
+        () if after == record else (Put(REBALANCING_SETTINGS_KEY, encode(after)),),
         dataclasses.replace(snapshot, rebalancing=after),
         UpdateRebalancingResponse(
-            settings=after.settings, run_id=None if change.start is None else call.request_id
+            settings=after.settings, run_id=None if change.start_goal is None else call.request_id
         ),
     )
 

@@ -9,50 +9,50 @@ from dray.addresses import parse_host_port
 from dray.errors import FailedPrecondition
 from dray.model import StoreRevision
 from dray.scheduler.access.core.secrets_keys import (
+    add_key_to_record,
     describe_secrets_keys,
-    first_record,
-    next_record,
+    initial_sealing_record,
     schedulers_missing_key,
     values_with_old_key,
 )
 from dray.scheduler.api.core.sealing import KEYS_MAX, Sealer
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import SEALING
+from dray.scheduler.store.core.keys import SECRET_KEY_ROTATION_KEY
 from dray.scheduler.store.core.records import SealingRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Put
 from dray.views import RetireSecretsKeysResponse, RotateSecretsKeyResponse
 
-__all__ = ["retire", "rotate"]
+__all__ = ["retire_old_keys", "rotate_key"]
 
 
-def rotate(snapshot: Snapshot, sealer: Sealer, key: bytes, call: WriteContext) -> Draft:
+def rotate_key(snapshot: Snapshot, sealer: Sealer, key: bytes, call: WriteContext) -> Draft:
     """Store a new key, encrypted with the active one; it activates once all schedulers have it.
 
     Raises:
         FailedPrecondition: This cluster has no key, an earlier new one is not in use yet, or there
             are too many.
     """
-    if not sealer.number:
+    if not sealer.active_key_number:
         raise FailedPrecondition(
             "this cluster has no secrets key",
             hint="docs/guides/external-etcd.md says how to add one",
         )
-    record = snapshot.sealing or first_record(sealer)
+    record = snapshot.sealing or initial_sealing_record(sealer)
     _check_newest_key_is_active(snapshot)
     if len(record.keys) >= KEYS_MAX:
         raise FailedPrecondition(
             f"there are {KEYS_MAX} keys already",
             hint="remove the older ones: `dray secrets rotate --finish`",
         )
-    changed = next_record(record, sealer, key, call.now_unix_s)
+    changed = add_key_to_record(record, sealer, key, call.now_unix_s)
     return _sealing_draft(
         snapshot, changed, RotateSecretsKeyResponse(keys=describe_secrets_keys(changed))
     )
 
 
-def retire(snapshot: Snapshot, sealer: Sealer, managers: Iterable[str] = ()) -> Draft:
+def retire_old_keys(snapshot: Snapshot, sealer: Sealer, managers: Iterable[str] = ()) -> Draft:
     """Remove all keys except the active one.
 
     Args:
@@ -65,7 +65,7 @@ def retire(snapshot: Snapshot, sealer: Sealer, managers: Iterable[str] = ()) -> 
         FailedPrecondition: A value is still encrypted with an older key, or a scheduler lacks or
             may lack the newest.
     """
-    record = snapshot.sealing or first_record(sealer)
+    record = snapshot.sealing or initial_sealing_record(sealer)
     _check_newest_key_is_active(snapshot)
     running = {
         parse_host_port(scheduler.address).host for scheduler in snapshot.schedulers.values()
@@ -111,10 +111,10 @@ def _sealing_draft(
     record: SealingRecord,
     reply: RotateSecretsKeyResponse | RetireSecretsKeysResponse,
 ) -> Draft:
-    revision = snapshot.mod_revisions.get(SEALING, StoreRevision(0))
+    revision = snapshot.mod_revisions.get(SECRET_KEY_ROTATION_KEY, StoreRevision(0))
     return Draft(
-        (Compare(SEALING, CompareField.MOD_REVISION, revision),),
-        (Put(SEALING, encode(record)),),
+        (Compare(SECRET_KEY_ROTATION_KEY, CompareField.MOD_REVISION, revision),),
+        (Put(SECRET_KEY_ROTATION_KEY, encode(record)),),
         dataclasses.replace(snapshot, sealing=record),
         reply,
     )

@@ -22,7 +22,10 @@ from dray.model import (
     ServiceRecord,
     ServiceSpec,
 )
-from dray.scheduler.planning.reconcile.limits.addresses import needed_addresses, static_addresses
+from dray.scheduler.planning.reconcile.limits.addresses import (
+    needed_static_addresses,
+    static_addresses,
+)
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["allocate_vip", "check_static_addresses", "has_vip", "static_address_claims"]
@@ -120,7 +123,7 @@ def static_address_claims(
     for key, record in changed.items():
         old = snapshot.services.get(key)
         named |= static_addresses(old.spec) if old is not None else frozenset()
-        needed |= needed_addresses(snapshot, key, in_use(key)).keys() if record else set()
+        needed |= needed_static_addresses(snapshot, key, in_use(key)).keys() if record else set()
     owners: dict[str, ServiceKey | None] = {
         address: None
         for address, owner in _static_address_owners(snapshot, project).items()
@@ -153,7 +156,7 @@ def _check_address_is_free(
 ) -> None:
     """Refuse an address that its holder still needs, or gets in the same change."""
     newest = snapshot.services.get(holder)
-    needed = needed_addresses(snapshot, holder, in_use(holder))
+    needed = needed_static_addresses(snapshot, holder, in_use(holder))
     is_given_now = snapshot.vips.get(address) != holder
     if not is_given_now and address not in needed:
         return

@@ -16,7 +16,7 @@ from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = [
     "check_autoscale_bounds",
-    "scale_notes",
+    "manual_scale_warnings",
     "services_with_current_replicas",
     "with_current_replicas",
 ]
@@ -65,7 +65,7 @@ def check_autoscale_bounds(service: ServiceSpec, replicas: int) -> None:
         )
 
 
-def scale_notes(snapshot: Snapshot, project: str, names: Iterable[str]) -> Iterator[str]:
+def manual_scale_warnings(snapshot: Snapshot, project: str, names: Iterable[str]) -> Iterator[str]:
     """Yield warnings for a user who has manually scaled autoscaled services."""
     services = services_of(snapshot, project)
     for name in sorted(names):

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable
 from itertools import chain
 from typing import Final
 
-from dray.compose.checks.acceptance import contradictions, find_unsupported
+from dray.compose.checks.acceptance import find_contradictions, find_unsupported
 from dray.convert.wire import CONTENT_BYTES_MAX
 from dray.errors import InvalidRequest
 from dray.model import JOB_KINDS, ONLY_BY_HAND, MountKind, ProjectSpec, ServiceSpec
@@ -49,7 +49,7 @@ def check_project(spec: ProjectSpec, beside: Collection[str] | None = None) -> N
                     f"has {len(entry.content)} bytes; the limit is {CONTENT_BYTES_MAX}",
                 )
     names = None if beside is None else {*beside, *(service.name for service in spec.services)}
-    for refused in chain(find_unsupported(spec), contradictions(spec, names)):
+    for refused in chain(find_unsupported(spec), find_contradictions(spec, names)):
         field = ".".join(map(str, refused.path))
         raise InvalidRequest(
             f"{field} {refused.message}", hint=refused.hint, context={"field": field}
@@ -72,7 +72,7 @@ def _check_service(spec: ProjectSpec, service: ServiceSpec) -> None:
         )
     if service.dray.schedule not in ("", ONLY_BY_HAND):
         try:
-            Schedule.of(service.dray.schedule, service.dray.schedule_timezone)
+            Schedule.parse(service.dray.schedule, service.dray.schedule_timezone)
         except InvalidRequest as error:
             raise _invalid_field_error(
                 f"{field}.x-dray.schedule", f"has no time: {error.message}"

@@ -9,10 +9,10 @@ from dray.errors import InvalidRequest
 from dray.images import is_digest
 from dray.model import ProjectSpec, ServiceRecord, ServiceSpec
 
-__all__ = ["with_pins"]
+__all__ = ["with_image_pins"]
 
 
-def with_pins(spec: ProjectSpec, before: Mapping[str, ServiceRecord]) -> ProjectSpec:
+def with_image_pins(spec: ProjectSpec, before: Mapping[str, ServiceRecord]) -> ProjectSpec:
     """Return a project whose services have the pins that they are stored with.
 
     Raises:

@@ -10,8 +10,8 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
 from dray.cluster.ingress import with_ports_of_proxy
-from dray.compose.checks.listeners import Listeners
-from dray.compose.checks.routes import clashes
+from dray.compose.checks.listeners import PortListeners
+from dray.compose.checks.routes import find_route_conflicts
 from dray.errors import AlreadyExists, ResourceExhausted
 from dray.model import PortProtocol, PublishedPort, PublishMode, ServiceKey, ServiceSpec
 from dray.scheduler.api.writes.core.rules.route_limits import check_route_limits
@@ -23,7 +23,7 @@ DYNAMIC_PORT_RANGE: Final = range(
     30_000, 32_768
 )  # below Linux's ephemeral ports, as in Docker Swarm
 _Port = tuple[int, PortProtocol]
-_PortOwners = dict[_Port, Listeners[str]]  # services that have a port, "shop/web"
+_PortOwners = dict[_Port, PortListeners[str]]  # services that have a port, "shop/web"
 
 
 def assign_published_ports(
@@ -68,7 +68,7 @@ def assign_published_ports(
         for port in spec.ports:
             if port.mode is PublishMode.HOST and port.published:
                 for number in range(port.published, (port.published_end or port.published) + 1):
-                    taken.setdefault((number, port.protocol), Listeners())
+                    taken.setdefault((number, port.protocol), PortListeners())
     return [
         _assign_dynamic_ports(snapshot, ServiceKey(project, service.name), service, taken)
         for service in requested
@@ -91,7 +91,7 @@ def _check_route_conflicts(
     names = {f"{project}/{service.name}": service for service in requested if service.dray.ingress}
     if not names:
         return
-    for owner, _, message in clashes((*others.items(), *names.items())):
+    for owner, _, message in find_route_conflicts((*others.items(), *names.items())):
         if owner in names:
             raise AlreadyExists(
                 message,
@@ -109,8 +109,10 @@ def _reserve_ports(taken: _PortOwners, owner: str, ports: Iterable[PublishedPort
     for port in ports:
         if port.mode is not PublishMode.INGRESS or not port.published:
             continue
-        listeners = taken.setdefault((port.published, port.protocol), Listeners())
-        other = next((name for name in listeners.on(port.listens_on) if name != owner), "")
+        listeners = taken.setdefault((port.published, port.protocol), PortListeners())
+        other = next(
+            (name for name in listeners.find_conflicts(port.listens_on) if name != owner), ""
+        )
         listeners.add(port.listens_on, owner)
         if other:
             label = f"{port.published}/{port.protocol.name.lower()}"
@@ -135,13 +137,15 @@ def _check_host_port_conflicts(
         for port in spec.ports:
             if port.published and not port.published_end:
                 key = (port.published, port.protocol)
-                owners_by_mode[port.mode].setdefault(key, Listeners()).add(port.listens_on, owner)
+                owners_by_mode[port.mode].setdefault(key, PortListeners()).add(
+                    port.listens_on, owner
+                )
     for service in requested:
         for port in service.ports:
             is_host = port.mode is PublishMode.HOST
             mode = PublishMode.INGRESS if is_host else PublishMode.HOST
             listeners = owners_by_mode[mode].get((port.published, port.protocol))
-            other = next(listeners.on(port.listens_on), "") if listeners else ""
+            other = next(listeners.find_conflicts(port.listens_on), "") if listeners else ""
             if other and not _is_dynamic_port(port):
                 label = f"{port.published}/{port.protocol.name.lower()}"
                 where = "on nodes (`mode: host`)" if not is_host else "on every node"
@@ -171,7 +175,7 @@ def _assign_dynamic_ports(
                 f"there is no free port to publish port {port.target} of {owner} on",
                 hint="choose a port yourself",
             )
-        taken[number, port.protocol] = Listeners()
+        taken[number, port.protocol] = PortListeners()
         ports.append(dataclasses.replace(port, published=number, published_end=0))
     return dataclasses.replace(service, ports=tuple(ports))
 

@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 
 from dray.errors import ResourceExhausted
 from dray.model import GLOBAL_KINDS, NodeRecord, ServiceSpec
-from dray.scheduler.access.core.permissions import matches
+from dray.scheduler.access.core.permissions import matches_project_patterns
 from dray.scheduler.api.core.lookup import services_of
 from dray.scheduler.planning.placement.constraints.eligibility import may_be_eligible
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -32,16 +32,16 @@ class _QuotaResource:
     """A resource that a quota limits.
 
     Attributes:
-        field: Its field of `Quota`.
-        flag: Its flag of `dray user set`.
+        quota_field: Its field of `Quota`.
+        cli_flag: Its flag of `dray user set`.
         name: Its display name.
-        text: Formats an amount as that flag accepts it.
+        format_amount: Formats an amount as that flag accepts it.
     """
 
-    field: str
-    flag: str
+    quota_field: str
+    cli_flag: str
     name: str
-    text: Callable[[int], str]
+    format_amount: Callable[[int], str]
 
 
 _QUOTA_RESOURCES: Final = (
@@ -70,12 +70,12 @@ def check_quota(before: Snapshot, after: Snapshot, project: str, user: User | No
         return False
     calculator = _UsageCalculator(before.nodes.values())
     old, new = (
-        calculator.sum(
+        calculator.total_usage(
             record.spec for record in services_of(store, project, with_runs=True).values()
         )
         for store in (before, after)
     )
-    bounds = [getattr(user.quota, kind.field) for kind in _QUOTA_RESOURCES]
+    bounds = [getattr(user.quota, kind.quota_field) for kind in _QUOTA_RESOURCES]
     increases = [
         0 if bound is None else max(0, more - less)
         for bound, more, less in zip(bounds, new, old, strict=True)
@@ -89,13 +89,13 @@ def check_quota(before: Snapshot, after: Snapshot, project: str, user: User | No
         if not increases[index] or used + increases[index] <= bounds[index]:
             continue
         largest = max(in_use, key=lambda name: (in_use[name][index], name), default="")
-        text = resource.text
+        text = resource.format_amount
         by = f" ({text(in_use[largest][index])} by project {largest})" if used else ""
         excesses.append(
             f"{resource.name}: {text(used)} of {text(bounds[index])} in use{by}, "
             f"{text(increases[index])} more needed"
         )
-        flags.append(f"{resource.flag} {text(used + increases[index])}")
+        flags.append(f"{resource.cli_flag} {text(used + increases[index])}")
     if excesses:
         raise ResourceExhausted(
             f"this exceeds the quota of {user.name}. {'; '.join(excesses)}",
@@ -112,9 +112,9 @@ def _usage_by_project(
     for key, record in snapshot.services.items():
         specs.setdefault(key.project, []).append(record.spec)
     return {
-        project: calculator.sum(project_specs)
+        project: calculator.total_usage(project_specs)
         for project, project_specs in specs.items()
-        if user.role is not Role.DEPLOYER or matches(project, user.projects)
+        if user.role is not Role.DEPLOYER or matches_project_patterns(project, user.projects)
     }
 
 
@@ -125,7 +125,7 @@ class _UsageCalculator:
         self._nodes = tuple(nodes)
         self._eligible_node_counts: dict[Hashable, int] = {}  # by constraints and tolerations
 
-    def sum(self, services: Iterable[ServiceSpec]) -> _ResourceAmounts:
+    def total_usage(self, services: Iterable[ServiceSpec]) -> _ResourceAmounts:
         """Return what services use together."""
         cpu_millis = memory_bytes = replicas = 0
         for spec in services:

@@ -11,8 +11,8 @@ from dray.errors import ResourceExhausted
 from dray.model import IngressRoute, IngressScheme, ServiceKey, ServiceSpec
 from dray.scheduler.ingress.core.routes import (
     CERTIFICATES_BYTES_MAX,
-    TARGETS_BYTES_MAX,
-    TARGETS_MAX,
+    ROUTES_BYTES_MAX,
+    ROUTES_PER_MESSAGE_MAX,
     target_size_bytes,
 )
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -33,7 +33,7 @@ class _IngressUsage(NamedTuple):
     certificate_bytes: int
 
 
-_LIMITS: Final = _IngressUsage(TARGETS_MAX, TARGETS_BYTES_MAX, CERTIFICATES_BYTES_MAX)
+_LIMITS: Final = _IngressUsage(ROUTES_PER_MESSAGE_MAX, ROUTES_BYTES_MAX, CERTIFICATES_BYTES_MAX)
 _LIMIT_UNITS: Final = ("routes", "bytes of routes", "bytes of certificates")
 _LIMIT_HINTS: Final = (
     "remove routes, or replace many host names by one with *.",

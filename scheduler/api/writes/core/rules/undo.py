@@ -16,19 +16,19 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.scheduler.api.core.lookup import services_of
-from dray.scheduler.api.core.outcomes import Outcomes
+from dray.scheduler.api.core.outcomes import RevisionOutcomes
 from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.api.writes.core.transaction import ServiceEdit
 from dray.scheduler.store.core.records import ApplyUndo, ProjectRecord, ServiceUndo
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ChangeKind
 
-__all__ = ["undo_of"]
+__all__ = ["build_undo_record"]
 
 _Entry = TypeVar("_Entry", NetworkSpec, VolumeSpec, ConfigSpec, ContentRef)
 
 
-def undo_of(
+def build_undo_record(
     snapshot: Snapshot,
     before: ProjectRecord,
     after: ProjectRecord,
@@ -61,9 +61,9 @@ def undo_of(
     if not services:
         return before.undo
     undo = _replaced_parts(before, after)
-    last, outcomes = before.undo, Outcomes(snapshot, call.observed_outcome)
+    last, outcomes = before.undo, RevisionOutcomes(snapshot, call.observed_outcome)
     if last is not None and any(
-        outcomes.judged(records[entry.service]).outcome is RevisionOutcome.FAILED
+        outcomes.with_outcome(records[entry.service]).outcome is RevisionOutcome.FAILED
         for entry in last.services
         if entry.service in services and entry.service in records
     ):

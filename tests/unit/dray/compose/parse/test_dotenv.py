@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.compose.parse.dotenv import BadEnvFile, parse_env, parse_raw_env
+from dray.compose.parse.dotenv import EnvFileError, parse_env, parse_raw_env
 from tests.compose_cases.files import problems_of, service_of
 
 _ENVIRONMENT = {"HOME": "/root", "GIVEN": "given"}
@@ -85,7 +85,7 @@ def test_utf16() -> None:
 )
 def test_bad_files(content: bytes, line: int, told: str) -> None:
     """What is wrong is told with its line."""
-    with pytest.raises(BadEnvFile) as caught:
+    with pytest.raises(EnvFileError) as caught:
         parse_env(content, {}, _ENVIRONMENT.get)
     assert (caught.value.line, caught.value.message) == (line, told)
 
@@ -96,7 +96,7 @@ def test_raw_format() -> None:
     text = "# c\n A='x' # $B\nGIVEN\nMISSING\n\nC=\n"
     parse_raw_env(text.encode(), variables, _ENVIRONMENT.get)
     assert variables == {"A": "'x' # $B", "GIVEN": "given", "C": ""}
-    with pytest.raises(BadEnvFile, match="not start with a variable name"):
+    with pytest.raises(EnvFileError, match="not start with a variable name"):
         parse_raw_env(b"A B=1\n", {}, _ENVIRONMENT.get)
 
 

@@ -70,7 +70,7 @@ def test_extends_keeps_places() -> None:
         "base.yaml": "services:\n  base:\n    image: x\n    user: u\n",
     }
     canonical = canonical_of(files)
-    assert str(canonical.where(("services", "web", "user"))) == "/shop/base.yaml:4:11"
+    assert str(canonical.position_of(("services", "web", "user"))) == "/shop/base.yaml:4:11"
     assert canonical.used_files == ("/shop/compose.yaml", "/shop/base.yaml")
 
 
@@ -205,7 +205,7 @@ services:
     assert sorted(config_of(text, profiles=("*",))["services"]) == ["debug", "tool", "web"]
     by_variable = config_of(text, environment={"COMPOSE_PROFILES": "x, debug"})
     assert sorted(by_variable["services"]) == ["debug", "tool", "web"]
-    assert canonical_of(text).disabled == ("debug", "tool")
+    assert canonical_of(text).disabled_services == ("debug", "tool")
     found = problems_of(text, profiles=("test",))
     assert places_of(found) == ["4:59 services.debug.depends_on.tool"]
     check_text(found)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.compose.parse.interpolate import InterpolationError, boolean_of, substitute
+from dray.compose.parse.interpolate import InterpolationError, parse_boolean, substitute_variables
 from tests.compose_cases.files import canonical_of, config_of, places_of, problems_of, service_of
 
 _VARIABLES = {"SET": "value", "EMPTY": "", "OTHER": "o", "NAME_1": "n"}
@@ -63,7 +63,7 @@ _VARIABLES = {"SET": "value", "EMPTY": "", "OTHER": "o", "NAME_1": "n"}
 )
 def test_substitute(template: str, expected: str) -> None:
     """Every operator, nested and escaped, gives what it must."""
-    assert substitute(template, _VARIABLES.get) == expected
+    assert substitute_variables(template, _VARIABLES.get) == expected
 
 
 @pytest.mark.parametrize(
@@ -86,14 +86,14 @@ def test_substitute(template: str, expected: str) -> None:
 def test_bad_templates(template: str, check_text) -> None:
     """What cannot be replaced says why."""
     with pytest.raises(InterpolationError) as caught:
-        substitute(template, _VARIABLES.get)
+        substitute_variables(template, _VARIABLES.get)
     check_text(caught.value.message)
 
 
 def test_growth_is_bounded() -> None:
     """Values that repeat one another do not grow without end."""
     with pytest.raises(InterpolationError, match="becomes longer"):
-        substitute("$A" * 100, {"A": "x" * 100_000}.get)
+        substitute_variables("$A" * 100, {"A": "x" * 100_000}.get)
 
 
 @pytest.mark.parametrize(
@@ -113,7 +113,7 @@ def test_growth_is_bounded() -> None:
 )
 def test_booleans(text: str, expected: bool | None) -> None:
     """Where Compose expects a boolean it takes YAML 1.1's words too."""
-    assert boolean_of(text) is expected
+    assert parse_boolean(text) is expected
 
 
 def test_types_after_interpolation() -> None:

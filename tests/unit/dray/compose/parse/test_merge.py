@@ -259,7 +259,7 @@ def test_positions_are_those_of_the_file_that_said_it() -> None:
     canonical = canonical_of(files, "a.yaml", "b.yaml")
 
     def where(*path: str | int) -> str:
-        return str(canonical.where(("services", "web", *path)))
+        return str(canonical.position_of(("services", "web", *path)))
 
     assert where("environment", "A") == "/shop/a.yaml:5:10"
     assert where("environment", "B") == "/shop/b.yaml:5:10"

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from dray.compose.canonical.shape import duration_text, json_view, yaml_view
+from dray.compose.canonical.shape import format_go_duration, json_view, yaml_view
 from dray.compose.canonical.short_syntax import parse_ports, parse_volume, split_command
 from tests.compose_cases.files import config_of, service_of
 
@@ -116,7 +116,7 @@ def test_commands(line: str, words: list[str]) -> None:
 )
 def test_durations(duration_ns: int, text: str) -> None:
     """Durations are printed as Go prints them."""
-    assert duration_text(duration_ns) == text
+    assert format_go_duration(duration_ns) == text
 
 
 _FORMS: list[tuple[str, str, object]] = [

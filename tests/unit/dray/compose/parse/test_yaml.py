@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from dray.compose.parse.scalars import float_text, resolve
-from dray.compose.parse.tree import Problems, Refused, mark_at, plain
-from dray.compose.parse.yaml_text import Budget, read_documents
+from dray.compose.parse.scalars import format_float, parse_plain_scalar
+from dray.compose.parse.tree import LoadAborted, ProblemCollector, mark_at, strip_marks
+from dray.compose.parse.yaml_text import SizeBudget, read_documents
 from tests.compose_cases.files import config_of, problems_of
 
 _SECONDS_MAX = 15.0  # of CPU; four on an idle machine
@@ -20,8 +20,8 @@ _WEB = "services:\n  web:\n    image: x\n"
 
 
 def _read(text: str) -> Any:
-    problems = Problems()
-    (document,) = read_documents("f", text.encode(), problems, Budget())
+    problems = ProblemCollector()
+    (document,) = read_documents("f", text.encode(), problems, SizeBudget())
     return document.root
 
 
@@ -64,7 +64,7 @@ def _read(text: str) -> Any:
 )
 def test_scalars(text: str, expected: object) -> None:
     """Words, octals, dates and base-60 numbers mean what they mean to Compose."""
-    value = resolve(text)
+    value = parse_plain_scalar(text)
     assert (value, type(value)) == (expected, type(expected))
 
 
@@ -88,16 +88,16 @@ def test_scalars(text: str, expected: object) -> None:
 )
 def test_float_text(number: float, text: str) -> None:
     """Numbers become text as the official tool writes them."""
-    assert float_text(number) == text
+    assert format_float(number) == text
 
 
 def test_tags_and_quotes() -> None:
     """Quoted scalars are text; tags decide; unknown ones do not."""
     tree = _read("a: '1'\nb: \"true\"\nc: !!str 1\nd: !!float 1\ne: !mine 1\nf: |\n  x\n")
-    assert plain(tree) == {"a": "1", "b": "true", "c": "1", "d": 1.0, "e": "1", "f": "x\n"}
-    assert plain(_read("a: !!binary aGVs\n")) == {"a": "hel"}
+    assert strip_marks(tree) == {"a": "1", "b": "true", "c": "1", "d": 1.0, "e": "1", "f": "x\n"}
+    assert strip_marks(_read("a: !!binary aGVs\n")) == {"a": "hel"}
     for bad in ("a: !!int x", "a: !!binary ?", "!!int 1: a"):
-        with pytest.raises(Refused):
+        with pytest.raises(LoadAborted):
             _read(bad)
 
 
@@ -114,23 +114,23 @@ def test_places() -> None:
 
 def test_resets_are_noted() -> None:
     """`!reset` leaves nothing behind but its path, `!override` its value too."""
-    problems = Problems()
+    problems = ProblemCollector()
     text = b"a: {b: !reset , c: !override [x], d: [!reset 1, 2]}\n"
-    (document,) = read_documents("f", text, problems, Budget())
-    assert plain(document.root) == {"a": {"c": ["x"], "d": [2]}}
-    assert document.resets == [("a", "b"), ("a", "c"), ("a", "d", 0)]
+    (document,) = read_documents("f", text, problems, SizeBudget())
+    assert strip_marks(document.root) == {"a": {"c": ["x"], "d": [2]}}
+    assert document.reset_paths == [("a", "b"), ("a", "c"), ("a", "d", 0)]
 
 
 def test_aliases_are_copies() -> None:
     """Two places of one anchor do not share a list."""
     tree = _read("a: &x [1]\nb: *x\nc: &y s\nd: *y\n*y : t\n")
     tree["a"].append(2)
-    assert plain(tree) == {"a": [1, 2], "b": [1], "c": "s", "d": "s", "s": "t"}
+    assert strip_marks(tree) == {"a": [1, 2], "b": [1], "c": "s", "d": "s", "s": "t"}
 
 
 def test_bom_and_line_ends() -> None:
     """A byte order mark and Windows line ends do no harm."""
-    assert plain(_read("\ufeffa: b\r\nc: d\r\n")) == {"a": "b", "c": "d"}
+    assert strip_marks(_read("\ufeffa: b\r\nc: d\r\n")) == {"a": "b", "c": "d"}
 
 
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r", "\x85", "\u2028", "\u2029"])
@@ -225,16 +225,16 @@ def test_marked_encodings(encoding: str) -> None:
     """YAML has UTF-16, and PowerShell writes it; a byte-order mark says so."""
     mark = "\ufeff" if encoding == "utf-16-be" else ""
     content = f"{mark}services:\r\n  web:\r\n    image: é\r\n".encode(encoding)
-    (document,) = read_documents("f", content, Problems(), Budget())
-    assert plain(document.root) == {"services": {"web": {"image": "é"}}}
+    (document,) = read_documents("f", content, ProblemCollector(), SizeBudget())
+    assert strip_marks(document.root) == {"services": {"web": {"image": "é"}}}
 
 
 def test_broken_utf16() -> None:
     """The place is told as for other files."""
-    problems = Problems()
-    with pytest.raises(Refused):
-        read_documents("f", "a: 1\nb: é".encode("utf-16") + b"\0", problems, Budget())
-    (problem,) = problems.sorted()
+    problems = ProblemCollector()
+    with pytest.raises(LoadAborted):
+        read_documents("f", "a: 1\nb: é".encode("utf-16") + b"\0", problems, SizeBudget())
+    (problem,) = problems.sorted_by_position()
     assert str(problem.position) == "f:2:6"
 
 
@@ -255,9 +255,9 @@ def test_broken_utf16() -> None:
 )
 def test_the_cause_is_told_in_the_words_of_the_file(text: str, cause: str) -> None:
     """YAML's own words are about its parser; they remain where nothing better is known."""
-    problems = Problems()
-    with pytest.raises(Refused):
-        read_documents("f", text.encode(), problems, Budget())
-    (problem,) = problems.sorted()
+    problems = ProblemCollector()
+    with pytest.raises(LoadAborted):
+        read_documents("f", text.encode(), problems, SizeBudget())
+    (problem,) = problems.sorted_by_position()
     assert cause in problem.message
     assert bool(problem.hint) == (cause != "is not valid YAML")

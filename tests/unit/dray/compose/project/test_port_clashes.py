@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from dray.cluster.ingress import IMAGE, PROXY, Acme, proxy_project
-from dray.compose.checks.acceptance import contradictions
+from dray.compose.checks.acceptance import find_contradictions
 from dray.errors import AlreadyExists
 from dray.model import (
     IngressRoute,
@@ -46,7 +46,7 @@ def test_clashes(ports: dict[str, list[tuple[str, PublishMode]]], clashing: list
         for name, listed in ports.items()
     )
     project = ProjectSpec("shop", tuple(services))
-    assert [each.path[1] for each in contradictions(project, None)] == clashing
+    assert [each.path[1] for each in find_contradictions(project, None)] == clashing
     taken = bool({name for name in clashing if len(ports[name]) == 1})
     with pytest.raises(AlreadyExists) if taken else contextlib.nullcontext():
         assign_published_ports(a_snapshot(), "shop", project.services)  # also between projects

@@ -25,7 +25,7 @@ def services(**keys: object) -> dict[str, ServiceSpec]:
     """Return the services of a project whose `web` has two commands before its start."""
     config = a_config({"pre_start": [MIGRATE, CHOWN], "environment": {"A": "1"}, **keys})
     result = project_of(config)
-    assert [*result.refusals, *result.faults] == []
+    assert [*result.unsupported_keys, *result.deploy_errors] == []
     return {each.name: each for each in result.project.services}
 
 
@@ -85,7 +85,7 @@ def test_a_long_name_is_cut() -> None:
     config = a_config({})
     config["services"] = {"w" * 63: {"image": "x", "pre_start": [MIGRATE]}}
     result = project_of(config)
-    assert result.faults == ()
+    assert result.deploy_errors == ()
     assert {len(each.name) for each in result.project.services} == {63}
 
 
@@ -109,5 +109,7 @@ def test_a_mistake_that_they_share_is_told_once() -> None:
     step = {"command": ["x"], "environment": {"B": "{{.Task.Slots}}"}}
     config = a_config({"environment": {"A": "{{.Task.Slot"}, "pre_start": [MIGRATE, step]})
     result = project_of(config)
-    found = [each.path for each in (*result.problems, *result.refusals, *result.faults)]
+    found = [
+        each.path for each in (*result.load_errors, *result.unsupported_keys, *result.deploy_errors)
+    ]
     assert sorted(found) == ["services.web.environment.A", "services.web.pre_start[1]"]

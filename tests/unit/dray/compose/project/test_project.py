@@ -358,7 +358,7 @@ def test_networks_ports_and_names() -> None:
             },
         )
     )
-    assert not result.faults
+    assert not result.deploy_errors
     task = result.project.services[0].task
     assert task.networks == (
         NetworkAttachment("back"),
@@ -523,7 +523,7 @@ def test_volumes_configs_and_secrets_of_the_project() -> None:
         ),
         contents=contents,
     )
-    assert not result.faults
+    assert not result.deploy_errors
     project = result.project
     assert project.volumes == (
         VolumeSpec("a", "a", external=True),
@@ -556,7 +556,7 @@ def test_env_files_are_below_environment() -> None:
     """What a file of `env_file` says holds unless `environment` says otherwise."""
     config = a_config({"environment": {"A": "mine"}, "env_file": [{"path": "/env"}]})
     result = project_of(config, environments={"web": {"A": "file", "B": "file"}})
-    assert not result.refusals
+    assert not result.unsupported_keys
     assert result.project.services[0].task.container.environment == (
         EnvVar("A", "mine"),
         EnvVar("B", "file"),
@@ -587,14 +587,16 @@ def test_a_name_that_is_no_label_is_mapped_and_told() -> None:
     """A project's name with a dot cannot be a name in DNS."""
     result = project_of({**a_config({}), "name": "my.shop"})
     assert result.project.name == "my-shop"
-    assert [each.path for each in result.faults] == ["name"]
+    assert [each.path for each in result.deploy_errors] == ["name"]
 
 
 @pytest.mark.parametrize("value", [float("inf"), 1e300, 0.5, 2**31], ids=str)
 def test_a_priority_that_is_no_number_of_it_is_a_fault(value: float) -> None:
     """Whatever a priority is, it ends in a sentence."""
     config = a_config({"networks": {"n": {"priority": value}}}, networks={"n": {}})
-    assert [each.path for each in project_of(config).faults] == ["services.web.networks.n.priority"]
+    assert [each.path for each in project_of(config).deploy_errors] == [
+        "services.web.networks.n.priority"
+    ]
 
 
 def test_findings_are_bounded_and_the_rest_is_counted() -> None:
@@ -612,6 +614,6 @@ def test_findings_are_bounded_and_the_rest_is_counted() -> None:
     started_s = time.process_time()
     result = project_of(config)
     assert time.process_time() - started_s < 10
-    assert len(result.faults) == 1001
-    assert str(result.faults[-1]) == "and 500 more (fix these first)"
-    assert 100 <= len(result.problems) <= 101 + len(affinity)
+    assert len(result.deploy_errors) == 1001
+    assert str(result.deploy_errors[-1]) == "and 500 more (fix these first)"
+    assert 100 <= len(result.load_errors) <= 101 + len(affinity)

@@ -49,8 +49,8 @@ MISTAKES: Final = {
 def test_what_cannot_be_done_is_refused(told: str, check_text) -> None:
     """At its place in the list, with what to write."""
     result = project_of(a_config({"x-ports": ["a.test:80", told]}))
-    assert [each.path for each in result.faults] == ["services.web.x-ports[1]"]
-    check_text(result.faults)
+    assert [each.path for each in result.deploy_errors] == ["services.web.x-ports[1]"]
+    check_text(result.deploy_errors)
 
 
 def test_two_services_cannot_have_one_name_and_path() -> None:
@@ -60,5 +60,5 @@ def test_two_services_cannot_have_one_name_and_path() -> None:
         **config["services"]["web"],  # type: ignore[index]
         "x-ports": ["b.test:80/https"],
     }
-    paths = [each.path for each in project_of(config).faults]
+    paths = [each.path for each in project_of(config).deploy_errors]
     assert paths == ["services.web.x-ports[0]", "services.web.x-ports[2]"]

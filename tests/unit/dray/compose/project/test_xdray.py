@@ -6,7 +6,7 @@ import pytest
 
 from dray.compose.project.extensions.schedule import schedule_problem
 from dray.compose.schema.xdray_keys import PROJECT_KEYS, SERVICE_KEYS
-from dray.compose.treatment.lookup import ROWS
+from dray.compose.treatment.lookup import KEY_SUPPORT_TABLE
 from dray.model import (
     Affinity,
     AffinityTarget,
@@ -117,14 +117,14 @@ def test_nothing_of_a_wrong_x_dray_is_taken() -> None:
     result = project_of(a_config({"x-dray": {"priority": 3, "disk": "1g", "polcy": "spread"}}))
     assert result.project.services[0].dray == ServiceExtensions()
     assert result.project.services[0].task.reservations.disk_bytes == 0
-    assert len(result.problems) == 1
+    assert len(result.load_errors) == 1
 
 
 def test_allow_ignored_does_not_hide_a_typo() -> None:
     """A word that nobody knows is a mistake, and not something to go without."""
     result = project_of(a_config({"x-dray": {"singelton": True}}), allow_ignored=True)
-    assert [each.path for each in result.problems] == ["services.web.x-dray.singelton"]
-    assert result.ignored == ()
+    assert [each.path for each in result.load_errors] == ["services.web.x-dray.singelton"]
+    assert result.ignored_keys == ()
 
 
 @pytest.mark.parametrize(
@@ -178,7 +178,7 @@ def test_bad_cron_fields(text: str) -> None:
 
 def test_every_word_has_a_treatment() -> None:
     """The table of treatments holds every word, at the top and in services."""
-    rows = {row.path for row in ROWS}
+    rows = {row.path for row in KEY_SUPPORT_TABLE}
     assert {f"x-dray.{word.name}" for word in PROJECT_KEYS} <= rows
     assert {f"services.*.x-dray.{word.name}" for word in SERVICE_KEYS} <= rows
 

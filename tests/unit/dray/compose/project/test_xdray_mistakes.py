@@ -127,7 +127,7 @@ MISTAKES: Final[dict[str, tuple[Config, str]]] = {
 def test_the_message(config: Config, path: str, check_text) -> None:
     """Each mistake is one problem with the key, what is wrong and what to do."""
     result = project_of(config, contents={})
-    found = [*result.problems, *result.faults, *result.refusals]
+    found = [*result.load_errors, *result.deploy_errors, *result.unsupported_keys]
     assert [each.path for each in found] == [path]
-    assert len(result.faults) + len(result.problems) == 1
+    assert len(result.deploy_errors) + len(result.load_errors) == 1
     check_text(found)

@@ -13,10 +13,10 @@ from dray.api.v1 import spec_pb2
 from dray.convert import from_proto, to_proto
 from dray.model import NodeCapacity, NodeCondition, ProjectSpec, ServiceSpec, Taint, TaintEffect
 from dray.names import NodeId
-from dray.node.runtime.docker.core.create_request import CreateBody, create_body
+from dray.node.runtime.docker.core.create_request import CreateBody, build_create_body
 from dray.node.runtime.interface import ContainerIdentity, ContainerRequest
-from dray.scheduler.planning.placement import cluster_view, place
-from dray.scheduler.planning.reconcile import CreateTask, NodeObservation, Observed, reconcile
+from dray.scheduler.planning.placement import build_cluster_view, place
+from dray.scheduler.planning.reconcile import CreateTask, NodeObservation, ObservedState, reconcile
 from tests.builders import (
     CLUSTER_ID,
     GIB,
@@ -97,14 +97,14 @@ PULLED: Final = {"pull_policy", "pull_refresh_after"}
 
 def _spec(service: dict[str, Any], **top: object) -> ServiceSpec:
     result = project_of(a_config(service, **top))
-    assert not [*result.refusals, *result.faults, *result.problems]
+    assert not [*result.unsupported_keys, *result.deploy_errors, *result.load_errors]
     return result.project.services[0]
 
 
 def _body(service: dict[str, Any]) -> CreateBody:
     identity = ContainerIdentity(CLUSTER_ID, task_id(1), 1, a_slot())
     request = ContainerRequest("web.1", identity, _spec(service).task.container)
-    body = create_body(request, api=_API)
+    body = build_create_body(request, api=_API)
     assert isinstance(body, CreateBody), body
     return body
 
@@ -235,7 +235,7 @@ _NODES: Final = (
 def _places(service: dict[str, Any], **top: object) -> list[NodeId]:
     """Return the nodes of a service's replicas, in the order of slots."""
     spec = _spec(service, **top)
-    cluster = cluster_view(_NODES)
+    cluster = build_cluster_view(_NODES)
     result = place(cluster, (a_group(spec, spec.mode.replicas),))
     return [each.node_id for each in result.placed]
 
@@ -315,7 +315,7 @@ def test_a_key_of_the_reconciler_decides_how_many(service: dict[str, Any], slots
     spec = _spec(service)
     snapshot = a_snapshot([a_record(spec)], {1: []})
     ready = {node_id(1): NodeObservation(NodeCondition.READY, 0.0)}
-    plan = reconcile(snapshot, Observed(ready), 0.0, CountingIds())
+    plan = reconcile(snapshot, ObservedState(ready), 0.0, CountingIds())
     assert [type(each) for each in plan.actions] == [CreateTask] * slots
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from dray.compose.treatment.lookup import ROWS, Treatment
+from dray.compose.treatment.lookup import KEY_SUPPORT_TABLE, SupportStatus
 from tests.unit.dray.compose.treatment import test_effects as runtime
 from tests.unit.dray.compose.treatment import test_effects_daemons as daemons
 from tests.unit.dray.compose.treatment import test_effects_loader as loader
@@ -30,8 +30,8 @@ def test_every_supported_key_is_tested() -> None:
     """A new key fails here until one of the `test_effects` tables has it."""
     supported = {
         row.path
-        for row in ROWS
-        if row.treatment is Treatment.HONOURED and not row.path.startswith(_BUILD)
+        for row in KEY_SUPPORT_TABLE
+        if row.status is SupportStatus.SUPPORTED and not row.path.startswith(_BUILD)
     }
     service_keys = [*runtime.TOLD, *runtime.PULLED, *runtime.NESTED, *daemons.SERVICE]
     tested = {f"{_SERVICE}{key}" for key in [*service_keys, *_OTHER_SERVICE_KEYS.split()]}

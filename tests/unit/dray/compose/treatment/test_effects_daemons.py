@@ -10,11 +10,11 @@ from typing import Any, Final
 
 import pytest
 
-from dray.compose.project import Projected
+from dray.compose.project import ConversionResult
 from dray.model import NodeCapacity, NodeCondition, ServiceSpec
 from dray.model.resources import GenericResource, Gpu
-from dray.scheduler.planning.placement import cluster_view, place
-from dray.scheduler.planning.reconcile import CreateTask, NodeObservation, Observed, reconcile
+from dray.scheduler.planning.placement import build_cluster_view, place
+from dray.scheduler.planning.reconcile import CreateTask, NodeObservation, ObservedState, reconcile
 from tests.builders import (
     GIB,
     CountingIds,
@@ -353,7 +353,7 @@ TOP: Final[dict[str, _Case]] = {
 }
 
 
-def _projected(service: dict[str, Any], **top: object) -> Projected:
+def _projected(service: dict[str, Any], **top: object) -> ConversionResult:
     config = a_config(
         service,
         **{
@@ -366,8 +366,8 @@ def _projected(service: dict[str, Any], **top: object) -> Projected:
     services: Any = config["services"]
     services["db"] = {"image": "x", "command": None, "entrypoint": None, "volumes": [_VOLUME]}
     result = project_of(config)
-    assert not result.refusals, [str(each) for each in result.refusals]
-    assert not result.faults, [str(each) for each in result.faults]
+    assert not result.unsupported_keys, [str(each) for each in result.unsupported_keys]
+    assert not result.deploy_errors, [str(each) for each in result.deploy_errors]
     return result
 
 
@@ -422,7 +422,7 @@ _NODES: Final = (
 )
 def test_a_key_of_placement_decides_where(service: dict[str, Any], number: int | None) -> None:
     """Devices, generic resources and affinities leave one node, or none."""
-    result = place(cluster_view(_NODES), (a_group(_spec(service), 1),))
+    result = place(build_cluster_view(_NODES), (a_group(_spec(service), 1),))
     placed = [each.node_id for each in result.placed]
     assert placed == ([] if number is None else [node_id(number)])
 
@@ -444,6 +444,6 @@ def test_a_key_of_the_leader_decides_how_many_begin(service: dict[str, Any], slo
         node_id(number): NodeObservation(NodeCondition.READY, 0.0, an_info(number))
         for number in (1, 2)
     }
-    plan = reconcile(snapshot, Observed(ready), 0.0, CountingIds())
+    plan = reconcile(snapshot, ObservedState(ready), 0.0, CountingIds())
     begun = [each for each in plan.actions if isinstance(each, CreateTask)]
     assert sum(each.slot.service == "web" for each in begun) == slots

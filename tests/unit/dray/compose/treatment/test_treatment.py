@@ -9,7 +9,12 @@ import pytest
 
 from dray.compose.project.reader import Path
 from dray.compose.schema.keys import key_paths
-from dray.compose.treatment.lookup import ROWS, VALUE_ROWS, Treatment, row_of
+from dray.compose.treatment.lookup import (
+    KEY_SUPPORT_TABLE,
+    VALUE_SUPPORT_TABLE,
+    SupportStatus,
+    find_key_support,
+)
 from tests.compose_views import a_config, project_of
 
 # Rows beyond the keys of files: names that people choose, items of lists, and what only the
@@ -20,7 +25,7 @@ _CANONICAL_ONLY: Final = (".Path", ".Rate", ".Weight", "networks.default", "secr
 def test_every_key_of_the_specification_has_a_row_and_no_row_is_left_over() -> None:
     """The table of keys and the table of treatments hold the same keys, each once."""
     keys = {path for path, _ in key_paths()}
-    rows = [row.path for row in ROWS if ".x-" not in f".{row.path}"]
+    rows = [row.path for row in KEY_SUPPORT_TABLE if ".x-" not in f".{row.path}"]
     assert [path for path, count in Counter(rows).items() if count > 1] == []
     assert len(keys) > 280
     assert keys - set(rows) == set()
@@ -30,9 +35,9 @@ def test_every_key_of_the_specification_has_a_row_and_no_row_is_left_over() -> N
 
 def test_every_row_says_what_it_must() -> None:
     """Keys that are not supported give a reason, and refused ones what to do."""
-    for row in [*ROWS, *(each.row for each in VALUE_ROWS)]:
-        assert row.reason or row.treatment is Treatment.HONOURED, row.path
-        assert bool(row.instead) == (row.treatment is Treatment.REFUSED), row.path
+    for row in [*KEY_SUPPORT_TABLE, *(each.support for each in VALUE_SUPPORT_TABLE)]:
+        assert row.reason or row.status is SupportStatus.SUPPORTED, row.path
+        assert bool(row.alternative) == (row.status is SupportStatus.UNSUPPORTED), row.path
 
 
 def test_every_key_finds_its_own_row() -> None:
@@ -42,7 +47,7 @@ def test_every_key_finds_its_own_row() -> None:
             0 if step == "[]" else "mine" if step == "*" else step
             for step in path.replace("[]", ".[]").split(".")
         )
-        row = row_of(steps)
+        row = find_key_support(steps)
         assert row is not None, path
         assert row.path == path
 
@@ -68,7 +73,7 @@ def test_what_is_carried_out_today(service: dict[str, Any]) -> None:
     """Supported keys, and values that ask for nothing, are not refused."""
     top = {"default": {"name": "shop_default", "ipam": {}}}
     result = project_of(a_config(service, networks=top))
-    assert (result.refusals, result.faults, result.problems) == ((), (), ())
+    assert (result.unsupported_keys, result.deploy_errors, result.load_errors) == ((), (), ())
 
 
 @pytest.mark.parametrize(
@@ -86,7 +91,7 @@ def test_what_is_carried_out_today(service: dict[str, Any]) -> None:
 )
 def test_the_message_of_a_refusal(service: dict[str, Any], path: str, check_text) -> None:
     """A refusal names the key, the reason and what to do."""
-    [refusal] = project_of(a_config(service)).refusals
+    [refusal] = project_of(a_config(service)).unsupported_keys
     assert refusal.path == path
     check_text(refusal)
 
@@ -98,13 +103,13 @@ def test_meaningless_keys_are_listed_with_their_reason(check_text) -> None:
         version="3",
     )
     result = project_of(config)
-    assert result.refusals == ()
+    assert result.unsupported_keys == ()
     web = ("attach", "cpu_count", "develop", "x-dary")
-    assert [each.path for each in result.ignored] == [
+    assert [each.path for each in result.ignored_keys] == [
         *(f"services.web.{key}" for key in web),
         "version",
     ]
-    check_text(result.ignored)
+    check_text(result.ignored_keys)
 
 
 def test_a_key_without_effect_is_told_once(check_text) -> None:
@@ -112,11 +117,11 @@ def test_a_key_without_effect_is_told_once(check_text) -> None:
     networks = {f"n{number}": {"attachable": True} for number in range(6)}
     few = {"a": {"enable_ipv6": True}, "b": {"enable_ipv6": True}}
     result = project_of(a_config({}, networks={**networks, **few}))
-    assert [each.path for each in result.ignored] == [
+    assert [each.path for each in result.ignored_keys] == [
         "networks.a.enable_ipv6",
         "networks.n0.attachable",
     ]
-    check_text(result.ignored)
+    check_text(result.ignored_keys)
 
 
 @pytest.mark.parametrize(
@@ -135,7 +140,7 @@ def test_a_key_without_effect_is_told_once(check_text) -> None:
 def test_what_protects_is_never_passed_over(options: dict[str, Any], check_text) -> None:
     """An option of a network that protects is refused, with what to write."""
     config = a_config({}, networks={"a": {"driver_opts": {"mtu": "1400", **options}}})
-    [refusal] = project_of(config).refusals
+    [refusal] = project_of(config).unsupported_keys
     assert refusal.path == f"networks.a.driver_opts.{next(iter(options))}"
     check_text(refusal)
 
@@ -145,9 +150,9 @@ def test_each_option_that_protects_is_told() -> None:
     options = {"encrypted": "", "com.docker.network.bridge.enable_icc": "false"}
     config = a_config({}, networks={"a": {"driver_opts": options}})
     paths = [f"networks.a.driver_opts.{key}" for key in sorted(options)]
-    assert [each.path for each in project_of(config).refusals] == paths
+    assert [each.path for each in project_of(config).unsupported_keys] == paths
     result = project_of(config, allow_ignored=True)
-    assert [each.path for each in result.ignored] == paths
+    assert [each.path for each in result.ignored_keys] == paths
     assert result.project.networks[0].driver_opts == ()
 
 
@@ -160,8 +165,8 @@ def test_other_options_of_a_network_have_no_effect() -> None:
     }
     config = a_config({}, networks={"a": {"driver_opts": options}})
     result = project_of(config)
-    assert result.refusals == ()
-    assert [each.path for each in result.ignored] == ["networks.a.driver_opts"]
+    assert result.unsupported_keys == ()
+    assert [each.path for each in result.ignored_keys] == ["networks.a.driver_opts"]
 
 
 def test_allow_ignored_goes_without_the_refused_keys() -> None:
@@ -176,9 +181,12 @@ def test_allow_ignored_goes_without_the_refused_keys() -> None:
         }
     )
     result = project_of(config, allow_ignored=True)
-    assert (result.refusals, result.faults) == ((), ())
-    assert [each.path for each in result.ignored] == ["services.web.ipc", "services.web.volumes[0]"]
-    assert str(result.ignored[1]) == (
+    assert (result.unsupported_keys, result.deploy_errors) == ((), ())
+    assert [each.path for each in result.ignored_keys] == [
+        "services.web.ipc",
+        "services.web.volumes[0]",
+    ]
+    assert str(result.ignored_keys[1]) == (
         "services.web.volumes[0]: is ignored: it is for Windows containers"
     )
     [service] = result.project.services
@@ -189,4 +197,4 @@ def test_what_cannot_be_left_out_is_refused_even_so() -> None:
     """A service without its provider would be no service: --allow-ignored does not help."""
     config = a_config({"image": None, "provider": {"type": "awesomecloud"}})
     result = project_of(config, allow_ignored=True)
-    assert [each.path for each in result.faults] == ["services.web.provider"]
+    assert [each.path for each in result.deploy_errors] == ["services.web.provider"]

@@ -10,27 +10,27 @@ from dray.scheduler.leader.election.core import (
     Campaign,
     CampaignFailed,
     CampaignWon,
-    DeathProved,
     Effect,
-    ElectionMachine,
+    ElectionConfig,
+    ElectionStateMachine,
     EndTerm,
     EpochSeen,
     Event,
-    Grant,
+    GrantLease,
+    LeaderProvedDead,
     LeaseEnded,
     LeaseGranted,
+    LeaseGrantFailed,
+    LeaseRenewalFailed,
     LeaseRenewed,
-    NotGranted,
-    NotRenewed,
-    Parameters,
     PersistEpoch,
-    Renew,
+    RenewLease,
     ReportIneligible,
-    Revoke,
-    Revoked,
+    RevokeAttempted,
+    RevokeLease,
     Role,
+    SchedulerStopping,
     StartTerm,
-    Stopping,
     StoreObserved,
     TermEnded,
     Tick,
@@ -67,7 +67,7 @@ class Rig:
     """A machine, fed one event after another at a given time."""
 
     def __init__(self, highest: Epoch = NO_EPOCH) -> None:
-        self.machine = ElectionMachine(Parameters(ME, TTL_S), highest=highest)
+        self.machine = ElectionStateMachine(ElectionConfig(ME, TTL_S), highest=highest)
         self.now_s = START_S
 
     def tell(self, *events: Event) -> list[Effect]:
@@ -81,7 +81,7 @@ class Rig:
 
     def lead(self, created: int = 61) -> None:
         """Bring the machine to lead, in term (1, created)."""
-        assert self.tell(Tick()) == [Grant(TTL_S)]
+        assert self.tell(Tick()) == [GrantLease(TTL_S)]
         assert self.tell(LeaseGranted(LEASE, TTL_S, self.now_s), seen()) == [Campaign(LEASE, 1)]
         effects = self.tell(CampaignWon(LEASE, 1, StoreRevision(created)))
         assert effects == [PersistEpoch(Epoch(1, created)), StartTerm(Epoch(1, created))]
@@ -92,23 +92,23 @@ def test_it_asks_for_a_lease_and_campaigns_for_a_free_key() -> None:
     rig = Rig()
     rig.lead()
     assert (rig.machine.role, rig.machine.epoch) == (Role.LEADING, Epoch(1, 61))
-    assert rig.machine.valid_until_s == START_S + TTL_S
+    assert rig.machine.lease_valid_until_s == START_S + TTL_S
 
 
 def test_it_follows_while_somebody_leads() -> None:
     """A leader key that is there is left alone."""
     rig = Rig()
     effects = rig.tell(Tick(), LeaseGranted(LEASE, TTL_S, START_S), seen(leader()))
-    assert effects == [Grant(TTL_S), PersistEpoch(Epoch(1, 50))]
+    assert effects == [GrantLease(TTL_S), PersistEpoch(Epoch(1, 50))]
     assert rig.tell(seen(None)) == [Campaign(LEASE, 1)]
 
 
 def test_it_does_nothing_twice_at_once() -> None:
     """An operation that is on its way is not asked for again."""
     rig = Rig()
-    assert rig.tell(Tick(), Tick()) == [Grant(TTL_S)]
+    assert rig.tell(Tick(), Tick()) == [GrantLease(TTL_S)]
     assert rig.tell(LeaseGranted(LEASE, TTL_S, START_S), seen(), seen()) == [Campaign(LEASE, 1)]
-    assert rig.pass_time(TTL_S / 3) == [Renew(LEASE)]
+    assert rig.pass_time(TTL_S / 3) == [RenewLease(LEASE)]
     assert rig.pass_time(0.1) == []
 
 
@@ -116,22 +116,22 @@ def test_a_failed_grant_is_tried_again() -> None:
     """Without a lease there is nothing to lead with, so it is asked for until there is one."""
     rig = Rig()
     rig.tell(Tick())
-    assert rig.tell(NotGranted()) == []
-    assert rig.machine.wake_at_s == START_S + RETRY_INTERVAL_S
-    assert rig.pass_time(RETRY_INTERVAL_S) == [Grant(TTL_S)]
+    assert rig.tell(LeaseGrantFailed()) == []
+    assert rig.machine.next_tick_at_s == START_S + RETRY_INTERVAL_S
+    assert rig.pass_time(RETRY_INTERVAL_S) == [GrantLease(TTL_S)]
 
 
 def test_a_leader_renews_every_third_of_the_lease() -> None:
     """Renewals come in time, and again soon after one failed."""
     rig = Rig()
     rig.lead()
-    assert rig.machine.wake_at_s == START_S + TTL_S / 3
-    assert rig.pass_time(2.0) == [Renew(LEASE)]
-    assert rig.tell(NotRenewed()) == []
-    assert rig.pass_time(RETRY_INTERVAL_S) == [Renew(LEASE)]
+    assert rig.machine.next_tick_at_s == START_S + TTL_S / 3
+    assert rig.pass_time(2.0) == [RenewLease(LEASE)]
+    assert rig.tell(LeaseRenewalFailed()) == []
+    assert rig.pass_time(RETRY_INTERVAL_S) == [RenewLease(LEASE)]
     sent_at_s = rig.now_s
     assert rig.tell(LeaseRenewed(LEASE, TTL_S, sent_at_s)) == []
-    assert rig.machine.valid_until_s == sent_at_s + TTL_S
+    assert rig.machine.lease_valid_until_s == sent_at_s + TTL_S
 
 
 def test_a_leader_without_renewal_ends_its_term_before_its_lease_does() -> None:
@@ -149,7 +149,7 @@ def test_a_late_answer_never_shortens_the_lease() -> None:
     rig = Rig()
     rig.lead()
     rig.tell(LeaseRenewed(LEASE, TTL_S, START_S - 3.0))
-    assert rig.machine.valid_until_s == START_S + TTL_S
+    assert rig.machine.lease_valid_until_s == START_S + TTL_S
 
 
 def test_the_term_ends_when_the_lease_is_gone() -> None:
@@ -158,7 +158,7 @@ def test_the_term_ends_when_the_lease_is_gone() -> None:
     rig.lead()
     assert rig.tell(LeaseEnded(LEASE)) == [
         EndTerm("the lease expired or was revoked"),
-        Grant(TTL_S),
+        GrantLease(TTL_S),
     ]
 
 
@@ -196,10 +196,10 @@ def test_a_raised_generation_makes_a_new_term() -> None:
         EndTerm("the generation has changed")
     ]
     revoke, *effects = rig.tell(TermEnded())
-    assert isinstance(revoke, Revoke)
+    assert isinstance(revoke, RevokeLease)
     assert revoke.lease == LEASE
-    assert effects == [Grant(TTL_S)]
-    assert rig.tell(Revoked(), seen(None, revision=71, generation=2)) == []
+    assert effects == [GrantLease(TTL_S)]
+    assert rig.tell(RevokeAttempted(), seen(None, revision=71, generation=2)) == []
     effects = rig.tell(LeaseGranted(NEXT_LEASE, TTL_S, rig.now_s))
     assert effects == [Campaign(NEXT_LEASE, 2)]
 
@@ -231,7 +231,7 @@ def test_an_unnoticed_victory_below_an_epoch_that_was_met_is_none() -> None:
         Tick(), EpochSeen(Epoch(1, 58)), seen(own), LeaseGranted(LEASE, TTL_S, START_S)
     )
     assert not [each for each in effects if isinstance(each, StartTerm)]
-    assert [each.lease for each in effects if isinstance(each, Revoke)] == [LEASE]
+    assert [each.lease for each in effects if isinstance(each, RevokeLease)] == [LEASE]
     assert rig.machine.role is Role.FOLLOWING
 
 
@@ -247,13 +247,13 @@ def test_proof_of_death_revokes_the_leaders_lease_once() -> None:
     """The proof is about the leader that is seen; its lease goes, then the key is free."""
     rig = Rig()
     rig.tell(Tick(), LeaseGranted(LEASE, TTL_S, START_S), seen(leader()))
-    assert rig.tell(DeathProved(StoreRevision(49), "too old")) == []
-    proof = DeathProved(StoreRevision(50), "its address refuses connections")
-    revoke = Revoke(OTHER_LEASE, "its address refuses connections")
+    assert rig.tell(LeaderProvedDead(StoreRevision(49), "too old")) == []
+    proof = LeaderProvedDead(StoreRevision(50), "its address refuses connections")
+    revoke = RevokeLease(OTHER_LEASE, "its address refuses connections")
     assert rig.tell(proof, proof) == [revoke]
-    assert rig.tell(Revoked(), seen(leader())) == []
+    assert rig.tell(RevokeAttempted(), seen(leader())) == []
     assert rig.pass_time(RETRY_INTERVAL_S) == [revoke]
-    assert rig.tell(Revoked(), seen(None, revision=62)) == [Campaign(LEASE, 1)]
+    assert rig.tell(RevokeAttempted(), seen(None, revision=62)) == [Campaign(LEASE, 1)]
 
 
 def test_an_earlier_life_of_this_scheduler_is_dead() -> None:
@@ -261,8 +261,8 @@ def test_an_earlier_life_of_this_scheduler_is_dead() -> None:
     rig = Rig()
     earlier = leader(ME, lease=OTHER_LEASE)
     effects = rig.tell(Tick(), LeaseGranted(LEASE, TTL_S, START_S), seen(earlier))
-    revoke = Revoke(OTHER_LEASE, "it is an earlier term or process of this scheduler")
-    assert effects == [Grant(TTL_S), PersistEpoch(Epoch(1, 50)), revoke]
+    revoke = RevokeLease(OTHER_LEASE, "it is an earlier term or process of this scheduler")
+    assert effects == [GrantLease(TTL_S), PersistEpoch(Epoch(1, 50)), revoke]
 
 
 def test_who_met_a_higher_epoch_does_not_lead() -> None:
@@ -282,18 +282,18 @@ def test_a_scheduler_that_stops_gives_its_lease_back() -> None:
     """The term ends first, then the lease goes, and the key with it, at once."""
     rig = Rig()
     rig.lead()
-    assert rig.tell(Stopping()) == [EndTerm("the scheduler is stopping")]
-    assert rig.tell(TermEnded()) == [Revoke(LEASE, "the scheduler is stopping")]
+    assert rig.tell(SchedulerStopping()) == [EndTerm("the scheduler is stopping")]
+    assert rig.tell(TermEnded()) == [RevokeLease(LEASE, "the scheduler is stopping")]
     assert rig.pass_time(60.0) == []
-    assert rig.machine.wake_at_s is None
+    assert rig.machine.next_tick_at_s is None
 
 
 def test_a_lease_that_comes_while_stopping_is_given_back() -> None:
     """Nothing is left behind."""
     rig = Rig()
-    rig.tell(Tick(), Stopping())
+    rig.tell(Tick(), SchedulerStopping())
     assert rig.tell(LeaseGranted(LEASE, TTL_S, START_S)) == [
-        Revoke(LEASE, "the scheduler is stopping")
+        RevokeLease(LEASE, "the scheduler is stopping")
     ]
 
 
@@ -318,8 +318,10 @@ def test_a_leader_whose_store_went_back_leads_no_longer() -> None:
     effects = rig.tell(seen(mine, revision=80))
     assert effects == [PersistEpoch(Epoch(1, 61)), EndTerm("the store's revision went backwards")]
     revoke, _ = rig.tell(TermEnded())
-    assert isinstance(revoke, Revoke)
-    effects = rig.tell(Revoked(), LeaseGranted(NEXT_LEASE, TTL_S, START_S), seen(revision=81))
+    assert isinstance(revoke, RevokeLease)
+    effects = rig.tell(
+        RevokeAttempted(), LeaseGranted(NEXT_LEASE, TTL_S, START_S), seen(revision=81)
+    )
     effects += rig.tell(seen(revision=91))
     assert not [effect for effect in effects if isinstance(effect, Campaign)]
     assert Campaign(NEXT_LEASE, 2) in rig.tell(seen(revision=82, generation=2))
@@ -327,14 +329,16 @@ def test_a_leader_whose_store_went_back_leads_no_longer() -> None:
 
 def test_a_store_that_was_seen_further_before_the_start_is_not_led() -> None:
     """It remembers that over restarts, and although the store has grown past it since."""
-    machine = ElectionMachine(Parameters(ME, TTL_S), position=Epoch(1, 100))
+    machine = ElectionStateMachine(ElectionConfig(ME, TTL_S), position=Epoch(1, 100))
     machine.handle(LeaseGranted(LEASE, TTL_S, START_S), START_S)
     remember, complaint = machine.handle(seen(revision=99), START_S)
     assert isinstance(remember, PersistEpoch)
     assert isinstance(complaint, ReportIneligible)
     assert "generation 1 went back" in complaint.message
     assert machine.handle(seen(revision=101), START_S) == []
-    next_life = ElectionMachine(Parameters(ME, TTL_S), position=machine.position)
+    next_life = ElectionStateMachine(
+        ElectionConfig(ME, TTL_S), position=machine.highest_store_position
+    )
     next_life.handle(LeaseGranted(LEASE, TTL_S, START_S), START_S)
     (complaint,) = next_life.handle(seen(revision=102), START_S)
     assert isinstance(complaint, ReportIneligible)

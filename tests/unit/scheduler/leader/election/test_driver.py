@@ -18,13 +18,13 @@ from dray.model import NO_EPOCH, ClusterRecord, Epoch, StoreRevision
 from dray.names import SchedulerId
 from dray.scheduler.leader.election.driver import Candidate, Election, LeaderTerm
 from dray.scheduler.leader.election.lease_keeper import LeaseKeeper
-from dray.scheduler.leader.election.prober import REFUSED_REASON, watch_leader
+from dray.scheduler.leader.election.prober import CONNECTION_REFUSED_REASON, watch_leader
 from dray.scheduler.leader.election.state_file import StateFile
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import LeaderRecord
 from dray.scheduler.store.interface import Committed, Conflict, LeaseLost, Put, Txn
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 from tests.builders import CLUSTER_ID, CountingIds, an_id
 from tests.fakes.store import CommitFault, MemoryData, MemoryStore
 
@@ -40,7 +40,7 @@ class Member:
         self, data: MemoryData, folder: Path, number: int, keeper: LeaseKeeper | None = None
     ) -> None:
         self.store = MemoryStore(data)
-        self.mirror = Mirror(self.store, clock=CLOCK, rng=random.Random(number), log=LOG)
+        self.mirror = StoreCache(self.store, clock=CLOCK, rng=random.Random(number), log=LOG)
         self.memory = StateFile.open(folder / str(number), CountingIds(number))
         self.id = self.memory.scheduler_id
         self.election = Election(
@@ -85,7 +85,7 @@ class Member:
 def data() -> MemoryData:
     """Return what a store with a cluster holds."""
     found = MemoryData(CLOCK.monotonic_s)
-    found.commit(Txn((), (Put(keys.CLUSTER, encode(ClusterRecord(CLUSTER_ID))),)))
+    found.commit(Txn((), (Put(keys.CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID))),)))
     return found
 
 
@@ -133,9 +133,9 @@ async def test_the_fence_holds_for_the_term_and_no_longer(member: Member, data: 
         write = Txn((term.fence,), (Put("/x", b"1"),))
         assert isinstance(await store.commit(write), Committed)
         assert term.valid_until_s() > CLOCK.monotonic_s()
-        assert member.memory.highest == term.epoch
+        assert member.memory.highest_epoch == term.epoch
     assert isinstance(await store.commit(write), Conflict)
-    assert (await store.get(keys.LEADER)).item is None
+    assert (await store.get(keys.LEADER_KEY)).item is None
     assert (await store.get(keys.scheduler_key(member.id))).item is None
 
 
@@ -156,7 +156,7 @@ async def test_a_lost_answer_to_the_campaign_costs_nothing(
     async with member.running():
         term = await member.terms.get()
         await announced.wait()
-        item = (await MemoryStore(data).get(keys.LEADER)).item
+        item = (await MemoryStore(data).get(keys.LEADER_KEY)).item
         assert item is not None
         assert item.create_revision == term.epoch.create_revision
     await failing
@@ -185,7 +185,7 @@ async def test_a_revoked_lease_ends_the_term(member: Member, data: MemoryData) -
     """Who loses its key stops leading, and may be elected again with a higher epoch."""
     async with member.running():
         term = await member.terms.get()
-        item = (await MemoryStore(data).get(keys.LEADER)).item
+        item = (await MemoryStore(data).get(keys.LEADER_KEY)).item
         assert item is not None
         await MemoryStore(data).revoke_lease(item.lease)
         again = await member.terms.get()
@@ -202,7 +202,7 @@ async def test_a_higher_epoch_than_the_stores_is_complained_about(
         while not member.election.ineligible_reason:
             await asyncio.sleep(0.01)
         assert "generation 1, revision 10000 was seen" in member.election.ineligible_reason
-        assert (await MemoryStore(data).get(keys.LEADER)).item is None
+        assert (await MemoryStore(data).get(keys.LEADER_KEY)).item is None
 
 
 async def test_a_failing_leader_gives_its_key_back(member: Member, data: MemoryData) -> None:
@@ -215,7 +215,7 @@ async def test_a_failing_leader_gives_its_key_back(member: Member, data: MemoryD
     async with asyncio.timeout(DEADLINE_S):
         with pytest.raises(FailedPrecondition, match="no way"):
             await member.election.run(fail)
-    assert (await MemoryStore(data).get(keys.LEADER)).item is None
+    assert (await MemoryStore(data).get(keys.LEADER_KEY)).item is None
     mirroring.cancel()
     await asyncio.wait({mirroring})
 
@@ -228,7 +228,7 @@ async def test_a_dead_leaders_address_proves_it(member: Member, data: MemoryData
     )
     port = server.sockets[0].getsockname()[1]
     record = LeaderRecord(SchedulerId(an_id(9)), CLUSTER_ID, 1, f"127.0.0.1:{port}")
-    outcome = await MemoryStore(data).commit(Txn((), (Put(keys.LEADER, encode(record)),)))
+    outcome = await MemoryStore(data).commit(Txn((), (Put(keys.LEADER_KEY, encode(record)),)))
     proofs: asyncio.Queue[tuple[StoreRevision, str]] = asyncio.Queue()
     tasks = {
         asyncio.create_task(member.mirror.run()),
@@ -243,7 +243,7 @@ async def test_a_dead_leaders_address_proves_it(member: Member, data: MemoryData
         server.close()
         connection.close()
         await server.wait_closed()
-        assert await proofs.get() == (outcome.revision, REFUSED_REASON)
+        assert await proofs.get() == (outcome.revision, CONNECTION_REFUSED_REASON)
     for task in tasks:
         task.cancel()
     await asyncio.wait(tasks)
@@ -258,8 +258,8 @@ def test_the_memory_outlives_the_process(tmp_path: Path) -> None:
         StateFile.open(tmp_path, CountingIds(6))
     memory.close()
     again = StateFile.open(tmp_path, CountingIds(6))
-    assert (again.scheduler_id, again.highest) == (memory.scheduler_id, Epoch(2, 7))
-    assert again.position == Epoch(2, 30)
+    assert (again.scheduler_id, again.highest_epoch) == (memory.scheduler_id, Epoch(2, 7))
+    assert again.highest_store_position == Epoch(2, 30)
     again.close()
     (tmp_path / "scheduler.json").write_text("{}")
     with pytest.raises(FailedPrecondition, match="damaged"):
@@ -284,7 +284,7 @@ async def test_a_leader_that_is_very_busy_keeps_its_lease(
     data: MemoryData, busy: Member, keeper: LeaseKeeper
 ) -> None:
     """The event loop is held up for longer than the lease lasts: the term goes on."""
-    async with keeper.running(), busy.running() as member:
+    async with keeper.run_in_thread(), busy.running() as member:
         term = await member.terms.get()
         end_s = CLOCK.monotonic_s() + 2.5
         while CLOCK.monotonic_s() < end_s:
@@ -294,7 +294,7 @@ async def test_a_leader_that_is_very_busy_keeps_its_lease(
             await asyncio.sleep(0.01)  # whatever came meanwhile is handled
         assert member.election.is_leading
         assert term.valid_until_s() > CLOCK.monotonic_s()
-        item = data.item(keys.LEADER)
+        item = data.item(keys.LEADER_KEY)
         assert item is not None
         assert item.create_revision == term.epoch.create_revision
 
@@ -304,13 +304,13 @@ async def test_a_scheduler_that_hangs_does_not_lead_for_ever(
 ) -> None:
     """Without a sign of the election its lease is not renewed."""
     lease = data.grant_lease(1)
-    async with keeper.running():
-        keeper.hold(lease, CLOCK.monotonic_s())
+    async with keeper.run_in_thread():
+        keeper.track_lease(lease, CLOCK.monotonic_s())
         while True:  # nobody has said that the election is at work
             data.expire_leases()
             try:
-                data.commit(Txn((), (Put(keys.LEADER, b"", lease),)))
+                data.commit(Txn((), (Put(keys.LEADER_KEY, b"", lease),)))
             except LeaseLost:
                 break
             await asyncio.sleep(0.01)
-        assert keeper.take() is None
+        assert keeper.pop_last_renewal() is None

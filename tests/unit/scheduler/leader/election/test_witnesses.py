@@ -8,9 +8,9 @@ from typing import cast
 from dray.clock import ManualClock
 from dray.model import Epoch, ReachKind, StoreRevision, WitnessEvidence
 from dray.scheduler.leader.election.driver import Election
-from dray.scheduler.leader.election.witnesses import REPORT_WINDOW_S, LeaderWitnesses
+from dray.scheduler.leader.election.witnesses import REPORT_WINDOW_S, LeaderHostFailureDetector
 from dray.scheduler.store.core.records import NodeVerdict
-from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.mirror import StoreCache
 from tests.builders import node_id
 
 EPOCH = Epoch(1, 7)
@@ -24,10 +24,10 @@ class Heard:
     def __init__(self) -> None:
         self.proofs: list[str] = []
 
-    def note_epoch(self, epoch: Epoch) -> None:
+    def report_seen_epoch(self, epoch: Epoch) -> None:
         """Ignore it."""
 
-    def prove_death(self, create_revision: StoreRevision, reason: str) -> None:
+    def report_leader_dead(self, create_revision: StoreRevision, reason: str) -> None:
         """Note it."""
         assert create_revision == EPOCH.create_revision
         self.proofs.append(reason)
@@ -40,11 +40,15 @@ async def test_three_nodes_at_about_the_same_time_are_a_proof() -> None:
     snapshot = SimpleNamespace(leader=leader, nodes=nodes, node_verdicts={})
     mirror = SimpleNamespace(revision=9, snapshot=snapshot)
     election, clock = Heard(), ManualClock()
-    witnesses = LeaderWitnesses(cast("Election", election), cast("Mirror", mirror), clock)
+    witnesses = LeaderHostFailureDetector(
+        cast("Election", election), cast("StoreCache", mirror), clock
+    )
 
     def say(number: int, reach: ReachKind = ReachKind.SILENT) -> list[str]:
         election.proofs = []
-        witnesses.note(WitnessEvidence(node_id(number), node_id(5), 1, reach, 0.0), EPOCH)
+        witnesses.record_probe_result(
+            WitnessEvidence(node_id(number), node_id(5), 1, reach, 0.0), EPOCH
+        )
         return election.proofs
 
     assert say(1) == say(1) == say(2) == []

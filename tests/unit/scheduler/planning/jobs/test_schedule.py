@@ -21,7 +21,7 @@ def unix_s(text: str, zone: str = "") -> float:
 def ticks(schedule: Schedule, start: str, end: str) -> list[str]:
     """Return all ticks between two times of Berlin as UTC, to the minute."""
     found, at_s = [], unix_s(start, BERLIN)
-    while (at_s := schedule.after(at_s) or 0.0) <= unix_s(end, BERLIN):
+    while (at_s := schedule.next_time_after(at_s) or 0.0) <= unix_s(end, BERLIN):
         found.append(datetime.fromtimestamp(at_s, UTC).strftime("%d. %H:%M"))
     return found
 
@@ -29,13 +29,13 @@ def ticks(schedule: Schedule, start: str, end: str) -> list[str]:
 def test_fields_seconds_and_intervals() -> None:
     """Five fields are minutes, a sixth in front is seconds; intervals do not depend on a start."""
     noon = unix_s("2026-01-31 12:00")
-    assert Schedule.of("0 0 * * *").after(noon) == noon + 12 * 3600
-    assert Schedule.of("*/5 * * * *").after(noon) == noon + 300
-    assert Schedule.of("*/20 * * * * *").after(noon) == noon + 20
-    assert Schedule.of("59 59 23 * * *").after(noon) == noon + 12 * 3600 - 1
-    every = Schedule.of("@every 90s")
-    assert every.after(noon + 1) == every.after(noon + 80)
-    assert every.after(noon) == noon + 90
+    assert Schedule.parse("0 0 * * *").next_time_after(noon) == noon + 12 * 3600
+    assert Schedule.parse("*/5 * * * *").next_time_after(noon) == noon + 300
+    assert Schedule.parse("*/20 * * * * *").next_time_after(noon) == noon + 20
+    assert Schedule.parse("59 59 23 * * *").next_time_after(noon) == noon + 12 * 3600 - 1
+    every = Schedule.parse("@every 90s")
+    assert every.next_time_after(noon + 1) == every.next_time_after(noon + 80)
+    assert every.next_time_after(noon) == noon + 90
 
 
 FORWARD, BACK = ("2026-03-29 00:30", "2026-03-30 04:00"), ("2026-10-25 01:00", "2026-10-26 04:00")
@@ -58,21 +58,21 @@ def test_the_nights_in_which_berlin_changes_its_clocks(
     text: str, night: tuple[str, str], expected: str
 ) -> None:
     """A daily job runs once in both nights, an hourly one with each hour that passes."""
-    assert ", ".join(ticks(Schedule.of(text, BERLIN), *night)) == expected
+    assert ", ".join(ticks(Schedule.parse(text, BERLIN), *night)) == expected
 
 
 @pytest.mark.parametrize("text", ["30 2 * * *", "*/7 1-3 * * *", "15 30 * * * *", "0 0 1 * *"])
 @pytest.mark.parametrize("day", ["2026-03-28", "2026-10-24"])
 def test_ticks_do_not_depend_on_when_they_are_asked_for(text: str, day: str) -> None:
     """Every leader counts the same ones, whenever it begins: none is lost between two, or twice."""
-    schedule, start = Schedule.of(text, BERLIN), unix_s(day, BERLIN)
+    schedule, start = Schedule.parse(text, BERLIN), unix_s(day, BERLIN)
     whole, at_s = [], start
-    while (at_s := schedule.after(at_s) or 0.0) < start + 3 * 86_400:
+    while (at_s := schedule.next_time_after(at_s) or 0.0) < start + 3 * 86_400:
         whole.append(at_s)
     for step in range(0, 3 * 86_400, 613):
         asked_s = start + step
-        assert schedule.after(asked_s) == next((t for t in whole if t > asked_s), at_s)
-        assert schedule.newest(start, asked_s) == max(
+        assert schedule.next_time_after(asked_s) == next((t for t in whole if t > asked_s), at_s)
+        assert schedule.last_time_between(start, asked_s) == max(
             (t for t in whole if t <= asked_s), default=None
         )
 
@@ -81,11 +81,13 @@ def test_the_newest_tick_of_a_long_time() -> None:
     """A second's job that nobody led for a year costs no million steps."""
     start = unix_s("2026-01-01")
     year = start + 365 * 86_400
-    assert Schedule.of("* * * * * *").newest(start, year + 0.5) == year
-    assert Schedule.of("@every 7s").newest(start, year) == year // 7 * 7
-    assert Schedule.of("0 0 1 2 *").newest(start, year) == unix_s("2026-02-01")
-    assert Schedule.of("0 0 1 2 *").newest(start, start + 86_400) is None
-    assert Schedule.of("0 0 29 2 *").newest(start, start + 4 * 366 * 86_400) == unix_s("2028-02-29")
+    assert Schedule.parse("* * * * * *").last_time_between(start, year + 0.5) == year
+    assert Schedule.parse("@every 7s").last_time_between(start, year) == year // 7 * 7
+    assert Schedule.parse("0 0 1 2 *").last_time_between(start, year) == unix_s("2026-02-01")
+    assert Schedule.parse("0 0 1 2 *").last_time_between(start, start + 86_400) is None
+    assert Schedule.parse("0 0 29 2 *").last_time_between(
+        start, start + 4 * 366 * 86_400
+    ) == unix_s("2028-02-29")
 
 
 @pytest.mark.parametrize(
@@ -105,4 +107,4 @@ def test_the_newest_tick_of_a_long_time() -> None:
 def test_what_has_no_ticks_is_refused(text: str, zone: str, message: str) -> None:
     """Nothing waits for a time that never comes."""
     with pytest.raises(InvalidRequest, match=message):
-        Schedule.of(text, zone)
+        Schedule.parse(text, zone)

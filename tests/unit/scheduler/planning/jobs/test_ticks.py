@@ -10,7 +10,7 @@ from dray.model import MissedTicks, Overlap
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.planning.jobs.ticks import SchedulePolicy, TickState, advance_ticks
 
-MINUTES = SchedulePolicy(Schedule.of("* * * * *"))
+MINUTES = SchedulePolicy(Schedule.parse("* * * * *"))
 START = TickState(600.0)
 
 
@@ -18,9 +18,9 @@ def test_a_tick_is_decided_once() -> None:
     """It runs when it is due, and not again: also by a leader whose clock is behind."""
     assert advance_ticks(MINUTES, START, 659.9, is_busy=False) == START
     ticks = advance_ticks(MINUTES, START, 660.2, is_busy=False)
-    assert (ticks.until_unix_s, ticks.run_unix_s) == (660.0, 660.0)
+    assert (ticks.decided_until_unix_s, ticks.tick_to_run_unix_s) == (660.0, 660.0)
     for now_s in (650.0, 660.2, 719.9):
-        assert not advance_ticks(MINUTES, ticks, now_s, is_busy=False).run_unix_s
+        assert not advance_ticks(MINUTES, ticks, now_s, is_busy=False).tick_to_run_unix_s
 
 
 @pytest.mark.parametrize(
@@ -37,39 +37,43 @@ def test_what_a_tick_does_while_a_run_is_under_way(
     """Two that wait are one run, for the later tick; what is skipped is told."""
     clockwork = SchedulePolicy(MINUTES.schedule, overlap)
     ticks = advance_ticks(clockwork, START, 661.0, is_busy=True)
-    assert (ticks.run_unix_s, ticks.ends_run) == expected[:2]
+    assert (ticks.tick_to_run_unix_s, ticks.should_stop_current_run) == expected[:2]
     assert bool(ticks.skipped_reason) is (overlap is Overlap.SKIP)
     ticks = advance_ticks(clockwork, ticks, 721.0, is_busy=True)
-    assert ticks.until_unix_s == 720.0
+    assert ticks.decided_until_unix_s == 720.0
     after = advance_ticks(clockwork, ticks, 900.5 - 150.0, is_busy=False)
-    assert after.run_unix_s == expected[2]
-    assert not advance_ticks(clockwork, after, 751.0, is_busy=False).run_unix_s
+    assert after.tick_to_run_unix_s == expected[2]
+    assert not advance_ticks(clockwork, after, 751.0, is_busy=False).tick_to_run_unix_s
 
 
 @pytest.mark.parametrize(("missed", "runs"), [(MissedTicks.ONCE, True), (MissedTicks.SKIP, False)])
 def test_ticks_that_nobody_saw(missed: MissedTicks, runs: bool) -> None:
     """After an hour without a leader the job runs once, or waits for its next time."""
-    clockwork = SchedulePolicy(Schedule.of("*/10 * * * *"), missed=missed)
+    clockwork = SchedulePolicy(Schedule.parse("*/10 * * * *"), missed=missed)
     ticks = advance_ticks(clockwork, START, 600.0 + 3_590.0, is_busy=False)
-    assert ticks.until_unix_s == 3_600.0
-    assert bool(ticks.run_unix_s) is runs
+    assert ticks.decided_until_unix_s == 3_600.0
+    assert bool(ticks.tick_to_run_unix_s) is runs
     assert bool(ticks.skipped_reason) is not runs
     soon = advance_ticks(clockwork, ticks, 4_201.0, is_busy=False)
-    assert soon.run_unix_s == 4_200.0
+    assert soon.tick_to_run_unix_s == 4_200.0
 
 
 def test_a_clock_that_was_years_ahead_is_forgotten() -> None:
     """Otherwise the job would not run for years."""
-    ticks = advance_ticks(MINUTES, TickState(1e9, waits_unix_s=1e9), 630.0, is_busy=False)
-    assert (ticks.until_unix_s, ticks.run_unix_s, ticks.waits_unix_s) == (630.0, 0.0, 0.0)
-    assert advance_ticks(MINUTES, ticks, 661.0, is_busy=False).run_unix_s == 660.0
+    ticks = advance_ticks(MINUTES, TickState(1e9, queued_tick_unix_s=1e9), 630.0, is_busy=False)
+    assert (ticks.decided_until_unix_s, ticks.tick_to_run_unix_s, ticks.queued_tick_unix_s) == (
+        630.0,
+        0.0,
+        0.0,
+    )
+    assert advance_ticks(MINUTES, ticks, 661.0, is_busy=False).tick_to_run_unix_s == 660.0
 
 
 @pytest.mark.parametrize("text", ["* * * * *", "*/7 * * * * *", "@every 10s", "30 2 * * *"])
 def test_leaders_with_different_clocks_run_each_tick_once(text: str) -> None:
     """Leaders change, their clocks differ by seconds, and some decisions are lost on the way."""
     rng = random.Random(text)
-    clockwork = SchedulePolicy(Schedule.of(text, "Europe/Berlin"))
+    clockwork = SchedulePolicy(Schedule.parse(text, "Europe/Berlin"))
     start = true_s = 1_792_800_000.0  # the day before clocks go back
     ticks, runs, skew_s = TickState(start), [], 0.0
     for _ in range(500):
@@ -79,9 +83,9 @@ def test_leaders_with_different_clocks_run_each_tick_once(text: str) -> None:
         after = advance_ticks(clockwork, ticks, true_s + skew_s, is_busy=False)
         if rng.random() < 0.8:  # else the store did not take it
             ticks = after
-            runs += [after.run_unix_s] if after.run_unix_s else []
+            runs += [after.tick_to_run_unix_s] if after.tick_to_run_unix_s else []
     every, at_s = [], start
-    while (at_s := clockwork.schedule.after(at_s) or 0.0) <= ticks.until_unix_s:
+    while (at_s := clockwork.schedule.next_time_after(at_s) or 0.0) <= ticks.decided_until_unix_s:
         every.append(at_s)
     late = {run for run in runs if run not in every}
     assert runs == sorted(set(runs))

@@ -30,10 +30,10 @@ from dray.scheduler.planning.placement import (
     ColocationGroup,
     PlacementNode,
     RefusalReason,
-    Shortage,
+    ResourceShortage,
     TaskGroup,
-    Unplaced,
-    cluster_view,
+    UnplacedSlots,
+    build_cluster_view,
     place,
 )
 from tests.builders import (
@@ -49,9 +49,9 @@ from tests.builders import (
 )
 
 
-def refused(nodes: list[PlacementNode], group: TaskGroup) -> Unplaced:
+def refused(nodes: list[PlacementNode], group: TaskGroup) -> UnplacedSlots:
     """Return the one refusal."""
-    return place(cluster_view(nodes), [group]).unplaced[0]
+    return place(build_cluster_view(nodes), [group]).unplaced[0]
 
 
 def test_the_nearest_node_and_the_change_that_fits(check_text) -> None:
@@ -59,12 +59,12 @@ def test_the_nearest_node_and_the_change_that_fits(check_text) -> None:
     nodes = [a_placement_node(1, cpus=1), a_placement_node(2, cpus=3, memory_gib=1)]
     group = a_group(a_service(reservations=reserving(cpus=3.5, memory_gib=1)))
     found = refused(nodes, group)
-    check_text(found.advice)
-    assert found.nearest is not None
-    assert found.nearest.node_id == node_id(2)
-    assert found.nearest.shortages == (Shortage(RefusalReason.CPU, 3500, 3000),)
+    check_text(found.explanation)
+    assert found.closest_node is not None
+    assert found.closest_node.node_id == node_id(2)
+    assert found.closest_node.shortages == (ResourceShortage(RefusalReason.CPU, 3500, 3000),)
     asked = replace(group, spec=a_service(reservations=reserving(cpus=3, memory_gib=1)))
-    assert len(place(cluster_view(nodes), [asked]).placed) == 1
+    assert len(place(build_cluster_view(nodes), [asked]).placed) == 1
 
 
 CASES = {
@@ -123,7 +123,7 @@ def test_every_reason_has_its_words(name: str, check_text) -> None:
     node = a_placement_node(1, capacity=capacity, labels={"disk": "ssd"})
     node = replace(node, address="10.0.0.1")
     found = refused([node], a_group(CASES[name]))
-    check_text(found.advice)
+    check_text(found.explanation)
 
 
 def test_reasons_that_hang_on_the_node(check_text) -> None:
@@ -146,27 +146,29 @@ def test_reasons_that_hang_on_the_node(check_text) -> None:
             a_service(reservations=reserving(cpus=1)),
         ),
         (
-            replace(a_placement_node(1), knows_placeholders=False),
+            replace(a_placement_node(1), supports_placeholders=False),
             a_service(container=replace(a_container(), placeholders=True)),
         ),
     ]
-    advices = [refused([node], a_group(spec)).advice for node, spec in cases]
+    advices = [refused([node], a_group(spec)).explanation for node, spec in cases]
     pinned = a_group(pinned_to=node_id(9))
-    check_text([*advices, refused([a_placement_node(1)], pinned).advice])
+    check_text([*advices, refused([a_placement_node(1)], pinned).explanation])
 
 
 def test_who_waits_for_a_household_is_told_who_belongs_to_it(check_text) -> None:
     """Also when it follows data that is on a node without room, or that takes nothing."""
     spec = a_service(reservations=reserving(cpus=2))
     tasks = ((a_key("db"), spec, 1), (a_key("web"), spec, 1))
-    group = replace(a_group(spec), household=ColocationGroup("shop/data", tasks))
+    group = replace(a_group(spec), colocation_group=ColocationGroup("shop/data", tasks))
     full = a_placement_node(2, running=(a_share("x", 1, reserving(cpus=3)),))
     waiting = refused([a_placement_node(1, cpus=2), full], group)
-    follows = replace(group, household=ColocationGroup("shop/data", tasks, node_id(2)))
+    follows = replace(group, colocation_group=ColocationGroup("shop/data", tasks, node_id(2)))
     away = a_placement_node(2, accepts_new=False)
-    advices = [refused([a_placement_node(1), node], follows).advice for node in (full, away)]
-    unmounted = replace(a_group(spec), among=frozenset())
-    check_text([waiting.advice, *advices, refused([a_placement_node(1)], unmounted).advice])
+    advices = [refused([a_placement_node(1), node], follows).explanation for node in (full, away)]
+    unmounted = replace(a_group(spec), allowed_nodes=frozenset())
+    check_text(
+        [waiting.explanation, *advices, refused([a_placement_node(1)], unmounted).explanation]
+    )
 
 
 def advice(
@@ -174,7 +176,7 @@ def advice(
 ) -> str:
     """Return what would have to change, when so many tasks are to be placed."""
     group = a_group(spec, waiting, pinned_to=node_id(1) if pinned else None)
-    return refused(nodes, group).advice.rpartition("; ")[2]
+    return refused(nodes, group).explanation.rpartition("; ")[2]
 
 
 CPUS = 'deploy.resources.reservations.cpus: "{}" would fit{}'
@@ -228,7 +230,7 @@ def test_those_that_run_come_to_ask_for_as_little() -> None:
     older = replace(running, reservations=reserving(memory_gib=1))
     both = a_placement_node(1, memory_gib=4, running=(older,))
     assert advice([both], spec, 1).endswith("memory: 1365MiB for each of the 3 replicas would fit")
-    ends = a_placement_node(1, memory_gib=8, running=(replace(running, ending=2),))
+    ends = a_placement_node(1, memory_gib=8, running=(replace(running, stopping_count=2),))
     assert advice([ends], spec, 1).endswith("memory: 2GiB would fit")
     limited = replace(spec, placement=Placement(replicas_per_node_max=3))
     # Not the 2 GiB that are free: those that run would come to ask for more than they do.
@@ -258,14 +260,14 @@ def test_gpus_and_limits_per_node_are_counted_for_all() -> None:
 def test_a_gang_that_is_given_up_is_explained() -> None:
     """The group that found no room says what it lacked; the others that the project is whole."""
     groups = [
-        replace(a_group(a_service("a", reservations=reserving(cpus=2))), gang="shop"),
-        replace(a_group(a_service("b", reservations=reserving(cpus=8))), gang="shop"),
+        replace(a_group(a_service("a", reservations=reserving(cpus=2))), gang_name="shop"),
+        replace(a_group(a_service("b", reservations=reserving(cpus=8))), gang_name="shop"),
     ]
-    first, second = place(cluster_view([a_placement_node(1)]), groups).unplaced
-    assert "x-dray.gang" in first.advice
-    assert "4 CPUs free (needs 8)" in second.advice
+    first, second = place(build_cluster_view([a_placement_node(1)]), groups).unplaced
+    assert "x-dray.gang" in first.explanation
+    assert "4 CPUs free (needs 8)" in second.explanation
 
 
 def test_an_empty_cluster_is_said_to_be_empty() -> None:
     """Without nodes there is a next step all the same."""
-    assert "dray join" in refused([], a_group()).advice
+    assert "dray join" in refused([], a_group()).explanation

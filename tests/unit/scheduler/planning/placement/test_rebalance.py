@@ -25,7 +25,7 @@ from dray.scheduler.planning.placement import (
     PlacementNode,
     RunningTasks,
     TaskGroup,
-    cluster_view,
+    build_cluster_view,
     place,
     plan_moves,
 )
@@ -34,26 +34,28 @@ from tests.builders import a_key, a_placement_node, a_service, a_slot, node_id, 
 
 def share(of: ServiceSpec, count: int = 1, *, pinned: bool = False) -> RunningTasks:
     """Return running tasks of a service."""
-    return RunningTasks(a_key(of.name), count, of.task.reservations, of, pinned=pinned)
+    return RunningTasks(a_key(of.name), count, of.task.reservations, of, is_pinned_by_volume=pinned)
 
 
 def carried_out(nodes: list[PlacementNode], plan: MovePlan) -> dict[NodeId, PlacementNode]:
     """Return the nodes after all moves, each of which found room while the old task was there."""
     now = {node.node_id: node for node in nodes}
     for move in plan.moves:
-        old = next(s for s in now[move.from_node].running if s.service == move.service)
+        old = next(s for s in now[move.from_node].running_tasks if s.service == move.service)
         assert old.spec is not None
         assert move.to_node != move.from_node
         group = TaskGroup(
             move.service, old.spec, (a_slot(99, move.service.service),), 99, move.to_node
         )
-        result = place(cluster_view(list(now.values())), (group,))
-        assert result.placed, f"{move} finds no room: {result.unplaced[0].advice}"
-        rest = tuple(s for s in now[move.from_node].running if s is not old)
+        result = place(build_cluster_view(list(now.values())), (group,))
+        assert result.placed, f"{move} finds no room: {result.unplaced[0].explanation}"
+        rest = tuple(s for s in now[move.from_node].running_tasks if s is not old)
         less = (replace(old, count=old.count - 1),) if old.count > 1 else ()
-        now[move.from_node] = replace(now[move.from_node], running=(*rest, *less))
+        now[move.from_node] = replace(now[move.from_node], running_tasks=(*rest, *less))
         target = now[move.to_node]
-        now[move.to_node] = replace(target, running=(*target.running, replace(old, count=1)))
+        now[move.to_node] = replace(
+            target, running_tasks=(*target.running_tasks, replace(old, count=1))
+        )
     return now
 
 
@@ -61,20 +63,20 @@ def test_compaction_empties_the_least_used_nodes() -> None:
     """Three nodes with a third of their room in use become one."""
     spec = a_service(reservations=reserving(cpus=1))
     nodes = [a_placement_node(number, running=(share(spec),)) for number in (1, 2, 3)]
-    plan = plan_moves(cluster_view(nodes), budget_moves=10)
+    plan = plan_moves(build_cluster_view(nodes), budget_moves=10)
     assert len(plan.moves) == 2
     after = carried_out(nodes, plan)
-    assert [after[node].running for node in plan.emptied] == [(), ()]
+    assert [after[node].running_tasks for node in plan.emptied_nodes] == [(), ()]
 
 
 def test_compaction_leaves_managers_alone() -> None:
     """They could not be switched off, so their tasks would move for nothing."""
     spec = a_service(reservations=reserving(cpus=1))
     nodes = [a_placement_node(number, running=(share(spec),)) for number in (1, 2)]
-    plan = plan_moves(cluster_view([replace(nodes[0], is_manager=True), nodes[1]]), 10)
-    assert plan.emptied == (nodes[1].node_id,)
+    plan = plan_moves(build_cluster_view([replace(nodes[0], is_manager=True), nodes[1]]), 10)
+    assert plan.emptied_nodes == (nodes[1].node_id,)
     managers = [replace(node, is_manager=True) for node in nodes]
-    assert not plan_moves(cluster_view(managers), 10).moves
+    assert not plan_moves(build_cluster_view(managers), 10).moves
 
 
 def test_compaction_keeps_within_its_budget() -> None:
@@ -82,9 +84,9 @@ def test_compaction_keeps_within_its_budget() -> None:
     spec = a_service(reservations=reserving(cpus=0.5))
     counts = {1: 3, 2: 1, 3: 2}
     nodes = [a_placement_node(n, running=(share(spec, count),)) for n, count in counts.items()]
-    plan = plan_moves(cluster_view(nodes), budget_moves=1)
-    assert plan.emptied == (node_id(2),)
-    assert plan_moves(cluster_view(nodes), budget_moves=0).moves == ()
+    plan = plan_moves(build_cluster_view(nodes), budget_moves=1)
+    assert plan.emptied_nodes == (node_id(2),)
+    assert plan_moves(build_cluster_view(nodes), budget_moves=0).moves == ()
 
 
 @pytest.mark.parametrize("kind", ["pinned", "singleton", "job", "unknown", "ending"])
@@ -99,9 +101,9 @@ def test_what_must_stay_stays(kind: str) -> None:
     if kind == "unknown":
         held = replace(held, spec=None)
     if kind == "ending":
-        held = replace(held, ending=1)
+        held = replace(held, stopping_count=1)
     nodes = [a_placement_node(number, running=(held,)) for number in (1, 2)]
-    view = cluster_view(nodes)
+    view = build_cluster_view(nodes)
     assert plan_moves(view, 10).moves == ()
     assert plan_moves(view, 10, MoveGoal.REBALANCE).moves == ()
 
@@ -116,21 +118,21 @@ def test_moves_keep_constraints() -> None:
         a_placement_node(2, running=(share(other),)),
         a_placement_node(3, labels={"disk": "ssd"}, running=(share(other),)),
     ]
-    plan = plan_moves(cluster_view(nodes), 10)
+    plan = plan_moves(build_cluster_view(nodes), 10)
     after = carried_out(nodes, plan)
-    assert len(plan.emptied) == 2
-    assert [len(after[node_id(3)].running)] == [3]
+    assert len(plan.emptied_nodes) == 2
+    assert [len(after[node_id(3)].running_tasks)] == [3]
 
 
 def test_rebalancing_uses_a_node_that_returned() -> None:
     """Half of the load goes over, and not one task more."""
     spec = a_service(reservations=reserving(cpus=1))
     nodes = [a_placement_node(1, running=(share(spec, 4),)), a_placement_node(2)]
-    plan = plan_moves(cluster_view(nodes), 10, MoveGoal.REBALANCE)
+    plan = plan_moves(build_cluster_view(nodes), 10, MoveGoal.REBALANCE)
     assert len(plan.moves) == 2
     assert (plan.load_max_before, plan.load_max_after) == (1.0, 0.5)
     after = carried_out(nodes, plan)
-    assert plan_moves(cluster_view(list(after.values())), 10, MoveGoal.REBALANCE).moves == ()
+    assert plan_moves(build_cluster_view(list(after.values())), 10, MoveGoal.REBALANCE).moves == ()
 
 
 def test_a_service_that_is_being_replaced_is_not_evened_out() -> None:
@@ -140,7 +142,7 @@ def test_a_service_that_is_being_replaced_is_not_evened_out() -> None:
         a_placement_node(1, running=tuple(share(spec) for spec in specs)),
         a_placement_node(2),
     ]
-    assert plan_moves(cluster_view(nodes), 10, MoveGoal.REBALANCE).moves == ()
+    assert plan_moves(build_cluster_view(nodes), 10, MoveGoal.REBALANCE).moves == ()
 
 
 def replicas(count: int, of: ServiceSpec) -> ServiceSpec:
@@ -157,7 +159,7 @@ def test_replicas_go_apart_before_load_is_looked_at() -> None:
         a_placement_node(2, running=(share(web),)),
         a_placement_node(3, running=(share(db, pinned=True),)),
     ]
-    (move,) = plan_moves(cluster_view(nodes), 10, MoveGoal.REBALANCE).moves
+    (move,) = plan_moves(build_cluster_view(nodes), 10, MoveGoal.REBALANCE).moves
     assert (move.from_node, move.to_node) == (node_id(1), node_id(3))
 
 
@@ -165,10 +167,10 @@ def test_tasks_without_reservations_are_evened_out_by_number() -> None:
     """Most Compose files reserve nothing."""
     specs = [a_service(f"s{number}") for number in range(6)]
     nodes = [a_placement_node(1, running=tuple(map(share, specs))), a_placement_node(2)]
-    plan = plan_moves(cluster_view(nodes), 10, MoveGoal.REBALANCE)
+    plan = plan_moves(build_cluster_view(nodes), 10, MoveGoal.REBALANCE)
     assert len(plan.moves) == 3
     after = carried_out(nodes, plan)
-    assert plan_moves(cluster_view(list(after.values())), 10, MoveGoal.REBALANCE).moves == ()
+    assert plan_moves(build_cluster_view(list(after.values())), 10, MoveGoal.REBALANCE).moves == ()
 
 
 def test_small_tasks_are_not_worth_a_move() -> None:
@@ -179,7 +181,7 @@ def test_small_tasks_are_not_worth_a_move() -> None:
         a_placement_node(1, running=(share(large, pinned=True), share(small))),
         a_placement_node(2, running=(share(a_service("other", reservations=reserving(cpus=2))),)),
     ]
-    assert plan_moves(cluster_view(nodes), 10, MoveGoal.REBALANCE).moves == ()
+    assert plan_moves(build_cluster_view(nodes), 10, MoveGoal.REBALANCE).moves == ()
 
 
 def test_the_dearest_nodes_are_emptied_first() -> None:
@@ -190,7 +192,7 @@ def test_the_dearest_nodes_are_emptied_first() -> None:
         a_placement_node(number, labels={"price": price}, running=(share(spec, count),))
         for number, (price, count) in prices.items()
     ]
-    assert plan_moves(cluster_view(nodes), budget_moves=1).emptied == (node_id(2),)
+    assert plan_moves(build_cluster_view(nodes), budget_moves=1).emptied_nodes == (node_id(2),)
 
 
 def test_what_a_node_saves_must_be_worth_its_moves() -> None:
@@ -201,16 +203,16 @@ def test_what_a_node_saves_must_be_worth_its_moves() -> None:
         a_placement_node(number, labels={"price": price}, running=(share(spec, count),))
         for number, (price, count) in prices.items()
     ]
-    assert plan_moves(cluster_view(nodes), 10).emptied == (node_id(2),)
-    nodes[1] = replace(nodes[1], running=(share(spec, 5, pinned=True),))
-    assert plan_moves(cluster_view(nodes), 10).emptied == ()
+    assert plan_moves(build_cluster_view(nodes), 10).emptied_nodes == (node_id(2),)
+    nodes[1] = replace(nodes[1], running_tasks=(share(spec, 5, pinned=True),))
+    assert plan_moves(build_cluster_view(nodes), 10).emptied_nodes == ()
 
 
 def test_no_node_gets_more_than_half_of_a_service() -> None:
     """Two replicas stay on two machines, though one has room for both."""
     spec = replicas(2, a_service(reservations=reserving(cpus=0.1)))
     nodes = [a_placement_node(number, running=(share(spec),)) for number in (1, 2)]
-    assert plan_moves(cluster_view(nodes), 10).moves == ()
+    assert plan_moves(build_cluster_view(nodes), 10).moves == ()
 
 
 def test_global_services_hold_no_node_open() -> None:
@@ -218,9 +220,9 @@ def test_global_services_hold_no_node_open() -> None:
     agent = a_service("agent", mode=ServiceMode(ServiceModeKind.GLOBAL, 0))
     spec = a_service(reservations=reserving(cpus=1))
     nodes = [a_placement_node(number, running=(share(agent), share(spec))) for number in (1, 2)]
-    (move,) = (plan := plan_moves(cluster_view(nodes), 10)).moves
+    (move,) = (plan := plan_moves(build_cluster_view(nodes), 10)).moves
     assert move.service == a_key()
-    assert plan.emptied == (move.from_node,)
+    assert plan.emptied_nodes == (move.from_node,)
 
 
 def test_a_node_that_takes_nothing_new_is_left_alone() -> None:
@@ -228,9 +230,9 @@ def test_a_node_that_takes_nothing_new_is_left_alone() -> None:
     spec = a_service(reservations=reserving(cpus=1))
     paused = a_placement_node(1, accepts_new=False, running=(share(spec, 4),))
     for goal in MoveGoal:
-        assert plan_moves(cluster_view([paused, a_placement_node(2)]), 10, goal).moves == ()
+        assert plan_moves(build_cluster_view([paused, a_placement_node(2)]), 10, goal).moves == ()
         nodes = [a_placement_node(1, running=(share(spec, 4),)), a_placement_node(2)]
-        assert plan_moves(cluster_view(nodes), 10, goal, {a_key()}).moves == ()
+        assert plan_moves(build_cluster_view(nodes), 10, goal, {a_key()}).moves == ()
 
 
 fleets = st.lists(
@@ -250,11 +252,11 @@ def test_every_step_is_possible(
             for size, count in {size: (size, count) for size, count in tasks}.values()
         )
         nodes.append(a_placement_node(number, cpus=8, running=made))
-    plan = plan_moves(cluster_view(nodes), budget, goal)
+    plan = plan_moves(build_cluster_view(nodes), budget, goal)
     assert len(plan.moves) <= budget
     after = carried_out(nodes, plan)
-    assert all(not after[node].running for node in plan.emptied)
-    view = cluster_view(list(after.values()))
+    assert all(not after[node].running_tasks for node in plan.emptied_nodes)
+    view = build_cluster_view(list(after.values()))
     assert (view.free >= 0).all()
     if goal is MoveGoal.REBALANCE:
         assert plan.load_max_after <= plan.load_max_before
@@ -279,7 +281,7 @@ def test_evening_out_comes_to_an_end(counts: list[list[int]]) -> None:
         for number, held in enumerate(counts, start=1)
     ]
     for _ in range(6):
-        plan = plan_moves(cluster_view(nodes), 100, MoveGoal.REBALANCE)
+        plan = plan_moves(build_cluster_view(nodes), 100, MoveGoal.REBALANCE)
         if not plan.moves:
             return
         nodes = list(carried_out(nodes, plan).values())
@@ -291,10 +293,10 @@ def test_compaction_frees_what_an_exact_packing_frees() -> None:
     freed = exact = 0
     for seed in (1, 2):
         view = half_empty(seed, 10, 0.5)
-        plan = plan_moves(view, view.tasks // 4)
+        plan = plan_moves(view, view.task_count // 4)
         carried_out(list(view.nodes), plan)
-        found, is_proven = exact_freed(view, view.tasks // 4)
+        found, is_proven = exact_freed(view, view.task_count // 4)
         assert is_proven
-        freed += len(plan.emptied)
+        freed += len(plan.emptied_nodes)
         exact += found
     assert freed >= 0.9 * exact > 0

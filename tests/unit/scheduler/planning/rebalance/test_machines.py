@@ -12,7 +12,7 @@ from dray.scheduler.planning.rebalance.node_autoscaling import (
     NodeRecommender,
     idle_nodes,
 )
-from dray.scheduler.planning.reconcile import NodeObservation, Observed
+from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from tests.builders import (
@@ -28,7 +28,7 @@ from tests.builders import (
     reserving,
 )
 
-READY = Observed(
+READY = ObservedState(
     {
         node_id(number): NodeObservation(NodeCondition.READY, 0.0, an_info(number))
         for number in (1, 2, 3)
@@ -41,14 +41,19 @@ def test_more_when_tasks_wait() -> None:
     snapshot = a_snapshot([a_record(a_service(reservations=reserving(cpus=2)))], {1: []})
     pending = {a_slot(1): "no node has 2 CPUs", a_slot(2): "no node has 2 CPUs"}
     wishes = NodeRecommender()
-    assert wishes.next(snapshot, READY, pending, 0.0) is None
-    wish = wishes.next(snapshot, READY, pending, SCALE_UP_AFTER_S)
+    assert wishes.next_recommendation(snapshot, READY, pending, 0.0) is None
+    wish = wishes.next_recommendation(snapshot, READY, pending, SCALE_UP_AFTER_S)
     assert wish is not None
     (service,) = wish.services
     assert (wish.wish, service["service"], service["tasks"]) == ("more", "shop/web", 2)
     assert (service["cpu_millis"], service["reason"]) == (2_000, "no node has 2 CPUs")
-    assert wishes.next(snapshot, READY, pending, SCALE_UP_AFTER_S + COOLDOWN_S - 1) is None
-    assert wishes.next(snapshot, READY, pending, SCALE_UP_AFTER_S + COOLDOWN_S) == wish
+    assert (
+        wishes.next_recommendation(snapshot, READY, pending, SCALE_UP_AFTER_S + COOLDOWN_S - 1)
+        is None
+    )
+    assert (
+        wishes.next_recommendation(snapshot, READY, pending, SCALE_UP_AFTER_S + COOLDOWN_S) == wish
+    )
 
 
 def test_no_more_when_they_do_not_help() -> None:
@@ -65,8 +70,10 @@ def test_no_more_when_they_do_not_help() -> None:
     for times, (snapshot, pending) in enumerate(
         ((one, waits), (one, waits), (two, waits_less), (three, waits_less), (changed, waits_less))
     ):
-        wishes.next(snapshot, READY, pending, times * SCALE_DOWN_AFTER_S * 2)
-        wish = wishes.next(snapshot, READY, pending, (times * 2 + 1) * SCALE_DOWN_AFTER_S)
+        wishes.next_recommendation(snapshot, READY, pending, times * SCALE_DOWN_AFTER_S * 2)
+        wish = wishes.next_recommendation(
+            snapshot, READY, pending, (times * 2 + 1) * SCALE_DOWN_AFTER_S
+        )
         found.append(wish and wish.wish)
     assert found == ["more", "more", "more", "fewer", "more"]
 
@@ -81,8 +88,8 @@ def test_fewer_when_machines_are_idle() -> None:
     nodes = [a_node(3, is_manager=True)]
     snapshot = a_snapshot([a_record(agent), a_record()], tasks, nodes=nodes)
     wishes = NodeRecommender()
-    assert wishes.next(snapshot, READY, {}, 0.0) is None
-    wish = wishes.next(snapshot, READY, {}, SCALE_DOWN_AFTER_S)
+    assert wishes.next_recommendation(snapshot, READY, {}, 0.0) is None
+    wish = wishes.next_recommendation(snapshot, READY, {}, SCALE_DOWN_AFTER_S)
     assert wish is not None
     assert (wish.wish, [each["name"] for each in wish.machines]) == ("fewer", ["n1"])
 

@@ -24,15 +24,15 @@ from dray.model import (
 from dray.names import RequestId, TaskId
 from dray.scheduler.planning.placement import plan_moves
 from dray.scheduler.planning.rebalance import (
-    MOVE_GOALS,
+    MOVE_GOAL_BY_REBALANCE_GOAL,
     RebalancingStep,
     advance_rebalancing,
-    is_due,
+    is_rebalancing_due,
     unmovable_services,
 )
-from dray.scheduler.planning.reconcile import NodeObservation, Observed
+from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
-from dray.scheduler.planning.round.node_columns import NodeColumns
+from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.store.core.records import (
     MovesRecord,
     RebalanceOrder,
@@ -94,13 +94,13 @@ def a_situation(
         for task in assignment.tasks
     }
     return PlanningContext(
-        snapshot, Observed(nodes, {**attempts, **(reports or {})}), now_s, CountingIds()
+        snapshot, ObservedState(nodes, {**attempts, **(reports or {})}), now_s, CountingIds()
     )
 
 
 def step(situation: PlanningContext) -> RebalancingStep:
     """Take one step."""
-    return advance_rebalancing(situation, NodeColumns())
+    return advance_rebalancing(situation, ClusterViewBuilder())
 
 
 def moves_of(advance: RebalancingStep) -> tuple[TaskMove, ...]:
@@ -123,7 +123,7 @@ def with_tasks(
 def test_a_new_node_is_a_reason_if_the_cluster_may_move_tasks(budget: int | None) -> None:
     """As many tasks begin to move as the budget allows, or a quarter; the event says why."""
     situation = a_situation(a_cluster(budget, settings=ON))
-    assert is_due(situation)
+    assert is_rebalancing_due(situation)
     found = step(situation)
     assert [(move.to_node, move.is_given_up) for move in moves_of(found)] == [
         (node_id(3), False),
@@ -138,15 +138,15 @@ def test_by_default_the_cluster_only_says_so() -> None:
     found = step(a_situation(snapshot))
     assert found.record.run is None
     assert found.events[0].reason == "rebalancing suggested"
-    assert not is_due(a_situation(replace(snapshot, moves=found.record)))
+    assert not is_rebalancing_due(a_situation(replace(snapshot, moves=found.record)))
 
 
 def test_the_first_nodes_of_a_cluster_are_not_new() -> None:
     """Before there is any, nothing is noted; then those are that have been there for a while."""
     empty = replace(a_cluster(), nodes={}, moves=None)
-    assert not is_due(a_situation(empty))
+    assert not is_rebalancing_due(a_situation(empty))
     first = replace(a_cluster(settings=ON), moves=None)
-    assert is_due(a_situation(first))
+    assert is_rebalancing_due(a_situation(first))
     found = step(a_situation(first)).record
     assert found == MovesRecord(node_ids=(*OLD, node_id(3)))
 
@@ -240,11 +240,11 @@ def test_nodes_are_emptied_one_after_the_other() -> None:
 def test_a_part_of_the_day(between: tuple[int, int], is_looked: bool) -> None:
     """The cluster acts in it alone, and looks once whenever it begins."""
     snapshot = a_cluster(settings=replace(ON, from_minute=between[0], until_minute=between[1]))
-    assert is_due(a_situation(snapshot)) is is_looked
+    assert is_rebalancing_due(a_situation(snapshot)) is is_looked
     known = replace(snapshot, moves=MovesRecord(node_ids=(*OLD, node_id(3))))
-    assert is_due(a_situation(known)) is is_looked
+    assert is_rebalancing_due(a_situation(known)) is is_looked
     looked = MovesRecord(node_ids=(*OLD, node_id(3)), looked_unix_s=NOW_S)
-    assert not is_due(a_situation(replace(known, moves=looked), now_s=NOW_S + 60.0))
+    assert not is_rebalancing_due(a_situation(replace(known, moves=looked), now_s=NOW_S + 60.0))
 
 
 def test_what_the_cluster_began_by_itself_stops_with_its_part_of_the_day() -> None:
@@ -273,7 +273,7 @@ def test_who_stays() -> None:
     node = NodeObservation(
         NodeCondition.READY, 0.0, anonymous_volumes={SlotKey("shop", "db", 1): 0}
     )
-    observed = Observed({node_id(1): node})
+    observed = ObservedState({node_id(1): node})
     found = unmovable_services(snapshot, observed, lambda mode: mode is not RebalanceMode.OFF)
     assert {key.service for key in found} == {"edge", "web", "cache", "slow", "still", "db"}
 
@@ -324,7 +324,7 @@ def test_a_run_makes_the_moves_of_its_preview_while_old_tasks_stop_slowly(goal) 
     """A task that is stopping no longer counts as load, or more would leave its node and return."""
     for seed in range(8):
         snapshot = a_crowded_cluster(random.Random(seed), goal)
-        view = NodeColumns().view(snapshot, a_situation(snapshot).observed)
-        preview = plan_moves(view, ORDER.moves_max, MOVE_GOALS[goal]).moves
+        view = ClusterViewBuilder().current_view(snapshot, a_situation(snapshot).observed)
+        preview = plan_moves(view, ORDER.moves_max, MOVE_GOAL_BY_REBALANCE_GOAL[goal]).moves
         made = finish_run(snapshot)
         assert len(made) == len({move.slot for move in made}) == len(preview), seed

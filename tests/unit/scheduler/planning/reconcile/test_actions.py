@@ -31,12 +31,12 @@ def test_a_plan_is_one_line_of_numbers() -> None:
         UpdateOrder.STOP_FIRST,
     )
     plan = Plan(StoreRevision(9), (stop, stop, forget, create, create, create, move))
-    assert plan.fields() == {"base_revision": 9, "planned": 7, "verdicts": 0}
+    assert plan.log_fields() == {"base_revision": 9, "planned": 7, "verdicts": 0}
 
 
 def test_an_empty_plan_counts_nothing() -> None:
     """A plan without actions has every count, all of them zero."""
-    assert set(Plan(StoreRevision(1)).fields().values()) == {0, 1}
+    assert set(Plan(StoreRevision(1)).log_fields().values()) == {0, 1}
 
 
 def test_reasons_are_phrases_for_people() -> None:

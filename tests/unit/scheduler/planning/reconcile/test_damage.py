@@ -8,17 +8,17 @@ import pytest
 
 from dray.errors import FailedPrecondition
 from dray.model import NodeCondition, StoreRevision
-from dray.scheduler.api.core.lookup import refuse_damaged
+from dray.scheduler.api.core.lookup import refuse_if_unreadable
 from dray.scheduler.planning.reconcile import (
     CreateTask,
     ForgetTask,
     NodeObservation,
-    Observed,
+    ObservedState,
     Plan,
     StopTask,
     reconcile,
 )
-from dray.scheduler.planning.reconcile.inputs.accepting_nodes import accepts_new
+from dray.scheduler.planning.reconcile.inputs.accepting_nodes import is_node_schedulable
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.snapshot import Snapshot
 from tests.builders import (
@@ -34,7 +34,7 @@ from tests.builders import (
     node_id,
 )
 
-READY = Observed(
+READY = ObservedState(
     {node_id(n): NodeObservation(NodeCondition.READY, 0.0, an_info(n)) for n in (1, 2, 3)}
 )
 
@@ -61,8 +61,8 @@ def test_a_service_that_cannot_be_read_does_not_look_removed() -> None:
     assert plan.actions[0].slot.project == "other"
     assert [(note.subject, key in note.message) for note in plan.notes] == [("shop", True)]
     with pytest.raises(FailedPrecondition, match="cannot be read"):
-        refuse_damaged(damaged(snapshot, key), project="shop")
-    refuse_damaged(damaged(snapshot, key), project="other")
+        refuse_if_unreadable(damaged(snapshot, key), project="shop")
+    refuse_if_unreadable(damaged(snapshot, key), project="other")
 
 
 def test_tasks_on_a_node_whose_assignment_cannot_be_read_are_not_made_again() -> None:
@@ -77,6 +77,6 @@ def test_tasks_on_a_node_whose_assignment_cannot_be_read_are_not_made_again() ->
     plan = planned(lost)
     assert [each.slot.project for each in plan.actions] == ["young"]
     assert "n2" in plan.notes[0].message
-    assert not accepts_new(lost, READY, node_id(2))
-    assert accepts_new(lost, READY, node_id(3))
+    assert not is_node_schedulable(lost, READY, node_id(2))
+    assert is_node_schedulable(lost, READY, node_id(3))
     assert not any(isinstance(each, ForgetTask) for each in plan.actions)

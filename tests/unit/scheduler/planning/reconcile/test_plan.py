@@ -15,7 +15,7 @@ from dray.model import (
     VolumeLoss,
     VolumeSpec,
 )
-from dray.scheduler.planning.reconcile import CreateTask, Observed, reconcile
+from dray.scheduler.planning.reconcile import CreateTask, ObservedState, reconcile
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from tests.builders import CountingIds, a_record, a_service, a_snapshot, node_id
@@ -39,7 +39,7 @@ def with_mount(kind: MountKind, source: str = "data") -> ServiceSpec:
 )
 def test_mounts_that_pin_nothing_are_planned(spec: ServiceSpec) -> None:
     """Temporary file systems, anonymous volumes and images may come up on any node."""
-    plan = reconcile(a_snapshot([a_record(spec)]), Observed(), 0.0, CountingIds())
+    plan = reconcile(a_snapshot([a_record(spec)]), ObservedState(), 0.0, CountingIds())
     (create,) = plan.actions
     assert isinstance(create, CreateTask)
     assert (create.pins, plan.notes) == ((), ())
@@ -70,7 +70,7 @@ def test_an_external_volume_is_used_where_the_cluster_made_it(
             for maker, number in makers.items()
         },
     )
-    plan = reconcile(snapshot, Observed(), 0.0, CountingIds())
+    plan = reconcile(snapshot, ObservedState(), 0.0, CountingIds())
     (create,) = plan.actions
     assert isinstance(create, CreateTask)
     assert create.pinned_to == (home and node_id(home))

@@ -8,11 +8,11 @@ import pytest
 
 from dray.model import NodeCondition, ProjectSpec, VolumeSpec
 from dray.scheduler.planning.reconcile import (
+    DeleteProject,
+    DeleteVerdict,
     NodeObservation,
-    Observed,
+    ObservedState,
     Plan,
-    ProjectDrop,
-    VerdictDrop,
     VolumeRemoval,
     reconcile,
 )
@@ -42,23 +42,23 @@ def removing(*, with_volumes: bool = True, pins: tuple[VolumePin, ...] = (PIN,))
     )
 
 
-def having(*volumes: set[str] | None) -> Observed:
+def having(*volumes: set[str] | None) -> ObservedState:
     """Return n1, n2 … with these volumes; None: one that has not said yet."""
-    return Observed(
+    return ObservedState(
         {
             node_id(number): NodeObservation(
                 NodeCondition.READY,
                 0.0,
                 an_info(number),
                 volumes=frozenset(names or ()),
-                has_all_volumes=names is not None,
+                has_reported_all_volumes=names is not None,
             )
             for number, names in enumerate(volumes, start=1)
         }
     )
 
 
-def plan_of(snapshot: Snapshot, observed: Observed) -> Plan:
+def plan_of(snapshot: Snapshot, observed: ObservedState) -> Plan:
     """Return the plan."""
     return reconcile(snapshot, observed, NOW_S, CountingIds())
 
@@ -67,7 +67,7 @@ def test_nodes_remove_its_own_volumes_alone() -> None:
     """On every node that has one; external ones and those of other projects stay."""
     everything = {"shop_data", "ext", "both"}
     plan = plan_of(removing(), having(everything, everything))
-    assert plan.removals == (
+    assert plan.volume_removals == (
         VolumeRemoval(node_id(1), "shop", ("shop_data",)),
         VolumeRemoval(node_id(2), "shop", ("shop_data",)),
     )
@@ -80,16 +80,18 @@ def test_when_they_are_gone_their_pins_go_and_then_the_project() -> None:
     """One after the other: what was cut short is taken up again."""
     gone = having({"ext", "both"}, {"ext"})
     plan = plan_of(removing(), gone)
-    assert (plan.removals, [type(each) for each in plan.verdicts]) == ((), [VerdictDrop])
+    assert (plan.volume_removals, [type(each) for each in plan.verdicts]) == ((), [DeleteVerdict])
     plan = plan_of(removing(pins=()), gone)
-    assert plan.verdicts == (ProjectDrop("shop", "project removed"),)
+    assert plan.verdicts == (DeleteProject("shop", "project removed"),)
 
 
-@pytest.mark.parametrize("observed", [Observed(), having(None, {"ext"})], ids=["away", "unsaid"])
-def test_a_node_that_cannot_say_is_waited_for(observed: Observed) -> None:
+@pytest.mark.parametrize(
+    "observed", [ObservedState(), having(None, {"ext"})], ids=["away", "unsaid"]
+)
+def test_a_node_that_cannot_say_is_waited_for(observed: ObservedState) -> None:
     """Unknown is not gone: the project stays until its node has said what it has."""
     plan = plan_of(removing(), observed)
-    assert (plan.removals, plan.verdicts) == ((), ())
+    assert (plan.volume_removals, plan.verdicts) == ((), ())
     assert "n1" in plan.notes[0].message
 
 
@@ -106,8 +108,8 @@ def test_a_name_with_placeholders_stands_for_all_that_were_made_of_it() -> None:
         observed.nodes[node_id(1)],
         volume_keys={"data-1": ("shop", "data"), "data-9": ("blog", "data")},
     )
-    plan = plan_of(snapshot, Observed({**observed.nodes, node_id(1): first}))
-    assert plan.removals == (VolumeRemoval(node_id(1), "shop", ("data-1",)),)
+    plan = plan_of(snapshot, ObservedState({**observed.nodes, node_id(1): first}))
+    assert plan.volume_removals == (VolumeRemoval(node_id(1), "shop", ("data-1",)),)
     assert "n1, n2" in plan.notes[0].message, "n2 has not said whether it has data-2"
 
 
@@ -117,14 +119,14 @@ def test_a_node_that_was_removed_is_not_waited_for() -> None:
     (put,) = plan_of(snapshot, having(set(), set())).verdicts
     assert [copy.node_id for copy in put.verdict.stale_copies] == [node_id(9)]
     plan = plan_of(removing(pins=(put.verdict,)), having(set(), set()))
-    assert [type(each) for each in plan.verdicts] == [ProjectDrop]
+    assert [type(each) for each in plan.verdicts] == [DeleteProject]
 
 
 def test_volumes_stay_unless_their_removal_was_asked_for() -> None:
     """Then the project goes at once, and its pins stay with its data."""
     plan = plan_of(removing(with_volumes=False), having({"shop_data"}, set()))
-    assert plan.removals == ()
-    assert plan.verdicts == (ProjectDrop("shop", "project removed"),)
+    assert plan.volume_removals == ()
+    assert plan.verdicts == (DeleteProject("shop", "project removed"),)
 
 
 def test_nothing_is_removed_under_a_task() -> None:
@@ -132,8 +134,8 @@ def test_nothing_is_removed_under_a_task() -> None:
     running = a_snapshot([a_record()], {1: [a_task(1)]}, nodes=[a_node(2)])
     snapshot = replace(removing(), assignments=running.assignments)
     plan = plan_of(snapshot, having({"shop_data"}, set()))
-    assert plan.removals == ()
-    assert not any(isinstance(each, ProjectDrop) for each in plan.verdicts)
+    assert plan.volume_removals == ()
+    assert not any(isinstance(each, DeleteProject) for each in plan.verdicts)
 
 
 def test_a_stale_copy_on_a_node_that_is_away_is_remembered() -> None:
@@ -142,7 +144,7 @@ def test_a_stale_copy_on_a_node_that_is_away_is_remembered() -> None:
     (put,) = plan_of(removing(pins=(pin,)), having(set(), None)).verdicts
     assert put.verdict == replace(pin, is_made=False, is_removed=True)
     (drop,) = plan_of(removing(pins=(put.verdict,)), having(set(), None)).verdicts
-    assert isinstance(drop, ProjectDrop)
+    assert isinstance(drop, DeleteProject)
 
 
 def test_anonymous_volumes_are_removed_with_their_project() -> None:
@@ -151,6 +153,8 @@ def test_anonymous_volumes_are_removed_with_their_project() -> None:
     keys = {"own": ("shop", key), "foreign": ("blog", key), "ext": ("shop", key)}
     observed = having(set(keys), set())
     first = replace(observed.nodes[node_id(1)], volume_keys=keys)
-    observed = Observed({**observed.nodes, node_id(1): first})
-    assert plan_of(removing(), observed).removals == (VolumeRemoval(node_id(1), "shop", ("own",)),)
-    assert plan_of(removing(with_volumes=False), observed).removals == ()
+    observed = ObservedState({**observed.nodes, node_id(1): first})
+    assert plan_of(removing(), observed).volume_removals == (
+        VolumeRemoval(node_id(1), "shop", ("own",)),
+    )
+    assert plan_of(removing(with_volumes=False), observed).volume_removals == ()

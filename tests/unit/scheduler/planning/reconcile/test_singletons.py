@@ -12,15 +12,15 @@ from dray.names import RequestId
 from dray.scheduler.api.writes.core.cluster.nodes import remove_node
 from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.planning.reconcile import (
+    DeleteVerdict,
     MoveTask,
     NodeObservation,
-    Observed,
+    ObservedState,
     Plan,
-    VerdictDrop,
-    VerdictPut,
+    StoreVerdict,
     reconcile,
 )
-from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_MARGIN_S
+from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_FAILOVER_WAIT_S
 from dray.scheduler.store.core.records import NodeVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
 from tests.builders import (
@@ -48,21 +48,21 @@ def removed(
         known = {node_id(1): NodeVerdict(node_id(1), down_since_s)}
         snapshot = replace(snapshot, node_verdicts=known)
     call = WriteContext(RequestId(an_id(9)), NOW_S)
-    return remove_node(snapshot, "n1", condition, call, force=True).after
+    return remove_node(snapshot, "n1", condition, call, force=True).snapshot_after
 
 
 def plan_of(snapshot: Snapshot, now_s: float) -> Plan:
     """Return the plan; n2 is ready."""
-    observed = Observed({node_id(2): NodeObservation(NodeCondition.READY, 0.0, an_info(2))})
+    observed = ObservedState({node_id(2): NodeObservation(NodeCondition.READY, 0.0, an_info(2))})
     return reconcile(snapshot, observed, now_s, CountingIds())
 
 
 @pytest.mark.parametrize(
     ("condition", "down_since_s", "due_s"),
     [
-        (NodeCondition.READY, 0.0, NOW_S + SINGLETON_MARGIN_S),
-        (NodeCondition.UNKNOWN, 0.0, NOW_S + SINGLETON_MARGIN_S),
-        (NodeCondition.DOWN, NOW_S - 2.0, NOW_S - 2.0 + SINGLETON_MARGIN_S),
+        (NodeCondition.READY, 0.0, NOW_S + SINGLETON_FAILOVER_WAIT_S),
+        (NodeCondition.UNKNOWN, 0.0, NOW_S + SINGLETON_FAILOVER_WAIT_S),
+        (NodeCondition.DOWN, NOW_S - 2.0, NOW_S - 2.0 + SINGLETON_FAILOVER_WAIT_S),
         (NodeCondition.DOWN, NOW_S - 60.0, NOW_S),
     ],
     ids=["ready", "unknown", "just down", "long down"],
@@ -76,7 +76,7 @@ def test_it_waits_until_nothing_can_run_there(
         plan = plan_of(snapshot, NOW_S)
         assert (plan.actions, plan.wake_at_unix_s) == ((), due_s)
         for put in plan.verdicts:
-            assert isinstance(put, VerdictPut)
+            assert isinstance(put, StoreVerdict)
             snapshot = replace(
                 snapshot, node_verdicts={node_id(1): cast("NodeVerdict", put.verdict)}
             )
@@ -100,10 +100,10 @@ def test_a_node_without_a_guard_must_be_down(
     snapshot = a_snapshot([record], {1: [a_task(1)]}, nodes=[a_node(1), a_node(2)])
     info = replace(an_info(1), wire_minor=wire_minor)
     nodes = {
-        node_id(1): NodeObservation(condition, 0.0, info, has_lapsed=True),
+        node_id(1): NodeObservation(condition, 0.0, info, has_singleton_lease_expired=True),
         node_id(2): NodeObservation(NodeCondition.READY, 0.0, an_info(2)),
     }
-    plan = reconcile(snapshot, Observed(nodes), NOW_S, CountingIds())
+    plan = reconcile(snapshot, ObservedState(nodes), NOW_S, CountingIds())
     assert any(isinstance(each, MoveTask) for each in plan.actions) is moves
 
 
@@ -118,7 +118,7 @@ def test_when_a_node_was_removed_is_forgotten_with_its_tasks() -> None:
     snapshot = replace(removed(NodeCondition.READY), assignments={})
     assert node_id(1) in snapshot.node_verdicts
     (drop,) = plan_of(snapshot, NOW_S).verdicts
-    assert isinstance(drop, VerdictDrop)
+    assert isinstance(drop, DeleteVerdict)
     assert drop.verdict == NodeVerdict(node_id(1))
 
 
@@ -127,5 +127,5 @@ def test_a_removal_counts_by_the_leaders_clock() -> None:
     snapshot = removed(NodeCondition.READY)
     for now_s in (NOW_S - 600.0, NOW_S + 600.0):
         (put,) = plan_of(snapshot, now_s).verdicts
-        assert isinstance(put, VerdictPut)
+        assert isinstance(put, StoreVerdict)
         assert put.verdict == NodeVerdict(node_id(1), now_s)

@@ -22,7 +22,7 @@ def tasks(numbers: Iterable[int]) -> list[TaskAssignment]:
 
 def shown(index: TaskIndex) -> dict[str, list[AssignedTask]]:
     """Return what an index holds."""
-    return {name: index.of_service(a_key(name)) for name in SERVICES}
+    return {name: index.tasks_of_service(a_key(name)) for name in SERVICES}
 
 
 SHARES = st.dictionaries(st.integers(1, 4), st.frozensets(st.integers(1, 30), max_size=6))
@@ -41,9 +41,9 @@ def test_an_index_that_was_updated_is_like_a_new_one(
         fresh.update(snapshot)
         assert shown(index) == shown(fresh)
         assert set(index) == set(fresh)
-        assert index.behind(snapshot) == []
+        assert index.outdated_nodes(snapshot) == []
         for number in range(1, 31):
-            held = index.task(task_id(number))
+            held = index.find_task(task_id(number))
             holders = {node_id(node) for node, numbers in shares.items() if number in numbers}
             assert held is None or held.node_id in holders
 
@@ -59,11 +59,11 @@ def test_only_what_changed_is_looked_at() -> None:
         first.revision,
         assignments={**first.assignments, **a_snapshot(tasks={2: tasks([4])}).assignments},
     )
-    assert index.behind(second) == [node_id(2)]
+    assert index.outdated_nodes(second) == [node_id(2)]
     index.update(second, [node_id(2)])
-    assert index.task(task_id(3)) is None
+    assert index.find_task(task_id(3)) is None
     assert index.task_count == 3
-    assert [held.task.task_id for held in kept.of_service(a_key("web"))] == [
+    assert [held.task.task_id for held in kept.tasks_of_service(a_key("web"))] == [
         task_id(1),
         task_id(3),
     ]

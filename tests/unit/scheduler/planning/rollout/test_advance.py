@@ -7,18 +7,23 @@ from dataclasses import replace
 import pytest
 
 from dray.model import FailureAction, ServiceRecord, ServiceRevision, UpdatePolicy
-from dray.scheduler.planning.rollout import RolloutStep, SlotView, advance_rollout, target_revision
-from dray.scheduler.planning.rollout.advance import BATCHES_MAX
+from dray.scheduler.planning.rollout import (
+    RolloutStep,
+    SlotRolloutStatus,
+    advance_rollout,
+    target_revision,
+)
+from dray.scheduler.planning.rollout.advance import STORED_BATCHES_MAX
 from dray.scheduler.store.core.records import RolloutBatch, RolloutVerdict
 from dray.views import RolloutState
 from tests.builders import a_key, a_record, a_service
 
 OLD, NEW = ServiceRevision(1), ServiceRevision(2)
-WAITS = SlotView(old=OLD)
-COMING = SlotView(has_new=True)
-WELL = SlotView(has_new=True, is_well=True)
-FAILED = SlotView(has_new=True, has_failed=True)
-BOTH = SlotView(old=OLD, has_new=True)  # start-first: the old one stands by
+WAITS = SlotRolloutStatus(old_revision=OLD)
+COMING = SlotRolloutStatus(has_new_task=True)
+WELL = SlotRolloutStatus(has_new_task=True, is_new_task_healthy=True)
+FAILED = SlotRolloutStatus(has_new_task=True, has_failed=True)
+BOTH = SlotRolloutStatus(old_revision=OLD, has_new_task=True)  # start-first: the old one stands by
 
 
 def a_change(policy: UpdatePolicy | None = None, back: UpdatePolicy | None = None) -> ServiceRecord:
@@ -39,7 +44,7 @@ def a_verdict(
 def step(
     record: ServiceRecord,
     verdict: RolloutVerdict | None,
-    *views: SlotView,
+    *views: SlotRolloutStatus,
     now_s: float = 100.0,
     no_way_back: str = "",
 ) -> RolloutStep:
@@ -56,7 +61,7 @@ def batches(found: RolloutStep) -> list[tuple[int, ...]]:
 
 def test_without_old_tasks_there_is_no_rollout() -> None:
     """A new service, or one whose tasks all do the same, needs none."""
-    assert step(a_change(), None, WELL, SlotView()) == RolloutStep(None, NEW)
+    assert step(a_change(), None, WELL, SlotRolloutStatus()) == RolloutStep(None, NEW)
 
 
 @pytest.mark.parametrize(
@@ -69,15 +74,15 @@ def test_the_first_batch(parallelism: int, first: tuple[int, ...], waiting: set[
     assert found.verdict is not None
     assert (found.verdict.state, found.verdict.from_revision) == (RolloutState.RUNNING, OLD)
     assert batches(found) == [first]
-    assert found.waiting == waiting
+    assert found.waiting_slots == waiting
 
 
 def test_nothing_happens_until_a_batch_is_settled() -> None:
     """A task that is coming, or has not been made yet, is waited for."""
-    for view in (COMING, BOTH, SlotView(), WAITS):
+    for view in (COMING, BOTH, SlotRolloutStatus(), WAITS):
         found = step(a_change(), a_verdict(RolloutBatch((1,))), view, WAITS)
         assert batches(found) == [(1,)]
-        assert found.waiting == {2}
+        assert found.waiting_slots == {2}
 
 
 def test_a_slot_that_is_done_makes_way_at_once() -> None:
@@ -85,7 +90,7 @@ def test_a_slot_that_is_done_makes_way_at_once() -> None:
     record = a_change(UpdatePolicy(parallelism=2, monitor_s=5.0))
     found = step(record, a_verdict(RolloutBatch((1, 2))), BOTH, WELL, WAITS, WAITS)
     assert batches(found) == [(1, 2), (3,)]
-    assert found.waiting == {4}
+    assert found.waiting_slots == {4}
     again = step(record, found.verdict, BOTH, WELL, BOTH, WAITS)
     assert batches(again) == [(1, 2), (3,)]
     last = step(record, again.verdict, BOTH, WELL, WELL, WAITS, now_s=101.0)
@@ -109,10 +114,10 @@ def test_the_end_waits_for_whoever_came_up_last() -> None:
 def test_however_many_batches_a_slot_that_never_serves_is_watched() -> None:
     """With more of them than a verdict holds, the oldest are one."""
     record = a_change(UpdatePolicy(parallelism=2, monitor_s=600.0))
-    count = BATCHES_MAX + 20
+    count = STORED_BATCHES_MAX + 20
     going = a_verdict(*(RolloutBatch((number,), 0.0) for number in range(1, count + 1)))
     found = step(record, going, COMING, *(WELL for _ in range(count - 1)))
-    assert len(batches(found)) == BATCHES_MAX
+    assert len(batches(found)) == STORED_BATCHES_MAX
     assert {number for each in batches(found) for number in each} == set(range(1, count + 1))
     later = step(record, found.verdict, COMING, *(WELL for _ in range(count - 1)), now_s=9_000.0)
     assert later.verdict is not None
@@ -194,14 +199,16 @@ def test_a_failure_pauses(is_settled: bool) -> None:
     found = step(a_change(), a_verdict(batch), FAILED, WAITS, WAITS)
     assert found.verdict is not None
     assert found.verdict.state is RolloutState.PAUSED
-    assert found.waiting == {2, 3}
+    assert found.waiting_slots == {2, 3}
     again = step(a_change(), found.verdict, WELL, WAITS, WAITS)
-    assert (again.verdict, again.waiting) == (found.verdict, frozenset({2, 3}))
+    assert (again.verdict, again.waiting_slots) == (found.verdict, frozenset({2, 3}))
 
 
 def test_why_a_task_failed_is_in_the_message() -> None:
     """Whoever deployed reads it when the tasks that failed are gone."""
-    failed = SlotView(has_new=True, has_failed=True, why="it ended with exit code 3")
+    failed = SlotRolloutStatus(
+        has_new_task=True, has_failed=True, failure_reason="it ended with exit code 3"
+    )
     found = step(a_change(), a_verdict(RolloutBatch((1,))), failed, WAITS)
     assert found.verdict is not None
     assert found.verdict.message.endswith("failed at web.1: it ended with exit code 3")
@@ -237,15 +244,15 @@ def test_a_rollback_goes_to_the_last_whole_revision_by_its_own_policy() -> None:
     assert failed.verdict.state is RolloutState.ROLLING_BACK
     assert failed.wake_at_unix_s == 100.0
     assert target_revision(record, failed.verdict) == OLD
-    new_is_old = SlotView(old=NEW)
+    new_is_old = SlotRolloutStatus(old_revision=NEW)
     back = step(record, failed.verdict, new_is_old, WELL)
-    assert (back.target, batches(back)) == (OLD, [(1,)])
+    assert (back.target_service_revision, batches(back)) == (OLD, [(1,)])
     watched = step(record, back.verdict, WELL, WELL)
     done = step(record, watched.verdict, WELL, WELL, now_s=200.0)
     assert done.verdict is not None
     assert done.verdict.state is RolloutState.ROLLED_BACK
     assert done.verdict.message == "revision 2 failed at web.1"
-    assert step(record, done.verdict, WELL, WELL, now_s=300.0).target == OLD
+    assert step(record, done.verdict, WELL, WELL, now_s=300.0).target_service_revision == OLD
 
 
 def test_without_the_old_revision_a_rollback_is_a_pause() -> None:
@@ -261,7 +268,7 @@ def test_without_the_old_revision_a_rollback_is_a_pause() -> None:
 def test_a_newer_revision_begins_anew_and_remembers_what_was_whole(state: RolloutState) -> None:
     """What is gone back to is the revision before the one that never came up whole."""
     newer = replace(a_change(), revision=ServiceRevision(3))
-    views = (SlotView(old=NEW), WAITS)
+    views = (SlotRolloutStatus(old_revision=NEW), WAITS)
     found = step(newer, a_verdict(RolloutBatch((1,)), state=state, failed=(1,)), *views)
     assert found.verdict is not None
     assert (found.verdict.from_revision, found.verdict.to_revision) == (OLD, 3)
@@ -279,7 +286,7 @@ def test_new_tasks_without_a_batch_count_against_the_next_one() -> None:
 @pytest.mark.parametrize("action", list(FailureAction))
 def test_what_an_engine_refuses_is_undone_whatever_the_policy_says(action: FailureAction) -> None:
     """It has never run and never will; without a way back the policy decides as always."""
-    refused = replace(FAILED, was_refused=True, why="no such runtime")
+    refused = replace(FAILED, was_rejected_by_engine=True, failure_reason="no such runtime")
     record = a_change(UpdatePolicy(failure_action=action, failure_ratio_max=1.0))
     found = step(record, a_verdict(RolloutBatch((1,))), refused, WAITS).verdict
     assert found is not None

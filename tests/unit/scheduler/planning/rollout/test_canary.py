@@ -7,12 +7,19 @@ from dataclasses import replace
 import pytest
 
 from dray.model import Canary, RequestCounts
-from dray.scheduler.planning.rollout.advance import SlotView
-from dray.scheduler.planning.rollout.canary import CanaryProgress, Traffic, advance_canary, is_worse
+from dray.scheduler.planning.rollout.advance import SlotRolloutStatus
+from dray.scheduler.planning.rollout.canary import (
+    CanaryInputs,
+    CanaryProgress,
+    advance_canary,
+    is_error_rate_worse,
+)
 from dray.scheduler.store.core.records import CanaryVerdict
 
 STEPS = Canary((5, 50), 300.0, 1.0)
-WELL = {number: SlotView(has_new=True, is_well=True) for number in range(1, 5)}
+WELL = {
+    number: SlotRolloutStatus(has_new_task=True, is_new_task_healthy=True) for number in range(1, 5)
+}
 
 
 @pytest.mark.parametrize(
@@ -32,10 +39,10 @@ WELL = {number: SlotView(has_new=True, is_well=True) for number in range(1, 5)}
 )
 def test_what_is_worse(old: tuple[int, int], new: tuple[int, int], *, expected: bool) -> None:
     """Few requests say little; what fails with both revisions is not the new one's fault."""
-    assert is_worse(RequestCounts(*old), RequestCounts(*new), 1.0) is expected
+    assert is_error_rate_worse(RequestCounts(*old), RequestCounts(*new), 1.0) is expected
 
 
-def at(verdict: CanaryVerdict, traffic: Traffic, now_s: float = 1_000.0) -> CanaryProgress:
+def at(verdict: CanaryVerdict, traffic: CanaryInputs, now_s: float = 1_000.0) -> CanaryProgress:
     """Return how an update with four slots, whose tasks all serve, goes on."""
     return advance_canary(STEPS, verdict, WELL, traffic, now_s)
 
@@ -43,36 +50,38 @@ def at(verdict: CanaryVerdict, traffic: Traffic, now_s: float = 1_000.0) -> Cana
 def test_errors_after_a_long_time_without_any_count() -> None:
     """Each look at the requests begins anew after a minute."""
     verdict = CanaryVerdict(1, 5, 990.0, 900.0)
-    good = Traffic(RequestCounts(190_000), RequestCounts(10_000), is_counted=True)
+    good = CanaryInputs(RequestCounts(190_000), RequestCounts(10_000), has_ingress_routes=True)
     verdict = at(verdict, good).verdict
-    assert (verdict.based_unix_s, verdict.new_base) == (1_000.0, good.new)
-    bad = replace(good, new=RequestCounts(10_100, 6))
-    assert at(verdict, bad, 1_001.0).errors.startswith("6.0 % (6 of 100) of its requests failed")
+    assert (verdict.based_unix_s, verdict.new_baseline_counts) == (1_000.0, good.new_requests)
+    bad = replace(good, new_requests=RequestCounts(10_100, 6))
+    assert at(verdict, bad, 1_001.0).rollback_reason.startswith(
+        "6.0 % (6 of 100) of its requests failed"
+    )
 
 
 def test_counts_that_fall_are_no_errors() -> None:
     """A proxy has started anew, or a new leader has not heard of all: that is a new beginning."""
-    verdict = CanaryVerdict(1, 5, 990.0, 990.0).based_on(
+    verdict = CanaryVerdict(1, 5, 990.0, 990.0).with_new_baseline(
         RequestCounts(5_000, 5), RequestCounts(500, 5), 990.0
     )
-    fewer = Traffic(RequestCounts(40), RequestCounts(30, 30), is_counted=True)
-    assert not at(verdict, fewer).errors
+    fewer = CanaryInputs(RequestCounts(40), RequestCounts(30, 30), has_ingress_routes=True)
+    assert not at(verdict, fewer).rollback_reason
     later = at(verdict, fewer, 1_060.0).verdict
-    assert later.new_base == fewer.new
+    assert later.new_baseline_counts == fewer.new_requests
 
 
 def test_when_to_look_again() -> None:
     """Each second while requests are counted; else when the pause is over."""
     verdict = CanaryVerdict(1, 5, 990.0, 990.0)
-    assert at(verdict, Traffic(is_counted=True)).wake_at_unix_s == 1_001.0
-    assert at(verdict, Traffic()).wake_at_unix_s == 1_290.0
+    assert at(verdict, CanaryInputs(has_ingress_routes=True)).wake_at_unix_s == 1_001.0
+    assert at(verdict, CanaryInputs()).wake_at_unix_s == 1_290.0
 
 
 def test_a_clock_that_was_ahead_does_not_hold_it_up() -> None:
     """An earlier leader's times are clipped."""
-    assert at(CanaryVerdict(1, 5, 9_000.0, 9_000.0), Traffic()).wake_at_unix_s == 1_300.0
+    assert at(CanaryVerdict(1, 5, 9_000.0, 9_000.0), CanaryInputs()).wake_at_unix_s == 1_300.0
 
 
 def test_a_file_with_fewer_steps_ends_them() -> None:
     """The file counts as it is now."""
-    assert at(CanaryVerdict(7, 50, 990.0), Traffic()).verdict.step == 0
+    assert at(CanaryVerdict(7, 50, 990.0), CanaryInputs()).verdict.step == 0

@@ -34,7 +34,9 @@ def told(
     troubles: TaskFailureEvents, *reports: AttemptReport, now_s: float = 0.0
 ) -> list[EventDraft]:
     """Return the events of a round in which these are the newest attempts."""
-    return list(troubles.events({each.task_id: each for each in reports}, SLOTS.get, now_s))
+    return list(
+        troubles.collect_new_events({each.task_id: each for each in reports}, SLOTS.get, now_s)
+    )
 
 
 @pytest.mark.parametrize(

@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from dray.model import NodeCapacity, NodeCondition, ProjectSpec, ServiceMode, ServiceSpec
-from dray.scheduler.planning.reconcile import NodeObservation, Observed, Scope, TaskIndex
+from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, PlanScope, TaskIndex
 from dray.scheduler.planning.round.failing_projects import RETRY_INTERVAL_S, FailingProjects
 from dray.scheduler.planning.round.fault_isolation import plan_with_fault_isolation
-from dray.scheduler.planning.round.node_columns import NodeColumns
+from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.planning.round.plan import RoundPlan, plan_round
-from dray.scheduler.planning.round.transactions import Batch, step_batches
+from dray.scheduler.planning.round.transactions import WriteBatch, step_batches
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from tests.builders import (
@@ -60,10 +60,14 @@ class Planner:
             node_id(number): NodeObservation(NodeCondition.READY, 0.0, an_info(number))
             for number in range(1, NODES + 1)
         }
-        self.observed, self.fleet, self.ids = Observed(nodes), NodeColumns(), CountingIds()
+        self.observed, self.fleet, self.ids = (
+            ObservedState(nodes),
+            ClusterViewBuilder(),
+            CountingIds(),
+        )
         self.calls = 0
 
-    def part(self, snapshot: Snapshot, scope: Scope) -> tuple[RoundPlan, list[Batch]]:
+    def part(self, snapshot: Snapshot, scope: PlanScope) -> tuple[RoundPlan, list[WriteBatch]]:
         """Plan a part as the leader does."""
         self.calls += 1
         planned = plan_round(
@@ -77,12 +81,12 @@ class Planner:
         )
         return planned, list(step_batches(snapshot, planned.steps, EPOCH))
 
-    def scope(self) -> Scope:
+    def scope(self) -> PlanScope:
         """Return all services, whatever is asked of them."""
-        return Scope(TaskIndex(self.snapshot), frozenset(self.snapshot.services))
+        return PlanScope(TaskIndex(self.snapshot), frozenset(self.snapshot.services))
 
 
-def started(batches: list[Batch]) -> dict[str, int]:
+def started(batches: list[WriteBatch]) -> dict[str, int]:
     """Return how many tasks each project has when all batches are written."""
     last = {each.node_id: each for batch in batches for each in batch.assignments}
     found: dict[str, int] = {}
@@ -112,7 +116,7 @@ def test_nothing_is_given_more_than_it_has() -> None:
     planner.snapshot = replace(planner.snapshot, services=services)
     planned, batches = plan_with_fault_isolation(planner.part, planner.snapshot, planner.scope())
     assert sum(started(batches).values()) == NODES
-    assert planned.unplaced == 3
+    assert planned.unplaced_count == 3
 
 
 def test_a_round_in_which_nothing_fails_is_planned_once() -> None:
@@ -126,7 +130,7 @@ def test_a_failure_that_is_no_projects_is_raised() -> None:
     """Planning nothing fails as well: nobody is blamed for it."""
     planner = Planner(None)
 
-    def broken(snapshot: Snapshot, scope: Scope) -> tuple[RoundPlan, list[Batch]]:
+    def broken(snapshot: Snapshot, scope: PlanScope) -> tuple[RoundPlan, list[WriteBatch]]:
         raise RuntimeError("the planner itself")
 
     with pytest.raises(RuntimeError, match="itself"):
@@ -139,25 +143,25 @@ def test_what_failed_is_told_once_and_tried_again_when_it_changes() -> None:
 
     def plan(now_s: float) -> tuple[list[str], bool]:
         """Return the failures that are news, and whether the project was tried."""
-        looked = aside.without(planner.scope(), planner.snapshot, now_s)
+        looked = aside.exclude_from_scope(planner.scope(), planner.snapshot, now_s)
         planned, _ = plan_with_fault_isolation(
-            planner.part, planner.snapshot, looked, aside.suspects
+            planner.part, planner.snapshot, looked, aside.project_names
         )
-        fresh = aside.note(looked, planned.plan.failures, planner.snapshot, now_s)
+        fresh = aside.record_failures(looked, planned.plan.failures, planner.snapshot, now_s)
         tried = {key.project for key in looked.services or ()}
         return [each.project for each in fresh], "odd" in tried
 
     assert plan(0.0) == (["odd"], True)
     assert plan(1.0) == ([], False)
-    assert "OverflowError" in aside.notes()["odd/odd"]
-    assert aside.problems[0].startswith("project odd keeps running unchanged")
+    assert "OverflowError" in aside.notes_by_service()["odd/odd"]
+    assert aside.problem_messages[0].startswith("project odd keeps running unchanged")
     assert plan(RETRY_INTERVAL_S) == ([], True)
     mended = a_record(a_service("odd"), project="odd", revision=2)
     services = {**planner.snapshot.services}
     services[next(key for key in services if key.project == "odd")] = mended
     planner.snapshot = replace(planner.snapshot, services=services)
     assert plan(RETRY_INTERVAL_S + 1.0) == ([], True)
-    assert aside.problems == ()
+    assert aside.problem_messages == ()
 
 
 def test_a_node_that_makes_no_sense_gets_nothing() -> None:
@@ -166,12 +170,14 @@ def test_a_node_that_makes_no_sense_gets_nothing() -> None:
     odd = replace(an_info(2), capacity=NodeCapacity(4_000, 8, tasks_max=2**70))
     nodes = {**planner.observed.nodes}
     nodes[node_id(2)] = replace(nodes[node_id(2)], info=odd)
-    planner.observed = Observed(nodes)
+    planner.observed = ObservedState(nodes)
     planned, batches = plan_with_fault_isolation(planner.part, planner.snapshot, planner.scope())
     assert not planned.plan.failures
     assert sum(started(batches).values()) == 6
     assert node_id(2) not in {each.node_id for batch in batches for each in batch.assignments}
-    assert list(planner.fleet.problems) == [node_id(2)]
-    planner.observed = Observed({**nodes, node_id(2): NodeObservation(NodeCondition.READY, 0.0)})
-    planner.fleet.view(planner.snapshot, planner.observed)
-    assert not planner.fleet.problems
+    assert list(planner.fleet.errors_by_node) == [node_id(2)]
+    planner.observed = ObservedState(
+        {**nodes, node_id(2): NodeObservation(NodeCondition.READY, 0.0)}
+    )
+    planner.fleet.current_view(planner.snapshot, planner.observed)
+    assert not planner.fleet.errors_by_node

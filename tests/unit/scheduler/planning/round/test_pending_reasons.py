@@ -18,8 +18,8 @@ from dray.model import (
 )
 from dray.scheduler.api.core.refusals import node_refusals
 from dray.scheduler.nodes.core.observations import ConditionChange
-from dray.scheduler.planning.reconcile import NodeObservation, Observed
-from dray.scheduler.planning.round.events import condition_events, pending_reasons_and_events
+from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
+from dray.scheduler.planning.round.events import node_condition_events, pending_reasons_and_events
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
@@ -38,14 +38,14 @@ def set_availability(leader: Leader, number: int, availability: Availability) ->
     leader.snapshot = replace(leader.snapshot, nodes=nodes)
 
 
-def observe(leader: Leader, **by_name: NodeObservation) -> Observed:
+def observe(leader: Leader, **by_name: NodeObservation) -> ObservedState:
     """Return reports in which all nodes are ready, except the named ones."""
     nodes = {}
     for key, info in leader.infos.items():
         name = leader.snapshot.nodes[key].name
         node = by_name.get(name, NodeObservation(NodeCondition.READY, 0.0))
         nodes[key] = replace(node, info=info)
-    return Observed(nodes)
+    return ObservedState(nodes)
 
 
 def pending_reason(leader: Leader, **by_name: NodeObservation) -> str:
@@ -60,7 +60,7 @@ def pending_reason(leader: Leader, **by_name: NodeObservation) -> str:
 
 def refusals_of_first_node(leader: Leader, **by_name: NodeObservation) -> tuple[str, ...]:
     """Return the reasons that `dray explain` lists for the first refusing node."""
-    view = leader.fleet.view(leader.snapshot, observe(leader, **by_name))
+    view = leader.fleet.current_view(leader.snapshot, observe(leader, **by_name))
     return node_refusals(view, a_group())[0].reasons
 
 
@@ -157,7 +157,7 @@ def test_a_moving_replica_counts_once(replicas: int, advice: str) -> None:
 def test_a_stopped_daemon_is_described_in_words() -> None:
     """The event's constant reason stays, since programs match it."""
     change = ConditionChange(node_id(1), NodeCondition.READY, NodeCondition.AGENT_DOWN)
-    [event] = condition_events(Leader(1, CAPACITY).snapshot, [change])
+    [event] = node_condition_events(Leader(1, CAPACITY).snapshot, [change])
     assert event.message == (
         "the dray daemon on n1 is not running, or the host is rebooting; its tasks are kept"
     )

@@ -41,10 +41,10 @@ from dray.model import (
 )
 from dray.model.resources import Gpu
 from dray.names import NodeId
-from dray.scheduler.planning.reconcile import ActionReason, NodeObservation, Observed, StopTask
-from dray.scheduler.planning.reconcile.limits.capacity_bound import TASK_BOUND_MIN
-from dray.scheduler.planning.round.events import round_events
-from dray.scheduler.planning.round.node_columns import NodeColumns
+from dray.scheduler.planning.reconcile import ActionReason, NodeObservation, ObservedState, StopTask
+from dray.scheduler.planning.reconcile.limits.capacity_bound import TASK_CAPACITY_BOUND_MIN
+from dray.scheduler.planning.round.events import task_action_events
+from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.planning.round.plan import RoundPlan, plan_round
 from dray.scheduler.planning.round.transactions import step_batches
 from dray.scheduler.store.core.codec import decode_as, encode
@@ -80,7 +80,7 @@ class Leader:
         for number in range(1, nodes + 1):
             info = replace(an_info(number), capacity=capacity)
             self.infos[info.node_id] = info
-        self.fleet, self.ids = NodeColumns(), CountingIds()
+        self.fleet, self.ids = ClusterViewBuilder(), CountingIds()
         self.anonymous_volumes: dict[NodeId, dict[SlotKey, float]] = {}
 
     def ask(self, *records: ServiceRecord) -> None:
@@ -142,7 +142,7 @@ class Leader:
         }
         planned = plan_round(
             self.snapshot,
-            Observed(nodes, attempts),
+            ObservedState(nodes, attempts),
             self.fleet,
             epoch=EPOCH,
             now_unix_s=1_000.0,
@@ -200,7 +200,7 @@ def test_a_mistyped_number_of_replicas_is_not_planned_in_full() -> None:
     leader = Leader(2, ROOM)
     leader.ask(asking("web", 20_000, 1.0))
     planned = leader.round()
-    assert len(planned.steps) + planned.unplaced == TASK_BOUND_MIN
+    assert len(planned.steps) + planned.unplaced_count == TASK_CAPACITY_BOUND_MIN
     [note] = planned.plan.notes
     assert note.subject == "shop/web"
     assert note.message.startswith("19000 of its 20000 replicas are not tried yet: ")
@@ -214,7 +214,7 @@ def test_as_many_replicas_as_there_are_addresses_all_run(is_gang: bool) -> None:
     leader = Leader(3, ROOM, ProjectSpec("shop", gang=is_gang))
     leader.ask(asking("web", 3 * ROOM.tasks_max, 0.0))
     leader.settle()
-    assert len(leader.tasks()) == 3 * ROOM.tasks_max > TASK_BOUND_MIN
+    assert len(leader.tasks()) == 3 * ROOM.tasks_max > TASK_CAPACITY_BOUND_MIN
 
 
 @pytest.mark.parametrize("order", UpdateOrder)
@@ -294,7 +294,9 @@ def test_services_that_hang_together_by_volumes_begin_on_one_node() -> None:
         leader.ask(replace(record, spec=replace(record.spec, task=task)))
     pins: dict[str, NodeId] = {}
     for _ in range(ROUNDS):
-        pins |= {pin.volume: pin.node_id for step in leader.round().steps for _, pin in step.pins}
+        pins |= {
+            pin.volume: pin.node_id for step in leader.round().steps for _, pin in step.volume_pins
+        }
         stored = {
             VolumeKey("shop", each): VolumePin("shop", each, home) for each, home in pins.items()
         }
@@ -369,8 +371,8 @@ def test_a_stop_first_update_that_fits_nowhere_keeps_the_old_task(change, is_sin
     leader.ask(a_record(a_service(image="web:2", dray=dray, **change), revision=2))
     planned = leader.round()
     assert leader.tasks() == before
-    assert [group.slots for group in planned.placement.unplaced] == [planned.waiting]
-    assert planned.waiting == (before[0].slot,)
+    assert [group.slots for group in planned.placement.unplaced] == [planned.pending_slots]
+    assert planned.pending_slots == (before[0].slot,)
     leader.ask(a_record(a_service(image="web:2", dray=dray), revision=3))
     leader.settle()
     assert [task.service_revision for task in leader.tasks()] == [3]
@@ -410,7 +412,7 @@ def test_services_that_swap_their_reservations_are_not_held_back() -> None:
     leader.ask(asking("a", 1, 3), asking("b", 1, 1))
     leader.settle()
     leader.ask(*(replace(record, revision=2) for record in (asking("a", 1, 1), asking("b", 1, 3))))
-    assert leader.round().waiting == ()
+    assert leader.round().pending_slots == ()
     leader.settle()
     assert [task.service_revision for task in leader.tasks()] == [2, 2]
 
@@ -527,6 +529,6 @@ def test_anonymous_volumes_do_not_pin() -> None:
     leader.ask(asking("db", 1, 3.0))
     planned = leader.round()
     assert leader.homes("db") == leader.infos.keys() - {full}
-    _, warning = round_events(planned, planned.steps)
+    _, warning = task_action_events(planned, planned.steps)
     name = leader.snapshot.nodes[full].name
     assert f"with empty anonymous volumes; the data on {name} is kept" in warning.message

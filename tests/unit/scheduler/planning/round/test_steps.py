@@ -12,15 +12,15 @@ from dray.scheduler.planning.reconcile import (
     ForgetTask,
     MoveTask,
     NodeObservation,
-    Observed,
+    ObservedState,
     StopTask,
 )
-from dray.scheduler.planning.round.node_columns import NodeColumns, build_task_groups
+from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build_task_groups
 from dray.scheduler.planning.round.steps import (
-    AddEdit,
-    DropEdit,
-    Edit,
-    StopEdit,
+    AddTaskEdit,
+    AssignmentEdit,
+    RemoveTaskEdit,
+    StopTaskEdit,
     build_steps,
     needs_node,
 )
@@ -44,9 +44,9 @@ REVISION = ServiceRevision(1)
 DATA = VolumeKey("shop", "data")
 
 
-def observed(**conditions: NodeCondition) -> Observed:
+def observed(**conditions: NodeCondition) -> ObservedState:
     """Return nodes n1, n2 … in these conditions."""
-    return Observed(
+    return ObservedState(
         {
             node_id(int(name[1:])): NodeObservation(condition, 0.0, an_info(int(name[1:])))
             for name, condition in conditions.items()
@@ -80,8 +80,8 @@ def a_creation(number: int, *volumes: VolumeKey) -> CreateTask:
 
 
 def edits_of(
-    action: Action, now: Observed, placement: PlacementResult | None = None
-) -> tuple[Edit, ...]:
+    action: Action, now: ObservedState, placement: PlacementResult | None = None
+) -> tuple[AssignmentEdit, ...]:
     """Return what one action changes at once."""
     steps = build_steps(
         a_world(), now, [action], placement or PlacementResult(), epoch=EPOCH, now_unix_s=5.0
@@ -98,19 +98,19 @@ def test_a_stop_first_replacement_ends_the_old_task_only() -> None:
     """The new one is made by a later plan; no node is asked for."""
     move = a_move(UpdateOrder.STOP_FIRST)
     assert not needs_node(a_world(), UP, move)
-    assert edits_of(move, UP) == (StopEdit(node_id(1), task_id(1)),)
+    assert edits_of(move, UP) == (StopTaskEdit(node_id(1), task_id(1)),)
 
 
 def test_a_start_first_replacement_adds_the_new_task_only() -> None:
     """The old one is ended by a later plan; without room nothing is done."""
     move = a_move(UpdateOrder.START_FIRST)
-    assert edits_of(move, UP, placed(2)) == (AddEdit(node_id(2), NEW),)
+    assert edits_of(move, UP, placed(2)) == (AddTaskEdit(node_id(2), NEW),)
     assert edits_of(move, UP) == ()
 
 
 def test_a_move_off_a_node_that_is_gone_is_one_step() -> None:
     """Down or removed for good: the old task leaves as the new one comes, whatever the order."""
-    expected = (DropEdit(node_id(1), task_id(1)), AddEdit(node_id(2), NEW))
+    expected = (RemoveTaskEdit(node_id(1), task_id(1)), AddTaskEdit(node_id(2), NEW))
     move = a_move(UpdateOrder.STOP_FIRST, ActionReason.NODE_DOWN)
     assert edits_of(move, DOWN, placed(2)) == expected
     assert edits_of(move, DOWN) == (), "without room it stays where it was"
@@ -122,8 +122,8 @@ def test_ends_need_no_node() -> None:
     """A stop marks, a removal removes."""
     stop = StopTask(a_slot(), task_id(1), node_id(1), ActionReason.SCALED_DOWN)
     forget = ForgetTask(a_slot(), task_id(1), node_id(1), ActionReason.ENDED)
-    assert edits_of(stop, UP) == (StopEdit(node_id(1), task_id(1)),)
-    assert edits_of(forget, UP) == (DropEdit(node_id(1), task_id(1)),)
+    assert edits_of(stop, UP) == (StopTaskEdit(node_id(1), task_id(1)),)
+    assert edits_of(forget, UP) == (RemoveTaskEdit(node_id(1), task_id(1)),)
 
 
 def test_a_volume_is_pinned_once_with_its_first_task() -> None:
@@ -131,8 +131,8 @@ def test_a_volume_is_pinned_once_with_its_first_task() -> None:
     actions = [a_creation(1, DATA), a_creation(2, DATA)]
     first, second = build_steps(a_world(), UP, actions, placed(2, 2), epoch=EPOCH, now_unix_s=5.0)
     pin = VolumePin("shop", "data", node_id(2), 5.0, node_name="n2")
-    assert first.pins == ((volume_key("shop", "data"), pin),)
-    assert second.pins == ()
+    assert first.volume_pins == ((volume_key("shop", "data"), pin),)
+    assert second.volume_pins == ()
 
 
 def test_a_task_that_went_elsewhere_than_its_volume_waits() -> None:
@@ -156,19 +156,19 @@ def test_alike_tasks_are_one_group() -> None:
 
 
 def free_tasks(
-    fleet: NodeColumns, snapshot: Snapshot, now: Observed
+    fleet: ClusterViewBuilder, snapshot: Snapshot, now: ObservedState
 ) -> dict[NodeId, tuple[bool, int]]:
     """Return, for each node as placement sees it, whether it takes tasks, and how many it has."""
-    view = fleet.view(snapshot, now)
+    view = fleet.current_view(snapshot, now)
     return {
-        node.node_id: (node.accepts_new, sum(share.count for share in node.running))
+        node.node_id: (node.is_schedulable, sum(share.count for share in node.running_tasks))
         for node in view.nodes
     }
 
 
 def test_the_fleet_follows_the_cluster() -> None:
     """Conditions, assignments, new and removed nodes show in the next view."""
-    fleet = NodeColumns()
+    fleet = ClusterViewBuilder()
     snapshot = a_world()
     everyone = dict.fromkeys(("n1", "n2", "n3"), NodeCondition.READY)
     assert free_tasks(fleet, snapshot, observed(**everyone)) == {

@@ -14,7 +14,7 @@ from dray.model import (
     TaskUsage,
 )
 from dray.names import TaskId
-from dray.scheduler.planning.reconcile import NodeObservation, Observed, TaskIndex
+from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
 from dray.scheduler.planning.scaling import recommend_replicas
 from tests.builders import (
     GIB,
@@ -56,7 +56,9 @@ def test_only_tasks_that_serve_and_are_warm_count() -> None:
         )
         for number in range(1, 6)
     }
-    observed = Observed({node_id(2): NodeObservation(NodeCondition.UNREACHABLE, 0.0)}, attempts)
+    observed = ObservedState(
+        {node_id(2): NodeObservation(NodeCondition.UNREACHABLE, 0.0)}, attempts
+    )
     held = TaskIndex(snapshot)[a_key()]
     used = usage(400, 9_999, 9_999, 9_999, 9_999)
     cpu, memory, requests = recommend_replicas(record, held, observed, used, {}, 60.0, NOW_S)

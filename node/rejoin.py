@@ -18,14 +18,14 @@ from dray.daemon.log import Logger
 from dray.errors import DrayError
 from dray.utils.atomic_files import write_file
 
-__all__ = ["command", "rejoin"]
+__all__ = ["build_join_command", "rejoin"]
 
 JOIN_TIMEOUT: Final = "10m"  # for the scheduler there: a large cluster is copied first
 START_TIMEOUT_S: Final = 30.0
 _SYSTEMD_RUNTIME_DIRECTORY: Final = Path("/run/systemd/system")
 
 
-def command(message: Rejoin, token: Path, *, has_systemd: bool) -> tuple[str, ...]:
+def build_join_command(message: Rejoin, token: Path, *, has_systemd: bool) -> tuple[str, ...]:
     """Return the join command; it reads the token from a file, never from an argument."""
     join = (sys.executable, "-P", "-m", "dray.cli", "join", str(message.scheduler), "--token", "-")
     join += ("--wait", JOIN_TIMEOUT, *(("--manager",) if message.is_manager else ()))
@@ -48,7 +48,7 @@ async def rejoin(message: Rejoin, *, run_dir: Path, log: Logger) -> None:
 
 def _start_join(message: Rejoin, token: Path) -> None:
     has_systemd = _SYSTEMD_RUNTIME_DIRECTORY.is_dir() and shutil.which("systemd-run") is not None
-    argv = command(message, token, has_systemd=has_systemd)
+    argv = build_join_command(message, token, has_systemd=has_systemd)
     token.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     write_file(token, f"{message.token}\n".encode(), is_lasting=False)
     try:

@@ -15,61 +15,62 @@ from dray.cluster.node_messages import GRANT_S, GrantClaim, GrantReply, GrantReq
 from dray.model import SlotKey
 from dray.names import TaskId
 
-__all__ = ["Claim", "Grants"]
+__all__ = ["LeaseClaim", "LeaseTable"]
 
-UNANSWERED_MAX: Final = 16  # requests; older ones would grant nothing any more
+PENDING_REQUESTS_MAX: Final = 16  # requests; older ones would grant nothing any more
 
 
 @dataclass(frozen=True, slots=True)
-class Claim:
+class LeaseClaim:
     """The lease state of a singleton task that runs or is about to start.
 
     Attributes:
         slot: Its slot.
-        until_s: Its lease expiry; 0: it has no lease.
-        other_until_s: The expiry of another task's lease on the slot, from the last reply; 0: none.
+        expires_at_s: Its lease expiry; 0: it has no lease.
+        other_lease_expires_at_s: The expiry of another task's lease on the slot, from the last
+            reply; 0: none.
     """
 
     slot: SlotKey
-    until_s: float = 0.0
-    other_until_s: float = 0.0
+    expires_at_s: float = 0.0
+    other_lease_expires_at_s: float = 0.0
 
 
-class Grants:
+class LeaseTable:
     """The singleton leases of one node."""
 
     def __init__(self) -> None:
         """Start without any."""
-        self._claims: dict[TaskId, Claim] = {}
+        self._claims: dict[TaskId, LeaseClaim] = {}
         self._sent_at_s_by_sequence: dict[int, float] = {}
         self._sequence = 0
 
     @property
-    def claims(self) -> Mapping[TaskId, Claim]:
+    def claims(self) -> Mapping[TaskId, LeaseClaim]:
         """All claims, by task."""
         return MappingProxyType(self._claims)
 
-    def claim(self, task_id: TaskId, slot: SlotKey, until_s: float = 0.0) -> None:
+    def add_claim(self, task_id: TaskId, slot: SlotKey, until_s: float = 0.0) -> None:
         """Request a lease on a slot for a task; an existing claim keeps its lease."""
-        self._claims.setdefault(task_id, Claim(slot, until_s))
+        self._claims.setdefault(task_id, LeaseClaim(slot, until_s))
 
-    def drop(self, task_ids: Iterable[TaskId]) -> None:
+    def drop_claims(self, task_ids: Iterable[TaskId]) -> None:
         """Give up the claims of tasks that are over."""
         for task_id in task_ids:
             self._claims.pop(task_id, None)
 
-    def request(self, now_s: float, *, is_complete: bool) -> GrantRequest:
+    def build_request(self, now_s: float, *, is_complete: bool) -> GrantRequest:
         """Return the request to send now."""
         self._sequence += 1
         self._sent_at_s_by_sequence[self._sequence] = now_s
-        self._sent_at_s_by_sequence.pop(self._sequence - UNANSWERED_MAX, None)
+        self._sent_at_s_by_sequence.pop(self._sequence - PENDING_REQUESTS_MAX, None)
         claims = tuple(
-            GrantClaim(task_id, claim.slot, is_held=claim.until_s > now_s)
+            GrantClaim(task_id, claim.slot, is_held=claim.expires_at_s > now_s)
             for task_id, claim in sorted(self._claims.items())
         )
         return GrantRequest(self._sequence, is_complete, claims)
 
-    def take(self, reply: GrantReply) -> None:
+    def apply_reply(self, reply: GrantReply) -> None:
         """Apply the leader's reply; a reply to an unknown request changes nothing."""
         sent_at_s = self._sent_at_s_by_sequence.pop(reply.sequence, None)
         if sent_at_s is None:
@@ -79,8 +80,8 @@ class Grants:
             if claim is None:
                 continue
             if grant.wait_s:
-                claim = replace(claim, other_until_s=sent_at_s + grant.wait_s)
+                claim = replace(claim, other_lease_expires_at_s=sent_at_s + grant.wait_s)
             else:
-                until_s = max(claim.until_s, sent_at_s + GRANT_S)
-                claim = replace(claim, until_s=until_s, other_until_s=0.0)
+                until_s = max(claim.expires_at_s, sent_at_s + GRANT_S)
+                claim = replace(claim, expires_at_s=until_s, other_lease_expires_at_s=0.0)
             self._claims[grant.task_id] = claim

@@ -13,9 +13,9 @@ from typing import Final
 
 from dray.access.certificate_info import SERVER_RENEWAL_INTERVAL_S, Validity
 from dray.addresses import HostPort
-from dray.node.certificate.core.dates import date, days
+from dray.node.certificate.core.renewal_timing import format_rough_duration, format_utc_time
 
-__all__ = ["HandshakeResult", "Refusal", "diagnose_tls_failure"]
+__all__ = ["HandshakeResult", "TlsDiagnosis", "diagnose_tls_failure"]
 
 _SKEW_TOLERANCE_S: Final = 3_600.0
 _SET_CLOCK_COMMAND: Final = "`timedatectl set-ntp true`"
@@ -27,28 +27,29 @@ class HandshakeResult:
 
     Attributes:
         address: The scheduler's address.
-        life: The validity period of its certificate; None if the node does not trust its CA.
-        is_accepted: Whether it accepts the node's certificate.
+        server_validity: The validity period of its certificate; None if the node does not trust its
+            CA.
+        is_client_cert_accepted: Whether it accepts the node's certificate.
     """
 
     address: HostPort
-    life: Validity | None
-    is_accepted: bool = False
+    server_validity: Validity | None
+    is_client_cert_accepted: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class Refusal:
+class TlsDiagnosis:
     """Why a node's TLS connections fail.
 
     Attributes:
         problem: What is wrong.
-        repair: The command or action that fixes it.
-        is_clock: Whether the host's clock is at fault, rather than a certificate.
+        remedy: The command or action that fixes it.
+        is_clock_problem: Whether the host's clock is at fault, rather than a certificate.
     """
 
     problem: str
-    repair: str
-    is_clock: bool = False
+    remedy: str
+    is_clock_problem: bool = False
 
 
 def diagnose_tls_failure(
@@ -57,7 +58,7 @@ def diagnose_tls_failure(
     now_unix_s: float,
     *,
     is_issued: bool,
-) -> Refusal | None:
+) -> TlsDiagnosis | None:
     """Return why the TLS handshake fails, or None if there is no sign that it does.
 
     Args:
@@ -70,23 +71,25 @@ def diagnose_tls_failure(
         return _check_clock(node_validity, now_unix_s) or _check_expiry(
             node_validity, "ADDRESS", now_unix_s, is_issued
         )
-    server_validity, address = handshake.life, str(handshake.address)
+    server_validity, address = handshake.server_validity, str(handshake.address)
     if server_validity is None:
         problem = f"the scheduler at {address} has a certificate from another CA"
-        return Refusal(problem, _describe_remedy(address, is_issued))
+        return TlsDiagnosis(problem, _describe_remedy(address, is_issued))
     if (
-        handshake.is_accepted
-        and server_validity.begins_unix_s <= now_unix_s <= server_validity.ends_unix_s
+        handshake.is_client_cert_accepted
+        and server_validity.not_before_unix_s <= now_unix_s <= server_validity.expires_unix_s
     ):
         return None
     age_max_s = SERVER_RENEWAL_INTERVAL_S if is_issued else math.inf
     if clock := _check_clock(server_validity, now_unix_s, age_max_s):
         return clock
-    if now_unix_s > server_validity.ends_unix_s:
-        expiry = date(server_validity.ends_unix_s)
+    if now_unix_s > server_validity.expires_unix_s:
+        expiry = format_utc_time(server_validity.expires_unix_s)
         problem = f"the certificate of the scheduler at {address} expired on {expiry}"
-        return Refusal(problem, f"renew it, or correct this node's clock: {_SET_CLOCK_COMMAND}")
-    return _check_expiry(node_validity, address, now_unix_s, is_issued) or Refusal(
+        return TlsDiagnosis(
+            problem, f"renew it, or correct this node's clock: {_SET_CLOCK_COMMAND}"
+        )
+    return _check_expiry(node_validity, address, now_unix_s, is_issued) or TlsDiagnosis(
         f"the scheduler at {address} refuses this node's certificate",
         _describe_remedy(address, is_issued),
     )
@@ -94,11 +97,11 @@ def diagnose_tls_failure(
 
 def _check_expiry(
     validity: Validity, address: str, now_unix_s: float, is_issued: bool
-) -> Refusal | None:
-    if now_unix_s <= validity.ends_unix_s:
+) -> TlsDiagnosis | None:
+    if now_unix_s <= validity.expires_unix_s:
         return None
-    problem = f"this node's certificate expired on {date(validity.ends_unix_s)}"
-    return Refusal(problem, _describe_remedy(address, is_issued))
+    problem = f"this node's certificate expired on {format_utc_time(validity.expires_unix_s)}"
+    return TlsDiagnosis(problem, _describe_remedy(address, is_issued))
 
 
 def _describe_remedy(address: str, is_issued: bool) -> str:
@@ -109,7 +112,7 @@ def _describe_remedy(address: str, is_issued: bool) -> str:
 
 def _check_clock(
     validity: Validity, now_unix_s: float, age_max_s: float = math.inf
-) -> Refusal | None:
+) -> TlsDiagnosis | None:
     """Return a clock problem if a certificate's issue time proves that the clock is wrong.
 
     Args:
@@ -117,12 +120,10 @@ def _check_clock(
         now_unix_s: The clock.
         age_max_s: The certificate's maximum possible age.
     """
-    age_s = now_unix_s - validity.made_unix_s
+    age_s = now_unix_s - validity.issued_unix_s
     skew_s = min(0.0, age_s) or max(0.0, age_s - age_max_s)
     if abs(skew_s) <= _SKEW_TOLERANCE_S:
         return None
     side = "fast" if skew_s > 0 else "slow"
-    problem = (
-        f"this node's clock says {date(now_unix_s)} and is at least {days(abs(skew_s))} {side}"
-    )
-    return Refusal(problem, f"set it: {_SET_CLOCK_COMMAND}", is_clock=True)
+    problem = f"this node's clock says {format_utc_time(now_unix_s)} and is at least {format_rough_duration(abs(skew_s))} {side}"
+    return TlsDiagnosis(problem, f"set it: {_SET_CLOCK_COMMAND}", is_clock_problem=True)

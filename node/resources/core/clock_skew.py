@@ -13,15 +13,15 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-__all__ = ["SKEW_MAX_S", "TRANSIT_MAX_S", "ClockCheck"]
+__all__ = ["MESSAGE_DELAY_MAX_S", "SKEW_MAX_S", "ClockSkewEstimator"]
 
 SKEW_MAX_S: Final = 2.0  # tolerated offset; NTP keeps it far below
-TRANSIT_MAX_S: Final = 2.0  # assumed limit for the delay of a message that is not a response
+MESSAGE_DELAY_MAX_S: Final = 2.0  # assumed limit for the delay of a message that is not a response
 _CLOCK_STEP_BACK_MIN_S: Final = 60.0  # no message is this late: the scheduler's clock was corrected
 _SAMPLES_MAX: Final = 8
 
 
-class ClockCheck:
+class ClockSkewEstimator:
     """Estimates the clock's offset from the messages of one stream."""
 
     def __init__(self) -> None:
@@ -29,11 +29,11 @@ class ClockCheck:
         # (their wall clock minus our monotonic one, the longest possible delay of the message)
         self._samples: deque[tuple[float, float]] = deque(maxlen=_SAMPLES_MAX)
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Drop all messages: the next ones come from another scheduler."""
         self._samples.clear()
 
-    def heard(self, sent_unix_s: float, at_s: float, asked_at_s: float | None = None) -> None:
+    def add_sample(self, sent_unix_s: float, at_s: float, asked_at_s: float | None = None) -> None:
         """Record the sending time of a message.
 
         Args:
@@ -42,7 +42,7 @@ class ClockCheck:
             asked_at_s: When it was requested; None: it is not a response.
         """
         if sent_unix_s > 0:
-            transit_max_s = TRANSIT_MAX_S if asked_at_s is None else at_s - asked_at_s
+            transit_max_s = MESSAGE_DELAY_MAX_S if asked_at_s is None else at_s - asked_at_s
             if (
                 self._samples
                 and sent_unix_s - at_s < max(self._samples)[0] - _CLOCK_STEP_BACK_MIN_S
@@ -50,7 +50,7 @@ class ClockCheck:
                 self._samples.clear()
             self._samples.append((sent_unix_s - at_s, transit_max_s))
 
-    def off_s(self, at_s: float, unix_s: float) -> float:
+    def estimate_skew_s(self, at_s: float, unix_s: float) -> float:
         """Return by how much our clock is at least ahead (below 0: behind); 0: within tolerance.
 
         Args:
@@ -66,9 +66,9 @@ class ClockCheck:
             return min_skew_s
         return max_skew_s if max_skew_s < -SKEW_MAX_S else 0.0
 
-    def fault(self, at_s: float, unix_s: float) -> str:
+    def describe_skew(self, at_s: float, unix_s: float) -> str:
         """Return the fault message, or an empty string if the clock is right."""
-        skew_s = self.off_s(at_s, unix_s)
+        skew_s = self.estimate_skew_s(at_s, unix_s)
         if skew_s == 0.0:
             return ""
         side = "ahead of" if skew_s > 0 else "behind"

@@ -23,9 +23,9 @@ from dray.docker_api.core.requests import (
 )
 from dray.docker_api.core.values import Json
 
-__all__ = ["SPELLING_LABEL", "record_spelling", "restore_spelling"]
+__all__ = ["ORIGINAL_FORMAT_LABEL", "record_original_format", "restore_original_format"]
 
-SPELLING_LABEL: Final = "docker-api.dray.spelling"
+ORIGINAL_FORMAT_LABEL: Final = "docker-api.dray.spelling"
 _DEFAULT_UPDATE_CONFIG: Final = {
     "Parallelism": 1,
     "Delay": 0,
@@ -55,7 +55,7 @@ _STRING_NORMALIZERS: Final[Mapping[str, Callable[[str], str]]] = {
 """For each kind of string, a function that maps equivalent spellings to the same value."""
 
 
-def record_spelling(sent: Json, told: Json) -> str:
+def record_original_format(sent: Json, told: Json) -> str:
     """Return the value of the spelling label; empty if none is needed.
 
     Args:
@@ -79,12 +79,12 @@ def record_spelling(sent: Json, told: Json) -> str:
     return json.dumps(kept, ensure_ascii=False) if kept else ""
 
 
-def restore_spelling(told: Json, label: str, *, with_defaults: bool) -> Json:
+def restore_original_format(told: Json, label: str, *, with_defaults: bool) -> Json:
     """Return a `ServiceSpec` as the client sent it.
 
     Args:
         told: dray's normalized form, with all defaults.
-        label: The result of `record_spelling`.
+        label: The result of `record_original_format`.
         with_defaults: Keep the defaults that were not sent.
     """
     note, restored = _parse_format_label(label), copy.deepcopy(told)

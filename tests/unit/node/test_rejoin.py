@@ -7,7 +7,7 @@ import pytest
 from dray.addresses import HostPort
 from dray.cli.commands import join
 from dray.cluster.node_messages import Rejoin
-from dray.node.rejoining import command
+from dray.node.rejoin import build_join_command
 
 TOKEN = "DRAY-1-SECRET"
 
@@ -19,7 +19,7 @@ def test_the_command_is_one_that_dray_takes(has_systemd, is_manager):
     import argparse
 
     message = Rejoin(HostPort("192.0.2.1", 7400), TOKEN, is_manager)
-    argv = command(message, Path("/run/dray/join.token"), has_systemd=has_systemd)
+    argv = build_join_command(message, Path("/run/dray/join.token"), has_systemd=has_systemd)
     assert TOKEN not in " ".join(argv)
     assert (argv[0] == "systemd-run") is has_systemd
     parser = argparse.ArgumentParser()

@@ -5,19 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from dray.compose.canonical.implied import project_name_of
-from dray.docker_api.core.names import NO_STACK, STACK_LABEL
+from dray.compose.canonical.implied import normalise_project_name
+from dray.docker_api.core.names import STACK_LABEL, STANDALONE_SERVICES_PROJECT
 from dray.docker_api.core.requests import get_object, get_string, get_string_map
 from dray.docker_api.core.values import Json
 
 __all__ = [
     "Stack",
     "SwarmSnapshot",
+    "get_labels",
+    "get_node_host_name",
+    "get_stack_name",
     "group_into_stacks",
-    "host_name",
-    "is_down",
-    "labels_of",
-    "stack_of",
+    "is_node_down",
 ]
 
 
@@ -33,7 +33,8 @@ class SwarmSnapshot:
         configs: The configs, with their data.
         secrets: The secrets; the API never returns their data.
         network_mount_points: The mount points of network file systems on this host.
-        held: For each service stopped for the migration, by id, the nodes that had its data.
+        data_nodes_by_suspended_service: For each service stopped for the migration, by id, the
+            nodes that had its data.
     """
 
     services: tuple[Json, ...] = ()
@@ -43,7 +44,7 @@ class SwarmSnapshot:
     configs: tuple[Json, ...] = ()
     secrets: tuple[Json, ...] = ()
     network_mount_points: tuple[str, ...] = ()
-    held: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    data_nodes_by_suspended_service: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,24 +62,24 @@ class Stack:
     services: Mapping[str, Json] = field(default_factory=dict)
 
 
-def host_name(node: Json) -> str:
+def get_node_host_name(node: Json) -> str:
     """Return a Swarm node's host name."""
     return get_string(get_object(node, "Description"), "Hostname")
 
 
-def is_down(node: Json) -> bool:
+def is_node_down(node: Json) -> bool:
     """Return whether the Swarm has lost a node; one that joined again has such an entry, too."""
     return get_string(get_object(node, "Status"), "State") == "down"
 
 
-def labels_of(listed: Json) -> dict[str, str]:
+def get_labels(listed: Json) -> dict[str, str]:
     """Return the labels of something that is listed; only networks have them at the top."""
     return get_string_map(get_object(listed, "Spec") or listed, "Labels")
 
 
-def stack_of(listed: Json) -> str:
+def get_stack_name(listed: Json) -> str:
     """Return the stack that something belongs to; empty: none."""
-    return labels_of(listed).get(STACK_LABEL, "")
+    return get_labels(listed).get(STACK_LABEL, "")
 
 
 def group_into_stacks(services: Iterable[Json]) -> tuple[Stack, ...]:
@@ -86,16 +87,16 @@ def group_into_stacks(services: Iterable[Json]) -> tuple[Stack, ...]:
     by_stack: dict[str, dict[str, Json]] = {}
     for service in services:
         name = get_string(get_object(service, "Spec"), "Name")
-        stack = stack_of(service)
+        stack = get_stack_name(service)
         short_name = name.removeprefix(f"{stack}_") if stack else name
         by_stack.setdefault(stack, {})[short_name] = service
-    taken = {NO_STACK} if "" in by_stack else set()
+    taken = {STANDALONE_SERVICES_PROJECT} if "" in by_stack else set()
     result = []
     for name in sorted(by_stack, key=lambda stack_name: (not stack_name, stack_name)):
         project = (
-            NO_STACK
+            STANDALONE_SERVICES_PROJECT
             if not name
-            else _make_unique_project_name(project_name_of(name) or "stack", taken)
+            else _make_unique_project_name(normalise_project_name(name) or "stack", taken)
         )
         taken.add(project)
         result.append(Stack(name, project, dict(sorted(by_stack[name].items()))))

@@ -16,18 +16,18 @@ from typing import Final
 
 from dray.addresses import HostPort
 from dray.clock import Clock
-from dray.daemon.tasks import first_of
+from dray.daemon.tasks import wait_for_first
 from dray.model import Member, MemberState, ReachKind
 from dray.node.interfaces import Discovery
 from dray.retry import Backoff
 
-__all__ = ["is_host_silent", "next_leader"]
+__all__ = ["is_host_unresponsive", "wait_for_next_leader"]
 
 CHECK_INTERVAL_S: Final = 0.1  # view changes within this time are checked together
 RETRY_BACKOFF: Final = Backoff(first_s=0.25, max_s=8.0)  # after each round of the schedulers
 
 
-def is_host_silent(discovery: Discovery, host: str) -> bool:
+def is_host_unresponsive(discovery: Discovery, host: str) -> bool:
     """Return whether the host at an address responds to nothing at all.
 
     Uses this node's own probe result or, without one, the reason for which peers declared it dead.
@@ -50,7 +50,7 @@ def _is_reported_unresponsive(member: Member) -> bool:
     return member.state is MemberState.DEAD and member.heard_reach is ReachKind.SILENT
 
 
-async def next_leader(
+async def wait_for_next_leader(
     leader: HostPort,
     schedulers: Callable[[], Sequence[HostPort]],
     query_leader: Callable[[HostPort], Awaitable[HostPort | None]],
@@ -71,9 +71,11 @@ async def next_leader(
         await _wait_for_responsiveness_change(discovery, leader.host, clock, is_unresponsive=False)
         await _wait_for_responsiveness_change(discovery, leader.host, clock, is_unresponsive=True)
         rounds = 0
-        while is_host_silent(discovery, leader.host):
+        while is_host_unresponsive(discovery, leader.host):
             for address in schedulers():
-                if address.host != leader.host and not is_host_silent(discovery, address.host):
+                if address.host != leader.host and not is_host_unresponsive(
+                    discovery, address.host
+                ):
                     new_leader = await query_leader(address)
                     if new_leader is not None and new_leader != leader:
                         return new_leader
@@ -84,10 +86,10 @@ async def next_leader(
 async def _wait_for_responsiveness_change(
     discovery: Discovery, host: str, clock: Clock, *, is_unresponsive: bool
 ) -> None:
-    """Wait until `is_host_silent` for a host equals `is_unresponsive`."""
+    """Wait until `is_host_unresponsive` for a host equals `is_unresponsive`."""
     view = number = -1
-    while is_host_silent(discovery, host) is not is_unresponsive:
-        results = await first_of(discovery.wait_view(view), discovery.wait_evidence(number))
+    while is_host_unresponsive(discovery, host) is not is_unresponsive:
+        results = await wait_for_first(discovery.wait_view(view), discovery.wait_evidence(number))
         view = results[0].sequence if 0 in results else view
         number = results.get(1, number)
         await clock.sleep(CHECK_INTERVAL_S)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-__all__ = ["OUTPUT_BYTES_MAX", "OUTPUT_LENGTH_MAX", "describe_check_failure", "last_output"]
+__all__ = ["OUTPUT_BYTES_MAX", "OUTPUT_LENGTH_MAX", "describe_check_failure", "format_output_tail"]
 
 OUTPUT_LENGTH_MAX: Final = 300  # characters; a reason has 500 at most
 OUTPUT_BYTES_MAX: Final = 4_096  # of the output's end, enough for so many characters
@@ -18,7 +18,7 @@ _ESCAPE_SEQUENCES: Final = re.compile(  # control sequences of terminals (ECMA-4
 )
 
 
-def last_output(output: str | bytes) -> str:
+def format_output_tail(output: str | bytes) -> str:
     """Return the end of a program's output; may be empty."""
     line = _to_plain_line(output.decode(errors="replace") if isinstance(output, bytes) else output)
     return line if len(line) <= OUTPUT_LENGTH_MAX else "…" + line[1 - OUTPUT_LENGTH_MAX :]
@@ -34,7 +34,7 @@ def describe_check_failure(exit_code: int, output: str) -> str:
     if exit_code < 0:
         line = _to_plain_line(output).removesuffix(": unknown")  # runc's empty ending
         return line if len(line) <= OUTPUT_LENGTH_MAX else line[: OUTPUT_LENGTH_MAX - 1] + "…"
-    tail = last_output(output)
+    tail = format_output_tail(output)
     return f"exit code {exit_code}: {tail}" if tail else f"exit code {exit_code}"
 
 

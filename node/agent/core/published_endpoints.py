@@ -25,16 +25,22 @@ from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.task import TaskState
 from dray.node.dns.core.zone import DnsClient
 
-__all__ = ["endpoint_of", "is_restarting_soon", "is_served", "list_dns_clients", "service_facts"]
+__all__ = [
+    "build_endpoint",
+    "build_service_facts",
+    "has_endpoint",
+    "is_restarting_soon",
+    "list_dns_clients",
+]
 
 _EXPOSE_PATTERN: Final = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/(tcp|udp|sctp))?")
 _PORTS_PER_ENDPOINT_MAX: Final = 64  # ports of one endpoint that are published
 _SERVING_STATES: Final = (AttemptState.RUNNING, AttemptState.STOPPING)
-RESTART_SOON_S: Final = 1.0  # a TCP client retransmits its SYN after this time
-FAILURES_MAX: Final = 3  # consecutive ones, after which the endpoint is no longer kept
+QUICK_RESTART_MAX_S: Final = 1.0  # a TCP client retransmits its SYN after this time
+CONSECUTIVE_FAILURES_MAX: Final = 3  # consecutive ones, after which the endpoint is no longer kept
 
 
-def service_facts(
+def build_service_facts(
     assigned: AssignedTasks, states: Iterable[TaskState], node_address: str
 ) -> Mapping[ServiceKey, ServiceFacts]:
     """Return what the node publishes, by service, for all services that it has a task of.
@@ -48,30 +54,30 @@ def service_facts(
     entries: dict[ServiceKey, TaskSpecEntry] = {}
     endpoints: defaultdict[ServiceKey, list[Endpoint]] = defaultdict(list)
     for task in assigned.assignment.tasks:
-        entry = assigned.entry(task)
+        entry = assigned.get_spec_entry(task)
         newest = entries.get(entry.service)
         if newest is None or newest.service_revision < entry.service_revision:
             entries[entry.service] = entry
         state = by_id.get(task.task_id)
-        if state is not None and (is_served(state) or is_restarting_soon(state)):
-            parts = assigned.parts(task.slot.project)
-            endpoints[entry.service].append(endpoint_of(task, entry, parts, state, node_address))
+        if state is not None and (has_endpoint(state) or is_restarting_soon(state)):
+            parts = assigned.get_project_parts(task.slot.project)
+            endpoints[entry.service].append(build_endpoint(task, entry, parts, state, node_address))
     return {
         service: ServiceFacts(
             entry.service_revision,
-            vip=_find_service_vip(assigned.parts(service.project), service.service),
+            vip=_find_service_vip(assigned.get_project_parts(service.project), service.service),
             published=tuple(port for port in entry.ports if port.mode is PublishMode.INGRESS),
             affinity=entry.client_ip_affinity,
             endpoints=tuple(
                 sorted(endpoints[service], key=lambda endpoint: (endpoint.slot, endpoint.task_id))
             ),
-            static=_list_static_addresses(entry, assigned.parts(service.project)),
+            static=_list_static_addresses(entry, assigned.get_project_parts(service.project)),
         )
         for service, entry in entries.items()
     }
 
 
-def is_served(state: TaskState) -> bool:
+def has_endpoint(state: TaskState) -> bool:
     """Return whether a task has an endpoint to publish."""
     return state.state in _SERVING_STATES and bool(state.container_id)
 
@@ -82,12 +88,17 @@ def is_restarting_soon(state: TaskState) -> bool:
     It gets the same address, so a client that finds no other endpoint can wait for it instead of
     being refused.
     """
-    if not state.address or not state.is_wanted or state.tries or state.failures > FAILURES_MAX:
+    if (
+        not state.address
+        or not state.is_wanted
+        or state.tries
+        or state.failures > CONSECUTIVE_FAILURES_MAX
+    ):
         return False
-    if state.is_asleep:
+    if state.is_scaled_to_zero:
         return True
-    if state.is_ended:
-        return 0.0 < state.next_attempt_unix_s <= state.since_unix_s + RESTART_SOON_S
+    if state.has_attempt_ended:
+        return 0.0 < state.next_attempt_unix_s <= state.since_unix_s + QUICK_RESTART_MAX_S
     return state.attempt > 1 and state.state < AttemptState.RUNNING and not state.reason
 
 
@@ -106,7 +117,7 @@ def list_dns_clients(
     ] = {}  # the same for all replicas
     for state in states:
         task = assigned.tasks.get(state.task_id)
-        if task is None or not state.address or state.is_ended:
+        if task is None or not state.address or state.has_attempt_ended:
             continue
         revision_key = (task.slot.service_key, task.service_revision)
         client = by_revision.get(revision_key) or _build_dns_client(assigned, task)
@@ -117,8 +128,8 @@ def list_dns_clients(
 
 
 def _build_dns_client(assigned: AssignedTasks, task: TaskAssignment) -> DnsClient:
-    project, template = task.slot.project, assigned.entry(task).template
-    names = {network.key: network.name for network in assigned.parts(project).networks}
+    project, template = task.slot.project, assigned.get_spec_entry(task).template
+    names = {network.key: network.name for network in assigned.get_project_parts(project).networks}
     networks = frozenset(
         names.get(attachment.network, attachment.network) for attachment in template.networks
     )
@@ -144,7 +155,7 @@ def _find_service_vip(parts: ProjectParts, service: str) -> str:
     )
 
 
-def endpoint_of(
+def build_endpoint(
     task: TaskAssignment,
     entry: TaskSpecEntry,
     parts: ProjectParts,
@@ -171,7 +182,7 @@ def endpoint_of(
         task.epoch,
         address=node_address if is_host else state.address,
         address6=state.address6,
-        health=state.health if is_served(state) else Health.STARTING,
+        health=state.health if has_endpoint(state) else Health.STARTING,
         draining=state.state is AttemptState.STOPPING,
         ports=_list_endpoint_ports(entry),
         networks=tuple(sorted({network for network, _ in attached})),

@@ -1,6 +1,7 @@
 """Provides no-op network and discovery implementations, used while a node joins and in tests.
 
-`PlainNetwork` attaches every container to one existing Docker network; `NoDiscovery` has no peers.
+`SingleDockerNetwork` attaches every container to one existing Docker network; `NullDiscovery` has
+no peers.
 """
 
 from __future__ import annotations
@@ -26,15 +27,15 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId, TaskId
-from dray.node.agent.tasks.task_table import Signal
-from dray.node.interfaces import Attached, AttachRefused, NetworkConfig
+from dray.node.agent.tasks.task_table import ChangeSignal
+from dray.node.interfaces import AttachRefused, NetworkConfig, TaskNetworkAttachment
 from dray.node.runtime.interface import ContainerNetwork
-from dray.node.runtime.interface import HostPort as ForwardedPort
+from dray.node.runtime.interface import HostPortBinding as ForwardedPort
 
-__all__ = ["NoDiscovery", "PlainNetwork"]
+__all__ = ["NullDiscovery", "SingleDockerNetwork"]
 
 
-class PlainNetwork:
+class SingleDockerNetwork:
     """A `NodeNetwork` that consists of one existing Docker network."""
 
     def __init__(self, name: str = "none") -> None:
@@ -50,22 +51,22 @@ class PlainNetwork:
         template: TaskTemplate,
         parts: ProjectParts,
         ports: tuple[PublishedPort, ...] = (),
-    ) -> Attached | AttachRefused:
+    ) -> TaskNetworkAttachment | AttachRefused:
         """Attach to the Docker network, with the ports that are published in host mode."""
         forwarded = tuple(
             ForwardedPort(port.target, port.published, port.protocol.name.lower(), port.host_ip)
             for port in ports
             if port.mode is PublishMode.HOST and self._name != "none"
         )
-        return Attached(ContainerNetwork(self._name, ports=forwarded))
+        return TaskNetworkAttachment(ContainerNetwork(self._name, ports=forwarded))
 
-    async def adopt(self, task_id: TaskId, address: str, address6: str) -> None:
+    async def adopt_addresses(self, task_id: TaskId, address: str, address6: str) -> None:
         """Do nothing: Docker manages the addresses."""
 
-    async def release(self, task_id: TaskId) -> None:
+    async def release_addresses(self, task_id: TaskId) -> None:
         """Do nothing: Docker manages the addresses."""
 
-    async def connections(self, pid: int) -> int:
+    async def count_connections(self, pid: int) -> int:
         """Return 0: connections are not counted."""
         return 0
 
@@ -73,14 +74,14 @@ class PlainNetwork:
         """Return True without checking."""
         return True
 
-    async def watch(self, watched: Mapping[str, bool]) -> None:
+    async def watch_addresses(self, watched: Mapping[str, bool]) -> None:
         """Do nothing: connections are not watched."""
 
-    async def arrivals(self) -> frozenset[str]:
+    async def pop_contacted_addresses(self) -> frozenset[str]:
         """Return nothing."""
         return frozenset()
 
-    def problems(self) -> tuple[Fault, ...]:
+    def list_faults(self) -> tuple[Fault, ...]:
         """Return nothing."""
         return ()
 
@@ -123,13 +124,13 @@ class EmptyView:
         return False
 
 
-class NoDiscovery:
+class NullDiscovery:
     """A `Discovery` without peers; it records what was published."""
 
     def __init__(self) -> None:
         self.services: dict[ServiceKey, ServiceFacts] = {}
         self.facts: dict[str, bytes] = {}
-        self.changed = Signal()
+        self.changed = ChangeSignal()
 
     def view(self) -> EmptyView:
         """Return an empty view."""
@@ -145,9 +146,9 @@ class NoDiscovery:
         self.services.pop(service, None)
         if facts is not None:
             self.services[service] = facts
-        self.changed.send()
+        self.changed.notify()
 
-    def publish(self, name: str, value: bytes | None) -> None:
+    def publish_fact(self, name: str, value: bytes | None) -> None:
         """Record it."""
         self.facts.pop(name, None)
         if value is not None:
@@ -168,11 +169,11 @@ class NoDiscovery:
     def join(self, seeds: Iterable[HostPort]) -> None:
         """Do nothing."""
 
-    def remove(self, node_ids: Iterable[NodeId]) -> None:
+    def remove_nodes(self, node_ids: Iterable[NodeId]) -> None:
         """Do nothing."""
 
     async def leave(self) -> None:
         """Do nothing."""
 
-    async def withdrawn(self, service: ServiceKey) -> None:
+    async def wait_until_propagated(self, service: ServiceKey) -> None:
         """Return at once: there are no clients elsewhere."""

@@ -37,17 +37,25 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from dray.errors import InvalidRequest
 from dray.model import GossipKey
 from dray.names import ClusterId, id_bytes
-from dray.node.gossip.core.wire.binary import Malformed
+from dray.node.gossip.core.wire.binary import MalformedData
 from dray.node.gossip.core.wire.datagrams import FORMAT_BYTE, HEADER_BYTES
 from dray.node.gossip.core.wire.messages import cluster_tag
 
-__all__ = ["KEYS_MAX", "SALT_BYTES", "SEAL_BYTES", "Decrypted", "Sealer"]
+__all__ = [
+    "ENCRYPTION_OVERHEAD_BYTES",
+    "KEYRING_KEYS_MAX",
+    "SALT_BYTES",
+    "DecryptedMessage",
+    "GossipCipher",
+]
 
-KEYS_MAX: Final = 8  # of one keyring: two during a rotation, and room for a stuck one
+KEYRING_KEYS_MAX: Final = 8  # of one keyring: two during a rotation, and room for a stuck one
 KEY_BYTES: Final = 32
 KEY_ID_MAX: Final = 255
 SALT_BYTES: Final = 4
-SENDERS_MAX: Final = 4_096  # whose counters and ciphers are remembered; the longest silent go first
+TRACKED_SENDERS_MAX: Final = (
+    4_096  # whose counters and ciphers are remembered; the longest silent go first
+)
 REPLAY_WINDOW: Final = 1_024  # datagrams that may overtake one another
 
 _ENCRYPTED_FORMAT_BYTE: Final = 0xD2
@@ -56,39 +64,41 @@ _CIPHERTEXT_PREFIX: Final = struct.Struct(
 )  # key id, sender's primary key id, counter, salt
 _KEY_IDS_BYTES: Final = 2
 _AUTH_TAG_BYTES: Final = 16
-SEAL_BYTES: Final = _CIPHERTEXT_PREFIX.size + _AUTH_TAG_BYTES
+ENCRYPTION_OVERHEAD_BYTES: Final = _CIPHERTEXT_PREFIX.size + _AUTH_TAG_BYTES
 _REPLAY_WINDOW_MASK: Final = (1 << REPLAY_WINDOW) - 1
 
 
-class Decrypted(NamedTuple):
+class DecryptedMessage(NamedTuple):
     """A decrypted message, and the id of its sender's primary key."""
 
-    plain: bytes
-    primary: int
+    plaintext: bytes
+    sender_primary_key_id: int
 
 
 @dataclass(slots=True)
 class _ReplayWindow:
-    """Which counters of one sender were seen: bit n of `seen` is `highest` - n."""
+    """Which counters of one sender were seen: bit n of `seen_bitmap` is `highest_counter` - n."""
 
-    life: int
-    highest: int = 0
-    seen: int = 0
+    boot_number: int
+    highest_counter: int = 0
+    seen_bitmap: int = 0
 
-    def take(self, counter: int) -> bool:
+    def accept_if_new(self, counter: int) -> bool:
         """Return whether a counter is new, and remember it."""
-        ahead = counter - self.highest
+        ahead = counter - self.highest_counter
         if ahead > 0:
-            self.seen = ((self.seen << min(ahead, REPLAY_WINDOW)) | 1) & _REPLAY_WINDOW_MASK
-            self.highest = counter
+            self.seen_bitmap = (
+                (self.seen_bitmap << min(ahead, REPLAY_WINDOW)) | 1
+            ) & _REPLAY_WINDOW_MASK
+            self.highest_counter = counter
             return True
-        if -ahead >= REPLAY_WINDOW or self.seen >> -ahead & 1:
+        if -ahead >= REPLAY_WINDOW or self.seen_bitmap >> -ahead & 1:
             return False
-        self.seen |= 1 << -ahead
+        self.seen_bitmap |= 1 << -ahead
         return True
 
 
-class Sealer:
+class GossipCipher:
     """Encrypts and decrypts messages for one daemon boot. Not thread-safe."""
 
     def __init__(self, cluster_id: ClusterId, keys: Iterable[GossipKey]) -> None:
@@ -114,8 +124,10 @@ class Sealer:
                 an id, or one is not 32 bytes long. The previous keyring stays.
         """
         ring = list(keys)
-        if not 0 < len(ring) <= KEYS_MAX or len({key.key_id for key in ring}) < len(ring):
-            raise InvalidRequest(f"a gossip keyring has 1 to {KEYS_MAX} keys with different ids")
+        if not 0 < len(ring) <= KEYRING_KEYS_MAX or len({key.key_id for key in ring}) < len(ring):
+            raise InvalidRequest(
+                f"a gossip keyring has 1 to {KEYRING_KEYS_MAX} keys with different ids"
+            )
         primary = [key.key_id for key in ring if key.primary]
         if len(primary) != 1:
             raise InvalidRequest(f"a gossip keyring has one primary key, this has {len(primary)}")
@@ -128,7 +140,7 @@ class Sealer:
         self._primary_key_id = primary[0]
         self._ciphers.clear()
 
-    def seal(self, plain: bytes, salt: bytes, key_id: int | None = None) -> bytes:
+    def encrypt(self, plain: bytes, salt: bytes, key_id: int | None = None) -> bytes:
         """Return a message sealed under the next counter.
 
         Args:
@@ -153,29 +165,29 @@ class Sealer:
         sealed = cipher.encrypt(nonce, plain[HEADER_BYTES:], self._associated_data(header, prefix))
         return header + prefix + sealed
 
-    def open(self, sealed: bytes) -> Decrypted | Malformed:
+    def decrypt(self, sealed: bytes) -> DecryptedMessage | MalformedData:
         """Return the message that was sealed, or why it is to be dropped. Never raises."""
         body_at = HEADER_BYTES + _CIPHERTEXT_PREFIX.size
         if len(sealed) < body_at + _AUTH_TAG_BYTES or sealed[0] != _ENCRYPTED_FORMAT_BYTE:
-            return Malformed("not encrypted")
+            return MalformedData("not encrypted")
         header, prefix = sealed[:HEADER_BYTES], sealed[HEADER_BYTES:body_at]
         if header[1:9] != self._cluster_tag:
-            return Malformed("of another cluster")
+            return MalformedData("of another cluster")
         key_id, primary, counter, salt = _CIPHERTEXT_PREFIX.unpack(prefix)
         if key_id not in self._keys:
-            return Malformed(f"encrypted with key {key_id}, which is not in the keyring")
+            return MalformedData(f"encrypted with key {key_id}, which is not in the keyring")
         cached = self._get_cached_cipher(key_id, header)
         cipher = cached or self._derive_cipher(key_id, header)
         nonce = salt + counter.to_bytes(8, "big")
         try:
             plain = cipher.decrypt(nonce, sealed[body_at:], self._associated_data(header, prefix))
         except InvalidTag:
-            return Malformed("authentication failed")
+            return MalformedData("authentication failed")
         if cached is None:  # cache only after authentication, so forged senders use no memory
             self._cache_cipher(key_id, header, cipher)
         if not self._passes_replay_check(header, counter):
-            return Malformed("replayed message")
-        return Decrypted(bytes((FORMAT_BYTE,)) + header[1:] + plain, primary)
+            return MalformedData("replayed message")
+        return DecryptedMessage(bytes((FORMAT_BYTE,)) + header[1:] + plain, primary)
 
     def _associated_data(self, header: bytes, prefix: bytes) -> bytes:
         return self._cluster_id_bytes + header + prefix[:_KEY_IDS_BYTES]
@@ -193,16 +205,16 @@ class Sealer:
         return AESGCM(kdf.derive(self._keys[key_id]))
 
     def _cache_cipher(self, key_id: int, header: bytes, cipher: AESGCM) -> None:
-        while len(self._ciphers) >= SENDERS_MAX:
+        while len(self._ciphers) >= TRACKED_SENDERS_MAX:
             self._ciphers.popitem(last=False)
         self._ciphers[(key_id, header)] = cipher
 
     def _passes_replay_check(self, header: bytes, counter: int) -> bool:
         sender, life = header[9:25], int.from_bytes(header[25:], "big")
         window = self._replay_windows.get(sender)
-        if window is None or window.life < life:
-            while window is None and len(self._replay_windows) >= SENDERS_MAX:
+        if window is None or window.boot_number < life:
+            while window is None and len(self._replay_windows) >= TRACKED_SENDERS_MAX:
                 self._replay_windows.popitem(last=False)
             window = self._replay_windows[sender] = _ReplayWindow(life)
         self._replay_windows.move_to_end(sender)
-        return window.life == life and window.take(counter)
+        return window.boot_number == life and window.accept_if_new(counter)

@@ -8,12 +8,12 @@ from typing import Final
 from dray.access.certificate_info import Validity
 
 __all__ = [
-    "date",
-    "days",
+    "compute_renewal_unix_s",
+    "format_rough_duration",
+    "format_utc_time",
     "is_expiring_soon",
     "poll_interval_s",
     "renew_after_rotation_unix_s",
-    "renew_unix_s",
     "retry_bounds_s",
 ]
 
@@ -30,14 +30,14 @@ _RETRY_MIN_S: Final = 10.0
 _RETRY_MAX_S: Final = 3_600.0
 
 
-def renew_unix_s(validity: Validity, jitter: float) -> float:
+def compute_renewal_unix_s(validity: Validity, jitter: float) -> float:
     """Return when to renew a certificate.
 
     Args:
         validity: The certificate's validity period.
         jitter: Jitter from 0 to 1, drawn once per certificate.
     """
-    return validity.ends_unix_s - validity.length_s * (
+    return validity.expires_unix_s - validity.lifetime_s * (
         _RENEW_AT_REMAINING_FRACTION - _JITTER_FRACTION * jitter
     )
 
@@ -51,34 +51,34 @@ def renew_after_rotation_unix_s(validity: Validity, now_unix_s: float, jitter: f
         jitter: Jitter from 0 to 1, which spreads the renewals of many nodes.
     """
     return now_unix_s + jitter * min(
-        _ROTATION_JITTER_S, validity.length_s / _POLLS_PER_VALIDITY_MIN
+        _ROTATION_JITTER_S, validity.lifetime_s / _POLLS_PER_VALIDITY_MIN
     )
 
 
 def retry_bounds_s(validity: Validity) -> tuple[float, float]:
     """Return the initial and maximum retry delay, each at most 1/60 of the validity period."""
-    share_s = validity.length_s / _POLLS_PER_VALIDITY_MIN
+    share_s = validity.lifetime_s / _POLLS_PER_VALIDITY_MIN
     return min(_RETRY_MIN_S, share_s), min(_RETRY_MAX_S, share_s)
 
 
 def poll_interval_s(validity: Validity) -> float:
     """Return the interval between checks of whether a renewal is due."""
-    return min(_POLL_INTERVAL_S, validity.length_s / _POLLS_PER_VALIDITY_MIN)
+    return min(_POLL_INTERVAL_S, validity.lifetime_s / _POLLS_PER_VALIDITY_MIN)
 
 
 def is_expiring_soon(validity: Validity, now_unix_s: float) -> bool:
     """Return whether a certificate expires so soon that an operator should be warned."""
-    return validity.ends_unix_s - now_unix_s < min(
-        _WARN_BEFORE_EXPIRY_S, validity.length_s * _WARN_AT_REMAINING_FRACTION
+    return validity.expires_unix_s - now_unix_s < min(
+        _WARN_BEFORE_EXPIRY_S, validity.lifetime_s * _WARN_AT_REMAINING_FRACTION
     )
 
 
-def date(unix_s: float) -> str:
+def format_utc_time(unix_s: float) -> str:
     """Format a time for display, in UTC."""
     return f"{datetime.datetime.fromtimestamp(unix_s, datetime.UTC):%Y-%m-%d %H:%M} UTC"
 
 
-def days(duration_s: float) -> str:
+def format_rough_duration(duration_s: float) -> str:
     """Format a duration in the largest unit of which it has at least two."""
     for unit_s, name in ((86_400, "days"), (3_600, "hours"), (60, "minutes")):
         if duration_s >= 2 * unit_s:
