@@ -72,7 +72,7 @@ class NodeConnectorFactory:
         return replace(self._context, settings=replace(self._node_settings, hosts=hosts))
 
     def connector_for_caller(self, task: TaskId | None) -> ContextConnector:
-        """Return a connector that calls `context_for_caller` again whenever it reconnects. Blocks."""
+        """Return a connector that calls `context_for_caller` on every reconnect. Blocks."""
         return ContextConnector(
             self.context_for_caller(task), task, lambda *_: self.context_for_caller(task)
         )

@@ -28,7 +28,7 @@ _STATES_WITH_CONTAINER: Final = frozenset(
 
 
 class LocalNodeIdentity(Protocol):
-    """The node daemon's stored identity and connection settings; see `dray.node.cleanup.Former`."""
+    """The node daemon's stored identity and connection settings; see `NodeInstallation`."""
 
     @property
     def node_id(self) -> str:

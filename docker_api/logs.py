@@ -114,7 +114,7 @@ class _LineEncoder:
     """
 
     def __init__(self, how: LogFormat, only: TaskId | None = None) -> None:
-        """Encode lines in the format `log_format`; with `only`, just those of one task."""
+        """Encode lines in the format `how`; with `only`, just those of one task."""
         self.log_format = how
         self._only_task_id = only
         self._node_ids_by_task: dict[TaskId, str] = {}

@@ -326,7 +326,7 @@ class ReadHandlers:
         return None if scope else await self._inspect_task_network(target)
 
     async def _inspect_task_network(self, target: Route) -> HandlerResult:
-        """Return the engine's task network with scope `inspect_swarm`; None for any other network.
+        """Return the engine's task network with scope `swarm`; None for any other network.
 
         Some programs take the address that they advertise to peers from a network of that scope.
         """

@@ -52,7 +52,7 @@ def read_legacy_node(layout: HostLayout) -> LegacyNode | None:
 
     settings = NodeSettings.load([], variables, default_file=layout.node_settings_file)
     files = settings.tls_files
-    unfinished = layout.settings_directory / "unfinished"  # as `Steps.begin` writes it
+    unfinished = layout.settings_directory / "unfinished"  # as `SetupSteps` writes it
     is_interrupted = unfinished.is_file() and unfinished.read_text() == "dray secure\n"
     if files is not None and files.cert == layout.node_tls_files.cert and not is_interrupted:
         return None

@@ -43,7 +43,7 @@ def read_cluster_membership(layout: HostLayout) -> ClusterMembership:
         return ClusterMembership()
     is_finished = not (
         layout.settings_directory / "unfinished"
-    ).exists()  # as `Steps.begin` writes it
+    ).exists()  # as `SetupSteps` writes it
     if is_finished and layout.node_settings_file.is_file():
         from dray.node.settings import NodeSettings
 

@@ -179,7 +179,8 @@ class HostReaddresser:
         if files is None or files.cert != layout.node_tls_files.cert:
             raise FailedPrecondition(
                 "this cluster was not created by `dray init`; its settings are managed by you",
-                hint=f"change the addresses in {layout.settings_directory}, and restart the daemons",
+                hint=f"change the addresses in {layout.settings_directory}, "
+                "and restart the daemons",
             )
         config = DataDirectory(settings.data_dir).read_config()
         if config is None:

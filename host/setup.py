@@ -1,7 +1,7 @@
 """Bootstraps a cluster on this host, joins one, or migrates one to cluster-issued certificates.
 
-`HostSetup.init_cluster`, `join_cluster` and `migrate_to_managed_etcd` implement `dray init`, `dray
-join` and `dray secure`. Nothing is changed until the preflight checks pass. Every step is
+`HostSetup.init_cluster`, `join_cluster` and `migrate_to_managed_etcd` implement `dray init`,
+`dray join` and `dray secure`. Nothing is changed until the preflight checks pass. Every step is
 idempotent, so after a failure the same command resumes. A marker file exists until the setup is
 complete.
 """

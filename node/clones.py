@@ -78,7 +78,7 @@ def write_host_record(directory: Path, host: HostRecord) -> None:
 
 
 def describe_clone(name: str, original: str) -> str:
-    """Return the message for a copy of the node `node_name`, which runs at the address `original`."""
+    """Return the message for a copy of the node `name`, which runs at the address `original`."""
     return f"this host is a copy of node {name}, which runs at {original}; the copy runs no tasks"
 
 

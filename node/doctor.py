@@ -244,6 +244,8 @@ def format_repair_command(
         RepairStepKind.FORWARD_RULE: f"iptables -I {observed.forward_chain} ",
         RepairStepKind.ACCEPT_RULE: "iptables ",
         RepairStepKind.DOCKER_NFT_RULE: "nft ",
-        RepairStepKind.REBUILD_NFT_TABLE: "restart the daemon, which writes the table: systemctl restart dray-node",
+        RepairStepKind.REBUILD_NFT_TABLE: (
+            "restart the daemon, which writes the table: systemctl restart dray-node"
+        ),
     }[step.kind]
     return f"{prefix}{shlex.quote(step.command) if is_nft else step.command}"

@@ -285,7 +285,7 @@ async def _running_schedulers(store: Store, closed: StoreRevision) -> list[str]:
 
 
 async def reopen_old_store(store: Store) -> None:
-    """Restore the cluster record if `close_old_store` removed it, so that schedulers can start again.
+    """Restore the cluster record if `close_old_store` removed it, so schedulers can start.
 
     Raises:
         DrayError: Those of the store.

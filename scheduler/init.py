@@ -117,8 +117,8 @@ def build_cluster_records(
         problems.append(f"a node's subnet can be a /{first} to /{last}, not a /{bits}")
     elif containers is not None and 2 ** (bits - containers.prefixlen) < NODES_PER_RANGE_MIN:
         problems.append(
-            f"the range {containers} is too small for {NODES_PER_RANGE_MIN} nodes with a /{bits} each; "
-            f"use a /{bits - 1}, or a /{bits - 8} to allow for growth"
+            f"the range {containers} is too small for {NODES_PER_RANGE_MIN} nodes "
+            f"with a /{bits} each; use a /{bits - 1}, or a /{bits - 8} to allow for growth"
         )
     if services is not None and services.prefixlen > VIP_PREFIX_LENGTH_MAX:
         problems.append(

@@ -146,5 +146,6 @@ def add_wait_flags(parser: argparse.ArgumentParser) -> None:
         type=parse_duration_s,
         default=parse_duration_s(DEFAULT_WAIT_TIMEOUT),
         metavar="DURATION",
-        help=f"how long to wait; the operation continues afterwards (default: {DEFAULT_WAIT_TIMEOUT})",
+        help=f"how long to wait; the operation continues afterwards "
+        f"(default: {DEFAULT_WAIT_TIMEOUT})",
     )

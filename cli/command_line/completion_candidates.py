@@ -27,7 +27,7 @@ _SHELL_SAFE_NAME: Final = re.compile(r"[\w./:@-]+")
 
 
 def kind_of_next_argument(words: Sequence[str]) -> str:
-    """Return the key of `CANDIDATE_LISTERS_BY_KIND` for the next word; empty for a file or anything else.
+    """Return the next word's key in `CANDIDATE_LISTERS_BY_KIND`; empty for a file or the like.
 
     Args:
         words: The command line before the word that is completed, without `dray`.

@@ -75,7 +75,8 @@ async def _run_dev_cluster(settings: DevSettings, context: Context) -> ExitCode:
         ).run_daemons() as supervisor:
             _print_line(
                 context,
-                f"the cluster is up at {settings.api_address}; its data is in {settings.data_directory}",
+                f"the cluster is up at {settings.api_address}; "
+                f"its data is in {settings.data_directory}",
             )
             # With a context in use, commands go to its cluster.
             host_flag = f"--host {settings.api_address} " if context.settings.context else ""
@@ -104,4 +105,5 @@ def _find_docker_host(environment: dict[str, str]) -> str:
     docker_host = environment.get("DOCKER_HOST", "")
     if docker_host.startswith("unix://"):
         return docker_host
-    return f"unix://{next((path for path in DOCKER_SOCKET_PATHS if os.path.exists(path)), DOCKER_SOCKET_PATHS[0])}"
+    existing_paths = filter(os.path.exists, DOCKER_SOCKET_PATHS)
+    return f"unix://{next(existing_paths, DOCKER_SOCKET_PATHS[0])}"

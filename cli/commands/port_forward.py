@@ -149,7 +149,8 @@ class _ForwardedConnections:
         except OSError as error:
             raise FailedPrecondition(
                 f"cannot listen on port {wanted.local_port} of {address}: {error.strerror}",
-                hint=f"choose another one: 18080:{wanted.container_port}, or any free one: :{wanted.container_port}",
+                hint=f"choose another one: 18080:{wanted.container_port}, "
+                f"or any free one: :{wanted.container_port}",
             ) from error
 
     async def _forward_connection(

@@ -155,7 +155,8 @@ async def _find_volumes(
         copies = find_volumes_by_name(name, known.storage_by_node)
         if not copies and known.skipped_node_messages:
             raise Unavailable(
-                f"volume {name} may be on a node that did not respond: {'; '.join(known.skipped_node_messages)}",
+                f"volume {name} may be on a node that did not respond: "
+                f"{'; '.join(known.skipped_node_messages)}",
                 hint="see `dray node ls`",
             )
         if not copies:

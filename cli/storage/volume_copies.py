@@ -142,7 +142,7 @@ async def _verify_backup(
 
 
 async def restore_volume(client: Client, volume: VolumeTarget, path: Path) -> None:
-    """Replace the content of an unused volume with that of a file; call `check_node_supports_manifests` first.
+    """Replace an unused volume's content from a file; needs `check_node_supports_manifests`.
 
     Raises:
         DrayError: The volume has its old content, or all of the new if the response was lost.

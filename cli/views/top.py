@@ -147,8 +147,10 @@ def _node_row(node: Node) -> tuple[str, ...]:
     return (
         node.record.name,
         condition,
-        f"{_usage_bar(usage.cpu_millis, capacity.cpu_millis)} {format_cpu_millis(usage.cpu_millis)}",
-        f"{_usage_bar(usage.memory_bytes, capacity.memory_bytes)} {format_size(usage.memory_bytes)}",
+        f"{_usage_bar(usage.cpu_millis, capacity.cpu_millis)} "
+        f"{format_cpu_millis(usage.cpu_millis)}",
+        f"{_usage_bar(usage.memory_bytes, capacity.memory_bytes)} "
+        f"{format_size(usage.memory_bytes)}",
         str(node.tasks),
     )
 

@@ -80,8 +80,8 @@ def _bind_mounts_for_rule(rule: WatchRule, files: LocalMountSources) -> list[Mou
         raise FailedPrecondition(
             f"services.{rule.service}.develop.watch: {rule.path} cannot be copied at the start of "
             "a container",
-            hint=f"it must be a file, or a directory with up to {COPIED_DIRECTORY_FILES_MAX} files, "
-            "beside the Compose file; use `action: rebuild` for anything else",
+            hint=f"it must be a file, or a directory with up to {COPIED_DIRECTORY_FILES_MAX} "
+            "files, beside the Compose file; use `action: rebuild` for anything else",
         )
     paths = [os.path.join(rule.path, name) if name else rule.path for name in names]
     paths = [path for path in paths if rule.applies_to(path)]

@@ -52,7 +52,7 @@ def peer_url(address: str) -> str:
 def render_etcd_settings(
     layout: HostLayout, name: str, address: str, initial_cluster: str = ""
 ) -> str:
-    """Return the text of `HostLayout.render_etcd_settings`.
+    """Return the text of `HostLayout.etcd_settings_file`.
 
     Args:
         layout: The host's paths.

@@ -138,7 +138,7 @@ class AgentDependencies:
 
 
 class Agent:
-    """Runs all tasks of one node. Call `load_stored_state` first, then `run`; the session calls the rest."""
+    """Runs a node's tasks. Call `load_stored_state`, then `run`; the session calls the rest."""
 
     def __init__(self, settings: AgentSettings, parts: AgentDependencies) -> None:
         """Make an agent without tasks."""

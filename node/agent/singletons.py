@@ -55,7 +55,10 @@ class NullGuard:
 
 
 class SingletonLeaseManager:
-    """The singletons of a node. Call `load_stored_leases`, then `claim_running_slots` when its containers are known."""
+    """A node's singletons.
+
+    Call `load_stored_leases`, then `claim_running_slots` once its containers are known.
+    """
 
     def __init__(
         self,

@@ -150,7 +150,7 @@ class LoadBalancerTable:
 
     @property
     def next_conntrack_scan_at_s(self) -> float:
-        """When a `write_changes` is due to close connections (monotonic); infinite if there are none."""
+        """When `write_changes` must next close connections (monotonic); infinite if never."""
         return self._next_scan_at_s if self._addresses_to_flush else math.inf
 
     def set_task(self, task_id: TaskId, task: AttachedTask | None) -> None:

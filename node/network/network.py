@@ -377,7 +377,7 @@ class OverlayNetwork:
         await self._task_addresses.release(task_id)
 
     async def count_connections(self, pid: int) -> int:
-        """Return how many connections are open to a container; see `NodeNetwork.count_connections`."""
+        """Count the open connections to a container; see `NodeNetwork.count_connections`."""
         return await self._host_worker.run(count_open_connections, pid)
 
     async def is_listening(self, pid: int) -> bool:
@@ -391,7 +391,7 @@ class OverlayNetwork:
         )
 
     async def pop_contacted_addresses(self) -> frozenset[str]:
-        """Return the addresses that received a connection; see `NodeNetwork.pop_contacted_addresses`."""
+        """Return the addresses that were contacted; see `NodeNetwork.pop_contacted_addresses`."""
         return await self._table_writer.take_addresses_with_new_connections()
 
     def list_faults(self) -> tuple[Fault, ...]:

@@ -75,7 +75,7 @@ class TableWriter:
         self._coalesced_write = CoalescingRunner(self._write_changes, self._write_lock)
 
     def is_own_change(self, port: int) -> bool:
-        """Return whether a netlink message tells of a change by this object; see `Nft.is_own`."""
+        """Return whether a netlink message reports a change made by this object."""
         return self._firewall.is_own_netlink_port(port)
 
     @property

@@ -148,7 +148,7 @@ class ContainerRequest:
 
 @dataclass(frozen=True, slots=True)
 class MountedVolume:
-    """A writable volume of a container; `is_plain_anonymous_volume`: the engine created it for a container."""
+    """A container's writable volume; `is_plain_anonymous_volume` if the engine created it."""
 
     target: str
     name: str

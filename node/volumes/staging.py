@@ -99,7 +99,7 @@ def swap_directories(directory: str, staging: str) -> None:
 
 
 def _swap_by_renames(directory: str, staging: str) -> None:
-    """Swap by three renames, as ZFS before 2.2 needs; `resolve_volume_directory` undoes an unfinished one."""
+    """Swap by three renames (ZFS before 2.2); `resolve_volume_directory` undoes a partial one."""
     old_path = old_data_path(directory)
     os.rename(directory, old_path)
     try:

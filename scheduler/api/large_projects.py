@@ -203,9 +203,9 @@ def _without_environment(service: ServiceSpec) -> ServiceSpec:
 
 
 def split_message(message: M) -> Iterator[M]:
-    """Yield a message in parts of about `PROJECT_CHUNK_BYTES`: its lists are cut, the rest is in the first.
+    """Split a message's lists into parts of about `PROJECT_CHUNK_BYTES`.
 
-    Merged, the parts are the message.
+    Its other fields are in the first part. Merged, the parts are the message.
     """
     part = type(message)()
     part.CopyFrom(message)

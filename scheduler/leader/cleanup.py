@@ -2,7 +2,7 @@
 
 A staged change that was committed but not fully applied (`store/core/staging.py`) is completed. The
 parts of one that was never committed are deleted once no writer can still need them
-(`CommitLimits.ahead_s`). Environments that no service revision uses are deleted at once. Each
+(`CommitLimits.staging_timeout_s`). Unused environments are deleted at once. Each
 deletion compares the key's revision, because a writer that is about to use a key rewrites it.
 """
 
@@ -24,7 +24,7 @@ from dray.scheduler.store.mirror import StoreCache
 __all__ = ["CLEANUP_INTERVAL_S", "UNUSED_KEY_RETENTION_S", "GarbageTracker", "run_cleanup_loop"]
 
 CLEANUP_INTERVAL_S: Final = 10.0
-UNUSED_KEY_RETENTION_S: Final = 360.0  # longer than `CommitLimits.ahead_s`
+UNUSED_KEY_RETENTION_S: Final = 360.0  # longer than `CommitLimits.staging_timeout_s`
 _STAGED_PREFIX: Final = prefix_of(KeyKind.STAGED_CHANGE)
 
 

@@ -40,7 +40,7 @@ _MeasureFunction: TypeAlias = Callable[[], Awaitable[MetricValue]]
 
 @dataclass(slots=True)
 class _Measurement:
-    """A measurement's last result; it is repeated `MEASURE_INTERVAL_S` after `started_at_s` (monotonic)."""
+    """A measurement's last result; due again `MEASURE_INTERVAL_S` after `started_at_s`."""
 
     started_at_s: float
     last_value: MetricValue

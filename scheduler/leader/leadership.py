@@ -20,7 +20,7 @@ __all__ = ["SchedulerLeadership"]
 
 
 class SchedulerLeadership:
-    """The `Leadership` of one scheduler. `begin_term` and `end_term` mark the terms that it leads itself."""
+    """The `Leadership` of one scheduler. `begin_term` and `end_term` mark its own terms."""
 
     def __init__(self, mirror: StoreCache, scheduler_id: SchedulerId) -> None:
         """Start as a scheduler that does not lead.
@@ -158,7 +158,7 @@ class SchedulerLeadership:
         return self._leader_state
 
     async def wait_for_state_change(self, after: LeaderState | None) -> LeaderState | None:
-        """Return `leader_state()` once it is another object than `after`; None: it no longer leads."""
+        """Return `leader_state()` once it is not `after`; None if leadership is lost."""
         while self._leader_state is after:
             await self._state_changed.wait()
         return self._leader_state

@@ -91,8 +91,8 @@ def _parse_percent(text: str) -> int:
     percent = int(number)
     if not OVERCOMMIT_PERCENT_MIN <= percent <= OVERCOMMIT_PERCENT_MAX:
         raise InvalidRequest(
-            f"{percent}% is not within {OVERCOMMIT_PERCENT_MIN}% (no overcommit) to {OVERCOMMIT_PERCENT_MAX}%; "
-            "to offer less, use the reserve_ rules"
+            f"{percent}% is not within {OVERCOMMIT_PERCENT_MIN}% (no overcommit) "
+            f"to {OVERCOMMIT_PERCENT_MAX}%; to offer less, use the reserve_ rules"
         )
     return percent
 

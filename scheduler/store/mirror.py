@@ -260,7 +260,7 @@ class StoreCache:
             self._log.error("stored value damaged", reason=change.decode_error, revision=revision)
 
     def _take_expected_assignment(self, change: Change) -> DecodedChange | None:
-        """Return a change that `expect_assignment_write` announced; None if it did not, or the bytes differ."""
+        """Return the change that `expect_assignment_write` announced with these bytes, or None."""
         value, assignment = self._expected_assignments.pop(change.key, (b"", None))
         if assignment is None or change.item is None or change.item.value != value:
             return None

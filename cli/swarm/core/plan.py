@@ -258,8 +258,8 @@ def _find_migration_blockers(
     ):
         yield (
             "it is not running, and the Swarm does not know which node has its data "
-            f"({', '.join((*data.local_volumes, *data.bind_directories))}): name that node in the file, with "
-            "a constraint such as `node.hostname == n1`"
+            f"({', '.join((*data.local_volumes, *data.bind_directories))}): "
+            "name that node in the file, with a constraint such as `node.hostname == n1`"
         )
     per_slot = [name for name in data.local_volumes if value_scope(name) is ValueScope.SLOT]
     if per_slot and len(data.node_ids) > 1 and not is_global_service(service):

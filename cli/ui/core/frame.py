@@ -420,10 +420,11 @@ def _usage_overview(session: Session, width: int, height: int) -> list[Line]:
     )
     states = Counter(task.state.name.lower() for task in session.cluster.displayed.tasks.values())
     counts = ", ".join(f"{count} {state}" for state, count in sorted(states.items()))
-    total = f" CPU {format_cpu_millis(cpu[0])} of {format_cpu_millis(cpu[1])}{COLUMN_GAP}memory {format_size(memory[0])} of "
-    lines = [
-        single_span_line(f"{total}{format_size(memory[1])}{COLUMN_GAP}{counts}", width, Tone.STRONG)
-    ]
+    total = (
+        f" CPU {format_cpu_millis(cpu[0])} of {format_cpu_millis(cpu[1])}{COLUMN_GAP}"
+        f"memory {format_size(memory[0])} of {format_size(memory[1])}"
+    )
+    lines = [single_span_line(f"{total}{COLUMN_GAP}{counts}", width, Tone.STRONG)]
     nodes.sort(
         key=lambda node: (
             node_tone(node) is Tone.GOOD,

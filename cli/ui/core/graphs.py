@@ -89,7 +89,7 @@ def _sum_series(series: Iterable[UsageSeries]) -> UsageSeries:
 
 
 def draw_bar_chart(values: Sequence[int], height: int, top: int) -> list[str]:
-    """Draw values as bars `height` lines tall, top line first; the value `first_visible_row` fills a bar."""
+    """Draw values as bars `height` lines tall, top line first; the value `top` fills a bar."""
     full = height * (len(_BAR_CHARACTERS) - 1)
     parts = [max(1, min(full, round(value / top * full))) if top else 1 for value in values]
     lines = []

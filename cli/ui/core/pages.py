@@ -61,7 +61,7 @@ class Page:
         self.notice = ""
 
     def scroll(self, rows: int) -> None:
-        """Move down by `wrapped_rows`, or up if it is negative."""
+        """Move down by `rows`, or up if it is negative."""
         raise NotImplementedError
 
     def set_filter(self, wanted: str) -> None:
@@ -299,7 +299,7 @@ class TextPage(Page):
         self.lay_out(self._layout_width)
 
     def scroll(self, rows: int) -> None:
-        """Scroll by `wrapped_rows`; reaching the end of a log resumes following it."""
+        """Scroll by `rows`; reaching the end of a log resumes following it."""
         last = max(0, len(self._wrapped_rows) - self.height)
         self.first_visible_row = max(0, min(self.first_visible_row + rows, last))
         self.is_following = self.location.kind is PageKind.LOGS and self.first_visible_row == last

@@ -259,7 +259,7 @@ def build_config_entries(projects: Iterable[StoredProject]) -> list[Entry]:
 
 
 def locate_config(projects: Iterable[StoredProject], name: str) -> tuple[str, str]:
-    """Return the project that has made a config, and its key there; `build_config_entries` has listed it."""
+    """Return the project that created a listed config, and the config's key in it."""
     return next(
         (stored.spec.name, config.key)
         for stored in _active_projects(projects)

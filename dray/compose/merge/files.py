@@ -105,7 +105,8 @@ def _merge_document(session: LoadSession, tree: MarkedDict, file: _FileDocument)
     root, problems = file.document.root, session.problems
     if not isinstance(root, MarkedDict):
         # Text may be an env file that was named by mistake, so it is not quoted.
-        message = f"must be a mapping, not {'a string' if isinstance(root, str) else describe_value(root)}"
+        found = "a string" if isinstance(root, str) else describe_value(root)
+        message = f"must be a mapping, not {found}"
         problems.add(getattr(root, "mark", None) or file.mark, "", message)
         raise LoadAborted
     if tree.mark is None:

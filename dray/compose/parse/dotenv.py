@@ -242,7 +242,10 @@ class _EnvFileParser:
                 f"required variable {error.name} is missing a value", offset
             ) from None
         except InterpolationError as error:
-            message = f"the value of {key[:80]} {error.redacted_message}; put it in single quotes to keep it"
+            message = (
+                f"the value of {key[:80]} {error.redacted_message}; "
+                "put it in single quotes to keep it"
+            )
             raise self._make_error(message, offset) from None
         if unset:
             name = min(unset)

@@ -406,7 +406,7 @@ def strip_marks(value: Any) -> Any:
 
 
 def with_marks(value: Any, mark: SourceMark | None) -> Any:
-    """Convert plain dicts and lists to `MarkedDict` and `MarkedList`, all with the position `mark`."""
+    """Convert plain dicts and lists to `MarkedDict` and `MarkedList`, positioned at `mark`."""
     if isinstance(value, dict):
         result = MarkedDict(mark)
         for key, inner in value.items():

@@ -60,7 +60,7 @@ _LEGACY_RESTART_CONDITIONS: Final = {
     "on-failure": RestartCondition.ON_FAILURE,
     "unless-stopped": RestartCondition.UNLESS_STOPPED,
 }
-_RESTART_CONDITIONS: Final = {  # `docker compose` also accepts the `convert_restart_policy` values
+_RESTART_CONDITIONS: Final = {  # `docker compose` also accepts the `restart` values
     "any": RestartCondition.ANY,
     "none": RestartCondition.NONE,
     **_LEGACY_RESTART_CONDITIONS,
@@ -234,7 +234,7 @@ def convert_restart_policy(
     is_scheduled: bool = False,
     awaited_by: str = "",
 ) -> RestartPolicy:
-    """Return the restart policy: `deploy.restart_policy`, else `convert_restart_policy`, else a default.
+    """Return the restart policy: `deploy.restart_policy`, else `restart`, else a default.
 
     The default is Swarm's for a stack, and `docker compose`'s (no restart) for other files. A
     scheduled job is not restarted; it runs again at its next scheduled time.

@@ -93,7 +93,7 @@ def convert_network_mode(service: ConfigCursor) -> tuple[NetworkMode, str]:
 
 
 def convert_links(cursor: ConfigCursor) -> tuple[Link, ...]:
-    """Return `convert_links`: `service` or `service:alias`."""
+    """Return `links`: `service` or `service:alias`."""
     pairs = (text.partition(":") for text in cursor.as_strings())
     return tuple(Link(service, alias or service) for service, _, alias in pairs)
 

@@ -82,7 +82,7 @@ def describe_range_conflicts(
 def find_overlapping_routes(
     ranges: Iterable[str], routes: Iterable[HostRoute], *, own_devices: frozenset[str]
 ) -> Iterator[tuple[HostRoute, str]]:
-    """Yield each conflicting route with the range that it overlaps; see `describe_range_conflicts`."""
+    """Yield each conflicting route with the range it overlaps; see `describe_range_conflicts`."""
     networks = [ipaddress.ip_network(text) for text in ranges]
     for route in routes:
         if route.device in own_devices or not route.device or route.destination == "default":

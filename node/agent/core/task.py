@@ -100,7 +100,7 @@ _Attempt: TypeAlias = AttemptState
 
 @dataclass(frozen=True, slots=True)
 class ClockReading:
-    """The time: `monotonic_s` is monotonic, for decisions; `unix_s` is wall-clock time, for display."""
+    """The current time: `monotonic_s` for decisions, `unix_s` (wall clock) for display."""
 
     monotonic_s: float
     unix_s: float

@@ -150,7 +150,7 @@ class LeaderConnection:
 
 @dataclass(frozen=True, slots=True)
 class _Disconnect:
-    """How a connection ended; `next_address` None: use the list; `retry_delay_s` None: use the backoff."""
+    """How a connection ended. Fields that are None default to the address list and the backoff."""
 
     next_address: HostPort | None = None
     retry_delay_s: float | None = None

@@ -2,7 +2,7 @@
 
 The node creates them as labelled volumes, so Docker does not remove them with a container. Labels
 are the only state: they name the slot, the path, and when a container last started or exited.
-Jobs and standalone Swarm services are left to Docker (`AttemptSpec.has_task_volumes`).
+Jobs and standalone Swarm services are left to Docker (`AttemptSpec.has_task_scoped_volumes`).
 """
 
 from __future__ import annotations

@@ -212,7 +212,7 @@ class TaskTable:
         self._frozen_reports[state.task_id] = _FrozenReport(state.attempt, last)
 
     def report_exit(self, state: TaskState, reason: str) -> None:
-        """Report the end of an attempt; the report stays until `unfreeze_report`, even after a restart.
+        """Report an attempt's end; the report stays until `unfreeze_report`, across restarts.
 
         Args:
             state: The task's state when the attempt ended.

@@ -125,5 +125,8 @@ def _check_clock(
     if abs(skew_s) <= _SKEW_TOLERANCE_S:
         return None
     side = "fast" if skew_s > 0 else "slow"
-    problem = f"this node's clock says {format_utc_time(now_unix_s)} and is at least {format_rough_duration(abs(skew_s))} {side}"
+    problem = (
+        f"this node's clock says {format_utc_time(now_unix_s)} "
+        f"and is at least {format_rough_duration(abs(skew_s))} {side}"
+    )
     return TlsDiagnosis(problem, f"set it: {_SET_CLOCK_COMMAND}", is_clock_problem=True)

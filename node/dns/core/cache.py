@@ -84,7 +84,7 @@ class ResponseCache:
         return self._size_bytes
 
     def get_response_table(self, asker: DnsClient) -> ResponseTable:
-        """Return a client's live response table, which stays valid until `retain_clients` drops it."""
+        """Return a client's live response table, valid until `retain_clients` drops it."""
         return self._get_client_cache(asker).responses
 
     def put(

@@ -248,7 +248,7 @@ class UpstreamCache:
         return entry[0], max(1, int(entry[1] - now_s))
 
     def get_stale(self, question: UpstreamQuestion, now_s: float) -> UpstreamResponse | None:
-        """Return a successful response that is valid, or expired at most `SERVE_STALE_MAX_AGE_S` ago."""
+        """Return a successful response, valid or expired at most `SERVE_STALE_MAX_AGE_S` ago."""
         entry = self._entries.get(question)
         if entry is None or entry[1] + SERVE_STALE_MAX_AGE_S <= now_s or entry[0].is_failure:
             return None

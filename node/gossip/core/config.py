@@ -16,7 +16,7 @@ __all__ = ["NodeIdentity", "SwimParameters"]
 
 @dataclass(frozen=True, slots=True)
 class NodeIdentity:
-    """This node's identity. `boot_number` is the daemon's boot number, which grows at each restart."""
+    """This node's identity. `boot_number` grows at each restart of the daemon."""
 
     cluster_id: ClusterId
     node_id: NodeId

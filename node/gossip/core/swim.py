@@ -1,6 +1,6 @@
 """The gossip core: detects members that join, die or leave, and replicates the facts they publish.
 
-A `SwimCore` is a `Core`: events in, effects out, no clock, no socket, no randomness of its own.
+A `SwimCore` is a `GossipCore`: events in, effects out, no clock, socket or randomness of its own.
 node/gossip/README.md has the rules in prose. This class passes events on to the parts: `Prober`,
 `SuspicionTracker` and `AntiEntropy`, which share one outbox.
 """
@@ -116,7 +116,7 @@ LAG_FAULT_THRESHOLD_S: Final = 0.5  # a loop that runs this late is a fault
 
 
 class SwimCore:
-    """The protocol of one node. See `dray.node.gossip.core.interface.Core` for what it promises."""
+    """The protocol of one node. See `GossipCore` for what it promises."""
 
     def __init__(
         self, identity: NodeIdentity, parameters: SwimParameters, rng: Rng, first_sequence: int = 0
@@ -165,7 +165,7 @@ class SwimCore:
             )
         )
 
-    # ---- the `Core` interface
+    # ---- the `GossipCore` interface
 
     def start(self, now_s: float) -> list[Effect]:
         """Return the first effects. Called once, before any event."""

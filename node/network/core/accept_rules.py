@@ -123,5 +123,5 @@ def find_dray_rules(rules: Iterable[str]) -> list[str]:
 
 
 def find_dray_rule_handles(listing: str) -> list[int]:
-    """Return the handles of dray's rules in `DOCKER_RAW_CHAIN`, as `nft -a list chain` printed it."""
+    """Return the handles of dray's rules in `DOCKER_RAW_CHAIN`, from `nft -a list chain`."""
     return [int(match[1]) for match in _DRAY_RULE_HANDLE_PATTERN.finditer(listing)]

@@ -400,7 +400,7 @@ class _TunnelEntries:
 def plan_peer_changes(
     before: NetworkConfig, config: NetworkConfig, path_mtus: Mapping[str, int] = _NO_PATH_MTUS
 ) -> tuple[RepairStep, ...] | None:
-    """Return the steps between two configurations, or None if a full `plan_network_repairs` is needed.
+    """Return the steps between two configurations; None if `plan_network_repairs` is needed.
 
     If only peers were added, removed or moved, just the entries of their subnets change. See
     `plan_network_repairs` for `path_mtus`.

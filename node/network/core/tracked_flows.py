@@ -49,7 +49,7 @@ class ConntrackFilter:
         self._udp_ports = frozenset(port.to_bytes(2, "big") for port in udp_ports)
 
     def build_delete_requests(self, part: bytes) -> list[bytes]:
-        """Return the body of a `CT_DELETE_MESSAGE` for each selected connection in a part of a dump."""
+        """Return a `CT_DELETE_MESSAGE` body for each selected connection in part of a dump."""
         if not self._may_match(part):
             return []
         bodies = (body for _, _, body in iter_messages(part) if self._may_match(body))

@@ -42,7 +42,7 @@ class Firewall:
         self._last_written_chains: dict[str, str] = {}
 
     def is_own_netlink_port(self, port: int) -> bool:
-        """Return whether it was this object that changed nftables; see `NftClient.is_own_netlink_port`."""
+        """Return whether this object changed nftables; see `NftClient.is_own_netlink_port`."""
         return self._nft.is_own_netlink_port(port)
 
     def close(self) -> None:
@@ -92,7 +92,8 @@ class Firewall:
         )
         if addresses:
             self._nft.run_transaction(
-                f"delete element ip {NFT_TABLE_NAME} {CONNECTION_SEEN_SET} {{ {', '.join(addresses)} }}"
+                f"delete element ip {NFT_TABLE_NAME} {CONNECTION_SEEN_SET} "
+                f"{{ {', '.join(addresses)} }}"
             )
         return addresses
 

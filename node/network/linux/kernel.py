@@ -40,9 +40,14 @@ _SYSCTL_DIRECTORY: Final = Path("/proc/sys")
 _BRIDGE_NETFILTER_SYSCTL: Final = "net.bridge.bridge-nf-call-iptables"
 _DOCKER_USER_CHAIN: Final = "DOCKER-USER"
 _STEP_ORDER: Final = (
-    RepairStepKind.LOAD_KERNEL_MODULE, RepairStepKind.IP_COMMAND, RepairStepKind.BRIDGE_COMMAND, RepairStepKind.SYSCTL,
-    RepairStepKind.FORWARD_RULE, RepairStepKind.ACCEPT_RULE, RepairStepKind.DOCKER_NFT_RULE,
-)  # fmt: skip
+    RepairStepKind.LOAD_KERNEL_MODULE,
+    RepairStepKind.IP_COMMAND,
+    RepairStepKind.BRIDGE_COMMAND,
+    RepairStepKind.SYSCTL,
+    RepairStepKind.FORWARD_RULE,
+    RepairStepKind.ACCEPT_RULE,
+    RepairStepKind.DOCKER_NFT_RULE,
+)
 IPTABLES_COMMAND: Final = ("iptables", "-w", "5")  # waits that long for its lock, seconds
 
 

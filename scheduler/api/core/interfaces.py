@@ -129,7 +129,7 @@ class Leadership(Protocol):
         ...
 
     async def wait_for_state_change(self, after: LeaderState | None) -> LeaderState | None:
-        """Return `leader_state()` once it is another object than `after`; None when it leads no more."""
+        """Return `leader_state()` once it is not `after`; None if leadership is lost."""
         ...
 
     async def remove_orphans(self, node_id: NodeId, task_ids: tuple[TaskId, ...]) -> None:

@@ -213,7 +213,8 @@ class LogMerger:
         return LogNotice(None, node_id, text)
 
     def _delayed_lines_notice(self, node_id: NodeId, error: DrayError) -> LogNotice:
-        text = f"lines from node {self._node_name(node_id)} will follow when it is back: {error.message}"
+        node_name = self._node_name(node_id)
+        text = f"lines from node {node_name} will follow when it is back: {error.message}"
         return LogNotice(None, node_id, text)
 
     def _node_name(self, node_id: NodeId) -> str:

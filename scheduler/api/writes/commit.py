@@ -302,8 +302,8 @@ class Committer:
             ) from error
         if self._clock.monotonic_s() - started_s > self._limits.staging_timeout_s:
             raise Unavailable(
-                f"storing project {draft.project} took more than {self._limits.staging_timeout_s:g} s; "
-                "nothing was changed",
+                f"storing project {draft.project} took more than "
+                f"{self._limits.staging_timeout_s:g} s; nothing was changed",
                 hint="see `dray status`; etcd needs a faster disk",
             )
         return pending

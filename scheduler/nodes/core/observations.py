@@ -414,7 +414,7 @@ class Observations:
         return sorted(node_id for node_id in missed | late if self.is_connected(node_id))
 
     def is_confirmed_silent(self, node_id: NodeId) -> bool:
-        """Return whether `WITNESSES_NEEDED_FOR_SILENCE` witnesses get no response at all from a node."""
+        """Return whether `WITNESSES_NEEDED_FOR_SILENCE` witnesses get no response from a node."""
         return self._is_silent(node_id, WITNESSES_NEEDED_FOR_SILENCE)
 
     def silent_nodes(self) -> frozenset[NodeId]:

@@ -60,7 +60,7 @@ SCORING_BATCH_SIZE: Final = 2**14
 
 EXAMINED_ROWS_MIN: Final = 64
 TASKS_PER_EXAMINED_ROW: Final = 8
-"""Rows that are examined first: `EXAMINED_ROWS_MIN`, and one for each `TASKS_PER_EXAMINED_ROW` tasks."""
+"""Rows examined first: `EXAMINED_ROWS_MIN`, and one per `TASKS_PER_EXAMINED_ROW` tasks."""
 
 EXAMINED_ROWS_GROWTH_FACTOR: Final = 4
 """Factor by which more rows are examined when those were not enough."""

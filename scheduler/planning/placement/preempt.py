@@ -60,7 +60,7 @@ class _PreemptionCost(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class _Victims:
-    """Evictable tasks of one service revision on a node: `unit_count` units of `tasks_per_unit` each."""
+    """A service revision's evictable tasks on a node: `unit_count` units of `tasks_per_unit`."""
 
     service: ServiceKey
     priority: int

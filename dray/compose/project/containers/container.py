@@ -105,7 +105,7 @@ def convert_container(service: ConfigCursor, project: str) -> ContainerSpec:
 
 
 def _service_environment(service: ConfigCursor) -> tuple[EnvVar, ...]:
-    """Return the variables from `env_file`, overridden by `convert_environment`."""
+    """Return the variables from `env_file`, overridden by `environment`."""
     service.child("env_file").mark_as_read()  # their content comes with the view
     from_files = service.state.canonical.environments.get(service.name, {})
     values = dict(from_files) | {

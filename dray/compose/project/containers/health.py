@@ -1,4 +1,4 @@
-"""Converts a service's `convert_healthcheck`, lifecycle hooks and `convert_environment` to the model."""
+"""Converts a service's `healthcheck`, lifecycle hooks and `environment` to the model."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def _convert_hook(cursor: ConfigCursor) -> Hook:
 
 
 def convert_environment(cursor: ConfigCursor) -> tuple[EnvVar, ...]:
-    """Return the variables of an `convert_environment`; null removes one that the image sets."""
+    """Return the variables of an `environment`; null removes one that the image sets."""
     if isinstance(cursor.value, list):
         pairs = (text.partition("=") for text in cursor.as_strings())
         values = {name: value if equals else None for name, equals, value in pairs}

@@ -47,7 +47,7 @@ _MICROSECONDS_PER_S: Final = 1_000_000
 
 
 def convert_limits(service: ConfigCursor) -> ResourceLimits:
-    """Return a container's limits; `deploy.resources.convert_limits` wins over the legacy keys."""
+    """Return a container's limits; `deploy.resources.limits` wins over the legacy keys."""
     deploy_limits = service.child("deploy", "resources", "limits")
     cpus = deploy_limits.child("cpus").as_optional_cpu_millis()
     memory = deploy_limits.child("memory").as_optional_size_bytes()

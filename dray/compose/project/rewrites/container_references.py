@@ -2,7 +2,7 @@
 
 A cluster has no named containers, and Docker's built-in networks are local to a node. So
 `container:NAME` becomes a service of the file, `volumes_from` that service's mounts, an external
-network `host` the node's network namespace, `bridge_network_key` a network of the project, and
+network `host` the node's network namespace, `bridge` a network of the project, and
 `network_mode: NAME` the network of that name.
 """
 

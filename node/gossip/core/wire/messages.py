@@ -73,7 +73,7 @@ class Ping:
 
 @dataclass(frozen=True, slots=True)
 class Ack:
-    """The response to a `Ping`; with `indirect_target`, a helper's report that this member responded.
+    """The response to a `Ping`; with `indirect_target`, a helper's report that it responded.
 
     `boot_number` and `incarnation` are then those that the member gave to the helper.
     """
@@ -145,7 +145,7 @@ class MemberEntry:
 
 @dataclass(frozen=True, slots=True)
 class SyncMembers:
-    """Second step: all present members of a bucket whose id is above `after_node_id` and up to `until_node_id`.
+    """Second step: a bucket's present members with an id in (`after_node_id`, `until_node_id`].
 
     None stands for no bound. `is_response`: sent in reply to such a list, and not to be replied to
     with another.
@@ -160,7 +160,10 @@ class SyncMembers:
 
 @dataclass(frozen=True, slots=True)
 class FactRange:
-    """All facts of one node whose hash is `min_name_hash` to `max_name_hash`: (hash, version), by hash. No deleted."""
+    """One node's facts as (hash, version), sorted by hash, without the deleted ones.
+
+    It covers the hashes from `min_name_hash` to `max_name_hash`.
+    """
 
     node_id: NodeId
     boot_number: int
@@ -191,7 +194,7 @@ class PullRequest:
 
 @dataclass(frozen=True, slots=True)
 class PullResponse:
-    """One chunk of a pull, covering the members up to `until_node_id`; None marks the last chunk."""
+    """One chunk of a pull, covering the members up to `until_node_id` (None in the last)."""
 
     until_node_id: NodeId | None
 

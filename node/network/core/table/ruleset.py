@@ -188,7 +188,8 @@ def _filter_chains(layout: AddressLayout) -> list[str]:
         f"ip daddr != {layout.subnet} goto deny",
         # Published ports are open to everybody, also to containers of other networks.
         f"ct status dnat {_published_match(layout)} accept",
-        f'iifname "{TUNNEL_NAME}" ip saddr @gateways accept',  # a peer, also for its published ports
+        # A peer, also for its published ports.
+        f'iifname "{TUNNEL_NAME}" ip saddr @gateways accept',
         f"ip saddr {layout.range_cidr} ip daddr vmap @locals",
         "drop",
         "}",
@@ -304,7 +305,8 @@ def _nat_chains(layout: AddressLayout) -> list[str]:
         f"ip saddr . ip daddr @selves ct status dnat snat to {layout.gateway}",
         # Replies must come back through this node, which has the translation.
         f'oifname "{TUNNEL_NAME}" ip saddr != {layout.range_cidr} snat to {layout.gateway}',
-        f'oifname "{TUNNEL_NAME}" ct status dnat {_published_match(layout)} snat to {layout.gateway}',
+        f'oifname "{TUNNEL_NAME}" ct status dnat {_published_match(layout)} '
+        f"snat to {layout.gateway}",
         f"oifname {devices} ip saddr 127.0.0.0/8 snat to {layout.gateway}",
         f"ip saddr {layout.subnet} oifname != {devices} ip daddr != {layout.range_cidr} masquerade",
         "}",
@@ -407,7 +409,7 @@ def network_group_chain_commands(name: str, networks: tuple[str, ...]) -> list[s
     """Return the commands that add the chain for containers on these networks.
 
     Args:
-        name: See `NftTableState.group`.
+        name: See `NftTableState.register_network_group`.
         networks: Sets of the networks' addresses.
     """
     is_client_chain = name.startswith("ask_")

@@ -62,7 +62,7 @@ def network_set_name(network: str) -> str:
 
 
 def network_group_chain_name(kind: str, networks: Iterable[str]) -> str:
-    """Return the chain for containers on exactly these networks; see `NftTableState.register_network_group`."""
+    """Return the chain for containers on exactly these networks; see `register_network_group`."""
     return f"{kind}_{_short_hash(chr(0).join(sorted(networks)))}"
 
 
@@ -279,7 +279,8 @@ def _parse_backend_map_name(name: str) -> tuple[str, int] | None:
 
 def _element_commands(verb: str, elements: Mapping[str, list[str]]) -> list[str]:
     return [
-        f"{verb} element ip {NFT_TABLE_NAME} {name} {{ {', '.join(keys[at : at + ELEMENTS_PER_COMMAND])} }}"
+        f"{verb} element ip {NFT_TABLE_NAME} {name} "
+        f"{{ {', '.join(keys[at : at + ELEMENTS_PER_COMMAND])} }}"
         for name, keys in elements.items()
         for at in range(0, len(keys), ELEMENTS_PER_COMMAND)
     ]

@@ -139,6 +139,7 @@ def _check_concurrent_runs(snapshot: Snapshot, job: ServiceKey) -> None:
     count = sum(run is not None and run.job == job.service for run in runs)
     if count >= CONCURRENT_RUNS_MAX:
         raise ResourceExhausted(
-            f"{count} runs of {job.project}/{job.service} are in progress; the limit is {CONCURRENT_RUNS_MAX}",
+            f"{count} runs of {job.project}/{job.service} are in progress; "
+            f"the limit is {CONCURRENT_RUNS_MAX}",
             hint="see `dray jobs`",
         )

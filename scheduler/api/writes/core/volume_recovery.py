@@ -130,7 +130,8 @@ def _abandon_lost_copy(snapshot: Snapshot, nodes: NodeObservations, pin: VolumeP
         return replace(pin, is_made=False, is_removed=True)
     label = volume_display_name(snapshot, pin)
     raise FailedPrecondition(
-        f"volume {label} is not lost: it is on {pinned_node_name(snapshot, pin)}, which is not down",
+        f"volume {label} is not lost: it is on {pinned_node_name(snapshot, pin)}, "
+        "which is not down",
         hint=f"to use a stale copy instead: `dray volume recover {label} --from NODE`",
     )
 
@@ -144,7 +145,8 @@ def _choose_copy(
     if node_id not in stale:
         names = ", ".join(sorted(snapshot.nodes[other].name for other in stale))
         raise FailedPrecondition(
-            f"{snapshot.nodes[node_id].name} has no copy of volume {volume_display_name(snapshot, pin)}",
+            f"{snapshot.nodes[node_id].name} has no copy of volume "
+            f"{volume_display_name(snapshot, pin)}",
             hint=f"stale copies are on: {names}" if names else "no node has a stale copy",
         )
     assignment = snapshot.assignments.get(pin.node_id)

@@ -220,7 +220,8 @@ def _suggest_smaller_reservation(
             if reduced.fitting_task_count == waiting
             else f" {reduced.fitting_task_count} of the {waiting} that wait"
         )
-        return f"{line} for each of the {waiting + reduced.running_task_count} replicas would fit{part}"
+        replica_count = waiting + reduced.running_task_count
+        return f"{line} for each of the {replica_count} replicas would fit{part}"
     return f"{line} would fit{_format_fit_count(reduced.fitting_task_count, waiting)}"
 
 

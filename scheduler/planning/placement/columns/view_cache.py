@@ -60,7 +60,7 @@ class ViewCache:
     def record_update(
         self, position: int, rows: NDArray[np.intp], drift: int, tasks: int
     ) -> tuple[ViewCache, int]:
-        """Record an update to the view at `view_position`; return the next view's cache and position.
+        """Record an update to the view at `position`; return the next view's cache and position.
 
         A new cache starts when too many tasks have changed for the task mix to stay valid, or when
         the view already has a successor.
@@ -78,7 +78,7 @@ class ViewCache:
     def check_out_columns(
         self, key: Hashable, position: int
     ) -> tuple[CachedColumns, NDArray[np.intp]] | None:
-        """Check out cached columns for a view; others cannot use them until `store_columns` returns them.
+        """Check out cached columns for a view's exclusive use, until `store_columns`.
 
         Args:
             key: Their key.

@@ -48,7 +48,7 @@ class PlanningContext:
         ids: IdFactory,
         held: Mapping[ServiceKey, Mapping[int, list[AssignedTask]]] | None = None,
     ) -> None:
-        """Index the assignments, unless `assigned_tasks` already does."""
+        """Index the assignments, unless `held` already does."""
         self.snapshot = snapshot
         self.observed = observed
         self.now_unix_s = now_unix_s
@@ -129,7 +129,7 @@ class PlanningContext:
         return due_unix_s is not None and self.has_passed_else_wake_at(due_unix_s)
 
     def is_engine_unavailable(self, node_id: NodeId) -> bool:
-        """Return whether a node's Docker Engine has not responded for `ENGINE_UNRESPONSIVE_GRACE_S`."""
+        """Return whether a node's engine has not responded for `ENGINE_UNRESPONSIVE_GRACE_S`."""
         node = self.node_observation(node_id)
         since_unix_s = node.engine_unresponsive_since_unix_s if node is not None else 0.0
         return since_unix_s > 0 and self.has_passed_else_wake_at(

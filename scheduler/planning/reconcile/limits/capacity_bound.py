@@ -18,7 +18,7 @@ OVERCOMMIT_FACTOR_MAX: Final = 10  # the largest overcommit factor of a node cla
 
 
 def task_capacity_bound(context: PlanningContext, spec: ServiceSpec) -> int:
-    """Return an upper bound on the tasks that fit in the empty cluster, from `TASK_CAPACITY_BOUND_MIN`."""
+    """Return an upper bound on the tasks that fit in the empty cluster."""
     reserved = spec.task.reservations
     bound = 0
     for node_id in context.snapshot.nodes:
