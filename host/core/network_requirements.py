@@ -17,7 +17,7 @@ __all__ = ["check_network", "find_unused_private_cidr"]
 _RANGE_FLAGS: Final = (
     "--range",
     "--vip-range",
-)  # of `dray init`, in the order of `SetupPlan.ranges`
+)  # of `dray init`, in the order of `SetupPlan.cluster_cidrs`
 _PRIVATE_RANGES: Final = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")
 _CANDIDATE_RANGES_MAX: Final = 4_096
 _ITEMS_PER_MESSAGE_MAX: Final = 3

@@ -23,7 +23,7 @@ class Program:
     """A command that a supervisor keeps running.
 
     Attributes:
-        name: Its name in messages, in its log's file name and in `Services`.
+        name: Its name in messages, in its log's file name and in `ServiceManager`.
         command: Its command line.
         activation_sockets: The first connection to one of these starts the program, which gets them
             through `--listeners`, and they outlive it. Empty if it always runs.

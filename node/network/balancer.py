@@ -108,7 +108,7 @@ class LoadBalancerTable:
         """Serve the previous daemon's table as well, until `end_handover`; not written yet.
 
         Args:
-            listing: That table, as `Firewall.listing` returns it. Addresses of this node without a
+            listing: That table, from `Firewall.list_table`. Addresses of this node without a
                 task (`set_task`) are left out.
         """
         self._previous_table = PreviousTable(listing)

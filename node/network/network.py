@@ -291,7 +291,7 @@ class OverlayNetwork:
                 )
 
     async def follow(self, discovery: Discovery) -> None:
-        """Keep the nftables table in step with gossip; see `TableWriter.follow`."""
+        """Keep the nftables table in step with gossip; see `TableWriter.sync_with_gossip`."""
         await self._table_writer.sync_with_gossip(discovery)
 
     def _is_healthy(self) -> bool:

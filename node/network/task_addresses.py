@@ -137,7 +137,7 @@ class TaskAddressManager:
         return TaskNetworkAttachment(network, local.address)
 
     async def adopt(self, task_id: TaskId, address: str) -> None:
-        """Take the address that a running container holds; see `NodeNetwork.adopt`."""
+        """Take the address that a running container holds; see `NodeNetwork.adopt_addresses`."""
         if self._attachments is None:
             self._pending_adoptions[task_id] = address
             return
@@ -152,7 +152,7 @@ class TaskAddressManager:
         await self._file_writer.run_and_wait()
 
     async def release(self, task_id: TaskId) -> None:
-        """Give a task's address and ports back; see `NodeNetwork.release`."""
+        """Give a task's address and ports back; see `NodeNetwork.release_addresses`."""
         self._pending_adoptions.pop(task_id, None)
         if (
             self._attachments is None

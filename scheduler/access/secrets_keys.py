@@ -15,7 +15,7 @@ from dray.names import SchedulerId
 from dray.scheduler.access.core.secrets_keys import resolve_keys
 from dray.scheduler.api.core.sealing import Sealer
 from dray.scheduler.store.core.codec import decode_as, encode
-from dray.scheduler.store.core.keys import SECRET_KEY_ROTATION_KEY
+from dray.scheduler.store.core.keys import SEALING_KEYS_KEY
 from dray.scheduler.store.core.records import SealingRecord
 from dray.scheduler.store.interface import Compare, CompareField, Put, Store, Txn
 from dray.scheduler.store.mirror import StoreCache
@@ -57,7 +57,7 @@ class SecretsKeySync:
             FailedPrecondition: All keys that it holds have been retired meanwhile.
             DrayError: The store does not respond.
         """
-        item = (await self._store.get(SECRET_KEY_ROTATION_KEY)).item
+        item = (await self._store.get(SEALING_KEYS_KEY)).item
         if item is not None:
             self._load_keys(decode_as(item, SealingRecord))
 
@@ -69,7 +69,7 @@ class SecretsKeySync:
                 snapshot = mirror.snapshot
                 if snapshot.sealing is not None:
                     await self._sync_key_file(
-                        snapshot.sealing, snapshot.mod_revisions[SECRET_KEY_ROTATION_KEY]
+                        snapshot.sealing, snapshot.mod_revisions[SEALING_KEYS_KEY]
                     )
             except Unavailable:
                 wait_max_s = _POLL_INTERVAL_S  # the mirror is resyncing, or etcd is down
@@ -95,11 +95,11 @@ class SecretsKeySync:
             return
         acknowledged = dataclasses.replace(record, holders=(*record.holders, self._scheduler_id))
         # On a conflict with another scheduler, the next poll retries.
-        compare = Compare(SECRET_KEY_ROTATION_KEY, CompareField.MOD_REVISION, revision)
+        compare = Compare(SEALING_KEYS_KEY, CompareField.MOD_REVISION, revision)
         await self._store.commit(
             Txn(
                 (compare,),
-                (Put(SECRET_KEY_ROTATION_KEY, encode(acknowledged)),),
+                (Put(SEALING_KEYS_KEY, encode(acknowledged)),),
                 is_safe_to_retry=True,
             )
         )

@@ -1,6 +1,6 @@
 """Handles the streaming RPCs that apply and return projects too large for one gRPC message.
 
-They are applied by `WriteHandlers.apply_large_project`, like all others. Only one is received at a
+They are applied by `WriteHandlers.apply_spec`, like all others. Only one is received at a
 time, so that they cannot exhaust the scheduler's memory.
 """
 

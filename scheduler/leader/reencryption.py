@@ -15,7 +15,7 @@ from dray.scheduler.access.core.secrets_keys import (
 )
 from dray.scheduler.api.core.sealing import Sealer
 from dray.scheduler.store.core.codec import decode_as, encode
-from dray.scheduler.store.core.keys import CA_KEY, SECRET_KEY_ROTATION_KEY, KeyKind, prefix_of
+from dray.scheduler.store.core.keys import CA_KEY, SEALING_KEYS_KEY, KeyKind, prefix_of
 from dray.scheduler.store.core.records import AuthorityRecord, ContentRecord, IngressKey
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Put, Store, Txn
@@ -54,9 +54,9 @@ async def _activate_key_or_reencrypt_batch(
     """Activate the new key or re-encrypt one batch; the next step retries write conflicts."""
     record = activate_newest_key(snapshot)
     if record is not None:
-        revision = snapshot.mod_revisions[SECRET_KEY_ROTATION_KEY]
-        compare = Compare(SECRET_KEY_ROTATION_KEY, CompareField.MOD_REVISION, revision)
-        txn = Txn((fence, compare), (Put(SECRET_KEY_ROTATION_KEY, encode(record)),))
+        revision = snapshot.mod_revisions[SEALING_KEYS_KEY]
+        compare = Compare(SEALING_KEYS_KEY, CompareField.MOD_REVISION, revision)
+        txn = Txn((fence, compare), (Put(SEALING_KEYS_KEY, encode(record)),))
         if isinstance(await store.commit(txn), Committed):
             log.info("a new key encrypts the secrets", number=record.sealing)
         return

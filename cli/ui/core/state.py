@@ -33,7 +33,7 @@ class Command:
 
     Attributes:
         name: Its name.
-        keys: Its space-separated keys, as `Session.press` takes them.
+        keys: Its space-separated keys, as `Session.handle_key` takes them.
         description: Its description in the help.
         handler: The handler, which also gets the typed argument.
         page_kinds: The pages on which it is available.

@@ -105,7 +105,7 @@ class JobLogStore:
         return await asyncio.to_thread(self._scan_logs)
 
     async def read_log(self, kept: RetainedLog, query: LogQuery) -> AsyncGenerator[LogChunk, None]:
-        """Read a retained log as `Runtime.read_log` reads a container's."""
+        """Read a retained log as `Runtime.logs` reads a container's."""
         for line in await asyncio.to_thread(self._read_lines, kept, query):
             assert line.stream is not None
             yield LogChunk(

@@ -5,7 +5,7 @@
 - ANY, zone transfers and classes other than IN are refused (RFC 8482), because their responses
   are much larger than the queries.
 - Each variant of a response orders the addresses differently, which balances clients that use the
-  first address: evenly, or weighted by `LookupResult.turns`.
+  first address: evenly, or weighted by `LookupResult.weighted_addresses`.
 - `localhost` and `invalid` are never forwarded (RFC 6761).
 """
 

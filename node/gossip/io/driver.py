@@ -156,7 +156,7 @@ class GossipIoDriver:
             self._apply_effects(self._core.handle(event, self._loop.time()))
 
     async def close(self) -> None:
-        """Stop without notifying peers (`Leave` does that). Idempotent."""
+        """Stop without notifying peers (`LeaveCluster` does that). Idempotent."""
         if self._is_closed:
             return
         self._is_closed = True

@@ -32,7 +32,7 @@ _DAEMON_INSTANCE_ID: Final = secrets.token_hex(8)
 
 
 async def read_storage(client: EngineClient, *, with_sizes: bool) -> StorageAnswer:
-    """Return all images and volumes of the engine; see `Runtime.storage`."""
+    """Return all images and volumes of the engine; see `Runtime.list_storage`."""
     images, volumes, containers = await asyncio.gather(
         client.call("GET", "/images/json"),
         client.call("GET", "/volumes"),

@@ -8,7 +8,7 @@ Guarantees, whatever the input:
 - Complete: a task is refused only when no node can take it at its turn, and the reasons count every
   node once.
 - Order: higher priority first; then services that others have a required affinity to; then the
-  largest tasks, which are the hardest to fit. `PlacementResult.turns` has the order.
+  largest tasks, which are the hardest to fit. `PlacementResult.group_order` has the order.
 - High availability: while a replica fits on another eligible node, no node gets more than its share
   of a service of two or more: one replica, or a tenth of them. After that the node with the fewest
   comes first. Among such nodes no zone gets more than half of the replicas (rounded up), where

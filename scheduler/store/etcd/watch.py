@@ -207,7 +207,7 @@ class EtcdWatch(AsyncIterator[RevisionChanges]):
 
         Raises:
             Compacted: The next changes were compacted away.
-            Lost: The server ended the watch for another reason.
+            OutcomeUnknown: The server ended the watch for another reason.
         """
         if message.compact_revision:
             raise Compacted(

@@ -69,7 +69,7 @@ class Suspicion:
         verify_pings_left: Pings left in this node's verification; None if it is not verifying.
         verify_started_at_s: When the verification started.
         failed_stall_checks: Consecutive failed checks of a stalled member.
-        word_at_s: When this node or another witness last heard from a stalled member.
+        last_heard_s: When this node or another witness last heard from a stalled member.
         contact_reported_at_s: When this node last reported that to the other witnesses.
     """
 

@@ -18,7 +18,7 @@ from dray.scheduler.access.core.secrets_keys import (
 from dray.scheduler.api.core.sealing import KEYS_MAX, Sealer
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import SECRET_KEY_ROTATION_KEY
+from dray.scheduler.store.core.keys import SEALING_KEYS_KEY
 from dray.scheduler.store.core.records import SealingRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Put
@@ -111,10 +111,10 @@ def _sealing_draft(
     record: SealingRecord,
     reply: RotateSecretsKeyResponse | RetireSecretsKeysResponse,
 ) -> Draft:
-    revision = snapshot.mod_revisions.get(SECRET_KEY_ROTATION_KEY, StoreRevision(0))
+    revision = snapshot.mod_revisions.get(SEALING_KEYS_KEY, StoreRevision(0))
     return Draft(
-        (Compare(SECRET_KEY_ROTATION_KEY, CompareField.MOD_REVISION, revision),),
-        (Put(SECRET_KEY_ROTATION_KEY, encode(record)),),
+        (Compare(SEALING_KEYS_KEY, CompareField.MOD_REVISION, revision),),
+        (Put(SEALING_KEYS_KEY, encode(record)),),
         dataclasses.replace(snapshot, sealing=record),
         reply,
     )

@@ -54,7 +54,7 @@ def allocate_vip(range_cidr: str, taken: Mapping[str, object], key: ServiceKey) 
     start = int.from_bytes(digest[:8], "big")
     for step in range(min(count, len(taken) + 1)):
         address = str(network[1 + (start + step) % count])
-        if taken.get(address, key) == key:  # it may be reserved for it already: `Draft.claims`
+        if taken.get(address, key) == key:  # possibly reserved: `Draft.address_claims`
             return address
     raise ResourceExhausted(
         f"all {count} addresses of the services' range {range_cidr} are taken",
