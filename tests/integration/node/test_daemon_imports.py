@@ -22,7 +22,8 @@ UNUSED = {"rich", "pygments"}  # structlog would load them
 )
 def test_a_daemon_does_without(server: str, without: set[str]) -> None:
     """Each of them takes 1 to 15 MB."""
-    code = f"import json, sys, {server}\nfrom dray.daemon.log import configure_logging\nconfigure_logging()\n"
+    code = f"import json, sys, {server}\n"
+    code += "from dray.daemon.log import configure_logging\nconfigure_logging()\n"
     code += "print(json.dumps(sorted(sys.modules)))"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     assert not {*json.loads(done.stdout)} & {*without, *ON_REQUEST, *UNUSED}
