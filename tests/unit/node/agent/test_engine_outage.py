@@ -98,7 +98,7 @@ async def test_a_task_may_be_woken_again_before_it_has_resumed(rig):
         await rig.assign(a_task(1))
         await rig.reached(AttemptState.RUNNING)
         for _ in range(10):
-            agent._wake(a_task(1).task_id)
+            agent._wake_runner(a_task(1).task_id)
             await asyncio.sleep(0)
         await rig.assign(a_task(1, stop=True))
         await rig.reached(AttemptState.STOPPED)

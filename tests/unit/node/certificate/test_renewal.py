@@ -130,13 +130,13 @@ def _node(tmp_path):
 async def test_it_renews_with_a_third_left(node):
     """Not before; and then again, for as long as the node lives."""
     async with node.running():
-        first = await node.certificate.current()
+        first = await node.certificate.read_async()
         await node.later(59 * DAY_S)
-        assert await node.certificate.current() == first
+        assert await node.certificate.read_async() == first
         for count in range(1, 21):
             await node.later(63 * DAY_S)
             assert node.cluster.asked == count
-        assert await node.certificate.current() != first
+        assert await node.certificate.read_async() != first
         assert node.said() == {}
 
 
@@ -183,11 +183,11 @@ def life_now(clock):
 async def test_files_that_somebody_broke_are_said(node):
     """The old certificate stays in use, and can still be renewed."""
     async with node.running():
-        before = await node.certificate.current()
+        before = await node.certificate.read_async()
         await asyncio.to_thread(node.certificate.files.key.write_bytes, b"junk")
         await node.later(0.0)
         assert "key.pem" in node.said()[FaultKind.CERTIFICATE]
-        assert await node.certificate.current() == before
+        assert await node.certificate.read_async() == before
         await node.later(64 * DAY_S)
         assert node.said() == {}
 
@@ -196,24 +196,24 @@ async def test_it_renews_soon_after_the_authorities_have_changed(node):
     """Within 4 minutes, and once: for another one that signs it connects again, too."""
     cluster = node.cluster
     async with node.running():
-        node.apply_to_record = read_ca_ids(cluster.trusted())
+        node.told = read_ca_ids(cluster.trusted())
         await node.later(300.0)
         assert cluster.asked == 0
         cluster.authority, cluster.older = (
             CertificateAuthority.new(node.clock.unix_s()),
             (cluster.authority,),
         )
-        node.apply_to_record = read_ca_ids(cluster.trusted())
+        node.told = read_ca_ids(cluster.trusted())
         for _ in range(3):
             await node.later(300.0)
         assert (cluster.asked, node.reconnected) == (1, 1)
-        assert read_issuer_id((await node.certificate.current()).cert) == node.apply_to_record[0]
+        assert read_issuer_id((await node.certificate.read_async()).cert) == node.told[0]
         cluster.older = ()
-        node.apply_to_record = read_ca_ids(cluster.trusted())
+        node.told = read_ca_ids(cluster.trusted())
         for _ in range(3):
             await node.later(300.0)
         assert (cluster.asked, node.reconnected) == (2, 1)
-        assert (await node.certificate.current()).ca == cluster.authority.pem
+        assert (await node.certificate.read_async()).ca == cluster.authority.pem
 
 
 async def test_a_renewal_under_a_wrong_clock_is_undone(node):
@@ -224,7 +224,7 @@ async def test_a_renewal_under_a_wrong_clock_is_undone(node):
         assert node.cluster.asked == 1
         node.clock.set_unix(right_s)
         await node.later(0.0)
-        assert read_validity((await node.certificate.current()).cert).is_valid_at(right_s)
+        assert read_validity((await node.certificate.read_async()).cert).is_valid_at(right_s)
         await node.later(64 * DAY_S)
         assert node.cluster.asked == 2
 

@@ -1,4 +1,4 @@
-"""A small model of nftables: carries out what `NftTableState` writes, or refuses it as the kernel."""
+"""A small model of nftables: applies or rejects what `NftTableState` writes, like the kernel."""
 
 from __future__ import annotations
 

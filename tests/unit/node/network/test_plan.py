@@ -126,7 +126,7 @@ END_COMMAND = f"fdb replace {HARDWARE_TWO} dev dray-vx dst 192.0.2.2 self perman
 CASES: dict[str, tuple[ObservedNetwork, list[str]]] = {
     "bridge-down": (with_link("dray0", is_up=False), ["link set dray0 up"]),
     "bridge-hardware": (
-        with_link("dray0", hardware="02:42:00:00:00:07"),
+        with_link("dray0", mac_address="02:42:00:00:00:07"),
         ["link set dray0 address 02:42:0a:c0:02:01"],
     ),
     "strays": (
@@ -140,7 +140,7 @@ CASES: dict[str, tuple[ObservedNetwork, list[str]]] = {
         with_link("dray0", addresses=()), ["address replace 10.192.2.1/23 dev dray0"],
     ),
     "bridge-unfiltered": (
-        with_link("dray0", details={}),
+        with_link("dray0", link_options={}),
         ["link set dray0 type bridge nf_call_iptables 1"],
     ),
     "tunnel-size": (with_link("dray-vx", mtu=1500), ["link set dray-vx mtu 1450 up"]),
@@ -208,7 +208,8 @@ CASES: dict[str, tuple[ObservedNetwork, list[str]]] = {
     ),
     "upgraded-engine": (replace(RIGHT, supports_nat_unprotected=True), ["dray", "1450"]),
     "containers-keep-an-older-network": (
-        replace(RIGHT, supports_nat_unprotected=True, docker_network=IN_USE, raw_prerouting_rules=(DOCKER_DROP,)),
+        replace(RIGHT, supports_nat_unprotected=True, docker_network=IN_USE,
+                raw_prerouting_rules=(DOCKER_DROP,)),
         [f"-t raw -I {RAW_RULE}"],
     ),
     "docker-drops-first": (
@@ -278,11 +279,11 @@ def test_a_tunnel_that_was_down_keeps_its_forwarding_table() -> None:
 @pytest.mark.parametrize(
     "changed",
     [
-        {"details": {**TUNNEL, "port": "4789"}},
-        {"details": {**TUNNEL, "local": "192.0.2.77"}},
-        {"details": {**TUNNEL, "external": "true"}},
-        {"details": {**TUNNEL, "gpe": "true"}},
-        {"hardware": "02:42:0a:c0:02:07"},
+        {"link_options": {**TUNNEL, "port": "4789"}},
+        {"link_options": {**TUNNEL, "local": "192.0.2.77"}},
+        {"link_options": {**TUNNEL, "external": "true"}},
+        {"link_options": {**TUNNEL, "gpe": "true"}},
+        {"mac_address": "02:42:0a:c0:02:07"},
     ],
     ids=["port", "address", "form", "protocol", "hardware"],
 )
@@ -299,7 +300,7 @@ def test_a_tunnel_of_another_form_is_made_anew(changed: dict[str, object]) -> No
 def test_a_tunnel_is_ours_whatever_release_describes_it(flags: dict[str, str]) -> None:
     """From iproute2 6.4 on, flags that are off are said too."""
     assert (
-        plan_network_repairs(CONFIG, with_link("dray-vx", details={**TUNNEL, **flags}))
+        plan_network_repairs(CONFIG, with_link("dray-vx", link_options={**TUNNEL, **flags}))
         == RepairPlan()
     )
 
@@ -308,7 +309,8 @@ def test_a_machine_after_its_start() -> None:
     """The engine's network first; everything else is planned once the bridge is there."""
     bare = ObservedNetwork({"eth0": LINKS["eth0"]}, ROUTES[:2], {}, is_nft_table_intact=False)
     assert [step.kind for step in plan_network_repairs(CONFIG, bare).steps] == [
-        RepairStepKind.LOAD_KERNEL_MODULE, RepairStepKind.SYSCTL, RepairStepKind.CREATE_DOCKER_NETWORK,
+        RepairStepKind.LOAD_KERNEL_MODULE, RepairStepKind.SYSCTL,
+        RepairStepKind.CREATE_DOCKER_NETWORK,
     ]  # fmt: skip
 
 

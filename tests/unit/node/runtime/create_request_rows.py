@@ -444,8 +444,8 @@ ROWS = (
         ["c1"],
     ),
     Row(
-        "request.has_task_volumes",
-        {"request_has_task_volumes": True},
+        "request.has_task_scoped_volumes",
+        {"request_has_task_scoped_volumes": True},
         ("Labels", "dray.task-volumes"),
         "true",
     ),

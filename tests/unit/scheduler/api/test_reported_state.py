@@ -123,7 +123,7 @@ class Worker:
 @pytest.mark.parametrize(
     ("end", "cause"),
     [
-        (CRASH, "it keeps crashing: it ended with exit code 1"),
+        (CRASH, "it keeps crashing: it failed with exit code 1"),
         ((machine.ContainerExited(137, oom_killed=True),), "out of memory"),
         (
             (machine.HealthObserved(Health.UNHEALTHY), machine.ContainerStopped()),
@@ -200,7 +200,7 @@ def test_up_gives_up_on_a_crash_loop() -> None:
         worker.crash(12)
     progress.apply_changes([ObjectChange(service=worker.service())], worker.now_s)
     assert progress.outcome() is WaitOutcome.CRASH_LOOP
-    assert lines == ["web: 1 crash-loop of 1; it keeps crashing: it ended with exit code 1"]
+    assert lines == ["web: 1 crash-loop of 1; it keeps crashing: it failed with exit code 1"]
 
 
 def test_up_warns_of_crashes_that_were_overcome() -> None:
@@ -277,7 +277,7 @@ def test_history_has_earlier_containers_and_replaced_tasks() -> None:
     )
     rows = TasksView(task_history(state, a_key()), worker.now_s).to_json()
     assert [(row["state"], row["node"], row["reason"]) for row in rows] == [
-        ("failed", "n1", "it ended with exit code 1"),
+        ("failed", "n1", "it failed with exit code 1"),
         *[("replaced", "n2", "node drained")] * HISTORY_PER_SLOT_MAX,
     ]
     assert rows[1]["task_id"] == task_id(19)

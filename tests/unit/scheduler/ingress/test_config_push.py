@@ -29,9 +29,9 @@ async def test_proxies_keep_what_they_have_until_the_leader_knows_better() -> No
     mirror: Any = SimpleNamespace(snapshot=replace(with_routes(ROUTES), ingress_keys=keys))
     told: list[IngressConfig] = []
     streams: Any = SimpleNamespace(
-        connected=lambda: ["node"],
-        opened_count=1,
-        tell_proxy=lambda _, config: told.append(config),
+        connected_nodes=lambda: ["node"],
+        opened_stream_count=1,
+        send_ingress_config=lambda _, config: told.append(config),
     )
     proxy = SimpleNamespace(node_id="node", task=SimpleNamespace(stop=None))
     known: Any = None
@@ -41,7 +41,7 @@ async def test_proxies_keep_what_they_have_until_the_leader_knows_better() -> No
     )
     await clock.advance(1.0)
     assert not told
-    known = SimpleNamespace(of_service=lambda _: [proxy])
+    known = SimpleNamespace(tasks_of_service=lambda _: [proxy])
     await clock.advance(1.0)
     assert not running.done(), running.exception()
     running.cancel()

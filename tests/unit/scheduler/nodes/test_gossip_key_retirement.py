@@ -29,7 +29,7 @@ class Streams:
         self.conditions = {node_id(int(name[1:])): each for name, each in conditions.items()}
         self.observations = self
 
-    def connected(self):
+    def connected_nodes(self):
         """Return the nodes with a stream."""
         return [key for key, each in self.conditions.items() if each is NodeCondition.READY]
 

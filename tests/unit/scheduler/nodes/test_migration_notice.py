@@ -26,15 +26,17 @@ class Streams:
         self.told = []
         self.observations = self
 
-    def connected(self):
+    def connected_nodes(self):
         """Return the nodes."""
         return [node_id(1), node_id(2), node_id(3)]
 
-    def info(self, node):
+    def node_info(self, node):
         """Return where a node is."""
-        return SimpleNamespace(advertise_address=f"192.0.2.{self.connected().index(node) + 1}")
+        return SimpleNamespace(
+            advertise_address=f"192.0.2.{self.connected_nodes().index(node) + 1}"
+        )
 
-    def rejoin(self, node, message):
+    def send_rejoin(self, node, message):
         """Take what a node is told."""
         self.told.append((node, message))
         return True

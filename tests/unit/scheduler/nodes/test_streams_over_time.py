@@ -62,7 +62,7 @@ async def test_ages_stay_when_the_clock_is_set(step_s):
     streams.tick()
     observed = streams.observations.observed()
     assert observed.attempts[task_id(1)].started_unix_s == clock.unix_s() - 5.0
-    assert observed.nodes[NODE].since_unix_s == clock.unix_s()
+    assert observed.nodes[NODE].condition_since_unix_s == clock.unix_s()
     assert (observed.clock_jump_count, observed.is_clock_set_back) == (1, step_s < 0)
 
 
@@ -71,11 +71,11 @@ async def test_a_copy_is_reported_until_it_is_gone():
     clock = ManualClock()
     streams, link = await connect(clock)
     finding = asyncio.create_task(streams.find_original_of_clone(NODE, "copy", ELSEWHERE))
-    assert await link.next() == Ping(0)
+    assert await link.next_message() == Ping(0)
     streams.receive(link, Pong(0))
     assert await finding == ADDRESS
     assert ELSEWHERE in faults(streams)[FaultKind.CLONE]
-    assert streams.connected() == [NODE]
+    assert streams.connected_nodes() == [NODE]
     await clock.advance(100.0)
     streams.tick()
     assert faults(streams) == {}
@@ -96,8 +96,8 @@ async def test_the_host_with_the_nodes_address_is_the_original():
     """A copy that connected while the original was off gives way."""
     streams, link = await connect(ManualClock(), host=ELSEWHERE)
     assert await streams.find_original_of_clone(NODE, "back", ADDRESS) == ""
-    assert (await link.next()).reason is RefusedReason.CLONE
-    assert streams.connected() == []
+    assert (await link.next_message()).reason is RefusedReason.CLONE
+    assert streams.connected_nodes() == []
 
 
 @pytest.mark.parametrize(
@@ -124,7 +124,7 @@ async def test_a_call_to_a_disconnected_node_names_it(goodbye, elapsed_s, messag
     clock = ManualClock()
     streams, link = await connect(clock)
     streams.receive(link, Goodbye(goodbye))
-    streams.closed(link)
+    streams.handle_stream_closed(link)
     await clock.advance(elapsed_s)
     streams.tick()
     with pytest.raises(Unavailable) as raised:

@@ -28,7 +28,7 @@ class Machine:
         self.address = address
         self._up_at_s = slow_s  # infinite: it is off
 
-    async def connected(self, connect_s: float) -> None:
+    async def wait_until_connected(self, connect_s: float) -> None:
         """Wait for a connection, which goes on being made when nobody waits any more."""
         now_s = asyncio.get_running_loop().time()
         await asyncio.sleep(min(connect_s, max(0.0, self._up_at_s - now_s)))

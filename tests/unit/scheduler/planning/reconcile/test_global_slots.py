@@ -101,7 +101,7 @@ def test_no_task_ends_for_a_narrower_revision_that_fails(left: tuple[str, ...]) 
     updated = [] if "n1" in left else [1]
     assert revisions(world) == {n: [2] if n in updated else [1] for n in (1, 2, 3)}
     notes = " ".join(note.message for note in world.plan().notes)
-    assert "stop when revision 2 runs well" in notes
+    assert "stop once revision 2 is healthy elsewhere" in notes
 
 
 @pytest.mark.parametrize("old", [None, but("n1")], ids=["narrower", "elsewhere"])
