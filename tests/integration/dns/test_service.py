@@ -172,7 +172,7 @@ async def test_it_starts_again(conf: Path) -> None:
     for _ in range(2):
         async with running(service):
             assert await ask(service, "web") == ["10.192.0.1"]
-        with pytest.raises(FailedPrecondition, match="does not run"):
+        with pytest.raises(FailedPrecondition, match="is not running"):
             await service.explain(DnsQuery("web"))
 
 
