@@ -142,7 +142,7 @@ rumours = st.one_of(
         u32,
         st.sampled_from(GOSSIPED_STATES[1:-1]),
         accuser=st.one_of(st.none(), nodes),
-        reach=st.one_of(st.none(), st.sampled_from(ReachKind)),
+        accuser_probe_result=st.one_of(st.none(), st.sampled_from(ReachKind)),
     ),
 )
 keys = st.builds(FactKey, nodes, st.text("a:/b", max_size=FACT_NAME_BYTES_MAX))

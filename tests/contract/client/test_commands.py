@@ -330,7 +330,7 @@ async def test_a_stop_remembers_a_task_that_a_failover_left_behind(
         task = a_task(1)
         report = AttemptReport(task.task_id, 1, AttemptState.STOPPED, since_unix_s=ended_unix_s)
         past = Task(task.slot, SlotState.STOPPING, task.task_id, node_id(1), observed=report)
-        await cut_off(made, replaced={a_key("web"): (replace(past, is_replaced=True),)})
+        await cut_off(made, replaced_tasks={a_key("web"): (replace(past, is_replaced=True),)})
         for _ in range(2):
             assert (await typed(made, "stop", "shop/web"))[0] == expected
 
@@ -383,7 +383,7 @@ async def test_a_wait_ends_at_a_failed_migration_that_the_command_did_not_name(
         await client.apply_project(project_of(web, migrate))
         verdict = JobVerdict(a_slot(1, "migrate"), ServiceRevision(1), 1, "")
         await made.write(Put(keys.job_key(verdict.slot), encode(verdict)))
-        made.lead(notes={"shop/web": "waits for migrate to complete"})
+        made.lead(planning_notes={"shop/web": "waits for migrate to complete"})
         status, _, err = await typed(made, *command.split(), "--timeout", "5")
         assert status == ExitCode.REFUSED
         assert "shop/migrate has failed" in err

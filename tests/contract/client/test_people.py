@@ -185,11 +185,11 @@ async def test_tokens_for_machines(authority, admin, eve):
 async def test_a_certificate_near_its_end_is_renewed(authority, admin):
     """Beside a command that does not wait for it; with what has changed about the user."""
     async with administered(authority, admin):
-        await admin.change(ends_unix_s=NOW_S + DAY_S, role="viewer")
+        await admin.change(cert_expires_unix_s=NOW_S + DAY_S, role="viewer")
         before = await admin.saved()
         await admin.does("ls")
         async with asyncio.timeout(40.0):
-            while (after := await admin.saved()).ends_unix_s < NOW_S + 80 * DAY_S:
+            while (after := await admin.saved()).cert_expires_unix_s < NOW_S + 80 * DAY_S:
                 await asyncio.sleep(0.05)
         assert (before.role, after.role) == ("viewer", "admin")
         await admin.does("whoami")  # its files fit together
@@ -204,7 +204,7 @@ async def test_an_admin_replaces_the_authority(authority, admin):
         assert [each["signing"] for each in shown["authorities"]] == [True, False]
         assert new in await admin.does("authority", "replace", "--finish")
         await trusted_alone(made)
-        assert (await admin.does("authority", "show")).count("authority") == 1
+        assert (await admin.does("authority", "show")).count("CA ") == 1
 
 
 async def refused(person, address, token):
@@ -271,13 +271,13 @@ async def test_servers_that_are_none_of_the_cluster(authority, eve, other_server
 async def test_an_access_that_is_over(authority, admin):
     """Its certificate has ended, or the cluster was recreated: a login mends both."""
     async with administered(authority, admin) as made:
-        await admin.change(ends_unix_s=NOW_S - 1.0)
+        await admin.change(cert_expires_unix_s=NOW_S - 1.0)
         status, _, err = await admin.run("ls")
         assert status == 1
         assert f"`dray login {made.first.address} --name 127.0.0.1`" in err
         assert "`dray token --user root`" in err
     async with cluster(authority=CertificateAuthority.new(NOW_S)) as made:
-        await admin.change(ends_unix_s=NOW_S + 80 * DAY_S, hosts=(made.first.address,))
+        await admin.change(cert_expires_unix_s=NOW_S + 80 * DAY_S, hosts=(made.first.address,))
         status, _, err = await admin.run("ls")
         assert status == 1
         assert "belongs to another cluster than the context 127.0.0.1" in err

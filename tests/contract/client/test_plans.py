@@ -142,7 +142,7 @@ async def test_a_task_that_its_volume_holds_does_not_wait_for_capacity() -> None
         await made.assign({1: [a_task(1)]})
         made.report(running(a_task(1)))
         await client.update_node("n1", availability=Availability.DRAIN)
-        made.lead(notes={"shop/web": "volume shop/data keeps web on n1"})
+        made.lead(planning_notes={"shop/web": "volume shop/data keeps web on n1"})
         problems = (await client.get_service("shop", "web")).service.problems
         assert "1 task stays on n1, which is drained: volume shop/data keeps web on n1" in problems
 
@@ -236,7 +236,7 @@ async def test_what_restarts_is_explained_with_its_last_words() -> None:
         )
         made.report(report)
         before = AttemptReport(task_id(1), 2, AttemptState.FAILED, exit_code=1)
-        made.lead(earlier={task_id(1): (before,)})
+        made.lead(earlier_attempts={task_id(1): (before,)})
         line = LogLine(task_id(1), a_slot(1), 3, 5, line=b"no such file")
         made.first.relays.scripts[node_id(1)] = [LogLines((line,))]
         reply = await explained(client)

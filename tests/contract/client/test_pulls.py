@@ -49,7 +49,7 @@ async def test_a_task_says_how_far_its_image_is(
     """What the node fetches for it is the reason; a failure stands until bytes come again."""
     async with cluster() as made, made.client() as client:
         await pulling(made, client, 1, reason)
-        made.lead(pulls={node_id(1): tuple(pulls)})
+        made.lead(image_pulls={node_id(1): tuple(pulls)})
         task = (await client.list_tasks("shop")).tasks[0]
         assert (task.state, task.reason) == (SlotState.STARTING, told)
 
@@ -60,7 +60,7 @@ async def test_a_service_says_once_how_far_the_slowest_node_is() -> None:
         await pulling(made, client, 3)
         pulls = {1: (480, 480), 2: (120, 480), 3: (5, 10)}  # n3 has most of the layers
         made.lead(
-            pulls={
+            image_pulls={
                 node_id(number): (PullProgress(IMAGE, done * MB, total * MB),)
                 for number, (done, total) in pulls.items()
             },

@@ -129,7 +129,7 @@ async def test_tasks_are_shown_as_they_are_by_any_scheduler() -> None:
             running(a_task(1)),
         )
         assert third.reason == "no node has 2 GiB of memory"
-        made.lead(notes={"shop/web": "waits for db"})
+        made.lead(planning_notes={"shop/web": "waits for db"})
         assert (await client.list_tasks("shop")).tasks[2].reason == "waits for db"
         made.lead(pending_reasons={a_slot(3): "no node has 2 GiB of memory"})
         service = (await client.get_service("shop", "web")).service
@@ -434,14 +434,14 @@ async def test_a_global_job_that_failed_has_not_converged() -> None:
         made.lead()
         assert await found() == (False, 0)
         revision = made.first.mirror.revision
-        made.lead(planned=revision, notes={"shop/job": "waits for db"})
+        made.lead(planned_revision=revision, planning_notes={"shop/job": "waits for db"})
         assert await found() == (False, 0)
-        made.lead(planned=revision)
+        made.lead(planned_revision=revision)
         assert await found() == (True, 0), "no node is fit for it"
         for number, exit_code in ((1, 0), (2, 3)):
             verdict = JobVerdict(a_slot(number, "job"), ServiceRevision(1), exit_code)
             await made.write(Put(keys.job_key(verdict.slot), encode(verdict)))
-        made.lead(planned=revision)
+        made.lead(planned_revision=revision)
         assert await found() == (False, 1)
         shown = states(await client.list_tasks("shop"))
         assert shown == [(1, SlotState.COMPLETED), (2, SlotState.FAILED)]
@@ -508,7 +508,7 @@ async def test_a_node_is_shown_with_what_others_find_of_it() -> None:
     async with cluster() as made, made.client() as client:
         await three_replicas(made, client)
         evidence = WitnessEvidence(node_id(2), node_id(1), 1, ReachKind.SILENT, 2.0)
-        made.lead(evidence=(evidence,), orphans={node_id(1): (orphan(50),)})
+        made.lead(probe_evidence=(evidence,), orphans={node_id(1): (orphan(50),)})
         reply = await client.get_node("n1")
         assert (reply.evidence, reply.orphans) == ((evidence,), (orphan(50),))
         assert reply.node is not None

@@ -33,7 +33,7 @@ exec curl -sf -d "{\\"host\\": \\"$2\\", \\"value\\": \\"$3\\"}" "http://127.0.0
 async def _wildcard(acme: Acme, key: PrivateKey, account: str, hook: Path) -> None:
     """Order a wildcard name without the command that sets its record, and with a broken one."""
     host, clock, log = "*.example.com", SystemClock(), get_logger("test")
-    for command, why in (("", "write the command"), ("false", "acme_dns failed: status 1")):
+    for command, why in (("", "needs a DNS-01 challenge"), ("false", "acme_dns failed: status 1")):
         with pytest.raises(FailedPrecondition, match=why):
             await order_certificate(acme, key, account, host, clock, DnsRecords(command, log))
     chain, _ = await order_certificate(acme, key, account, host, clock, DnsRecords(str(hook), log))

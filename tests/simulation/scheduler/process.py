@@ -61,12 +61,12 @@ class _Memory:
     """The highest epoch, kept over restarts of a simulated process."""
 
     def __init__(self) -> None:
-        self.highest = self.position = NO_EPOCH
+        self.highest_epoch = self.highest_store_position = NO_EPOCH
 
     async def remember(self, epoch: Epoch = NO_EPOCH, position: Epoch = NO_EPOCH) -> None:
         """Keep it."""
-        self.highest = max(self.highest, epoch)
-        self.position = max(self.position, position)
+        self.highest_epoch = max(self.highest_epoch, epoch)
+        self.highest_store_position = max(self.highest_store_position, position)
 
 
 class SimScheduler:
