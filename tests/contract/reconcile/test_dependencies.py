@@ -158,7 +158,7 @@ def test_a_failover_does_not_wait(changed):
     stack.run()
     for number, tasks in stack.world.tasks.items():
         if any(task.slot.service == "web" for task in tasks):
-            stack.world.count_nodes_by_condition[number] = NodeCondition.DOWN
+            stack.world.conditions[number] = NodeCondition.DOWN
     assert "web:1" in stack.run(1)
 
 

@@ -70,11 +70,11 @@ def plan_without_engine(world, number, away_s=ENGINE_UNRESPONSIVE_GRACE_S):
 def test_a_returning_node_keeps_its_task_and_the_replacement_is_cancelled():
     """Nothing ends while the node is on its way back, or before it has reported again."""
     world, number, old = settled()
-    world.count_nodes_by_condition[number] = NodeCondition.DOWN
+    world.conditions[number] = NodeCondition.DOWN
     new = start_successor(world, old)
-    world.count_nodes_by_condition[number] = NodeCondition.UNREACHABLE
+    world.conditions[number] = NodeCondition.UNREACHABLE
     assert world.plan().actions == ()
-    world.count_nodes_by_condition[number] = NodeCondition.READY
+    world.conditions[number] = NodeCondition.READY
     assert plan_with(world, number, is_catching_up=True).actions == ()
     assert stops(world.plan()) == [(new.task_id, ActionReason.NOT_NEEDED)]
 
@@ -82,9 +82,9 @@ def test_a_returning_node_keeps_its_task_and_the_replacement_is_cancelled():
 def test_after_a_reboot_the_first_task_that_serves_is_kept():
     """Both start; the replacement is ready first."""
     world, number, old = settled()
-    world.count_nodes_by_condition[number] = NodeCondition.DOWN
+    world.conditions[number] = NodeCondition.DOWN
     new = start_successor(world, old)
-    world.count_nodes_by_condition[number] = NodeCondition.READY
+    world.conditions[number] = NodeCondition.READY
     report(world, old, AttemptState.PULLING)
     assert world.plan().actions == ()
     report(world, new, health=Health.HEALTHY)
@@ -104,7 +104,7 @@ def test_activating_a_drained_node_keeps_the_healthy_task(state):
 def test_a_global_task_waits_for_its_node_for_a_while():
     """No other node could replace it; after minutes it is forgotten."""
     world, number, task = settled(a_service(mode=ServiceMode(ServiceModeKind.GLOBAL, 0)))
-    world.count_nodes_by_condition[number] = NodeCondition.DOWN
+    world.conditions[number] = NodeCondition.DOWN
     since_unix_s = world.now_unix_s
     plan = plan_with(world, number, since_unix_s=since_unix_s)
     assert (plan.actions, plan.wake_at_unix_s) == ((), since_unix_s + NODE_RETURN_TIMEOUT_S)
@@ -117,7 +117,7 @@ def test_a_global_task_waits_for_its_node_for_a_while():
 def test_the_failover_delay_of_a_service_overrides_the_clusters(own_s, delay_s):
     """The plan names the time, and says why it waits."""
     world, number, _ = settled(a_service(dray=ServiceExtensions(failover_delay_s=own_s)))
-    world.count_nodes_by_condition[number] = NodeCondition.DOWN
+    world.conditions[number] = NodeCondition.DOWN
     seen, since_unix_s = world.observed(), world.now_unix_s
     down = replace(seen.nodes[node_id(number)], since_unix_s=since_unix_s)
     seen = replace(seen, nodes={**seen.nodes, node_id(number): down})
@@ -205,9 +205,9 @@ def test_a_link_loss_during_an_update_keeps_the_healthy_task_of_two():
     change_service(world, a_service(image="web:2", update=update))
     new = start_successor(world, old)
     world.tasks = {node: [old, new] if node == number else [] for node in world.tasks}
-    world.count_nodes_by_condition[number] = NodeCondition.DOWN
+    world.conditions[number] = NodeCondition.DOWN
     world.carry_out(world.plan())
-    world.count_nodes_by_condition[number] = NodeCondition.READY
+    world.conditions[number] = NodeCondition.READY
     world.carry_out(world.plan())
     assert world.tasks[number] == [old]
 
