@@ -234,5 +234,5 @@ def test_a_job_that_is_reverted_while_it_runs_runs_again():
         world.carry_out(world.plan())
     for image in ("web:2", "web:1"):
         change_service(world, a_service(mode=mode, image=image))
-        world.prune_rejected()
+        world.settle()
     assert [task.service_revision for task in world.all_tasks()] == [3]
