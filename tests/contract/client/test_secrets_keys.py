@@ -76,7 +76,7 @@ async def sealed_anew(client):
 async def secrets_of(made, sealer):
     """Return all secrets in the store, opened."""
     found = (await made.writer.list(keys.prefix_of(keys.KeyKind.CONTENT))).items
-    return {sealer.open(decode_as(item, ContentRecord)).content for item in found}
+    return {sealer.unseal(decode_as(item, ContentRecord)).content for item in found}
 
 
 async def test_everything_is_sealed_anew(authority, tmp_path):

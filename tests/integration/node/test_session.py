@@ -364,7 +364,7 @@ async def test_the_leader_has_a_node_fetch_an_image(tmp_path: Path, engine: Fake
 
 async def test_the_leader_knows_when_anonymous_volumes_were_used(tmp_path, engine) -> None:
     """The node reports them with their slot, as soon as its container runs."""
-    engine.list_image_volumes["web:1"] = ("/data",)
+    engine.image_volumes["web:1"] = ("/data",)
     async with (
         scheduler() as (cluster, address),
         daemon(tmp_path / "n", engine, (address,)) as node,
