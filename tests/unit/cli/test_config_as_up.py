@@ -14,7 +14,7 @@ from dray.cli.exit_status import ExitCode
     ("service", "rest", "cause"),
     [
         (f"environment: {{A: {'x' * 300_000}}}", "", "the limit is 262144"),
-        ("scale: 100001", "", "not from 0 to 100000"),
+        ("scale: 100001", "", "is not a number of replicas (write 0 to 100000)"),
         ("configs: [c]", f"configs: {{c: {{content: {'x' * 500_001}}}}}", "the limit is 500000"),
         ("pre_start: [{command: a}]", "  web-pre-start-1: {image: x}", "a pre_start step of web"),
     ],

@@ -120,7 +120,7 @@ async def test_a_container_gets_what_it_has_missed() -> None:
     work = {"web": WatchActions(files_to_copy={"/app/page": __file__})}
     containers = ContainerSync("shop", said.append)
     for is_there, news in ((True, work), (False, work), (False, {}), (True, {}), (True, {})):
-        client.is_running = is_there
+        client.is_there = is_there
         containers.record_changes(news)
         await containers.sync_containers(client, news)
     assert client.taken == [(TaskTarget(task_id(1), "shop"), 1)] * 2

@@ -36,10 +36,10 @@ OLD, NEW = HostPort("192.0.2.1", 7400), HostPort("192.0.2.2", 7400)
 class EngineWithEvents:
     """An engine with one event."""
 
-    async def ask(self, *_: str) -> None:
+    async def request(self, *_: str) -> None:
         """Answer."""
 
-    async def lines(self, _: str) -> AsyncGenerator[bytes, None]:
+    async def stream_lines(self, _: str) -> AsyncGenerator[bytes, None]:
         """Tell of it, and go on."""
         yield b"of the engine\n"
         await asyncio.Event().wait()
