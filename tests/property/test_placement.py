@@ -296,7 +296,7 @@ def test_replicas_spread_evenly_over_zones_with_room(
     cluster=clusters,
     groups=group_lists(),
     percent=st.tuples(st.integers(100, 400), st.integers(100, 400)),
-    system_reserved=st.builds(
+    reserve=st.builds(
         ResourceReservations,
         st.integers(0, 3),
         st.integers(0, 3),
