@@ -2,7 +2,8 @@
 # One door to everything a developer does here. Installs what is missing, then hands over to Python.
 set -euo pipefail
 
-readonly PYTHONS=(python3 python3.11 python3.12 python3.13 python3.14)
+# The system's first: the package runs on it, and it is a quarter faster than pyenv's default build.
+readonly PYTHONS=(/usr/bin/python3 python3 python3.11 python3.12 python3.13 python3.14)
 readonly BASE=(ca-certificates venv)
 readonly HOSTS=(docker etcd etcdctl ip nft iptables conntrack busybox docker-registry ps nsenter
   mmdebstrap debian-keyring)
