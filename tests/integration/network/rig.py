@@ -409,7 +409,7 @@ class Cluster:
         del self.boxes[box.name]
         if tell:
             self.tell()
-        box.node.ask("release", box.task_id)
+        box.node.ask("release_addresses", box.task_id)
 
     def tell(self, *nodes: Node) -> None:
         """Tell nodes, all if none is named, what there is now, and wait until they follow."""
