@@ -23,6 +23,7 @@ import asyncio
 import contextlib
 import functools
 import inspect
+import itertools
 import linecache
 import os
 import secrets
@@ -45,6 +46,7 @@ from tests.lab.state import State
 GRACE_S: Final = 2.0  # what is ending when its test ends may still end
 ORPHAN_GRACE_S: Final = 0.5
 LOOK_AGAIN_S: Final = 0.02
+ORIGIN_FRAMES: Final = 6  # enough to reach the caller of asyncio.gather() or ensure_future()
 # Layers whose tests touch the machine, by folder below tests/.
 MACHINE_LAYERS: Final = frozenset({"compatibility", "contract", "integration", "e2e", "lab"})
 MACHINE_SOCKET: Final = "/run/docker.sock"
@@ -137,6 +139,9 @@ def pytest_configure(config: pytest.Config) -> None:
     # asyncio's debug mode notes where each task and callback was made, and would look for each
     # line whether its file has changed: a third of the time of some tests.
     linecache.checkcache = lambda filename=None: None
+    # It also notes pytest's 60 frames each time: another quarter of the time of coroutine tests.
+    walk_stack = traceback.walk_stack
+    traceback.walk_stack = lambda frame: itertools.islice(walk_stack(frame), ORIGIN_FRAMES)
 
 
 def _leave_mount_namespace() -> None:

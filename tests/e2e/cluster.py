@@ -175,9 +175,7 @@ class Cluster:
     ) -> tuple[int, str, str]:
         """Run the command, and return its status and what it printed."""
         host = on or self._running_host()
-        done = host.exec(
-            [*DRAY, *arguments], check=False, timeout_s=limit_s, environment=self.access
-        )
+        done = ask(host, arguments, program_environment(self.access), limit_s)
         return done.returncode, done.stdout, done.stderr
 
     def _running_host(self) -> Host:
@@ -230,7 +228,7 @@ def asked_of(host: Host, *arguments: str, environment: Mapping[str, str]) -> Any
     try:
         done = ask(host, words, program_environment(environment), COMMAND_LIMIT_S)
     except TimeoutError as error:
-        raise Failed(f"dray {' '.join(words)} took {COMMAND_LIMIT_S:g} s") from error
+        raise Failed(str(error)) from error
     if done.returncode:
         said = done.stdout + done.stderr
         raise Failed(f"dray {' '.join(words)} ended with {done.returncode}:\n{said}")

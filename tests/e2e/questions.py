@@ -1,8 +1,7 @@
 """Asks the `dray` command on a host without starting Python each time.
 
-Tests that wait ask it again and again, and 0.4 s of processor time for each start would go to what
-they wait for. A process on the host has imported the command, and answers by copies of itself: each
-does what a new process does from there on.
+Tests run it hundreds of times, and each start takes 0.4 s of CPU time. A process on the host
+imports the command once and forks for each call; the child continues as a new process would.
 """
 
 from __future__ import annotations
@@ -28,7 +27,10 @@ __all__ = ["ask"]
 
 PATH: Final = "/run/dray-questions.sock"
 REQUEST_BYTES_MAX: Final = 200_000  # what the kernel takes as one message
-IMPORTED: Final = ("dray.cli.__main__", "dray.cli.connection", "dray.cli.views.lists")
+IMPORTED: Final = (
+    *("dray.cli.__main__", "dray.cli.connection", "dray.cli.views.lists"),
+    *("dray.client", "dray.compose.loading", "dray.cli.wait.converged"),
+)
 
 
 def ask(
@@ -48,7 +50,10 @@ def ask(
         request = json.dumps([list(arguments), dict(environment)]).encode()
         socket.send_fds(asked, [request], [out.fileno(), err.fileno()])
         asked.settimeout(limit_s)
-        status = int(asked.recv(REQUEST_BYTES_MAX))
+        try:
+            status = int(asked.recv(REQUEST_BYTES_MAX))
+        except TimeoutError as error:
+            raise TimeoutError(f"dray {' '.join(arguments)} took {limit_s:g} s") from error
         for file in (out, err):
             file.seek(0)
         return subprocess.CompletedProcess(["dray", *arguments], status, out.read(), err.read())
