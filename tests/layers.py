@@ -2,9 +2,9 @@
 
 `python -m tests.layers [--fast] [--layer NAME]... [-- PYTEST ARGUMENTS]`
 
-Two layers with labs run at a time; their hosts have networks and engines of their own. They
-often wait, so the other layers run beside them at a lower priority. The soak test starts when the
-other labs have ended. What a layer starts and does not end is ended here and fails the
+Two parts with labs run at a time; their hosts have networks and engines of their own. They often
+wait, so two others run beside them, at a lower priority unless they need root. The soak test starts
+when all that need root have ended. What a layer starts and does not end is ended here and fails the
 run. A layer that runs no test fails, and so does a skipped test that `[tool.dray.skips]` of
 pyproject.toml does not list.
 """
@@ -14,6 +14,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import fcntl
+import functools
 import json
 import os
 import signal
@@ -22,7 +23,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import IO, Final
 
@@ -66,6 +67,8 @@ class Layer:
         is_fast: Whether `--fast` runs it.
         needs_root: Whether it runs as root.
         has_labs: Whether it starts hosts with engines.
+        part: Which part of the layer it is. The parts share a name and a summary line.
+        usual_s: Roughly how long it takes; the longest labs start first.
         after: The layers that must end before it starts, if they are chosen too.
     """
 
@@ -77,6 +80,8 @@ class Layer:
     is_fast: bool = False
     needs_root: bool = False
     has_labs: bool = False
+    part: str = ""
+    usual_s: float = 0.0
     after: tuple[str, ...] = ()
 
 
@@ -125,8 +130,30 @@ def _tests(name: str, limit_s: float, *, fast: bool = False, root: bool = False)
         is_static=name == "house",
         is_fast=fast,
         needs_root=root,
-        has_labs=root,
     )
+
+
+def _split_off_labs(layer: Layer, labs: dict[str, float]) -> list[Layer]:
+    """Split a layer of tests into parts, so that they can run side by side.
+
+    Args:
+        layer: The whole layer. What `labs` does not name stays together in a last part.
+        labs: The paths below its directory that start labs, each with its usual seconds.
+    """
+    *pytest, directory = layer.command()
+    paths = {name: f"{directory}/{name}" for name in labs if Path(directory, name).exists()}
+    parts = [
+        replace(
+            layer,
+            command=functools.partial(list, (*pytest, path)),
+            has_labs=True,
+            part=Path(name).stem,
+            usual_s=labs[name],
+        )
+        for name, path in paths.items()
+    ]
+    rest = (*pytest, directory, *(f"--ignore={path}" for path in paths.values()))
+    return [*parts, replace(layer, command=functools.partial(list, rest))]
 
 
 # Measuring doubles a layer's CPU time on Python 3.11, so not every layer is measured.
@@ -153,10 +180,16 @@ LAYERS: Final = (
     _tests("property", 1800, fast=True),
     _tests("simulation", 1800),
     COVERAGE,
-    _tests("contract", 1800, root=True),
-    _tests("compatibility", 900, root=True),
-    _tests("integration", 2700, root=True),
-    _tests("e2e", 2700, root=True),
+    *_split_off_labs(_tests("contract", 1800, root=True), {"runtime": 60}),
+    replace(_tests("compatibility", 900, root=True), has_labs=True, usual_s=80),
+    *_split_off_labs(
+        _tests("integration", 1800, root=True),
+        {"network": 300, "cli": 200, "lab": 150, "runtime": 100, "store/test_etcd_network.py": 20},
+    ),
+    *_split_off_labs(
+        replace(_tests("e2e", 1800, root=True), has_labs=True, usual_s=250),
+        {"operating": 550, "commands": 500},
+    ),
     Layer(
         "soak",
         lambda: [PYTHON, "-m", "benchmarks.soak", *SOAK_ARGUMENTS],
@@ -195,15 +228,17 @@ class Run:
             # in the tree, where its owner could not replace what root has written.
             "PYTHONPYCACHEPREFIX": str(self.folder / "compiled"),
         }
+        if ending.RUN_VARIABLE in os.environ and sys.pycache_prefix:  # a test of this runner
+            self.environment["PYTHONPYCACHEPREFIX"] = sys.pycache_prefix
         self.environment.pop("PYTHONDONTWRITEBYTECODE", None)
         self.running: set[subprocess.Popen[bytes]] = set()
 
     def layer(self, layer: Layer, *, in_background: bool = False) -> Outcome:
         """Run one layer to its end; in the background it has a lower CPU priority."""
         outcome = Outcome(layer)
-        report = self.folder / f"{layer.name}.json"
+        base = self.folder / f"{layer.name}{layer.part[:4]}"  # short: socket paths lie below it
+        report, log = base.with_suffix(".json"), base.with_suffix(".log")
         command = self._command(layer, report, in_background)
-        log = self.folder / f"{layer.name}.log"
         start_s = time.monotonic()
         status = self._wait(layer, command, log, outcome)
         outcome.seconds = time.monotonic() - start_s
@@ -223,7 +258,7 @@ class Run:
         if self.has_coverage and layer.name in COVERAGE.after:
             command[1:1] = ["-m", "coverage", "run"]
         if layer.is_pytest:
-            command += ["--report-file", str(report), "--basetemp", f"{self.folder}/{layer.name}"]
+            command += ["--report-file", str(report), "--basetemp", str(report.with_suffix(""))]
             command += [f"--timeout={BACKGROUND_TEST_TIMEOUT_S}"] if in_background else []
             command += self.extra
         if in_background:
@@ -295,13 +330,27 @@ def _count(outcome: Outcome, report: Path, status: int) -> None:
     outcome.failed += len(counts["failed"])
     outcome.skipped += len(counts["skipped"])
     outcome.notes += sorted(counts["skipped"].values())
-    if status == int(_NO_TESTS) or outcome.passed + outcome.failed == 0:
-        outcome.fail("it ran no test")
-    elif status and not outcome.failed:
+    if status not in (0, _NO_TESTS) and not outcome.failed:
         outcome.fail(f"pytest ended with status {status}")
 
 
 _NO_TESTS: Final = 5
+
+
+def _merge(parts: list[Outcome]) -> Outcome:
+    """Return the outcome of a whole layer; its time is the sum of its parts' times."""
+    whole = Outcome(
+        parts[0].layer,
+        passed=sum(part.passed for part in parts),
+        failed=sum(part.failed for part in parts),
+        skipped=sum(part.skipped for part in parts),
+        seconds=sum(part.seconds for part in parts),
+        notes=[note for part in parts for note in part.notes],
+        output="".join(part.output for part in parts if part.failed),
+    )
+    if whole.passed + whole.failed == 0:
+        whole.fail("it ran no test")
+    return whole
 
 
 def _show(outcome: Outcome) -> None:
@@ -317,25 +366,27 @@ def _framed(outcome: Outcome) -> str:
     return f"--- {name}: output\n{outcome.output.rstrip()}\n--- {name}: end of output"
 
 
+def _start_order(layer: Layer) -> tuple[bool, bool, float]:
+    """Sort layers that wait for others last, and those for which the soak test waits first."""
+    return bool(layer.after), not layer.needs_root, -layer.usual_s
+
+
 def run_layers(run: Run, layers: list[Layer]) -> Iterator[Outcome]:
     """Yield the outcome of every layer, in order, each as soon as it and those before it ended."""
     has_labs = any(layer.has_labs for layer in layers)
-    futures: dict[str, Future[Outcome]] = {}
-    with (
-        ThreadPoolExecutor(AT_ONCE) as lab_pool,
-        ThreadPoolExecutor(1 if has_labs else AT_ONCE) as other_pool,
-    ):
+    futures: dict[str, list[Future[Outcome]]] = {layer.name: [] for layer in layers}
+    with ThreadPoolExecutor(AT_ONCE) as lab_pool, ThreadPoolExecutor(AT_ONCE) as other_pool:
 
         def run_in_turn(layer: Layer) -> Outcome:
-            wait([futures[name] for name in layer.after if name in futures])
-            return run.layer(layer, in_background=has_labs and not layer.has_labs)
+            wait([future for name in layer.after for future in futures.get(name, ())])
+            return run.layer(layer, in_background=has_labs and not layer.needs_root)
 
         try:
-            # The longest layers with labs start first, or one of them would end alone.
-            for layer in sorted(layers, key=lambda layer: -layer.limit_s * layer.has_labs):
+            for layer in sorted(layers, key=_start_order):
                 pool = lab_pool if layer.has_labs else other_pool
-                futures[layer.name] = pool.submit(run_in_turn, layer)
-            yield from (futures[layer.name].result() for layer in layers)
+                futures[layer.name].append(pool.submit(run_in_turn, layer))
+            for parts in futures.values():
+                yield _merge([future.result() for future in parts])
         except BaseException:
             run.stop()  # or the pool would wait for what still runs
             raise
@@ -388,7 +439,7 @@ def _options(arguments: list[str]) -> tuple[list[Layer], list[str], bool]:
     """Return the chosen layers, the arguments for pytest, and whether to measure coverage."""
     own, _, extra = _split(arguments)
     parser = argparse.ArgumentParser(prog="./dev.sh test", description="Run the layers.")
-    names = [layer.name for layer in LAYERS]
+    names = list(dict.fromkeys(layer.name for layer in LAYERS))
     parser.add_argument("--layer", action="append", choices=names, help="only this; repeatable")
     parser.add_argument("--fast", action="store_true", help="static layers, unit and property")
     parser.add_argument("--static", action="store_true", help="static layers only")
