@@ -50,8 +50,8 @@ class Person:
         await asyncio.to_thread(
             lambda: self.contexts.save_renewed_certificate(
                 dataclasses.replace(saved, **changes),
-                certificate=saved.cert.read_bytes(),
-                authorities=saved.ca.read_bytes(),
+                certificate=saved.cert_path.read_bytes(),
+                authorities=saved.ca_path.read_bytes(),
             )
         )
 

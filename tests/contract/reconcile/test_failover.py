@@ -64,7 +64,7 @@ def plan_with(world, number, **observed):
 
 def plan_without_engine(world, number, away_s=ENGINE_UNRESPONSIVE_GRACE_S):
     """Return the plan when a node's engine has not responded for some time."""
-    return plan_with(world, number, engine_away_since_unix_s=world.now_unix_s - away_s)
+    return plan_with(world, number, engine_unresponsive_since_unix_s=world.now_unix_s - away_s)
 
 
 def test_a_returning_node_keeps_its_task_and_the_replacement_is_cancelled():
@@ -106,10 +106,10 @@ def test_a_global_task_waits_for_its_node_for_a_while():
     world, number, task = settled(a_service(mode=ServiceMode(ServiceModeKind.GLOBAL, 0)))
     world.conditions[number] = NodeCondition.DOWN
     since_unix_s = world.now_unix_s
-    plan = plan_with(world, number, since_unix_s=since_unix_s)
+    plan = plan_with(world, number, condition_since_unix_s=since_unix_s)
     assert (plan.actions, plan.wake_at_unix_s) == ((), since_unix_s + NODE_RETURN_TIMEOUT_S)
     world.now_unix_s += NODE_RETURN_TIMEOUT_S
-    plan = plan_with(world, number, since_unix_s=since_unix_s)
+    plan = plan_with(world, number, condition_since_unix_s=since_unix_s)
     assert [action.task_id for action in plan.actions] == [task.task_id]
 
 
@@ -119,7 +119,7 @@ def test_the_failover_delay_of_a_service_overrides_the_clusters(own_s, delay_s):
     world, number, _ = settled(a_service(dray=ServiceExtensions(failover_delay_s=own_s)))
     world.conditions[number] = NodeCondition.DOWN
     seen, since_unix_s = world.observed(), world.now_unix_s
-    down = replace(seen.nodes[node_id(number)], since_unix_s=since_unix_s)
+    down = replace(seen.nodes[node_id(number)], condition_since_unix_s=since_unix_s)
     seen = replace(seen, nodes={**seen.nodes, node_id(number): down})
 
     def plan_after(seconds):
