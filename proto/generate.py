@@ -50,7 +50,7 @@ def main() -> int:
     mode.add_argument("--check", action="store_true", help="change nothing, report differences")
     mode.add_argument("--accept", action="store_true", help="accept an intended breaking change")
     arguments = parser.parse_args()
-    findings = check() if arguments.check_preflight else generate(accept=arguments.accept)
+    findings = check() if arguments.check else generate(accept=arguments.accept)
     for finding in findings:
         print(finding)
     print(f"proto: {len(findings)} findings" if findings else "proto: ok")
