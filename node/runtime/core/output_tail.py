@@ -6,6 +6,7 @@ logs.
 
 from __future__ import annotations
 
+import itertools
 import re
 from typing import Final
 
@@ -19,8 +20,9 @@ _ESCAPE_SEQUENCES: Final = re.compile(  # control sequences of terminals (ECMA-4
 
 
 def format_output_tail(output: str | bytes) -> str:
-    """Return the end of a program's output; may be empty."""
-    line = _to_plain_line(output.decode(errors="replace") if isinstance(output, bytes) else output)
+    """Return the end of a program's output, or the exception of a Python traceback that ends it."""
+    text = output.decode(errors="replace") if isinstance(output, bytes) else output
+    line = _to_plain_line(_find_exception(text) or text)
     return line if len(line) <= OUTPUT_LENGTH_MAX else "…" + line[1 - OUTPUT_LENGTH_MAX :]
 
 
@@ -36,6 +38,13 @@ def describe_check_failure(exit_code: int, output: str) -> str:
         return line if len(line) <= OUTPUT_LENGTH_MAX else line[: OUTPUT_LENGTH_MAX - 1] + "…"
     tail = format_output_tail(output)
     return f"exit code {exit_code}: {tail}" if tail else f"exit code {exit_code}"
+
+
+def _find_exception(text: str) -> str:
+    """Return what follows the last frame of a Python traceback; empty if there is none."""
+    _, marker, last_frame = text.rpartition('\n  File "')
+    lines = last_frame.splitlines()[1:] if marker else []
+    return "\n".join(itertools.dropwhile(lambda line: line.startswith(" "), lines))
 
 
 def _to_plain_line(text: str) -> str:

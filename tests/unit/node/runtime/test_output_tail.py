@@ -49,3 +49,16 @@ def test_what_the_engine_says_of_a_check_keeps_its_begin() -> None:
 def test_a_check_without_output_has_an_exit_code() -> None:
     """That is all that is known."""
     assert describe_check_failure(1, "\n") == "exit code 1"
+
+
+def test_a_python_traceback_is_reduced_to_its_exception() -> None:
+    """Frames do not fit a table cell; they are in `dray logs`."""
+    output = (
+        "starting\nTraceback (most recent call last):\n"
+        '  File "/app/main.py", line 9, in <module>\n    main()\n'
+        '  File "/app/db.py", line 3, in main\n    connect()\n    ^^^^^^^^^\n'
+        "OperationalError: connection refused\n\tIs the server running?\n"
+    )
+    assert (
+        format_output_tail(output) == "OperationalError: connection refused Is the server running?"
+    )
