@@ -1,4 +1,4 @@
-"""Defines API messages for listing and removing the images, volumes and build cache of nodes."""
+"""Defines API messages that list, move, recover and remove the volumes and images of nodes."""
 
 from __future__ import annotations
 

@@ -93,7 +93,7 @@ class _ExtendsResolver:
         base = self._resolve_base(source, service, name, reference, file, ancestors)
         service.drop("extends")
         if base is None:
-            self._session.problems.mark_incomplete(("services", name))
+            self._session.problems.suppress_missing_errors_under(("services", name))
             return service
         mark = service.get_mark("extends")
         self._session.charge_size_budget(
@@ -153,7 +153,7 @@ class _ExtendsResolver:
             extended
         )
         if other.has_rejected_values or not is_intact:
-            problems.mark_incomplete(("services", name))
+            problems.suppress_missing_errors_under(("services", name))
         return base
 
     def _load_base_file(self, path: str, service: MarkedDict, where: KeyPath) -> ServiceFile:

@@ -167,7 +167,7 @@ def _resolve_includes(session: LoadSession, root: MarkedDict, file: _FileDocumen
 def _mark_sections_incomplete(session: LoadSession) -> None:
     """Note that anything may be defined in a file that cannot be included."""
     for section in _INCLUDED_SECTIONS:
-        session.problems.mark_incomplete((section,))
+        session.problems.suppress_missing_errors_under((section,))
 
 
 def _load_included_project(

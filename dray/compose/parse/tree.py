@@ -179,7 +179,7 @@ class ProblemCollector:
         ):
             self._has_reached_limit = True
 
-    def mark_incomplete(self, path: KeyPath) -> None:
+    def suppress_missing_errors_under(self, path: KeyPath) -> None:
         """Mark a path as possibly incomplete, so that nothing below it is reported as missing."""
         self._incomplete_paths.add(self._original_path(path))
 

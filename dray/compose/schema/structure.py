@@ -200,9 +200,9 @@ def _report_unknown_key(
     hint = f"did you mean {suggestion!r}?" if suggestion else _misplaced_key_hint(key, path)
     if suggestion:
         if suggestion not in value:
-            problems.mark_incomplete((*path, suggestion))
+            problems.suppress_missing_errors_under((*path, suggestion))
     elif len(path) > 2:
-        problems.mark_incomplete(path)  # the key may stand for any that is missing
+        problems.suppress_missing_errors_under(path)  # the key may stand for any that is missing
     problems.add(value.key_mark(key), (*path, key), "is not a known key", hint)
 
 

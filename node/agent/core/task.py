@@ -84,7 +84,7 @@ __all__ = [
     "format_exit_reason",
     "next_command",
     "predict_restart_delay_s",
-    "restarts_immediately",
+    "would_restart_at_once_on_any_exit",
 ]
 
 START_DEADLINE_S: Final = 120.0  # from CREATING to RUNNING; pulling the image is not counted
@@ -462,7 +462,9 @@ def predict_restart_delay_s(
     return after.wait_until_at_s - now.monotonic_s if after.next_attempt_unix_s else None
 
 
-def restarts_immediately(state: TaskState, rules: RestartRules, now: ClockReading) -> bool:
+def would_restart_at_once_on_any_exit(
+    state: TaskState, rules: RestartRules, now: ClockReading
+) -> bool:
     """Return whether the next attempt starts as soon as the container ends, however it does."""
     return all(
         predict_restart_delay_s(state, ContainerExited(code), rules, now) == 0.0 for code in (0, 1)

@@ -42,7 +42,7 @@ from dray.node.agent.core.task import (
     TaskEvent,
     TaskState,
     predict_restart_delay_s,
-    restarts_immediately,
+    would_restart_at_once_on_any_exit,
 )
 from dray.node.agent.tasks.anonymous_volumes import AnonymousVolumeManager
 from dray.node.agent.tasks.contents import ContentFileStore
@@ -412,7 +412,9 @@ class TaskStepExecutor:
 
         def process_ended() -> None:
             self._context.on_process_exited(container_id, may_return=may_return)
-            if _can_precreate(work, state) and restarts_immediately(state, rules, self._now()):
+            if _can_precreate(work, state) and would_restart_at_once_on_any_exit(
+                state, rules, self._now()
+            ):
                 self._start_precreate(replace(work, attempt=work.attempt + 1), state)
 
         container = await self._runtime.wait(container_id, process_ended)

@@ -66,7 +66,7 @@ class _Victims:
     priority: int
     unit_count: int
     tasks_per_unit: int
-    resource_amounts: NDArray[np.int64]
+    resources_per_unit: NDArray[np.int64]
     gpu_millis: NDArray[np.int64]
 
 
@@ -235,7 +235,7 @@ def _free_after_eviction(
 ) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
     """Return the free amounts and devices after these victims have ended."""
     for victims, n in chosen:
-        free = subtract_demand(free, -victims.resource_amounts * n)
+        free = subtract_demand(free, -victims.resources_per_unit * n)
         devices = np.where(devices >= 0, devices + victims.gpu_millis * n, devices)
     return free, devices
 
@@ -264,7 +264,7 @@ def _fewest_victims(
     counts = [victim.unit_count for victim in allowed]
     by_need = sorted(
         range(len(allowed)),
-        key=lambda k: (-allowed[k].priority, allowed[k].resource_amounts.tolist()),
+        key=lambda k: (-allowed[k].priority, allowed[k].resources_per_unit.tolist()),
     )
     for k in by_need:
         low, high = 0, counts[k]  # the least number of this kind with all others as they are

@@ -279,7 +279,9 @@ def respond_to_fact_list(store: FactStore, message: SyncFacts) -> SyncReply:
     reply = SyncReply()
     for part in message.ranges:
         facts = store.get_node_facts(part.node_id)
-        theirs = dict(part.hashes_and_versions) if part.boot_number == facts.boot_number else {}
+        theirs = (
+            dict(part.name_hashes_and_versions) if part.boot_number == facts.boot_number else {}
+        )
         ours = {
             key: fact
             for key, fact in ((fact_name_hash(name), fact) for name, fact in facts.facts.items())
@@ -367,7 +369,7 @@ def build_fact_lists(store: FactStore, node_ids: Sequence[NodeId]) -> Iterator[S
             if fact.value is not None
         )
         for part in _split_ranges(node_id, facts.boot_number or member.life, entries, 0, HASH_MAX):
-            size = RANGE_HEADER_BYTES + FACT_ENTRY_BYTES_MAX * len(part.hashes_and_versions)
+            size = RANGE_HEADER_BYTES + FACT_ENTRY_BYTES_MAX * len(part.name_hashes_and_versions)
             if size > remaining_bytes and ranges:
                 yield SyncFacts(tuple(ranges), is_response=False)
                 ranges, remaining_bytes = [], LIST_CAPACITY_BYTES

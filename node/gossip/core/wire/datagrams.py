@@ -349,8 +349,8 @@ def _write_sync_facts(writer: BinaryWriter, message: SyncFacts) -> None:
         writer.write_uint(part.boot_number, 8)
         writer.write_uint(part.min_name_hash, _HASH_BYTES)
         writer.write_uint(part.max_name_hash, _HASH_BYTES)
-        writer.write_uvarint(len(part.hashes_and_versions))
-        for name_hash, version in part.hashes_and_versions:
+        writer.write_uvarint(len(part.name_hashes_and_versions))
+        for name_hash, version in part.name_hashes_and_versions:
             writer.write_uint(name_hash, _HASH_BYTES)
             writer.write_uvarint(version)
 

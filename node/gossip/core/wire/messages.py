@@ -169,7 +169,7 @@ class FactRange:
     boot_number: int
     min_name_hash: int
     max_name_hash: int
-    hashes_and_versions: tuple[tuple[int, int], ...]
+    name_hashes_and_versions: tuple[tuple[int, int], ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,7 +184,7 @@ class SyncFacts:
 class PullRequest:
     """A TCP request for the missing state of the members whose id is above `after_node_id`.
 
-    `hashes_and_versions`: all present ones there that I know, at most `PULL_ENTRIES_MAX`; none at a
+    `name_hashes_and_versions`: all present ones there that I know, at most `PULL_ENTRIES_MAX`; none at a
     join.
     """
 

@@ -72,7 +72,7 @@ def plan_consolidation(
     tasks = np.array([_count_tasks_to_move(node) for node in cluster.nodes], dtype=np.int64)
     rows = [
         row
-        for row in _rows_worth_emptying(prices, tasks)
+        for row in _node_indexes_worth_emptying(prices, tasks)
         if _can_empty_node(cluster.nodes[row], unmovable)
     ]
     loads = node_loads(cluster, cluster.free)
@@ -108,7 +108,9 @@ def _count_tasks_to_move(node: PlacementNode) -> int:
     return sum(tasks.count for tasks in _tasks_to_move(node))
 
 
-def _rows_worth_emptying(prices: NDArray[np.float64], tasks: NDArray[np.int64]) -> list[int]:
+def _node_indexes_worth_emptying(
+    prices: NDArray[np.float64], tasks: NDArray[np.int64]
+) -> list[int]:
     """Return the rows in use whose price is worth the disruption of their tasks."""
     in_use = tasks > 0
     savings = prices / max(float(prices[in_use].sum()), 1e-9)

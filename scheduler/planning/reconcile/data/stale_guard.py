@@ -1,7 +1,8 @@
-"""Corrects the plan of a service so that no task runs on a stale copy of its data.
+"""Stops tasks on a node whose copy of a volume is outdated, and keeps new tasks off that node.
 
-Slots are planned with the volumes of the revision that the service is updated to, but a task may
-keep an older one. So each task is checked here against the pins of its own revision.
+A pin records which node has the current copy. A service is planned with the volumes of the revision
+that it is updated to, but a task may keep an older one. So each task is checked here against the
+pins of its own revision.
 """
 
 from __future__ import annotations
