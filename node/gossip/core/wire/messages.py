@@ -184,8 +184,8 @@ class SyncFacts:
 class PullRequest:
     """A TCP request for the missing state of the members whose id is above `after_node_id`.
 
-    `name_hashes_and_versions`: all present ones there that I know, at most `PULL_ENTRIES_MAX`; none at a
-    join.
+    `entries`: the members in that range that the sender knows, at most
+    `PULL_ENTRIES_MAX`; none when it joins.
     """
 
     after_node_id: NodeId | None
