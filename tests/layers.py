@@ -331,7 +331,8 @@ def _count(outcome: Outcome, report: Path, status: int) -> None:
     outcome.skipped += len(counts["skipped"])
     outcome.notes += sorted(counts["skipped"].values())
     if status not in (0, _NO_TESTS) and not outcome.failed:
-        outcome.fail(f"pytest ended with status {status}")
+        cause = "" if outcome.passed else "it ran no test: "
+        outcome.fail(f"{cause}pytest ended with status {status}")
 
 
 _NO_TESTS: Final = 5
