@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import io
 import json
 import shutil
 import subprocess
 import sys
-import tarfile
 from collections.abc import Iterator, Mapping
 from importlib.resources import files
 from pathlib import Path
@@ -119,8 +117,8 @@ def _unpack(commit: str, folder: Path, packages: tuple[str, ...] = OLD_PACKAGES)
     if archive.returncode:
         said = archive.stderr.decode(errors="replace").strip()
         pytest.fail(f"commit {commit} is missing here ({said}): run `git fetch --unshallow`")
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as file:
-        file.extractall(folder, filter="data")
+    folder.mkdir(parents=True, exist_ok=True)
+    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
     for name in packages:
         shutil.copytree(str(files(name)), folder / name)
     return folder
