@@ -180,15 +180,15 @@ LAYERS: Final = (
     _tests("property", 1800, fast=True),
     _tests("simulation", 1800),
     COVERAGE,
-    *_split_off_labs(_tests("contract", 1800, root=True), {"runtime": 60}),
+    *_split_off_labs(_tests("contract", 1800, root=True), {"runtime": 80}),
     replace(_tests("compatibility", 900, root=True), has_labs=True, usual_s=80),
     *_split_off_labs(
         _tests("integration", 1800, root=True),
-        {"network": 300, "cli": 200, "lab": 150, "runtime": 100, "store/test_etcd_network.py": 20},
+        {"network": 500, "cli": 290, "lab": 150, "runtime": 140, "store/test_etcd_network.py": 20},
     ),
     *_split_off_labs(
-        replace(_tests("e2e", 1800, root=True), has_labs=True, usual_s=250),
-        {"operating": 550, "commands": 500},
+        replace(_tests("e2e", 1800, root=True), has_labs=True, usual_s=300),
+        {"operating": 1200, "commands": 600},
     ),
     Layer(
         "soak",
@@ -223,7 +223,7 @@ class Run:
             ending.RUN_VARIABLE: self.mark,
             "TMPDIR": str(self.folder),
             "PYTHONUNBUFFERED": "1",
-            "COVERAGE_FILE": str(self.folder / "coverage"),
+            "COVERAGE_FILE": str(self.folder / "lines-run"),
             # Compiled modules: once a run, for the hundreds of processes that tests start, and not
             # in the tree, where its owner could not replace what root has written.
             "PYTHONPYCACHEPREFIX": str(self.folder / "compiled"),
