@@ -236,6 +236,7 @@ need_home() {
 ready() {
   is_recent .venv/bin/python || find_python >/dev/null # or say now that there is none
   need_tools "${BASE[@]}" "$@"
+  need_tools venv # those packages may have brought the system's Python, which is preferred
   need_environment
 }
 
