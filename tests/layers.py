@@ -175,10 +175,10 @@ LAYERS: Final = (
     # Lint, format, compatibility with the baseline, and the generated code.
     _static("proto", PYTHON, "proto/generate.py", "--check"),
     _static("shell", "shellcheck", "--severity=style", *SCRIPTS),
-    _tests("house", 1800, fast=True),
-    _tests("unit", 1800, fast=True),
-    _tests("property", 1800, fast=True),
-    _tests("simulation", 1800),
+    _tests("house", 2700, fast=True),
+    _tests("unit", 2700, fast=True),
+    _tests("property", 2700, fast=True),
+    _tests("simulation", 2700),
     COVERAGE,
     *_split_off_labs(_tests("contract", 1800, root=True), {"runtime": 80}),
     replace(_tests("compatibility", 900, root=True), has_labs=True, usual_s=80),
@@ -187,7 +187,7 @@ LAYERS: Final = (
         {"network": 500, "cli": 290, "lab": 150, "runtime": 140, "store/test_etcd_network.py": 20},
     ),
     *_split_off_labs(
-        replace(_tests("e2e", 1800, root=True), has_labs=True, usual_s=300),
+        replace(_tests("e2e", 2700, root=True), has_labs=True, usual_s=300),
         {"operating": 1200, "commands": 600},
     ),
     Layer(

@@ -52,7 +52,7 @@ class Rig:
     async def is_admitted(self, task, within_s=0.0):
         """Let time pass; return whether the daemon goes on."""
         end_s = self.clock.monotonic_s() + within_s
-        async with asyncio.timeout(10.0):
+        async with asyncio.timeout(50.0):
             while not task.done():
                 if not self.clock.sleeper_count:
                     await asyncio.sleep(0)  # it reads and writes in threads

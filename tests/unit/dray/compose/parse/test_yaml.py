@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import sys
 import time
 import tracemalloc
 from typing import Any
@@ -14,7 +15,7 @@ from dray.compose.parse.tree import LoadAborted, ProblemCollector, mark_at, stri
 from dray.compose.parse.yaml_text import SizeBudget, read_documents
 from tests.compose_cases.files import config_of, problems_of
 
-_SECONDS_MAX = 15.0  # of CPU; four on an idle machine
+_SECONDS_MAX = 45.0 if sys.gettrace() else 15.0  # of CPU; usually 4, and 3 times that with coverage
 _MEMORY_BYTES_MAX = 50 * 1024 * 1024
 _WEB = "services:\n  web:\n    image: x\n"
 
