@@ -250,3 +250,25 @@ async def test_a_follower_retries_a_failed_service_too() -> None:
         await deploy(made, client, release("1"), works=False)
         (change,) = (await client.apply_project(release("1"))).services
         assert change.kind is ChangeKind.REPLACED
+
+
+@pytest.mark.parametrize(
+    ("next_release", "keeps_task"),
+    [(release("1"), True), (release("bad"), False), (release("1", secret=b"new"), False)],
+    ids=["the file that served", "the failed file", "with a secret"],
+)
+async def test_applying_the_file_that_served_keeps_rolled_back_tasks(next_release, keeps_task):
+    """Only the failed revision needs a forced retry; the healthy task is the one to have."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await deploy(made, client, release("1"))
+        served = made.first.mirror.snapshot.services[a_key("web")].spec
+        await client.apply_project(release("bad"))
+        failed = made.first.mirror.snapshot.services[a_key("web")].spec
+        one, two = ServiceRevision(1), ServiceRevision(2)
+        rollout = RolloutVerdict(a_key("web"), RolloutState.ROLLED_BACK, one, two)
+        await made.write(Put(rollout_key(a_key("web")), encode(rollout)))
+        await client.apply_project(next_release)
+        newest = made.first.mirror.snapshot.services[a_key("web")].spec
+        assert newest.keeps_tasks_of(served) is keeps_task
+        assert not newest.keeps_tasks_of(failed)

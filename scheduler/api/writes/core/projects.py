@@ -142,22 +142,19 @@ def apply_project(
     )
     prepared = _prepare_services(snapshot, spec, before, removed)
     effects = _diff_services(record, before, spec, prepared, wanted.contents)
-    if wanted.force_replace:
-        forced = set(prepared)
-    else:
-        replaced = [name for name, (kind, _) in effects.items() if kind is ChangeKind.REPLACED]
-        forced = _dependents_to_restart(prepared.values(), replaced)
+    replaced = {name for name, (kind, _) in effects.items() if kind is ChangeKind.REPLACED}
+    forced = (
+        set(prepared)
+        if wanted.force_replace
+        else _dependents_to_restart(prepared.values(), replaced)
+    )
     # An apply retries what has failed. A revert does not: tasks that were rolled back serve.
     if wanted.reverted_from is None:
         forced |= {
             name
-            for name in prepared
-            if has_failed_rollout_or_job(snapshot, ServiceKey(project, name))
+            for name in prepared.keys() & before.keys()
+            if _needs_retry(snapshot, before[name], call, is_replaced=name in replaced)
         }
-        if call.has_service_failed is not None:
-            forced |= {
-                name for name in before if call.has_service_failed(ServiceKey(project, name))
-            }
     edits = {
         name: _service_edit(before.get(name), service, effects.get(name), is_forced=name in forced)
         for name, service in prepared.items()
@@ -370,6 +367,19 @@ def _dependents_to_restart(services: Iterable[ServiceSpec], replaced: Iterable[s
         to_restart |= fresh
         queue += fresh
     return to_restart
+
+
+def _needs_retry(
+    snapshot: Snapshot, record: ServiceRecord, call: WriteContext, *, is_replaced: bool
+) -> bool:
+    """Return whether an apply must force new tasks because the service's last attempt failed."""
+    key = ServiceKey(record.project, record.spec.name)
+    if call.has_service_failed is not None and call.has_service_failed(key):
+        return True
+    # A changed file replaces the failed revision anyway, and may match tasks that were rolled back.
+    if is_replaced and record.spec.mode.kind not in JOB_KINDS:
+        return False
+    return has_failed_rollout_or_job(snapshot, key)
 
 
 def has_failed_rollout_or_job(snapshot: Snapshot, key: ServiceKey) -> bool:
