@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from dray.errors import FailedPrecondition
+from dray.utils.timeouts import cleanup_timeout
 
 __all__ = [
     "DRAY",
@@ -68,7 +69,7 @@ async def stop_process(process: asyncio.subprocess.Process, timeout_s: float) ->
         with contextlib.suppress(ProcessLookupError):
             process.send_signal(signal.SIGTERM)
     try:
-        async with asyncio.timeout(timeout_s):
+        async with cleanup_timeout(timeout_s):
             await process.wait()
     except TimeoutError:
         process.kill()

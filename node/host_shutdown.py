@@ -10,6 +10,8 @@ import socket
 from collections.abc import AsyncIterator
 from typing import Final
 
+from dray.utils.timeouts import cleanup_timeout
+
 __all__ = ["HostShutdownKind", "detect_host_shutdown", "extend_stop_timeout", "parse_shutdown_job"]
 
 SYSTEMCTL_TIMEOUT_S: Final = 10.0
@@ -45,7 +47,7 @@ async def detect_host_shutdown() -> HostShutdownKind | None:
     except OSError:
         return None
     try:
-        async with asyncio.timeout(SYSTEMCTL_TIMEOUT_S):
+        async with cleanup_timeout(SYSTEMCTL_TIMEOUT_S):
             jobs, _ = await process.communicate()
     except TimeoutError:
         process.kill()

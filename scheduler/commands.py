@@ -7,6 +7,8 @@ import signal
 from collections.abc import Sequence
 from typing import Final
 
+from dray.utils.timeouts import cleanup_timeout
+
 __all__ = ["run_and_get_error"]
 
 INTERRUPT_GRACE_S: Final = 1.0  # for an interrupted command to remove partial output
@@ -33,7 +35,7 @@ async def run_and_get_error(
     except OSError as error:
         return f"{error.filename or argv[0]}: {error.strerror}"
     try:
-        async with asyncio.timeout(timeout_s):
+        async with cleanup_timeout(timeout_s):
             _, stderr = await process.communicate(told)
     except TimeoutError:
         return f"timed out after {timeout_s / 60:.0f} minutes"
@@ -51,7 +53,7 @@ async def _interrupt(process: asyncio.subprocess.Process) -> None:
         return
     process.send_signal(signal.SIGINT)
     try:
-        async with asyncio.timeout(INTERRUPT_GRACE_S):
+        async with cleanup_timeout(INTERRUPT_GRACE_S):
             await process.wait()
     except TimeoutError:
         process.kill()

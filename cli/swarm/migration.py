@@ -25,6 +25,7 @@ from dray.compose import Loaded
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound
 from dray.images import registry_of
 from dray.model import UNPUBLISHED, ProjectSpec, PublishMode
+from dray.utils.timeouts import cleanup_timeout
 from dray.views import ChangeKind
 
 if TYPE_CHECKING:
@@ -299,7 +300,7 @@ class Migrator:
         """
         paused = _services_by_strategy(step, MigrationStrategy.PAUSED)
         try:
-            async with asyncio.timeout(self._timeout_s):
+            async with cleanup_timeout(self._timeout_s):
                 for stack in step:
                     await self._remove_from_dray(stack)
         except (TimeoutError, DrayError) as error:

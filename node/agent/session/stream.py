@@ -73,6 +73,7 @@ from dray.node.interfaces import Discovery
 from dray.node.resources.core.clock_skew import ClockSkewEstimator
 from dray.retry import Backoff
 from dray.tls import client_channel
+from dray.utils.timeouts import cleanup_timeout
 
 __all__ = ["GOODBYE_TIMEOUT_S", "Session", "SessionDependencies", "SessionSettings"]
 
@@ -656,7 +657,7 @@ class Session:
         if self.connection is None or self._call is None or self._is_leaving:
             return
         with contextlib.suppress(TimeoutError, DrayError, grpc.aio.AioRpcError):
-            async with asyncio.timeout(GOODBYE_TIMEOUT_S):
+            async with cleanup_timeout(GOODBYE_TIMEOUT_S):
                 await self._send(Goodbye(self._goodbye_kind))
                 await self._read_until_eof()
 

@@ -64,6 +64,7 @@ from dray.scheduler.store.interface import (
     Txn,
 )
 from dray.scheduler.store.mirror import StoreCache
+from dray.utils.timeouts import cleanup_timeout
 
 __all__ = ["Candidate", "Election", "LeaderTerm", "LeaderTermCallback"]
 
@@ -413,7 +414,7 @@ class Election:
         for effect in effects:
             if isinstance(effect, RevokeLease):
                 try:
-                    async with asyncio.timeout(REVOKE_TIMEOUT_S):
+                    async with cleanup_timeout(REVOKE_TIMEOUT_S):
                         await self._store.revoke_lease(effect.lease)
                 except (DrayError, TimeoutError) as error:
                     self._log.warning("lease not revoked", error=str(error))
