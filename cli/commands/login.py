@@ -86,5 +86,5 @@ def _suggest_next_command(user: User | None) -> str:
     """Return the command to suggest after a login."""
     from dray.views import Role
 
-    is_deploying = user is not None and user.role in (Role.ADMIN, Role.DEPLOYER)
+    is_deploying = user is not None and user.role in (Role.ADMIN, Role.DEPLOYER, Role.TENANT)
     return "dray up" if is_deploying else "dray status"

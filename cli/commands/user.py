@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
-_ROLES: Final = ("admin", "operator", "deployer", "viewer")
+_ROLES: Final = ("admin", "operator", "deployer", "tenant", "viewer")
 _NO_LIMIT_WORD: Final = "any"
 _NO_LIMIT: Final = -1  # the parsed value of that word
 
@@ -40,14 +40,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             choices=_ROLES,
             required=action is add,
             help="admin: everything; operator: manage nodes, and view projects; deployer: "
-            "change the projects that match; viewer: read-only",
+            "change the projects that match; tenant: see and change only those, without access "
+            "to the nodes; viewer: read-only",
         )
         action.add_argument(
             "--project",
             dest="projects",
             action="append",
             metavar="PATTERN",
-            help="project that a deployer may change, for example shop or 'shop*'; repeat for more",
+            help="project of a deployer or tenant, for example shop or 'shop*'; repeat for more",
         )
         action.add_argument(
             "--cpus",
@@ -162,7 +163,7 @@ def _update_user(args: argparse.Namespace, context: Context) -> ExitCode:
                 hint=f"`dray user add {args.name} --role ROLE` adds them",
             )
         role = Role[args.role.upper()] if args.role else current.role
-        kept = current.projects if role is Role.DEPLOYER else ()
+        kept = current.projects if role.is_project_scoped else ()
         projects = kept if args.projects is None else tuple(args.projects)
         quota = _updated_quota(args, current.quota if role is current.role else None)
         wanted = dataclasses.replace(current, role=role, projects=projects, quota=quota)

@@ -31,6 +31,9 @@ def describe_permissions(user: User) -> str:
         case Role.DEPLOYER:
             projects = ", ".join(user.projects) or "(none)"
             return f"change the projects {projects}{within} and look at the others"
+        case Role.TENANT:
+            projects = ", ".join(user.projects) or "(none)"
+            return f"see and change only the projects {projects}{within}"
         case Role.VIEWER:
             return "look at the cluster and its projects"
 

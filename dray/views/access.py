@@ -55,6 +55,13 @@ class Role(enum.Enum):
     """Full access to the projects whose names match."""
     VIEWER = 4
     """Reads the cluster and projects; no secrets, no access to containers."""
+    TENANT = 5
+    """Sees and changes only the projects whose names match, which cannot reach their nodes."""
+
+    @property
+    def is_project_scoped(self) -> bool:
+        """Whether `User.projects` limits what this role may change."""
+        return self in (Role.DEPLOYER, Role.TENANT)
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,7 +194,7 @@ class User:
     Attributes:
         name: Lower-case letters, digits, ".", "_", "-" and "@"; at most 63.
         role: What they may do.
-        projects: Names of the projects that a deployer may change, with `*` for any text.
+        projects: Names of the projects of a deployer or a tenant, with `*` for any text.
         created_unix_s: When the user was added.
         valid_from_unix_s: Certificates issued before this time are rejected.
         certified_unix_s: When the user last got a certificate; 0: never.

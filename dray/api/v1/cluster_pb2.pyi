@@ -296,6 +296,8 @@ class _RoleEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Role.ValueType],
     """Everything with the projects whose names match."""
     ROLE_VIEWER: _Role.ValueType  # 4
     """To look at the cluster and at projects; neither secrets nor containers' insides."""
+    ROLE_TENANT: _Role.ValueType  # 5
+    """Sees and changes only the projects whose names match, which cannot reach their nodes."""
 
 class Role(_Role, metaclass=_RoleEnumTypeWrapper):
     """What a user may do."""
@@ -310,6 +312,8 @@ ROLE_DEPLOYER: Role.ValueType  # 3
 """Everything with the projects whose names match."""
 ROLE_VIEWER: Role.ValueType  # 4
 """To look at the cluster and at projects; neither secrets nor containers' insides."""
+ROLE_TENANT: Role.ValueType  # 5
+"""Sees and changes only the projects whose names match, which cannot reach their nodes."""
 Global___Role: _TypeAlias = Role  # noqa: Y015
 
 @_typing.final
@@ -6098,7 +6102,7 @@ class User(_message.Message):
     """When the user last got a certificate; 0: never."""
     @_builtins.property
     def projects(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Names of the projects that a deployer may change, with `*` for any text. At most 100."""
+        """Names of the projects of a deployer or a tenant, with `*` for any text. At most 100."""
 
     @_builtins.property
     def quota(self) -> Global___Quota:

@@ -17,7 +17,15 @@ from dray.cluster.docker_sockets import Access
 from dray.errors import PermissionDenied
 from dray.views import Role, User
 
-__all__ = ["RIGHTS_BY_ROLE", "RIGHT_BY_RPC", "Caller", "Right", "authorize"]
+__all__ = [
+    "RIGHTS_BY_ROLE",
+    "RIGHT_BY_RPC",
+    "Caller",
+    "Right",
+    "authorize",
+    "may_change",
+    "may_see",
+]
 
 
 class Right(enum.Enum):
@@ -132,9 +140,10 @@ RIGHTS_BY_ROLE: Final[Mapping[Role, frozenset[Right]]] = {
     Role.ADMIN: frozenset(Right) - {Right.JOIN},
     Role.OPERATOR: frozenset({Right.READ, Right.OPERATE, Right.MEMBER}),
     Role.DEPLOYER: frozenset({Right.READ, Right.DEPLOY, Right.MEMBER}),
+    Role.TENANT: frozenset({Right.READ, Right.DEPLOY, Right.MEMBER}),
     Role.VIEWER: frozenset({Right.READ, Right.MEMBER}),
 }
-"""The rights of each role. A deployer may change only the projects assigned to them."""
+"""The rights of each role. Deployers and tenants may change only their own projects."""
 
 # RPCs that a deployer may call without a project, because images are shared. A pull that names a
 # project uses that project's credentials.
@@ -222,7 +231,7 @@ def authorize(caller: Caller, method: str, project: str, node: str = "") -> None
             f"{user.name} is {_role_with_article(user.role)} and may not do this",
             hint=f"it requires one of these roles: {allowed_roles}",
         )
-    if user.role is not Role.DEPLOYER or needed is not Right.DEPLOY:
+    if not user.role.is_project_scoped or needed is not Right.DEPLOY:
         return
     if method in _PROJECTLESS_RPCS and not project:
         return
@@ -233,8 +242,20 @@ def authorize(caller: Caller, method: str, project: str, node: str = "") -> None
         )
 
 
+def may_change(user: User, project: str) -> bool:
+    """Return whether a user may deploy a project and access its containers."""
+    if user.role.is_project_scoped:
+        return matches_project_patterns(project, user.projects)
+    return Right.DEPLOY in RIGHTS_BY_ROLE[user.role]
+
+
+def may_see(user: User, project: str) -> bool:
+    """Return whether a user may learn anything about a project, including its name."""
+    return user.role is not Role.TENANT or matches_project_patterns(project, user.projects)
+
+
 def matches_project_patterns(project: str, patterns: Sequence[str]) -> bool:
-    """Return whether a project is one of those that a deployer may change."""
+    """Return whether a project is one of those of a deployer or a tenant."""
     return any(fnmatch.fnmatchcase(project, pattern) for pattern in patterns)
 
 

@@ -283,11 +283,12 @@ def _check_user(user: User) -> None:
             f"{user.name!r} is not a valid user name",
             hint="1 to 63 lower-case letters, digits, '.', '_', '-' or '@'",
         )
-    if user.projects and user.role is not Role.DEPLOYER:
-        raise InvalidRequest("only deployers are restricted to projects")
-    if user.role is Role.DEPLOYER and not user.projects:
+    if user.projects and not user.role.is_project_scoped:
+        raise InvalidRequest("only deployers and tenants are restricted to projects")
+    if user.role.is_project_scoped and not user.projects:
         raise InvalidRequest(
-            "name the projects that the deployer may change", hint="'*' means all of them"
+            f"name the projects that the {user.role.name.lower()} may change",
+            hint="'*' means all of them",
         )
     if len(user.projects) > _PROJECT_PATTERNS_MAX:
         raise InvalidRequest(f"at most {_PROJECT_PATTERNS_MAX} projects or patterns")
@@ -306,7 +307,7 @@ def _check_quota(user: User) -> None:
     if any(bound is not None for bound in bounds) and Right.DEPLOY not in RIGHTS_BY_ROLE[user.role]:
         raise InvalidRequest(
             f"{user.name} may not change any project, so a quota has no effect",
-            hint="only deployers and admins have one",
+            hint="only deployers, tenants and admins have one",
         )
 
 

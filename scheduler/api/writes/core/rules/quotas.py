@@ -19,7 +19,7 @@ from dray.scheduler.api.core.lookup import services_of
 from dray.scheduler.planning.placement.constraints.eligibility import may_be_eligible
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.units import format_bytes, format_cpus
-from dray.views import Role, User
+from dray.views import User
 
 __all__ = ["check_quota"]
 
@@ -114,7 +114,7 @@ def _usage_by_project(
     return {
         project: calculator.total_usage(project_specs)
         for project, project_specs in specs.items()
-        if user.role is not Role.DEPLOYER or matches_project_patterns(project, user.projects)
+        if not user.role.is_project_scoped or matches_project_patterns(project, user.projects)
     }
 
 
