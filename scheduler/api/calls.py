@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import dataclasses
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Final, NoReturn
 
@@ -49,6 +50,7 @@ from dray.scheduler.api.context import (
 )
 from dray.scheduler.api.core.etcd_servers import etcd_disk_full_message
 from dray.scheduler.api.core.interfaces import LeaderInfo
+from dray.scheduler.api.response_filter import filter_response
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = [
@@ -77,11 +79,14 @@ _VERSION_PARTS_MAX: Final = 4
 _LOGGED_REQUEST_FIELDS: Final = ("project", "service", "node")
 _PROJECT_FIELD_PATHS: Final = (  # where requests name their project
     ("project",),
+    ("query", "project"),
     ("start", "target", "project"),
     ("options", "target", "project"),
     ("options", "volume", "project"),
     ("target", "target", "project"),
 )
+# The authorized caller of the RPC that this task handles. gRPC runs each call in its own task.
+_CALLER: Final = ContextVar[Caller]("caller")
 
 ChannelFactory = Callable[[HostPort], grpc.aio.Channel]
 """Opens a channel to another scheduler, with this one's certificates."""
@@ -204,7 +209,16 @@ class RpcMiddleware:
             authorize(
                 caller, method, project_of_request(request), node if isinstance(node, str) else ""
             )
+            _CALLER.set(caller)
             yield line
+
+    async def filter_for_caller(self, response: Message, context: Any) -> Message:
+        """Return a response without what the caller may not see; the call must be authorized."""
+        try:
+            filter_response(response, _CALLER.get(), self._environment.mirror.snapshot)
+        except DrayError as error:
+            await abort_call(context, error)
+        return response
 
     # --- the leader ---
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import contextlib
+from collections.abc import AsyncIterator, Callable, Mapping
+from functools import partial
 from typing import Any, Final
 
 import grpc
 from google.protobuf.message import Message
+from google.protobuf.message_factory import GetMessageClass
 
 from dray.api.v1 import cluster_pb2
 from dray.scheduler.api.admission import MembershipHandlers
@@ -31,6 +34,13 @@ from dray.scheduler.api.writes.handlers import WriteHandlers
 __all__ = ["SERVICE_NAME", "ClusterService"]
 
 SERVICE_NAME: Final = "dray.api.v1.ClusterService"
+# By whether the requests, and the responses, are a stream.
+_HANDLER_FACTORIES: Final[Mapping[tuple[bool, bool], Callable[..., Any]]] = {
+    (False, False): grpc.unary_unary_rpc_method_handler,
+    (False, True): grpc.unary_stream_rpc_method_handler,
+    (True, False): grpc.stream_unary_rpc_method_handler,
+    (True, True): grpc.stream_stream_rpc_method_handler,
+}
 
 
 class ClusterService:
@@ -67,56 +77,24 @@ class ClusterService:
 
     def add_to(self, server: grpc.aio.Server) -> None:
         """Register all calls with a server that is not started yet."""
-        handlers = {call.method: self._unary_handler(call) for call in self._unary_rpcs}
-        handlers["Watch"] = _grpc_method_handler(
-            grpc.unary_stream_rpc_method_handler, self._watch_handler.watch, "Watch"
-        )
-        handlers["GetLargeProject"] = _grpc_method_handler(
-            grpc.unary_stream_rpc_method_handler,
-            self._large_projects.get_large_project,
-            "GetLargeProject",
-        )
-        handlers["ApplyLargeProject"] = _grpc_method_handler(
-            grpc.stream_stream_rpc_method_handler,
-            self._large_projects.apply_large_project,
-            "ApplyLargeProject",
-        )
-        handlers["StreamLogs"] = _grpc_method_handler(
-            grpc.unary_stream_rpc_method_handler, self._stream_handlers.stream_logs, "StreamLogs"
-        )
-        handlers["Exec"] = _grpc_method_handler(
-            grpc.stream_stream_rpc_method_handler, self._stream_handlers.exec, "Exec"
-        )
-        handlers["ForwardPort"] = _grpc_method_handler(
-            grpc.stream_stream_rpc_method_handler, self._stream_handlers.forward_port, "ForwardPort"
-        )
-        handlers["CopyToTask"] = _grpc_method_handler(
-            grpc.stream_unary_rpc_method_handler, self._stream_handlers.copy_to_task, "CopyToTask"
-        )
-        handlers["LoadImage"] = _grpc_method_handler(
-            grpc.stream_unary_rpc_method_handler, self._stream_handlers.load_image, "LoadImage"
-        )
-        handlers["CopyFromTask"] = _grpc_method_handler(
-            grpc.unary_stream_rpc_method_handler,
-            self._stream_handlers.copy_from_task,
-            "CopyFromTask",
-        )
-        handlers["FetchImage"] = _grpc_method_handler(
-            grpc.unary_stream_rpc_method_handler, self._stream_handlers.fetch_image, "FetchImage"
-        )
-        handlers["InspectImages"] = _grpc_method_handler(
-            grpc.unary_stream_rpc_method_handler,
-            self._stream_handlers.inspect_images,
-            "InspectImages",
-        )
-        handlers["ListStorage"] = _grpc_method_handler(
-            grpc.unary_stream_rpc_method_handler, self._stream_handlers.list_storage, "ListStorage"
-        )
-        handlers["RemoveStorage"] = _grpc_method_handler(
-            grpc.unary_stream_rpc_method_handler,
-            self._stream_handlers.remove_storage,
-            "RemoveStorage",
-        )
+        streams, large_projects = self._stream_handlers, self._large_projects
+        behaviours: dict[str, Callable[..., Any]] = {
+            **{rpc.method: partial(self._middleware.handle_unary, rpc) for rpc in self._unary_rpcs},
+            "Watch": self._watch_handler.watch,
+            "GetLargeProject": large_projects.get_large_project,
+            "ApplyLargeProject": large_projects.apply_large_project,
+            "StreamLogs": streams.stream_logs,
+            "Exec": streams.exec,
+            "ForwardPort": streams.forward_port,
+            "CopyToTask": streams.copy_to_task,
+            "CopyFromTask": streams.copy_from_task,
+            "LoadImage": streams.load_image,
+            "FetchImage": streams.fetch_image,
+            "InspectImages": streams.inspect_images,
+            "ListStorage": streams.list_storage,
+            "RemoveStorage": streams.remove_storage,
+        }
+        handlers = {name: self._build_handler(name, serve) for name, serve in behaviours.items()}
         generic = grpc.method_handlers_generic_handler(SERVICE_NAME, handlers)
         server.add_generic_rpc_handlers((generic,))
 
@@ -124,22 +102,24 @@ class ClusterService:
         """Close the channels to other schedulers."""
         await self._middleware.close()
 
-    def _unary_handler(self, call: UnaryRpc) -> Any:
-        async def answer(request: Message, context: Any) -> Message:
-            return await self._middleware.handle_unary(call, request, context)
+    def _build_handler(self, method: str, serve: Callable[..., Any]) -> Any:
+        """Return gRPC's handler of a method; each response is filtered for its caller."""
+        filter_for_caller = self._middleware.filter_for_caller
 
-        return _grpc_method_handler(grpc.unary_unary_rpc_method_handler, answer, call.method)
+        async def respond(request: Any, context: Any) -> Message:
+            return await filter_for_caller(await serve(request, context), context)
 
+        async def stream(request: Any, context: Any) -> AsyncIterator[Message]:
+            async with contextlib.aclosing(serve(request, context)) as responses:
+                async for response in responses:
+                    yield await filter_for_caller(response, context)
 
-def _grpc_method_handler(
-    make: Callable[..., Any], behaviour: Callable[..., Any], method: str
-) -> Any:
-    request_type: type[Message] = getattr(cluster_pb2, f"{method}Request")
-    return make(
-        behaviour,
-        request_deserializer=request_type.FromString,
-        response_serializer=_serialize,
-    )
+        rpc = cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"].methods_by_name[method]
+        return _HANDLER_FACTORIES[rpc.client_streaming, rpc.server_streaming](
+            stream if rpc.server_streaming else respond,
+            request_deserializer=GetMessageClass(rpc.input_type).FromString,
+            response_serializer=_serialize,
+        )
 
 
 def _serialize(message: Message) -> bytes:

@@ -14,6 +14,7 @@ from typing import Final
 
 from dray.access.identity import Identity, IdentityKind
 from dray.cluster.docker_sockets import Access
+from dray.cluster.ingress import PROXY
 from dray.errors import PermissionDenied
 from dray.views import Role, User
 
@@ -33,6 +34,8 @@ class Right(enum.Enum):
 
     READ = "look"
     """Read the cluster and its projects, but neither secrets nor the inside of containers."""
+    INSPECT = "inspect"
+    """Read what concerns all projects at once: gossip and rebalancing."""
     DEPLOY = "deploy"
     """Change a project, or access its containers."""
     OPERATE = "operate"
@@ -62,9 +65,6 @@ RIGHT_BY_RPC: Final[Mapping[str, Right]] = {
             "ListTasks",
             "GetNode",
             "ListNodes",
-            "ListMembers",
-            "PlanRebalance",
-            "GetRebalancing",
             "ListEvents",
             "Watch",
             "GetUsageHistory",
@@ -75,6 +75,7 @@ RIGHT_BY_RPC: Final[Mapping[str, Right]] = {
         ),
         Right.READ,
     ),
+    **dict.fromkeys(("ListMembers", "PlanRebalance", "GetRebalancing"), Right.INSPECT),
     **dict.fromkeys(
         (
             "ApplyProject",
@@ -138,10 +139,10 @@ RIGHT_BY_RPC: Final[Mapping[str, Right]] = {
 
 RIGHTS_BY_ROLE: Final[Mapping[Role, frozenset[Right]]] = {
     Role.ADMIN: frozenset(Right) - {Right.JOIN},
-    Role.OPERATOR: frozenset({Right.READ, Right.OPERATE, Right.MEMBER}),
-    Role.DEPLOYER: frozenset({Right.READ, Right.DEPLOY, Right.MEMBER}),
+    Role.OPERATOR: frozenset({Right.READ, Right.INSPECT, Right.OPERATE, Right.MEMBER}),
+    Role.DEPLOYER: frozenset({Right.READ, Right.INSPECT, Right.DEPLOY, Right.MEMBER}),
     Role.TENANT: frozenset({Right.READ, Right.DEPLOY, Right.MEMBER}),
-    Role.VIEWER: frozenset({Right.READ, Right.MEMBER}),
+    Role.VIEWER: frozenset({Right.READ, Right.INSPECT, Right.MEMBER}),
 }
 """The rights of each role. Deployers and tenants may change only their own projects."""
 
@@ -213,7 +214,8 @@ def authorize(caller: Caller, method: str, project: str, node: str = "") -> None
     user = caller.user
     if user is None:
         raise PermissionDenied(f"the user {identity.name} was removed from the cluster")
-    if caller.task_access is not None and needed is not Right.READ and method != "GetClusterInfo":
+    is_read = needed in (Right.READ, Right.INSPECT) or method == "GetClusterInfo"
+    if caller.task_access is not None and not is_read:
         if method not in _RPCS_ALLOWED_TO_TASKS:
             raise PermissionDenied("a task may not do this")
         if not user.name:
@@ -231,19 +233,29 @@ def authorize(caller: Caller, method: str, project: str, node: str = "") -> None
             f"{user.name} is {_role_with_article(user.role)} and may not do this",
             hint=f"it requires one of these roles: {allowed_roles}",
         )
-    if not user.role.is_project_scoped or needed is not Right.DEPLOY:
-        return
-    if method in _PROJECTLESS_RPCS and not project:
-        return
-    if not project or not matches_project_patterns(project, user.projects):
+    if user.role.is_project_scoped:
+        _authorize_project(user, method, needed, project)
+
+
+def _authorize_project(user: User, method: str, needed: Right, project: str) -> None:
+    """Refuse a project that is not the user's, in the same way whether or not it exists."""
+    if needed is Right.DEPLOY:
+        verb = "change"
+        is_allowed = may_change(user, project) if project else method in _PROJECTLESS_RPCS
+    else:
+        verb = "see"
+        is_allowed = not project or may_see(user, project)  # lists are filtered instead
+    if not is_allowed:
         raise PermissionDenied(
-            f"{user.name} may not change the project {project or 'of this task'}",
+            f"{user.name} may not {verb} the project {project or 'of this task'}",
             hint=f"only these: {', '.join(user.projects) or 'none'}",
         )
 
 
 def may_change(user: User, project: str) -> bool:
     """Return whether a user may deploy a project and access its containers."""
+    if user.role is Role.TENANT and project == PROXY.project:
+        return False  # it has every project's traffic and keys, and a pattern could match it
     if user.role.is_project_scoped:
         return matches_project_patterns(project, user.projects)
     return Right.DEPLOY in RIGHTS_BY_ROLE[user.role]
@@ -251,7 +263,7 @@ def may_change(user: User, project: str) -> bool:
 
 def may_see(user: User, project: str) -> bool:
     """Return whether a user may learn anything about a project, including its name."""
-    return user.role is not Role.TENANT or matches_project_patterns(project, user.projects)
+    return user.role is not Role.TENANT or may_change(user, project)
 
 
 def matches_project_patterns(project: str, patterns: Sequence[str]) -> bool:

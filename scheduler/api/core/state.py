@@ -251,7 +251,8 @@ class ClusterState:
             return record.spec.ports if record else ()
         return self.snapshot.services[slot.service_key].spec.ports
 
-    def _count_slots(self, keys: Iterable[ServiceKey]) -> tuple[SlotStateCount, ...]:
+    def count_slots(self, keys: Iterable[ServiceKey]) -> tuple[SlotStateCount, ...]:
+        """Return the number of slots of some services in each state that occurs."""
         return _count_by_state(slot for key in keys for slot in self._slot_summaries(key))
 
     def _slot_summaries(self, key: ServiceKey) -> Iterator[_SlotSummary]:
@@ -646,7 +647,7 @@ class ClusterState:
             record.created_unix_s,
             record.updated_unix_s,
             len(records),
-            self._count_slots(keys),
+            self.count_slots(keys),
             record.is_removing,
             tuple(itertools.islice(ports, SUMMARY_PORTS_MAX)),
         )
@@ -658,7 +659,7 @@ class ClusterState:
 
     def slot_counts(self) -> tuple[SlotStateCount, ...]:
         """Return the number of slots of the cluster in each state that occurs."""
-        return self._count_slots(self.service_keys())
+        return self.count_slots(self.service_keys())
 
     # --- nodes ---
 

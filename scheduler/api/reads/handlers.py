@@ -24,6 +24,7 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import ID_BYTES, NodeId, TaskId, id_text
+from dray.scheduler.access.core.visibility import TenantScope, find_tenant_scope
 from dray.scheduler.api.contents import ProjectContentStore
 from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.api.core.changes import service_changes
@@ -112,12 +113,13 @@ class ReadHandlers:
         )
         leader = self._environment.leadership.leader()
         memory = state.leader_state
+        tenant = find_tenant_scope(state.snapshot, request.header.caller)
         reply = GetStatusResponse(
             leader=_leader_status(leader),
             schedulers=_scheduler_statuses(state, leader),
             etcd=servers[:STATUS_SERVERS_MAX],
             nodes=state.condition_counts(),
-            slots=await self._slot_counts(state),
+            slots=await self._slot_counts(state, tenant),
             last_round=memory.last_round if memory else None,
             orphans=sum(map(len, memory.orphans.values())) if memory else 0,
             problems=_cluster_problems(state),
@@ -131,8 +133,15 @@ class ReadHandlers:
         address = _parse_optional_address(record.address) if record else None
         return address.host if address else ""
 
-    async def _slot_counts(self, state: ClusterState) -> tuple[SlotStateCount, ...]:
+    async def _slot_counts(
+        self, state: ClusterState, tenant: TenantScope | None
+    ) -> tuple[SlotStateCount, ...]:
         """Return the number of slots in each state; of a large cluster, from a few seconds ago."""
+        if tenant is not None:
+            keys = [key for key in state.service_keys() if tenant.has_project(key.project)]
+            return await self._states.run_in_thread_if_large(
+                state, lambda state: state.count_slots(keys)
+            )
         if state.task_index.task_count <= UNCACHED_COUNT_TASKS_MAX:
             return state.slot_counts()
         async with self._slot_count_lock:
@@ -415,12 +424,15 @@ def _matching_events(
     except ValueError as error:
         raise InvalidRequest(f"{error}: not known to this version of dray") from error
     subjects = _subject_filter(state, request)
+    # Clients read one page, which other projects' events must not fill.
+    tenant = find_tenant_scope(state.snapshot, request.header.caller)
     for event in events_newest_first(state.snapshot.events):
         is_wanted = (
             (not kinds or event.kind in kinds)
             and event.level.value >= level_min.value
             and (not request.HasField("since_unix_s") or event.unix_s >= request.since_unix_s)
             and (subjects is None or subjects(event.subject))
+            and (tenant is None or tenant.has_event(event.kind, event.subject))
         )
         if is_wanted:
             yield event

@@ -8,8 +8,15 @@ from typing import Final, TypeVar
 from dray.api.v1 import cluster_pb2
 from dray.cluster.node_messages import MembersQuery, OpenRelay
 from dray.convert import from_proto
-from dray.errors import DeadlineExceeded, InvalidRequest, PeerMisbehaved, Unavailable
+from dray.errors import (
+    DeadlineExceeded,
+    InvalidRequest,
+    PeerMisbehaved,
+    PermissionDenied,
+    Unavailable,
+)
 from dray.model import NodeRecord
+from dray.scheduler.access.core.visibility import find_tenant_scope
 from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.api.core.lookup import find_node
 from dray.scheduler.api.core.state import ClusterState
@@ -59,6 +66,12 @@ class NodeQueryHandlers:
         if not query.name:
             raise InvalidRequest("the query has no name", context={"field": "query.name"})
         state = self._states.current()
+        tenant = find_tenant_scope(state.snapshot, request.header.caller)
+        if tenant and not (query.project and query.service):  # it would be on every network
+            raise PermissionDenied(
+                "a tenant can resolve names only as one of its services",
+                hint="add `-p PROJECT --service SERVICE`",
+            )
         record = find_node(state.snapshot, request.node) if request.node else _any_ready_node(state)
         answers = await self._query_node(record, OpenRelay(dns=query), DnsAnswer)
         return HandlerResult(ExplainDnsResponse(node=record.name, answer=answers[-1]), state)

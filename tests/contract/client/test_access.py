@@ -276,7 +276,7 @@ async def test_every_call_is_refused_to_those_who_may_not_make_it(authority, rol
 async def check_calls(authority, role):
     """Make every call as a user of a role."""
     async with cluster(authority=authority) as made:
-        projects = ("shop",) if role is Role.DEPLOYER else ()
+        projects = ("shop",) if role.is_project_scoped else ()
         async with made.client(tls=user(authority, "root")) as root:
             await root.set_user(User("somebody", role, projects))
         tls = user(authority, "somebody")
@@ -284,7 +284,7 @@ async def check_calls(authority, role):
         expected = {
             method for method, right in RIGHT_BY_RPC.items() if right not in RIGHTS_BY_ROLE[role]
         }
-        if role is Role.DEPLOYER:
+        if role.is_project_scoped:
             expected |= {each for each, right in RIGHT_BY_RPC.items() if right is Right.DEPLOY}
             expected -= {"LoadImage", "FetchImage", "InspectImages"}
         assert found == expected

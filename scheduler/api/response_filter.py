@@ -1,0 +1,133 @@
+"""Removes from each response what its caller may not see.
+
+The scheduler that authenticated the caller does this last, so it also covers responses from the
+leader, later pages of a list, and the stored response of a repeated write. The rules are by message
+type, and so hold for every RPC that returns that type.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final
+
+from google.protobuf.message import Message
+
+from dray.errors import NotFound
+from dray.images import full_name
+from dray.model import EventKind
+from dray.names import id_text
+from dray.scheduler.access.core.permissions import Caller
+from dray.scheduler.access.core.visibility import TenantScope
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import Role
+
+__all__ = ["filter_response"]
+
+_EVENT_KIND_BY_NUMBER: Final = {kind.value: kind for kind in EventKind}
+# The project of each type of list item that belongs to one.
+_PROJECT_BY_TYPE: Final[Mapping[str, Callable[[Any], str]]] = {
+    "Project": lambda project: project.name,
+    "Service": lambda service: service.record.project,
+    "Task": lambda task: task.slot.project,
+    "Job": lambda job: job.project,
+    "Orphan": lambda orphan: orphan.slot.project,
+    "PlannedAction": lambda action: action.slot.project,
+    "PendingExplanation": lambda pending: pending.slots[0].project if pending.slots else "",
+    "RouteStatus": lambda route: route.service.project,
+    "StoredVolume": lambda volume: volume.project,
+    "SlotUsage": lambda usage: usage.slot.project,
+    "DnsEndpoint": lambda entry: entry.endpoint.slot.project,
+}
+# Fields for the cluster's operators, which can mention any project.
+_OPERATOR_FIELDS_BY_TYPE: Final[Mapping[str, tuple[str, ...]]] = {
+    "GetStatusResponse": ("problems", "orphans", "last_round"),
+    "StorageAnswer": ("build_cache_bytes",),
+    "StoredImage": ("containers", "shared_bytes"),
+}
+_HIDDEN_FAULT_MESSAGE: Final = "an operator of the cluster can see the details"
+# Text fields in which dray explains something, and may name another project's service.
+_DIAGNOSTIC_FIELDS: Final = frozenset(
+    {
+        "message",
+        "problem",
+        "problems",
+        "reason",
+        "reasons",
+        "smallest_change",
+        "summary",
+        "users",
+        "warnings",
+    }
+)
+# The tenant's own data, which stays unchanged.
+_VERBATIM_TYPES: Final = frozenset({"IngressRoute", "LogLine", "ProjectSpec", "ServiceRecord"})
+
+
+def filter_response(response: Any, caller: Caller, snapshot: Snapshot) -> None:
+    """Edit a response in place, so that it has only what the caller may see.
+
+    Raises:
+        NotFound: It is a task that the caller may not see.
+    """
+    user = caller.user
+    if user is None or user.role is not Role.TENANT:
+        return
+    scope = TenantScope(user, snapshot)
+    # The only request that names an object without its project, which `authorize` would check.
+    if response.DESCRIPTOR.name == "GetTaskResponse" and not _is_visible(response.task, scope):
+        raise NotFound(f"there is no task {id_text(response.task.task_id)}", hint="see `dray ps`")
+    _filter_message(response, scope)
+
+
+def _filter_message(message: Any, scope: TenantScope) -> None:
+    type_name = message.DESCRIPTOR.name
+    if type_name in _VERBATIM_TYPES:
+        return
+    if type_name == "StorageAnswer":
+        _hide_image_names(message.images, scope)
+    elif type_name == "Fault":
+        message.message = _HIDDEN_FAULT_MESSAGE
+    for name in _OPERATOR_FIELDS_BY_TYPE.get(type_name, ()):
+        message.ClearField(name)
+    for field, value in message.ListFields():
+        if isinstance(value, Message):
+            _filter_message(value, scope)
+        elif field.message_type is not None:
+            _filter_list(value, scope)
+        elif field.name in _DIAGNOSTIC_FIELDS and field.type == field.TYPE_STRING:
+            if isinstance(value, str):
+                setattr(message, field.name, scope.hide_service_names(value))
+            else:
+                value[:] = [scope.hide_service_names(text) for text in value]
+
+
+def _filter_list(items: Any, scope: TenantScope) -> None:
+    for index in reversed(range(len(items))):
+        if _is_visible(items[index], scope):
+            _filter_message(items[index], scope)
+        else:
+            del items[index]
+
+
+def _is_visible(item: Any, scope: TenantScope) -> bool:
+    match item.DESCRIPTOR.name:
+        case "ObjectChange":
+            field = item.WhichOneof("object")  # None: a kind that only a newer leader knows
+            return field is not None and _is_visible(getattr(item, field), scope)
+        case "Event":
+            kind = _EVENT_KIND_BY_NUMBER.get(item.kind)
+            return kind is not None and scope.has_event(kind, item.subject)
+        case "CertificateStatus":
+            return item.host in scope.hosts
+        case "StoredImage":
+            return bool(item.tags or item.digests)
+        case type_name:
+            get_project = _PROJECT_BY_TYPE.get(type_name)
+            return get_project is None or scope.has_project(get_project(item))
+
+
+def _hide_image_names(images: Iterable[Any], scope: TenantScope) -> None:
+    """Keep only the names that the tenant's services use; an image may have others too."""
+    for image in images:
+        for names in (image.tags, image.digests):
+            names[:] = [name for name in names if full_name(name) in scope.images]
