@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 
-from dray.errors import DrayError, ErrorCode, InvalidRequest
+from dray.errors import DrayError, ErrorCode, UsageError
 
 __all__ = ["ExitCode", "UsageError", "exit_code_of"]
 
@@ -26,10 +26,6 @@ class ExitCode(enum.IntEnum):
     """Ctrl-C, as shells count it: 128 + SIGINT."""
     OUTPUT_CLOSED = 141
     """The reader closed standard output (`dray ps | head`): 128 + SIGPIPE."""
-
-
-class UsageError(InvalidRequest):
-    """The command line, a variable or the CLI's file is wrong. Nothing was sent."""
 
 
 def exit_code_of(error: DrayError) -> ExitCode:

@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING
 
 from dray.cli.connector import ContextConnector
 from dray.cli.context import Context
-from dray.cli.settings import DEFAULT_HOSTS, CliSettings
+from dray.cli.settings import CliSettings
+from dray.contexts.settings import DEFAULT_HOSTS
 from dray.names import TaskId
 from dray.node.agent.disk.data_directory import DataDirectory
 

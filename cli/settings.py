@@ -1,54 +1,16 @@
-"""Loads the CLI's settings from its config file, the context, the environment and flags.
-
-    defaults < ~/.config/dray/cli.toml < the context < DRAY_… variables < flags
-
-A context (`dray.cli.access.contexts`) holds both a cluster's address and the user's credentials, so
-it applies entirely or not at all: naming another cluster or certificate disables it.
-
-The settings are a frozen dataclass read with the standard library, because pydantic, which the
-daemons use, is too slow to import.
-"""
+"""Adds the CLI's output settings to the connection settings, which come from the same sources."""
 
 from __future__ import annotations
 
 import enum
-import os
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from dataclasses import dataclass
+from typing import Any
 
-from dray.addresses import HostPort, parse_host_ports
-from dray.cli.access.contexts import ContextStore, config_directory
-from dray.cli.access.saved_context import SavedContext
-from dray.cli.exit_status import UsageError
-from dray.cluster.ports import API_PORT
-from dray.errors import DrayError
-
-if TYPE_CHECKING:
-    from dray.tls import TlsFiles
+from dray.contexts.settings import ConnectionSettings
+from dray.errors import UsageError
 
 __all__ = ["CliSettings", "OutputFormat"]
-
-DEFAULT_HOSTS: Final = (HostPort("127.0.0.1", API_PORT),)
-CONFIG_BYTES_MAX: Final = 1_048_576
-_TRUE_WORDS: Final = frozenset({"1", "true", "yes", "on"})
-_FALSE_WORDS: Final = frozenset({"0", "false", "no", "off", ""})
-
-# Setting, and the variable that sets it.
-_ENV_VARIABLE_BY_SETTING: Final[Mapping[str, str]] = {
-    "context": "DRAY_CONTEXT",
-    "host": "DRAY_HOST",
-    "format": "DRAY_FORMAT",
-    "insecure": "DRAY_INSECURE",
-    "tls_cert": "DRAY_TLS_CERT",
-    "tls_key": "DRAY_TLS_KEY",
-    "tls_ca": "DRAY_TLS_CA",
-}
-_TLS_SETTING_NAMES: Final = ("tls_cert", "tls_key", "tls_ca")
-_CONFIG_FILE_KEYS: Final = _ENV_VARIABLE_BY_SETTING.keys() - {
-    "context"
-}  # the current context is named in a separate file
 
 
 class OutputFormat(enum.Enum):
@@ -63,156 +25,32 @@ class OutputFormat(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class CliSettings:
+class CliSettings(ConnectionSettings):
     """The settings of one command.
 
     Attributes:
-        hosts: The schedulers to connect to, tried in order; any of them serves the whole API.
         output_format: Table, JSON or YAML; None for the command's default.
         is_color: Whether output to a terminal may use colours.
-        insecure: Whether connections to other hosts may go without TLS.
-        tls_cert: The client certificate (PEM). Set together with the next two, or none of them.
-        tls_key: Its private key (PEM).
-        tls_ca: The CA of the schedulers' certificates (PEM).
-        context: The saved context in use, from `dray login`.
-        problem: Why the context cannot be used. Only commands that connect raise it, so that the
-            others can be used to fix it.
-        environment: The whole environment, for the interpolation of Compose files.
     """
 
-    hosts: tuple[HostPort, ...] = DEFAULT_HOSTS
     output_format: OutputFormat | None = None
     is_color: bool = True
-    insecure: bool = False
-    tls_cert: Path | None = None
-    tls_key: Path | None = None
-    tls_ca: Path | None = None
-    context: SavedContext | None = None
-    problem: UsageError | None = None
-    environment: tuple[tuple[str, str], ...] = ()
 
     def __repr__(self) -> str:
         """Return the settings without the environment, which may hold secrets."""
         return f"CliSettings(hosts={self.hosts}, output_format={self.output_format})"
 
-    @property
-    def tls_files(self) -> TlsFiles | None:
-        """The files for `dray.tls`, or None for plain text."""
-        if self.tls_cert is None or self.tls_key is None or self.tls_ca is None:
-            return None
-        from dray.tls import TlsFiles
-
-        return TlsFiles(self.tls_cert, self.tls_key, self.tls_ca)
-
-    @classmethod
-    def load(
-        cls, flags: Mapping[str, object], environment: Mapping[str, str] | None = None
-    ) -> CliSettings:
-        """Return the settings of this command.
-
-        Args:
-            flags: Parsed flags by name; others and those that are None do not count.
-            environment: The environment; None: that of the process.
-
-        Raises:
-            UsageError: A value is wrong; the message says which and where it came from.
-        """
-        environ = os.environ if environment is None else environment
-        from_environment = {
-            name: (environ[key], key)
-            for name, key in _ENV_VARIABLE_BY_SETTING.items()
-            if environ.get(key)
+    @staticmethod
+    def _parse_extra_fields(
+        values: Mapping[str, tuple[Any, str]],
+        flags: Mapping[str, object],
+        environment: Mapping[str, str],
+        /,
+    ) -> dict[str, Any]:
+        return {
+            "output_format": _parse_output_format(values.get("format")),
+            "is_color": not (environment.get("NO_COLOR") or flags.get("no_color")),
         }
-        from_flags = {
-            name: (flags[name], f"--{name}")
-            for name in _ENV_VARIABLE_BY_SETTING
-            if flags.get(name) is not None
-        }
-        saved, problem = _select_saved_context(
-            from_flags, from_environment, ContextStore(config_directory(environ))
-        )
-        if saved is not None:
-            from_context = _settings_from_context(saved)
-            from_environment = (
-                from_environment | from_context
-                if "context" in from_flags
-                else from_context | from_environment
-            )
-        values = _read_config_file(environ) | from_environment | from_flags
-        is_color = not (environ.get("NO_COLOR") or flags.get("no_color"))
-        settings = _validate_settings(values, environ, is_color=is_color)
-        return replace(settings, context=saved, problem=problem)
-
-
-def _select_saved_context(
-    from_flags: Mapping[str, tuple[Any, str]],
-    from_environment: Mapping[str, tuple[Any, str]],
-    contexts: ContextStore,
-) -> tuple[SavedContext | None, UsageError | None]:
-    """Return the context that applies, or the error from reading it; neither if none applies.
-
-    Args:
-        from_flags: The values of the flags.
-        from_environment: The values of the environment variables.
-        contexts: The user's saved contexts.
-    """
-    name = from_flags.get("context")
-    if name is None and any(name in from_environment for name in _TLS_SETTING_NAMES):
-        return None, None
-    host = None if name else from_flags.get("host") or from_environment.get("host")
-    chosen = str((name or from_environment.get("context") or (contexts.current_name(), ""))[0])
-    if not chosen:
-        return None, None
-    try:
-        saved = contexts.read(chosen)
-    except UsageError as error:
-        return None, None if host else error
-    if host and not set(_parse_hosts(host)) & set(saved.hosts):
-        return None, None
-    return saved, None
-
-
-def _settings_from_context(saved: SavedContext) -> dict[str, tuple[Any, str]]:
-    source = str(saved.directory)
-    return {
-        "host": ([str(host) for host in saved.hosts], source),
-        "tls_cert": (saved.cert_path, source),
-        "tls_key": (saved.key_path, source),
-        "tls_ca": (saved.ca_path, source),
-    }
-
-
-def _validate_settings(
-    values: Mapping[str, tuple[Any, str]], environ: Mapping[str, str], *, is_color: bool
-) -> CliSettings:
-    files = {name: _parse_path(values.get(name)) for name in _TLS_SETTING_NAMES}
-    if any(files.values()) and not all(files.values()):
-        missing = ", ".join(name for name, path in files.items() if path is None)
-        raise UsageError(
-            f"TLS needs certificate, key and CA: {missing} is not set",
-            hint="set DRAY_TLS_CERT, DRAY_TLS_KEY and DRAY_TLS_CA",
-        )
-    return CliSettings(
-        hosts=_parse_hosts(values.get("host")),
-        output_format=_parse_output_format(values.get("format")),
-        is_color=is_color,
-        insecure=_parse_boolean("insecure", values.get("insecure")),
-        tls_cert=files["tls_cert"],
-        tls_key=files["tls_key"],
-        tls_ca=files["tls_ca"],
-        environment=tuple(sorted(environ.items())),
-    )
-
-
-def _parse_hosts(given: tuple[Any, str] | None) -> tuple[HostPort, ...]:
-    if given is None:
-        return DEFAULT_HOSTS
-    value, source = given
-    text = ",".join(map(str, value)) if isinstance(value, list) else str(value)
-    try:
-        return parse_host_ports(text, API_PORT)
-    except DrayError as error:
-        raise UsageError(f"{source}: {error.message}", hint=error.hint) from error
 
 
 def _parse_output_format(given: tuple[Any, str] | None) -> OutputFormat | None:
@@ -226,48 +64,3 @@ def _parse_output_format(given: tuple[Any, str] | None) -> OutputFormat | None:
         raise UsageError(
             f"{source}: {value!r} is not an output format", hint=f"one of {names}"
         ) from None
-
-
-def _parse_boolean(name: str, given: tuple[Any, str] | None) -> bool:
-    if given is None or isinstance(given[0], bool):
-        return given is not None and given[0]
-    value, source = given
-    text = str(value).lower()
-    if text not in _TRUE_WORDS | _FALSE_WORDS:
-        raise UsageError(f"{source}: {value!r} is neither true nor false", hint=f"{name}=true")
-    return text in _TRUE_WORDS
-
-
-def _parse_path(given: tuple[Any, str] | None) -> Path | None:
-    return Path(str(given[0])).expanduser().absolute() if given and given[0] else None
-
-
-def _read_config_file(environ: Mapping[str, str]) -> dict[str, tuple[Any, str]]:
-    """Return the config file's values, each with the file's path; empty if there is no file."""
-    path = Path(environ.get("DRAY_CONFIG") or config_directory(environ) / "cli.toml")
-    try:
-        with path.open("rb") as file:
-            content = file.read(CONFIG_BYTES_MAX + 1)
-    except FileNotFoundError:
-        if environ.get("DRAY_CONFIG"):
-            raise UsageError(f"DRAY_CONFIG: there is no file {path}") from None
-        return {}
-    except OSError as error:
-        raise UsageError(f"cannot read {path}: {error.strerror}") from error
-    if len(content) > CONFIG_BYTES_MAX:
-        raise UsageError(f"{path} is larger than {CONFIG_BYTES_MAX} bytes")
-    values = _parse_config_file(path, content)
-    unknown = sorted(values.keys() - _CONFIG_FILE_KEYS)
-    if unknown:
-        known = ", ".join(name for name in _ENV_VARIABLE_BY_SETTING if name in _CONFIG_FILE_KEYS)
-        raise UsageError(f"{path}: {', '.join(unknown)}: no such setting", hint=f"one of {known}")
-    return {name: (value, str(path)) for name, value in values.items()}
-
-
-def _parse_config_file(path: Path, content: bytes) -> dict[str, Any]:
-    from dray.utils.toml_text import parse_toml
-
-    try:
-        return parse_toml(content)
-    except ValueError as error:
-        raise UsageError(f"{path} is not TOML: {error}") from error

@@ -35,6 +35,7 @@ __all__ = [
     "RevisionConflict",
     "Unavailable",
     "Unimplemented",
+    "UsageError",
 ]
 
 
@@ -107,6 +108,10 @@ class InvalidRequest(DrayError):
     """
 
     code = ErrorCode.INVALID_ARGUMENT
+
+
+class UsageError(InvalidRequest):
+    """An argument, a variable or a local settings file is wrong. Nothing was sent."""
 
 
 class NotFound(DrayError):

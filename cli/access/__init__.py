@@ -1,1 +1,1 @@
-"""Manages a user's credentials for clusters: login, saved contexts and certificate renewal."""
+"""Obtains the credentials of a user: tokens, passphrases and the context that a login saves."""

@@ -7,11 +7,11 @@ from typing import Final
 
 from dray.access.authority import valid_until_unix_s
 from dray.addresses import ADDRESSES_MAX, HostPort
-from dray.cli.access.contexts import ContextStore
-from dray.cli.access.saved_context import SavedContext
 from dray.cli.exit_status import UsageError
 from dray.cli.views.text import enum_name
 from dray.client import Client, ClientLimits
+from dray.contexts.saved_context import SavedContext
+from dray.contexts.store import ContextStore
 from dray.errors import DrayError
 from dray.tls import Tls
 from dray.views import User

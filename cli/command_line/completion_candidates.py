@@ -179,7 +179,7 @@ def _list_projects(context: Context) -> list[str]:
 
 
 def _list_contexts(context: Context) -> list[str]:
-    from dray.cli.access.contexts import ContextStore, config_directory
+    from dray.contexts.store import ContextStore, config_directory
 
     return list(ContextStore(config_directory(dict(context.settings.environment))).list_names())
 

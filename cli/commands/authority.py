@@ -55,11 +55,11 @@ def _show_cas(_args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _rotate_ca(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.access.contexts import ContextStore, config_directory
-    from dray.cli.access.renewal import renew_context_certificate
     from dray.cli.connection import call_cluster
     from dray.cli.exit_status import UsageError
     from dray.cli.views.text import pluralize
+    from dray.contexts.renewal import renew_context_certificate
+    from dray.contexts.store import ContextStore, config_directory
 
     if args.force and not args.finish:
         raise UsageError("--force requires --finish")

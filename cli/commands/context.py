@@ -9,10 +9,10 @@ import argparse
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from dray.cli.access.contexts import ContextStore, config_directory
 from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
+from dray.contexts.store import ContextStore, config_directory
 
 __all__ = ["add_arguments", "run"]
 
@@ -92,9 +92,9 @@ def _show_context(args: argparse.Namespace, context: Context, contexts: ContextS
 def _renew_context(args: argparse.Namespace, context: Context, contexts: ContextStore) -> ExitCode:
     import dataclasses
 
-    from dray.cli.access.renewal import renew_context_certificate
     from dray.cli.connection import call_cluster
     from dray.cli.views.text import format_timestamp
+    from dray.contexts.renewal import renew_context_certificate
 
     saved = _select_context(args, context, contexts)
     if context.settings.context == saved:  # `--host` may name where the cluster is now

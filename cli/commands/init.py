@@ -16,7 +16,7 @@ from dray.cli.exit_status import ExitCode, UsageError
 from dray.errors import AlreadyExists
 
 if TYPE_CHECKING:
-    from dray.cli.access.contexts import ContextStore
+    from dray.contexts.store import ContextStore
     from dray.host.setup import CreatedCluster, HostOptions
 
 __all__ = ["add_arguments", "run", "save_admin_context"]
@@ -88,7 +88,7 @@ def _bootstrap_host(args: argparse.Namespace, context: Context) -> ExitCode:
     """Bootstrap a cluster on this host, and print how others join."""
     import asyncio
 
-    from dray.cli.access.contexts import ContextStore, config_directory
+    from dray.contexts.store import ContextStore, config_directory
 
     used = {f"--{name.replace('_', '-')}" for name in _EXTERNAL_ETCD_FLAGS if getattr(args, name)}
     if context.settings.insecure:

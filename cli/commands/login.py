@@ -35,11 +35,11 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
     from dray.addresses import parse_host_port
-    from dray.cli.access.contexts import ContextStore, config_directory, validate_context_name
     from dray.cli.access.saving import fetch_user, save_login_context
     from dray.cli.access.token_input import read_token
     from dray.client.joining import join_with_token
     from dray.cluster.ports import API_PORT
+    from dray.contexts.store import ContextStore, config_directory, validate_context_name
     from dray.errors import InvalidRequest
 
     try:

@@ -99,7 +99,7 @@ def _update_saved_contexts(result: ReaddressResult, context: Context) -> None:
     """Update the calling user's contexts to the cluster's new address."""
     from dataclasses import replace
 
-    from dray.cli.access.contexts import ContextStore, config_directory
+    from dray.contexts.store import ContextStore, config_directory
 
     contexts = ContextStore(config_directory(dict(context.settings.environment)))
     for name in contexts.list_names():

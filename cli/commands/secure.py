@@ -23,8 +23,8 @@ def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     """Migrate the cluster, and list the nodes that did not follow."""
     import asyncio
 
-    from dray.cli.access.contexts import ContextStore, config_directory
     from dray.cli.commands.init import save_admin_context
+    from dray.contexts.store import ContextStore, config_directory
     from dray.errors import FailedPrecondition
     from dray.host.layout import HostLayout
     from dray.host.legacy_membership import read_legacy_node

@@ -13,7 +13,8 @@ from dray import __version__
 from dray.cli.command_line.arguments import add_format_flag, parse_duration_s
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
-from dray.cli.settings import DEFAULT_HOSTS, CliSettings
+from dray.cli.settings import CliSettings
+from dray.contexts.settings import DEFAULT_HOSTS
 from dray.errors import DrayError, Unavailable
 
 if TYPE_CHECKING:

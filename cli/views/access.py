@@ -13,7 +13,7 @@ from dray.units import format_bytes, format_cpus
 from dray.views import Role
 
 if TYPE_CHECKING:
-    from dray.cli.access.saved_context import SavedContext
+    from dray.contexts.saved_context import SavedContext
     from dray.views import JoinToken, Quota, User
 
 __all__ = ["ContextsView", "TokensView", "UsersView", "WhoamiView", "describe_permissions"]

@@ -6,7 +6,8 @@ import inspect
 import re
 from typing import Final
 
-from dray.cli.settings import _CONFIG_FILE_KEYS, _ENV_VARIABLE_BY_SETTING, CliSettings
+from dray.cli.settings import CliSettings
+from dray.contexts.settings import _CONFIG_FILE_KEYS, _ENV_VARIABLE_BY_SETTING, ConnectionSettings
 from dray.daemon.settings import DaemonSettings
 from dray.node.settings import NodeSettings
 from dray.scheduler.settings import SchedulerSettings
@@ -40,7 +41,11 @@ def of_node() -> str:
 def of_command() -> str:
     """Return the settings of every other command."""
     texts = dict(
-        re.findall(r"^ +(\w+): (.+(?:\n {8,}.+)*)", inspect.getdoc(CliSettings) or "", re.M)
+        re.findall(
+            r"^ +(\w+): (.+(?:\n {8,}.+)*)",
+            "\n".join(inspect.getdoc(kind) or "" for kind in (ConnectionSettings, CliSettings)),
+            re.M,
+        )
     )
     lines = [
         (

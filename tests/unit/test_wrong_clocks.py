@@ -10,9 +10,9 @@ from dray.access.authority import (
 )
 from dray.access.identity import Identity, IdentityKind
 from dray.addresses import HostPort
-from dray.cli.access import renewal
-from dray.cli.access.contexts import ContextStore
-from dray.cli.access.saved_context import SavedContext
+from dray.contexts import renewal
+from dray.contexts.saved_context import SavedContext
+from dray.contexts.store import ContextStore
 from dray.names import TaskId
 from dray.node.network.core.ipam import (
     AddressAllocation,

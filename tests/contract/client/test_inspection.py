@@ -9,11 +9,11 @@ import pytest
 import yaml
 
 from dray.addresses import HostPort
-from dray.cli import settings
 from dray.cli.app import main
 from dray.cli.commands import version
 from dray.cli.exit_status import ExitCode
 from dray.compose.export import HIDDEN_VALUE_PLACEHOLDER
+from dray.contexts import settings
 from dray.model import (
     ContainerSpec,
     EnvVar,

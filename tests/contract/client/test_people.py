@@ -16,9 +16,9 @@ import pytest
 from dray.access.authority import CertificateAuthority, generate_private_key, private_key_to_pem
 from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
 from dray.access.token import Token
-from dray.cli.access.contexts import ContextStore
 from dray.cli.access.saving import save_login_context
 from dray.clock import SystemClock
+from dray.contexts.store import ContextStore
 from dray.tls import Tls
 from dray.views import Role, User
 from tests.builders import CLUSTER_ID

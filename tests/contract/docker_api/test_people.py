@@ -14,11 +14,11 @@ import pytest
 
 from dray.access.authority import CertificateAuthority, generate_private_key, private_key_to_pem
 from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
-from dray.cli.access.contexts import ContextStore
 from dray.cli.access.saving import save_login_context
 from dray.cli.settings import CliSettings
 from dray.client import Client
 from dray.clock import SystemClock
+from dray.contexts.store import ContextStore
 from dray.errors import NotFound
 from dray.model import ConfigSpec, ProjectSpec, SecretSpec
 from dray.tls import Tls

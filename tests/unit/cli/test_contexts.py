@@ -13,15 +13,15 @@ from pathlib import Path
 import pytest
 
 from dray.addresses import HostPort
-from dray.cli.access import renewal
-from dray.cli.access.contexts import ContextStore, config_directory
-from dray.cli.access.saved_context import SavedContext
 from dray.cli.app import main
 from dray.cli.connection import reload_context
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.cli.settings import CliSettings
 from dray.cluster.ports import API_PORT
+from dray.contexts import renewal
+from dray.contexts.saved_context import SavedContext
+from dray.contexts.store import ContextStore, config_directory
 from dray.errors import FailedPrecondition
 
 NOW_S = 1_700_000_000.0

@@ -17,9 +17,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from dray.addresses import ADDRESSES_MAX, parse_host_ports
-from dray.cli.access.saved_context import SavedContext
-from dray.cli.exit_status import UsageError
-from dray.errors import DrayError, FailedPrecondition
+from dray.contexts.saved_context import SavedContext
+from dray.errors import DrayError, FailedPrecondition, UsageError
 from dray.utils.atomic_files import write_file
 
 __all__ = ["ContextStore", "config_directory", "validate_context_name"]

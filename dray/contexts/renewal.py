@@ -15,8 +15,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from dray.addresses import ADDRESSES_MAX
-from dray.cli.access.contexts import ContextStore
-from dray.cli.access.saved_context import SavedContext
+from dray.contexts.saved_context import SavedContext
+from dray.contexts.store import ContextStore
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -91,7 +91,6 @@ async def renew_context_certificate(
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
     from dray.access.authority import PrivateKey, create_csr, valid_until_unix_s
-    from dray.cli.views.text import enum_name
 
     key = load_pem_private_key(await asyncio.to_thread(saved.key_path.read_bytes), None)
     assert isinstance(key, PrivateKey), "a key that `dray login` did not make"
@@ -106,7 +105,7 @@ async def renew_context_certificate(
         saved,
         # Keep the address that the user typed first: it may be the only one reachable from here.
         hosts=tuple(dict.fromkeys((saved.hosts[0], *(addresses or saved.hosts))))[:ADDRESSES_MAX],
-        role=enum_name(account.role) if account else saved.role,
+        role=account.role.name.lower() if account and account.role else saved.role,
         projects=account.projects if account else saved.projects,
         cert_expires_unix_s=valid_until_unix_s(reply.certificate),
     )

@@ -1,0 +1,95 @@
+"""Opens a client of the cluster that the settings name, and keeps its context up to date."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING
+
+from dray.client import Client
+from dray.clock import SystemClock
+from dray.contexts import renewal
+from dray.contexts.store import ContextStore, config_directory
+from dray.errors import DrayError, FailedPrecondition, Unavailable
+
+if TYPE_CHECKING:
+    from dray.addresses import HostPort
+    from dray.contexts.saved_context import SavedContext
+    from dray.contexts.settings import ConnectionSettings
+    from dray.names import TaskId
+    from dray.tls import Tls
+
+__all__ = ["open_connection"]
+
+
+@contextlib.asynccontextmanager
+async def open_connection(
+    settings: ConnectionSettings, *, for_task: TaskId | None = None
+) -> AsyncIterator[Client]:
+    """Yield a client of the configured cluster, and close it afterwards.
+
+    Args:
+        settings: The cluster and the credentials.
+        for_task: The local task on whose behalf the node's certificate is presented.
+    """
+    if settings.problem is not None:
+        raise settings.problem
+    saved, now_unix_s = settings.context, SystemClock().unix_s()
+    if saved is not None and renewal.is_outside_validity_period(saved, now_unix_s):
+        contexts = ContextStore(config_directory(dict(settings.environment)))
+        saved = await asyncio.to_thread(contexts.restore_previous_certificate, saved, now_unix_s)
+    if saved is not None and saved.cert_expires_unix_s <= now_unix_s:
+        raise _expired_login_error(saved)
+    files = settings.tls_files
+    tls = None if files is None else await asyncio.to_thread(files.read)
+    async with Client(
+        settings.hosts, tls=tls, insecure=settings.insecure, for_task=for_task
+    ) as client:
+        try:
+            yield client
+        except Unavailable as error:
+            if saved is None or tls is None or error.retryable:
+                raise
+            await _diagnose_connection(saved, client.channels.host, tls)
+            other = f"to use another manager: `dray --context {saved.name} --host ADDRESS status`"
+            error.hint = "; ".join(filter(None, (error.hint, other)))
+            raise
+    addresses = client.scheduler_addresses
+    if saved is not None and set(addresses) - set(map(str, saved.hosts)):
+        contexts = ContextStore(config_directory(dict(settings.environment)))
+        await asyncio.to_thread(contexts.add_scheduler_addresses, saved.name, addresses)
+
+
+def _expired_login_error(saved: SavedContext) -> DrayError:
+    return FailedPrecondition(
+        f"the login of {saved.user} at the cluster {saved.name} has expired",
+        hint=f"log in again: `dray login {saved.hosts[0]} --name {saved.name}`, with a token "
+        f"that an admin creates by `dray token --user {saved.user}`",
+    )
+
+
+async def _diagnose_connection(saved: SavedContext, host: HostPort, tls: Tls) -> None:
+    """Probe the scheduler and raise a more specific error, if the probe finds one.
+
+    Raises:
+        DrayError: What is wrong.
+    """
+    from dray.access.tls_probe import ProbeResult, probe_scheduler
+
+    hint = f"log in again, with a token from an admin: `dray login {host}`"
+    try:
+        result = await asyncio.to_thread(probe_scheduler, host, tls)
+    except Unavailable:
+        return  # the original error already says so
+    match result:
+        case ProbeResult.OTHER_CLUSTER:
+            raise FailedPrecondition(
+                f"{host} belongs to another cluster than the context {saved.name}", hint=hint
+            )
+        case ProbeResult.CERTIFICATE_REJECTED:
+            raise FailedPrecondition(
+                f"{host} does not accept the certificate of the context {saved.name}", hint=hint
+            )
+        case ProbeResult.ACCEPTED:
+            return
