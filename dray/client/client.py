@@ -32,6 +32,7 @@ if TYPE_CHECKING:
         ConfigSpec,
         EventKind,
         EventLevel,
+        ProjectSource,
         ProjectSpec,
         SecretSpec,
         Taint,
@@ -263,6 +264,7 @@ class Client(StreamCalls, ChunkedProjectCalls):
         removed: Sequence[str] = (),
         relabeled_configs: Sequence[ConfigSpec] = (),
         relabeled_secrets: Sequence[SecretSpec] = (),
+        source: ProjectSource | None = None,
     ) -> views.ApplyProjectResponse:
         """Deploy a project, or with `dry_run` return the plan.
 
@@ -280,12 +282,15 @@ class Client(StreamCalls, ChunkedProjectCalls):
             relabeled_configs: With `is_partial`: stored configs that get these labels. A content is
                 optional, and refused if it is not the stored one. From `wire_minor` 9 on.
             relabeled_secrets: The same for secrets.
+            source: The files that `project` was loaded from; None: the stored source stays.
         """
         requests = split_into_apply_requests(project, registry_credentials or {})
         requests[0].remove_absent_services = remove_absent_services
         requests[0].force_replace = force_replace
         requests[0].is_partial = is_partial
         requests[0].removed.extend(removed)
+        if source is not None:
+            requests[0].source.CopyFrom(to_proto(source, spec_pb2.ProjectSource))
         for config in relabeled_configs:
             requests[0].relabeled_configs.append(to_proto(config, spec_pb2.ConfigSpec))
         for secret in relabeled_secrets:

@@ -17,6 +17,7 @@ __all__ = [
     "PROJECT_BYTES_MAX",
     "PROJECT_CHUNK_BYTES",
     "SERVICE_SPEC_BYTES_MAX",
+    "SOURCE_BYTES_MAX",
     "WIRE_MINOR",
     "service_too_large_error",
 ]
@@ -30,6 +31,7 @@ SERVICE_SPEC_BYTES_MAX: Final = 262_144  # a service: 15 of the largest share on
 PROJECT_CHUNK_BYTES: Final = (
     1_048_576  # of a chunked transfer; a chunk ends with the item that exceeds it
 )
+SOURCE_BYTES_MAX: Final = 2_048  # of a `ProjectSource`: a page of 1,000 projects fits in a message
 PROJECT_BYTES_MAX: Final = 536_870_912  # a project: a quarter of what etcd holds by default
 
 

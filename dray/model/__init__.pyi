@@ -79,6 +79,7 @@ from .ports import PublishMode as PublishMode
 from .project import ConfigSpec as ConfigSpec
 from .project import IpamPool as IpamPool
 from .project import NetworkSpec as NetworkSpec
+from .project import ProjectSource as ProjectSource
 from .project import ProjectSpec as ProjectSpec
 from .project import SecretSpec as SecretSpec
 from .project import VolumeSpec as VolumeSpec

@@ -13,6 +13,7 @@ __all__ = [
     "ConfigSpec",
     "IpamPool",
     "NetworkSpec",
+    "ProjectSource",
     "ProjectSpec",
     "SecretSpec",
     "VolumeSpec",
@@ -181,6 +182,26 @@ class SecretSpec:
         return (
             f"SecretSpec(key={self.key!r}, name={self.name!r}, content=<{len(self.content)} bytes>)"
         )
+
+
+@dataclass(frozen=True, slots=True)
+class ProjectSource:
+    """The files that a project was deployed from, named alike in every checkout.
+
+    Attributes:
+        files: Compose files in the order of merging, relative to the project directory; "-" for a
+            pipe.
+        env_files: The env files that were named instead of `.env`, in the same form.
+        directory: The project directory relative to the root of its git repository, "." for the
+            root itself; empty: unknown.
+        git_url: The repository that the cluster fetched the files from, without credentials; empty:
+            a client sent them.
+    """
+
+    files: tuple[str, ...] = ()
+    env_files: tuple[str, ...] = ()
+    directory: str = ""
+    git_url: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 
-from dray.model import ProjectSpec, PublishedPort, ServiceRecord, SlotKey
+from dray.model import ProjectSource, ProjectSpec, PublishedPort, ServiceRecord, SlotKey
 from dray.views.header import NO_HEADER, ResponseHeader
 from dray.views.slots import SlotStateCount
 
@@ -160,6 +160,7 @@ class Project:
         slots: Number of slots in each state that occurs.
         is_removing: It goes when its last task has ended.
         ports: What its services publish, at most 51: lists show 50, and that there are more.
+        source: The files that it was last deployed from; None: unknown.
     """
 
     name: str
@@ -170,6 +171,7 @@ class Project:
     slots: tuple[SlotStateCount, ...] = ()
     is_removing: bool = False
     ports: tuple[PublishedPort, ...] = ()
+    source: ProjectSource | None = None
 
 
 class RolloutState(enum.Enum):

@@ -802,6 +802,7 @@ class ApplyProjectRequest(_message.Message):
     REMOVED_FIELD_NUMBER: _builtins.int
     RELABELED_CONFIGS_FIELD_NUMBER: _builtins.int
     RELABELED_SECRETS_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
     remove_absent_services: _builtins.bool
     """Remove services of the project that `project` does not have. Else they stay, and a warning
     names them.
@@ -849,6 +850,12 @@ class ApplyProjectRequest(_message.Message):
     def relabeled_secrets(self) -> _containers.RepeatedCompositeFieldContainer[_spec_pb2.SecretSpec]:
         """The same for secrets, whose contents a client cannot read."""
 
+    @_builtins.property
+    def source(self) -> _spec_pb2.ProjectSource:
+        """The files that `project` was loaded from. Changing it creates no service revision. Absent: the
+        stored one stays. An older scheduler ignores it.
+        """
+
     def __init__(
         self,
         *,
@@ -862,10 +869,11 @@ class ApplyProjectRequest(_message.Message):
         removed: _abc.Iterable[_builtins.str] | None = ...,
         relabeled_configs: _abc.Iterable[_spec_pb2.ConfigSpec] | None = ...,
         relabeled_secrets: _abc.Iterable[_spec_pb2.SecretSpec] | None = ...,
+        source: _spec_pb2.ProjectSource | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "write", b"write"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "source", b"source", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["force_replace", b"force_replace", "header", b"header", "is_partial", b"is_partial", "project", b"project", "registry_credentials", b"registry_credentials", "relabeled_configs", b"relabeled_configs", "relabeled_secrets", b"relabeled_secrets", "remove_absent_services", b"remove_absent_services", "removed", b"removed", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force_replace", b"force_replace", "header", b"header", "is_partial", b"is_partial", "project", b"project", "registry_credentials", b"registry_credentials", "relabeled_configs", b"relabeled_configs", "relabeled_secrets", b"relabeled_secrets", "remove_absent_services", b"remove_absent_services", "removed", b"removed", "source", b"source", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1365,6 +1373,7 @@ class Project(_message.Message):
     SLOTS_FIELD_NUMBER: _builtins.int
     IS_REMOVING_FIELD_NUMBER: _builtins.int
     PORTS_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Its name."""
     revision: _builtins.int
@@ -1385,6 +1394,10 @@ class Project(_message.Message):
     def ports(self) -> _containers.RepeatedCompositeFieldContainer[_spec_pb2.PublishedPort]:
         """What its services publish, at most 51: lists show 50, and that there are more."""
 
+    @_builtins.property
+    def source(self) -> _spec_pb2.ProjectSource:
+        """The files that it was last deployed from. Absent: unknown."""
+
     def __init__(
         self,
         *,
@@ -1396,10 +1409,11 @@ class Project(_message.Message):
         slots: _abc.Iterable[Global___SlotStateCount] | None = ...,
         is_removing: _builtins.bool = ...,
         ports: _abc.Iterable[_spec_pb2.PublishedPort] | None = ...,
+        source: _spec_pb2.ProjectSource | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["source", b"source"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_s", b"created_unix_s", "is_removing", b"is_removing", "name", b"name", "ports", b"ports", "revision", b"revision", "services", b"services", "slots", b"slots", "updated_unix_s", b"updated_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_s", b"created_unix_s", "is_removing", b"is_removing", "name", b"name", "ports", b"ports", "revision", b"revision", "services", b"services", "slots", b"slots", "source", b"source", "updated_unix_s", b"updated_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

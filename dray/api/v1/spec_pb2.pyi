@@ -3258,6 +3258,48 @@ class SecretSpec(_message.Message):
 Global___SecretSpec: _TypeAlias = SecretSpec  # noqa: Y015
 
 @_typing.final
+class ProjectSource(_message.Message):
+    """The files that a project was deployed from, named alike in every checkout. At most 2 KiB."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FILES_FIELD_NUMBER: _builtins.int
+    ENV_FILES_FIELD_NUMBER: _builtins.int
+    DIRECTORY_FIELD_NUMBER: _builtins.int
+    GIT_URL_FIELD_NUMBER: _builtins.int
+    directory: _builtins.str
+    """The project directory relative to the root of its git repository, "." for the root itself.
+    Empty: unknown.
+    """
+    git_url: _builtins.str
+    """The repository that the cluster fetched the files from, without credentials. Empty: a client
+    sent them.
+    """
+    @_builtins.property
+    def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Compose files in the order of merging, relative to the project directory; "-" for a pipe."""
+
+    @_builtins.property
+    def env_files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The env files that were named instead of `.env`, in the same form."""
+
+    def __init__(
+        self,
+        *,
+        files: _abc.Iterable[_builtins.str] | None = ...,
+        env_files: _abc.Iterable[_builtins.str] | None = ...,
+        directory: _builtins.str = ...,
+        git_url: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory", b"directory", "env_files", b"env_files", "files", b"files", "git_url", b"git_url"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ProjectSource: _TypeAlias = ProjectSource  # noqa: Y015
+
+@_typing.final
 class ProjectSpec(_message.Message):
     """One Compose file's content."""
 

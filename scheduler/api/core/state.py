@@ -650,6 +650,7 @@ class ClusterState:
             self.count_slots(keys),
             record.is_removing,
             tuple(itertools.islice(ports, SUMMARY_PORTS_MAX)),
+            record.source,
         )
 
     def service_keys(self, project: str = "") -> list[ServiceKey]:

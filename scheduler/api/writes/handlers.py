@@ -17,12 +17,14 @@ from typing import Any, Final, TypeAlias
 from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2, types_pb2
 from dray.convert import from_proto, refuse_unknown_fields
+from dray.convert.wire import SOURCE_BYTES_MAX
 from dray.errors import InvalidRequest, NotFound, NotLeader, RevisionConflict
 from dray.model import (
     Availability,
     ConfigSpec,
     ContentRef,
     NodeCondition,
+    ProjectSource,
     ProjectSpec,
     SecretSpec,
     ServiceKey,
@@ -157,6 +159,7 @@ class WriteHandlers:
             request.force_replace,
             request.is_partial,
             frozenset(request.removed),
+            source=_parse_source(request),
         )
         stored = {} if request.write.dry_run else await self._contents.write_all(contents.puts)
 
@@ -512,6 +515,17 @@ def request_id_of(options: types_pb2.WriteOptions) -> RequestId:
             context={"field": "write.request_id"},
         )
     return RequestId(id_text(options.request_id))
+
+
+def _parse_source(request: cluster_pb2.ApplyProjectRequest) -> ProjectSource | None:
+    if not request.HasField("source"):
+        return None
+    if (size_bytes := request.source.ByteSize()) > SOURCE_BYTES_MAX:
+        raise InvalidRequest(
+            f"source has {size_bytes} bytes; the limit is {SOURCE_BYTES_MAX}",
+            context={"field": "source"},
+        )
+    return from_proto(request.source, ProjectSource, name="source")
 
 
 def _parse_relabeled(request: cluster_pb2.ApplyProjectRequest) -> ProjectSpec:

@@ -16,6 +16,7 @@ from dray.model import (
     Event,
     GossipKey,
     JobRun,
+    ProjectSource,
     ProjectSpec,
     RequestCounts,
     ServiceKey,
@@ -172,11 +173,13 @@ class ApplyUndo:
         parts: The earlier form of the networks, volumes and configs that it changed or removed.
         services: The services that it changed, sorted by name.
         contents: The earlier contents of those configs.
+        source: The project's earlier source; None: unknown.
     """
 
     parts: ProjectSpec
     services: tuple[ServiceUndo, ...] = ()
     contents: tuple[ContentRef, ...] = ()
+    source: ProjectSource | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,6 +199,7 @@ class ProjectRecord:
         by: The user who made that call; empty: unknown.
         promotions: Requested promotions, at most one per service, sorted by its name.
         undo: What undoes the last apply; None: there is nothing to undo.
+        source: The files that it was last deployed from; None: unknown.
     """
 
     spec: ProjectSpec
@@ -209,6 +213,7 @@ class ProjectRecord:
     by: str = ""
     promotions: tuple[Promotion, ...] = ()
     undo: ApplyUndo | None = None
+    source: ProjectSource | None = None
 
 
 @dataclass(frozen=True, slots=True)

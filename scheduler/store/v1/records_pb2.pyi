@@ -182,6 +182,7 @@ class ProjectRecord(_message.Message):
     BY_FIELD_NUMBER: _builtins.int
     PROMOTIONS_FIELD_NUMBER: _builtins.int
     UNDO_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
     created_unix_s: _builtins.float
     """When it was first applied."""
     updated_unix_s: _builtins.float
@@ -216,6 +217,10 @@ class ProjectRecord(_message.Message):
     def undo(self) -> Global___ApplyUndo:
         """What undoes the last apply. Absent: there is nothing to undo."""
 
+    @_builtins.property
+    def source(self) -> _spec_pb2.ProjectSource:
+        """The files that it was last deployed from. Absent: unknown."""
+
     def __init__(
         self,
         *,
@@ -230,10 +235,11 @@ class ProjectRecord(_message.Message):
         by: _builtins.str = ...,
         promotions: _abc.Iterable[Global___Promotion] | None = ...,
         undo: Global___ApplyUndo | None = ...,
+        source: _spec_pb2.ProjectSource | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "request_id", b"request_id", "spec", b"spec", "undo", b"undo"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "request_id", b"request_id", "source", b"source", "spec", b"spec", "undo", b"undo"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "by", b"by", "contents", b"contents", "counters", b"counters", "created_unix_s", b"created_unix_s", "is_removing", b"is_removing", "promotions", b"promotions", "remove_volumes", b"remove_volumes", "request_id", b"request_id", "spec", b"spec", "undo", b"undo", "updated_unix_s", b"updated_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "by", b"by", "contents", b"contents", "counters", b"counters", "created_unix_s", b"created_unix_s", "is_removing", b"is_removing", "promotions", b"promotions", "remove_volumes", b"remove_volumes", "request_id", b"request_id", "source", b"source", "spec", b"spec", "undo", b"undo", "updated_unix_s", b"updated_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__request_id: _TypeAlias = _typing.Literal["request_id"]  # noqa: Y015
     _WhichOneofArgType__request_id: _TypeAlias = _typing.Literal["_request_id", b"_request_id"]  # noqa: Y015
@@ -250,6 +256,7 @@ class ApplyUndo(_message.Message):
     PARTS_FIELD_NUMBER: _builtins.int
     SERVICES_FIELD_NUMBER: _builtins.int
     CONTENTS_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def parts(self) -> _spec_pb2.ProjectSpec:
         """The earlier form of the networks, volumes and configs that it changed or removed."""
@@ -262,16 +269,21 @@ class ApplyUndo(_message.Message):
     def contents(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.ContentRef]:
         """The earlier contents of those configs."""
 
+    @_builtins.property
+    def source(self) -> _spec_pb2.ProjectSource:
+        """The project's earlier source. Absent: unknown."""
+
     def __init__(
         self,
         *,
         parts: _spec_pb2.ProjectSpec | None = ...,
         services: _abc.Iterable[Global___ServiceUndo] | None = ...,
         contents: _abc.Iterable[_state_pb2.ContentRef] | None = ...,
+        source: _spec_pb2.ProjectSource | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["parts", b"parts"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["parts", b"parts", "source", b"source"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["contents", b"contents", "parts", b"parts", "services", b"services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["contents", b"contents", "parts", b"parts", "services", b"services", "source", b"source"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -11,6 +11,7 @@ from dataclasses import replace
 from dray.cluster.revisions import build_rollback_spec, may_have_served_traffic
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import (
+    ProjectSource,
     RevisionOutcome,
     ServiceKey,
     ServiceRecord,
@@ -52,6 +53,8 @@ def revert_project(snapshot: Snapshot, project: str, call: WriteContext) -> Draf
         is_partial=True,
         removed_paths=frozenset(f"services.{name}" for name in created),
         reverted_from={name: target.revision for name, target in targets.items()},
+        # An empty source says "unknown": that of the undone apply must not stay.
+        source=undo.source or (ProjectSource() if record.source else None),
     )
 
     def reply(revision: int, changes: tuple[ServiceChange, ...]) -> RevertProjectResponse:

@@ -20,6 +20,7 @@ from dray.model import (
     ContentRef,
     MountKind,
     NetworkSpec,
+    ProjectSource,
     ProjectSpec,
     RevisionOutcome,
     SecretSpec,
@@ -100,6 +101,7 @@ class ApplyRequest:
         is_partial: Everything that `spec` does not mention stays as it is.
         removed_paths: For a partial apply, what to remove, such as "services.web" or "secrets.pw".
         reverted_from: If it undoes an apply, the restored revisions by service; else None.
+        source: The files that `spec` was loaded from; None: the stored source stays.
     """
 
     spec: ProjectSpec
@@ -109,6 +111,7 @@ class ApplyRequest:
     is_partial: bool = False
     removed_paths: frozenset[str] = frozenset()
     reverted_from: Mapping[str, int] | None = None
+    source: ProjectSource | None = None
 
 
 # --- apply ---
@@ -167,6 +170,7 @@ def apply_project(
         record or ProjectRecord(spec),
         spec=merged,
         contents=_merged_contents(record, merged, wanted.contents),
+        source=wanted.source or (record.source if record else None),
     )
     undo = None
     if wanted.reverted_from is not None:

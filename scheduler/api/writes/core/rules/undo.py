@@ -60,7 +60,7 @@ def build_undo_record(
     }
     if not services:
         return before.undo
-    undo = _replaced_parts(before, after)
+    undo, source = _replaced_parts(before, after), before.source
     last, outcomes = before.undo, RevisionOutcomes(snapshot, call.observed_outcome)
     if last is not None and any(
         outcomes.with_outcome(records[entry.service]).outcome is RevisionOutcome.FAILED
@@ -70,8 +70,10 @@ def build_undo_record(
         for entry in last.services:
             replicas = services.get(entry.service, entry).replicas
             services[entry.service] = ServiceUndo(entry.service, entry.service_revision, replicas)
-        undo = _merge_replaced_parts(undo, last)
-    return ApplyUndo(undo.parts, tuple(services[name] for name in sorted(services)), undo.contents)
+        undo, source = _merge_replaced_parts(undo, last), last.source
+    return ApplyUndo(
+        undo.parts, tuple(services[name] for name in sorted(services)), undo.contents, source
+    )
 
 
 def _is_undoable_edit(before: ServiceRecord | None, edit: ServiceEdit) -> bool:
