@@ -10,3 +10,4 @@ from .types import LoadRequest as LoadRequest
 from .types import Position as Position
 from .types import Problem as Problem
 from .types import Rejected as Rejected
+from .types import SecretResolver as SecretResolver

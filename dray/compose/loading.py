@@ -7,14 +7,24 @@ from typing import Final
 
 from dray.compose.canonical.config import ReadResult, read_project
 from dray.compose.project import ConversionResult, to_project
-from dray.compose.types import FileSystem, Loaded, LoadRequest, Position, Problem, Rejected
+from dray.compose.types import (
+    FileSystem,
+    Loaded,
+    LoadRequest,
+    Position,
+    Problem,
+    Rejected,
+    SecretResolver,
+)
 
 __all__ = ["collect_deploy_errors", "collect_load_errors", "convert_to_project", "load"]
 
 _NO_POSITION: Final = Position("", 0, 0)
 
 
-def load(request: LoadRequest, files: FileSystem) -> Loaded | Rejected:
+def load(
+    request: LoadRequest, files: FileSystem, resolver: SecretResolver | None = None
+) -> Loaded | Rejected:
     """Read Compose files and return the project, or every problem that was found.
 
     Never raises for invalid input. Time and memory are bounded; see `yaml_text` and `session`.
@@ -22,8 +32,9 @@ def load(request: LoadRequest, files: FileSystem) -> Loaded | Rejected:
     Args:
         request: What to load, and how.
         files: Where files are read.
+        resolver: Decrypts SOPS files and runs the commands of secrets; None: both are refused.
     """
-    read_result = read_project(request, files)
+    read_result = read_project(request, files, resolver)
     canonical = read_result.canonical
     if canonical is None or (read_result.problems and not request.interpolate):
         return Rejected(read_result.sorted_problems())
@@ -39,6 +50,7 @@ def load(request: LoadRequest, files: FileSystem) -> Loaded | Rejected:
         warnings=canonical.warnings,
         used_files=canonical.used_files,
         local_sources=canonical.local_sources,
+        resolved_secrets=canonical.resolved_secrets,
     )
 
 

@@ -15,8 +15,10 @@ from dray.compose.parse.dotenv import (
     parse_env,
     parse_raw_env,
 )
+from dray.compose.parse.encrypted_env import parse_env_file
 from dray.compose.parse.interpolate import VariableLookup, interpolate_tree
 from dray.compose.parse.redaction import Redactor
+from dray.compose.parse.sops import is_encrypted
 from dray.compose.parse.tree import (
     KeyPath,
     LoadAborted,
@@ -39,6 +41,8 @@ from dray.compose.types import (
     LoadRequest,
     Position,
     Problem,
+    SecretResolver,
+    SecretScope,
 )
 from dray.errors import DrayError
 
@@ -71,11 +75,19 @@ class LoadSession:
         env_warnings: Values of env files that refer to variables which are not set.
         redactor: Knows where confidential values were used.
         local_sources: Bind mount sources that were written relative to this host.
+        resolver: Decrypts files and runs commands; None: both are refused.
+        resolved_secrets: Keys of the secrets that were decrypted or came from a command.
+        skipped_contents: Entries of inactive profiles that would need a key or a command.
     """
 
-    def __init__(self, request: LoadRequest, files: FileSystem) -> None:
+    def __init__(
+        self, request: LoadRequest, files: FileSystem, resolver: SecretResolver | None = None
+    ) -> None:
         """Start with nothing read."""
         self.request = request
+        self.resolver = resolver
+        self.resolved_secrets: set[str] = set()
+        self.skipped_contents: set[KeyPath] = set()
         self.problems = ProblemCollector()
         self.budget = SizeBudget()
         self.unset_variables: dict[str, SourceMark | None] = {}
@@ -248,8 +260,18 @@ class LoadSession:
         content = self.read(path, ENV_FILE_BYTES_MAX, mark, where)
         if content is None:
             return False
+        if where[:1] == ("services",) and is_encrypted(content):
+            if where[2] == "label_file":
+                message = f"{path} is encrypted with SOPS, but labels are not confidential"
+                self.problems.add(mark, where, message, "use a plain file")
+                return False
+            if self.request.secret_scope is SecretScope.INTERPOLATION:
+                return True
         try:
-            report = parse(content, variables, lookup)
+            report = parse_env_file(path, content, variables, lookup, self.resolver, parse)
+        except DrayError as error:
+            self.problems.add(mark, where, error.message, error.hint)
+            return False
         except EnvFileError as error:
             self.problems.add((path, error.line, 1), "", error.message)
             return False
@@ -283,7 +305,11 @@ class LoadSession:
             raise UnreadableFile
         added: dict[str, str] = {}
         try:
-            report = parse_env(content, added, environment.get)
+            report = parse_env_file(path, content, added, environment.get, self.resolver)
+        except DrayError as error:
+            hint = "; ".join(filter(None, (error.hint, "`--env-file /dev/null` skips it")))
+            self.problems.add(None, "env file", error.message, hint)
+            raise UnreadableFile from None
         except EnvFileError as error:
             mark = path, error.line, 1
             self.malformed_env_fallback = MalformedEnvFallback(

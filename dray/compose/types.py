@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import enum
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
@@ -10,6 +11,7 @@ from dray.model import ProjectSpec, StringMap
 
 __all__ = [
     "COMPOSE_BYTES_MAX",
+    "CONFIG_OR_SECRET_BYTES_MAX",
     "PROBLEMS_MAX",
     "SERVICE_COMPLETED_CONDITION",
     "Build",
@@ -19,6 +21,8 @@ __all__ = [
     "Position",
     "Problem",
     "Rejected",
+    "SecretResolver",
+    "SecretScope",
 ]
 
 SERVICE_COMPLETED_CONDITION: Final = "service_completed_successfully"
@@ -26,6 +30,9 @@ SERVICE_COMPLETED_CONDITION: Final = "service_completed_successfully"
 
 COMPOSE_BYTES_MAX: Final = 16_777_216
 """Bytes of one file: programs write files of thousands of services."""
+
+CONFIG_OR_SECRET_BYTES_MAX: Final = 500_000
+"""Bytes of a config or secret: what a cluster takes."""
 
 PROBLEMS_MAX: Final = 100
 """Problems reported per load."""
@@ -52,6 +59,36 @@ class FileSystem(Protocol):
         ...
 
 
+class SecretResolver(Protocol):
+    """Decrypts files and runs commands for the loader: `dray.access.secret_sources` has one.
+
+    Its methods raise a `DrayError` that holds no plaintext.
+    """
+
+    @property
+    def allows_commands(self) -> bool:
+        """Whether `run_command` may be called."""
+        ...
+
+    def decrypt(self, content: bytes, path: str, *, as_json: bool = False) -> bytes:
+        """Return the plaintext of a SOPS file, in its own format or as JSON."""
+        ...
+
+    def run_command(self, argv: Sequence[str], directory: str, bytes_max: int) -> bytes:
+        """Return what the command of a secret prints."""
+        ...
+
+
+class SecretScope(enum.Enum):
+    """What a load asks its `SecretResolver` for. Only `ALL` gives a project that can be applied."""
+
+    ALL = 1
+    ENV_FILES = 2
+    """Secrets that are encrypted or come from a command stay empty."""
+    INTERPOLATION = 3
+    """Encrypted env files of services are skipped too."""
+
+
 @dataclass(frozen=True, slots=True)
 class LoadRequest:
     """What to load, and how.
@@ -70,6 +107,7 @@ class LoadRequest:
         interpolate: Whether `${…}` is replaced.
         allow_ignored: Load although some keys have no effect here; they are listed in
             `Loaded.ignored`.
+        secret_scope: What is decrypted or fetched.
     """
 
     files: tuple[str, ...]
@@ -81,6 +119,7 @@ class LoadRequest:
     env_files: tuple[str, ...] | None = None
     interpolate: bool = True
     allow_ignored: bool = False
+    secret_scope: SecretScope = SecretScope.ALL
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -151,6 +190,7 @@ class Loaded:
         used_files: Every file that was read.
         local_sources: Absolute sources of the bind mounts that were written relative to this host:
             as a relative path, or with `~`, `$HOME` or `$PWD`.
+        resolved_secrets: Keys of the secrets that were decrypted or came from a command.
     """
 
     project: ProjectSpec
@@ -161,6 +201,7 @@ class Loaded:
     warnings: tuple[Problem, ...] = ()
     used_files: tuple[str, ...] = ()
     local_sources: frozenset[str] = frozenset()
+    resolved_secrets: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from dray.compose.canonical.contents import find_mounted_entries, read_configs_and_secrets
 from dray.compose.canonical.implied import fill_implied_values, normalise_project_name
 from dray.compose.canonical.shape import convert_to_canonical_types
 from dray.compose.canonical.short_syntax import seccomp_profile_path
@@ -34,6 +35,7 @@ from dray.compose.types import (
     LoadRequest,
     Position,
     Problem,
+    SecretResolver,
 )
 
 __all__ = ["CanonicalProject", "ReadResult", "read_project"]
@@ -56,6 +58,8 @@ class CanonicalProject:
         environment: The variables that were used, `.env` included.
         warnings: Unset variables and ignored entries.
         local_sources: Bind mount sources that were written relative to this host.
+        resolved_secrets: Keys of the secrets that were decrypted or came from a command.
+        skipped_contents: Entries of inactive profiles that would need a key or a command.
     """
 
     config: dict[str, Any]
@@ -67,6 +71,8 @@ class CanonicalProject:
     environment: Mapping[str, str]
     warnings: tuple[Problem, ...]
     local_sources: frozenset[str] = frozenset()
+    resolved_secrets: frozenset[str] = frozenset()
+    skipped_contents: frozenset[KeyPath] = frozenset()
 
     @property
     def environments(self) -> Mapping[str, Mapping[str, str | None]]:
@@ -101,7 +107,9 @@ class ReadResult:
         return self.redactor.redact(self.problems.sorted_by_position())
 
 
-def read_project(request: LoadRequest, files: FileSystem) -> ReadResult:
+def read_project(
+    request: LoadRequest, files: FileSystem, resolver: SecretResolver | None = None
+) -> ReadResult:
     """Load, merge, check and normalise the files of a project.
 
     Problems in the files are returned together with the valid part of the project, never raised.
@@ -109,8 +117,9 @@ def read_project(request: LoadRequest, files: FileSystem) -> ReadResult:
     Args:
         request: What to load, and how.
         files: Where files are read.
+        resolver: Decrypts SOPS files and runs the commands of secrets; None: both are refused.
     """
-    session = LoadSession(request, files)
+    session = LoadSession(request, files, resolver)
     try:
         canonical = _build_canonical_config(session)
     except LoadAborted:
@@ -147,7 +156,9 @@ def _build_canonical_config(session: LoadSession) -> CanonicalProject:
     tree["name"] = session.project_name
     config = convert_to_canonical_types(tree, problems, keep_templates=not request.interpolate)
     problems.prune_rejected(config)
+    mounted = find_mounted_entries(config)
     disabled, awaited = _apply_profiles(session, config, environment)
+    inactive = mounted - find_mounted_entries(config) if disabled else set()
     if request.interpolate:
         check_project_references(config, frozenset(disabled), problems)
         problems.prune_rejected(config)
@@ -164,9 +175,8 @@ def _build_canonical_config(session: LoadSession) -> CanonicalProject:
     if (fallback := session.malformed_env_fallback) is not None:
         message = f"{fallback.message}; this file is skipped"
         warnings.append(Problem(Position(*fallback.mark), "", message))
-    contents = _read_configs_and_secrets(session, config) | _read_seccomp_profiles(
-        session, config, directory
-    )
+    contents = read_configs_and_secrets(session, config, directory, inactive)
+    contents |= _read_seccomp_profiles(session, config, directory)
     return CanonicalProject(
         config,
         tuple(session.used_files),
@@ -177,6 +187,8 @@ def _build_canonical_config(session: LoadSession) -> CanonicalProject:
         environment,
         tuple(warnings),
         frozenset(session.local_sources),
+        frozenset(session.resolved_secrets),
+        frozenset(session.skipped_contents),
     )
 
 
@@ -369,19 +381,3 @@ def _read_seccomp_profiles(
                 if content is not None:
                     profiles["services", name, "security_opt", index] = content
     return profiles
-
-
-def _read_configs_and_secrets(session: LoadSession, config: MarkedDict) -> dict[KeyPath, bytes]:
-    """Return the contents of configs and secrets, skipping missing or oversized files."""
-    contents: dict[KeyPath, bytes] = {}
-    for section in ("configs", "secrets"):
-        for name, entry in (config.get(section) or {}).items():
-            if entry.get("content"):
-                contents[section, name] = str(entry["content"]).encode()
-            elif (section, name) in session.contents_from_variables and "environment" in entry:
-                contents[section, name] = session.contents_from_variables[section, name]
-            elif entry.get("file"):
-                content = session.read_optional(entry["file"], ENV_FILE_BYTES_MAX)
-                if content is not None:
-                    contents[section, name] = content
-    return contents

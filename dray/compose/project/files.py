@@ -6,6 +6,7 @@ from typing import Final
 
 from dray.compose.project.networks import is_external
 from dray.compose.project.reader import ConfigCursor
+from dray.compose.types import CONFIG_OR_SECRET_BYTES_MAX
 from dray.model import ConfigSpec, SecretSpec, VolumeSpec
 
 __all__ = [
@@ -16,7 +17,6 @@ __all__ = [
     "skip_if_content_missing",
 ]
 
-CONFIG_OR_SECRET_BYTES_MAX: Final = 500_000  # of a config or secret: what a cluster takes
 _CONTENT_SOURCE_KEYS: Final = ("file", "environment", "content")
 
 
