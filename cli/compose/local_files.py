@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import stat
 
-from dray.cli.compose.local_mounts import (
+from dray.compose.mounts.local_mounts import (
     COPIED_DIRECTORY_BYTES_MAX,
     COPIED_DIRECTORY_FILES_MAX,
     LocalFile,

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 
 from dray.addresses import is_loopback
 from dray.cli.compose.local_files import read_mount_source
-from dray.cli.compose.local_mounts import LocalMountSources, replace_mounts_with_copies
-from dray.cli.compose.mount_plan import ClusterFacts, plan_mounts
 from dray.cli.connection import call_cluster
+from dray.compose.mounts.local_mounts import LocalMountSources, replace_mounts_with_copies
+from dray.compose.mounts.mount_plan import ClusterFacts, plan_mounts
 from dray.errors import NotFound
 from dray.host.core.proc import parse_local_addresses
 

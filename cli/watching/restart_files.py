@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from dray.cli.compose.local_files import list_copyable_files, read_mount_source
-from dray.cli.compose.local_mounts import (
+from dray.compose.mounts.local_mounts import (
     COPIED_DIRECTORY_FILES_MAX,
     LocalMountSources,
     replace_mounts_with_copies,

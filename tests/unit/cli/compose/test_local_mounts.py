@@ -9,7 +9,9 @@ from pathlib import Path
 import pytest
 
 from dray.cli.compose.local_files import read_mount_source
-from dray.cli.compose.local_mounts import (
+from dray.cli.compose.mount_check import build_cluster_facts
+from dray.compose import Loaded, LoadRequest, load
+from dray.compose.mounts.local_mounts import (
     COPIED_DIRECTORY_FILES_MAX,
     LocalFile,
     LocalMountSources,
@@ -17,9 +19,7 @@ from dray.cli.compose.local_mounts import (
     MountSourceKind,
     replace_mounts_with_copies,
 )
-from dray.cli.compose.mount_check import build_cluster_facts
-from dray.cli.compose.mount_plan import ClusterFacts, MountPlan, plan_mounts
-from dray.compose import Loaded, LoadRequest, load
+from dray.compose.mounts.mount_plan import ClusterFacts, MountPlan, plan_mounts
 from dray.files import DiskFiles
 from dray.model import ContainerSpec, Mount, MountKind, ProjectSpec
 from tests.builders import an_info

@@ -16,8 +16,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from dray.cli.compose.local_mounts import LocalMountSources, MountSourceKind
 from dray.compose import Position, Problem
+from dray.compose.mounts.local_mounts import LocalMountSources, MountSourceKind
 from dray.compose.parse.tree import mark_at
 from dray.model import GLOBAL_KINDS, ConstraintOp, Mount, MountKind, ProjectSpec, ServiceSpec
 

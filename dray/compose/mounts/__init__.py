@@ -1,0 +1,1 @@
+"""Plans which bind mounts of local files are copied to the nodes."""
