@@ -7,12 +7,13 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, Protocol
 
+from dray.access.identity import REMOVED_NODE_ERROR_KEY
 from dray.addresses import HostPort
 from dray.cli.connection import open_client
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
 from dray.cli.wait.drained import predict_drain_problems
-from dray.errors import DrayError, NotFound
+from dray.errors import DrayError, NotFound, PermissionDenied
 from dray.model import Availability
 from dray.views import SlotState
 
@@ -61,7 +62,7 @@ class RegisteredNode:
 
     async def describe_unmovable_tasks(self) -> str:
         """Return which tasks could not move away, as a sentence; empty: all can."""
-        with contextlib.suppress(NotFound):
+        with _suppress_if_removed():
             return (
                 await predict_drain_problems(self._client, self._node_id)
             ).unmovable_tasks_warning
@@ -69,12 +70,12 @@ class RegisteredNode:
 
     async def drain(self) -> None:
         """Let the cluster move the tasks away."""
-        with contextlib.suppress(NotFound):
+        with _suppress_if_removed():
             await self._client.update_node(self._node_id, availability=Availability.DRAIN)
 
     async def list_task_service_names(self) -> Sequence[str]:
         """Return the services that still have tasks here, one for each task."""
-        with contextlib.suppress(NotFound):
+        with _suppress_if_removed():
             tasks = (await self._client.list_tasks(node=self._node_id)).tasks
             return [
                 f"{task.slot.project}/{task.slot.service}"
@@ -85,7 +86,7 @@ class RegisteredNode:
 
     async def remove(self) -> None:
         """Remove the node for good; its daemon may still run."""
-        with contextlib.suppress(NotFound):
+        with _suppress_if_removed():
             await self._client.remove_node(self._node_id, force=True)
 
 
@@ -137,9 +138,21 @@ async def _is_permitted_to_drain(client: Client, node: LocalNodeIdentity) -> boo
     """
     from dray.client import Write
 
-    cluster = (await client.get_cluster_info()).cluster
-    if cluster is None or cluster.cluster_id != node.cluster_id:
-        return False
-    with contextlib.suppress(NotFound):  # removed by an earlier run
+    with _suppress_if_removed():
+        cluster = (await client.get_cluster_info()).cluster
+        if cluster is None or cluster.cluster_id != node.cluster_id:
+            return False
         await client.update_node(node.node_id, Write(dry_run=True), availability=Availability.DRAIN)
     return True
+
+
+@contextlib.contextmanager
+def _suppress_if_removed() -> Iterator[None]:
+    """Ignore that the node is gone already: a user does not find it, and its daemon is refused."""
+    try:
+        yield
+    except NotFound:
+        pass
+    except PermissionDenied as error:
+        if REMOVED_NODE_ERROR_KEY not in error.context:
+            raise

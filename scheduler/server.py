@@ -359,7 +359,7 @@ class Server:
         server_tls = tls if certificates is None else certificates.server_tls
         bound = server(settings.listen, server_tls, insecure=settings.insecure)
         callers = Authenticator(
-            lambda: parts.mirror.snapshot, has_authority=certificates is not None
+            lambda: parts.mirror.snapshot, has_authority=certificates is not None, clock=self._clock
         )
 
         def channel_to(address: HostPort) -> grpc.aio.Channel:

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     import asyncio
 
     from dray.client import Client
+    from dray.errors import PermissionDenied
     from dray.views import TaskTarget
 
 __all__ = ["PortPair", "add_arguments", "parse_port_pair", "run"]
@@ -91,7 +92,9 @@ async def _forward_ports(
         asyncio.get_running_loop().add_signal_handler(number, stopping.set)
     async with open_client(context) as client, contextlib.AsyncExitStack() as stack:
         await client.get_service(target.project, target.service)  # fail early on a wrong name
-        group = await stack.enter_async_context(_ForwardedConnections(client, context, target))
+        group = await stack.enter_async_context(
+            _ForwardedConnections(client, context, target, stopping)
+        )
         for pair in args.ports:
             server = await group.listen(args.address, pair)
             stack.callback(server.close)
@@ -101,15 +104,21 @@ async def _forward_ports(
                 f"{where} -> {args.target} port {pair.container_port}", file=context.out, flush=True
             )
         await stopping.wait()
+        if group.refusal is not None:
+            raise group.refusal
     return ExitCode.CONVERGED
 
 
 class _ForwardedConnections:
     """The forwarded connections; leaving the context closes them all."""
 
-    def __init__(self, client: Client, context: Context, target: TaskTarget) -> None:
+    def __init__(
+        self, client: Client, context: Context, target: TaskTarget, stopping: asyncio.Event
+    ) -> None:
         import asyncio
 
+        self.refusal: PermissionDenied | None = None
+        self._stopping = stopping
         self._client = client
         self._context = context
         self._target = target
@@ -159,7 +168,7 @@ class _ForwardedConnections:
         """Forward one connection until it closes."""
         import contextlib
 
-        from dray.errors import DrayError
+        from dray.errors import DrayError, PermissionDenied
         from dray.views import PortTarget
 
         try:
@@ -173,6 +182,9 @@ class _ForwardedConnections:
                         await writer.drain()
         except ConnectionError:
             pass  # the local client has disconnected
+        except PermissionDenied as error:  # later connections would fail too
+            self.refusal = error
+            self._stopping.set()
         except DrayError as error:
             self._context.warn(str(error))
         finally:

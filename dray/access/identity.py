@@ -13,6 +13,7 @@ from urllib.parse import quote, unquote
 
 __all__ = [
     "CA_ORGANIZATION_NAME",
+    "REMOVED_NODE_ERROR_KEY",
     "SCHEDULER_TLS_SERVER_NAME",
     "Identity",
     "IdentityKind",
@@ -24,6 +25,9 @@ SCHEDULER_TLS_SERVER_NAME: Final = "scheduler.dray.internal"
 
 CA_ORGANIZATION_NAME: Final = "dray cluster authority"
 """Organization in the subject of every CA that a dray cluster generates."""
+
+REMOVED_NODE_ERROR_KEY: Final = "removed_node"
+"""Key in the context of the error that refuses a removed node's certificate."""
 
 _URI_SCHEME: Final = "dray://"
 

@@ -6,7 +6,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from dray.access.authority import VerifiedCertificate, read_ca_ids, verify_issuer
-from dray.access.identity import Identity, IdentityKind
+from dray.access.identity import REMOVED_NODE_ERROR_KEY, Identity, IdentityKind
+from dray.clock import Clock, SystemClock
 from dray.cluster.docker_sockets import access_of
 from dray.errors import PermissionDenied
 from dray.names import NodeId, id_text
@@ -18,21 +19,27 @@ __all__ = ["Authenticator"]
 
 _CACHED_CERTIFICATES_MAX: Final = 10_000  # certificates that are kept parsed
 _CERTIFICATE_TIME_PRECISION_S: Final = 1.0  # certificates have whole seconds
+# Daemons keep their connections when they renew, and a wrong clock must not disconnect them all.
+_DAEMON_KINDS: Final = (IdentityKind.NODE, IdentityKind.SCHEDULER)
 
 
 class Authenticator:
     """Identifies the callers of one scheduler."""
 
-    def __init__(self, snapshot: Callable[[], Snapshot], *, has_authority: bool) -> None:
+    def __init__(
+        self, snapshot: Callable[[], Snapshot], *, has_authority: bool, clock: Clock | None = None
+    ) -> None:
         """Use `snapshot` to look up users and CAs.
 
         Args:
             snapshot: Returns the stored cluster state.
             has_authority: The scheduler presents certificates of the cluster CA. Otherwise any
                 caller that can connect has full access.
+            clock: Decides whether a certificate has expired; None: the system's.
         """
         self._get_snapshot = snapshot
         self._has_ca = has_authority
+        self._clock = clock or SystemClock()
         self._verified_certificates: dict[bytes, tuple[VerifiedCertificate, bytes]] = {}
 
     @property
@@ -58,6 +65,14 @@ class Authenticator:
                 return Caller(Identity(IdentityKind.TOKEN, token_id))
         if signed.identity is None or signed.identity.kind is IdentityKind.TOKEN:
             raise PermissionDenied("this scheduler does not support this kind of certificate")
+        # TLS checks the dates only during the handshake, and a connection can stay open for ever.
+        has_expired = self._clock.unix_s() > signed.expires_unix_s
+        if has_expired and signed.identity.kind not in _DAEMON_KINDS:
+            raise PermissionDenied(
+                f"the certificate of {signed.identity.name} has expired",
+                hint="log in again: `dray login`",
+                context={"caller": signed.identity.name},
+            )
         if signed.identity.kind is not IdentityKind.USER:
             return Caller(signed.identity)
         user = snapshot.users.get(signed.identity.name)
@@ -68,6 +83,7 @@ class Authenticator:
             raise PermissionDenied(
                 f"this certificate of {user.name} is no longer accepted",
                 hint="log in again: `dray login`",
+                context={"caller": user.name},
             )
         return Caller(signed.identity, user)
 
@@ -96,6 +112,19 @@ class Authenticator:
             hint="`dray join ADDRESS --token …` gives the host its own certificate",
         )
 
+    def check_node_is_registered(self, node_id: NodeId) -> None:
+        """Refuse a removed node, whose certificate and assignment outlive its record.
+
+        Raises:
+            PermissionDenied: The cluster has a CA, and no such node.
+        """
+        if self._has_ca and node_id not in self._get_snapshot().nodes:
+            raise PermissionDenied(
+                "this node was removed from the cluster",
+                hint="join again, with a new token",
+                context={"caller": node_id, REMOVED_NODE_ERROR_KEY: node_id},
+            )
+
     def authenticate_request(self, request: Any, context: Any) -> Caller:
         """Authenticate a `ClusterService` call, and record the caller in the request header.
 
@@ -109,6 +138,8 @@ class Authenticator:
             PermissionDenied: The certificate is no longer accepted.
         """
         caller = self.authenticate(context)
+        if caller.identity and caller.identity.kind is IdentityKind.NODE:
+            self.check_node_is_registered(NodeId(caller.identity.name))
         if (
             request.header.for_task
             and caller.identity

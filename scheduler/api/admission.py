@@ -96,10 +96,6 @@ class MembershipHandlers:
         state = self._states.current()
         if caller is None or caller.kind not in (IdentityKind.NODE, IdentityKind.USER):
             raise PermissionDenied("only nodes and users have certificates to renew")
-        if caller.kind is IdentityKind.NODE and caller.name not in state.snapshot.nodes:
-            raise PermissionDenied(
-                "this node was removed from the cluster", hint="join again, with a new token"
-            )
         reply = RenewCertificateResponse(
             certificate=certificates.sign(request.certificate_request, caller),
             authorities=certificates.trust_bundle,

@@ -12,12 +12,13 @@ import dataclasses
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, NoReturn
 
 import grpc
 from google.protobuf.message import Message
 
-from dray.access.identity import IdentityKind
+from dray.access.identity import Identity, IdentityKind
 from dray.addresses import HostPort
 from dray.api.v1 import cluster_pb2
 from dray.convert import (
@@ -37,11 +38,16 @@ from dray.errors import (
     InternalError,
     InvalidRequest,
     NotLeader,
+    PermissionDenied,
     ResourceExhausted,
     Unavailable,
 )
-from dray.names import ID_BYTES, id_bytes, id_text
+from dray.model import SlotKey
+from dray.names import ID_BYTES, TaskId, id_bytes, id_text
+from dray.scheduler.access.core.lost_rights import has_lost_rights
 from dray.scheduler.access.core.permissions import Caller, authorize
+from dray.scheduler.access.stream_guard import guard_stream
+from dray.scheduler.api.audit import extract_request_fields, extract_task_fields
 from dray.scheduler.api.context import (
     ApiEnvironment,
     HandlerResult,
@@ -61,6 +67,7 @@ __all__ = [
     "abort_call",
     "error_from_leader",
     "forward_requests",
+    "send_response_headers",
 ]
 
 FORWARD_TIMEOUT_S: Final = 3.0  # a new leader is elected within the lease TTL of 5 s
@@ -76,7 +83,8 @@ _QUORUM_HINT: Final = (
     "lost, run `dray recover-quorum` on a remaining one"
 )
 _VERSION_PARTS_MAX: Final = 4
-_LOGGED_REQUEST_FIELDS: Final = ("project", "service", "node")
+_UPLOAD_SETTLE_S: Final = 0.1
+_UPLOAD_STOP_TIMEOUT_S: Final = 2.0
 _PROJECT_FIELD_PATHS: Final = (  # where requests name their project
     ("project",),
     ("query", "project"),
@@ -87,6 +95,8 @@ _PROJECT_FIELD_PATHS: Final = (  # where requests name their project
 )
 # The authorized caller of the RPC that this task handles. gRPC runs each call in its own task.
 _CALLER: Final = ContextVar[Caller]("caller")
+# The checks to repeat while this task's stream is open; unset in unary calls.
+_RECHECKS: Final = ContextVar[list[Callable[[], None]]]("rechecks")
 
 ChannelFactory = Callable[[HostPort], grpc.aio.Channel]
 """Opens a channel to another scheduler, with this one's certificates."""
@@ -166,6 +176,30 @@ class RpcMiddleware:
                     error.hint = etcd_disk_full_message(full, is_own=environment.has_managed_etcd)
             await abort_call(context, error)
 
+    async def handle_stream(
+        self,
+        serve: Callable[[Any, Any], Awaitable[Message | None]],
+        request: Any,
+        context: Any,
+        *,
+        is_upload: bool,
+    ) -> Message | None:
+        """Run a streaming call, and abort it when its caller loses rights."""
+        rechecks: list[Callable[[], None]] = []  # filled by `authorize_and_log`
+        _RECHECKS.set(rechecks)
+
+        def recheck() -> None:
+            for check in rechecks:
+                check()
+
+        try:
+            async with guard_stream(recheck):
+                return await serve(request, context)
+        except DrayError as error:
+            if is_upload:
+                await _stop_upload(context)
+            await abort_call(context, error)
+
     def build_response(self, method: str, answer: HandlerResult) -> Message:
         """Return the reply to a call, with its header."""
         header = response_header(
@@ -184,10 +218,13 @@ class RpcMiddleware:
     ) -> Iterator[SummaryLogLine]:
         """Authorize a call and check its header, and log one line when it ends.
 
+        A stream is also logged when it opens, and is authorized again for as long as it is open.
+
         Raises:
+            PermissionDenied: The caller may not make this call.
             DrayError: The client means another cluster, or is too old.
         """
-        fields = _log_fields(request)
+        fields = extract_request_fields(request, project_of_request(request))
         environment = self._environment
         with log_summary_line(
             environment.log,
@@ -197,20 +234,66 @@ class RpcMiddleware:
             peer=_peer_address(context),
             **fields,
         ) as line:
-            caller = Caller()
-            if environment.authenticator is not None:
-                caller = environment.authenticator.authenticate_request(request, context)
+            caller = self._authenticate(request, context, line)
             # A scheduler that forwards a call has already logged its user.
             if (identity := caller.identity) and identity.kind is not IdentityKind.SCHEDULER:
                 line.add(user=identity.name)
+            is_from_task = caller.task_access is not None
+            line.add(**extract_task_fields(request, self._find_slot, is_from_task=is_from_task))
             header = request.header
             _check_header(environment.mirror.snapshot, header.cluster_id, header.version)
-            node = getattr(request, "node", "")
-            authorize(
-                caller, method, project_of_request(request), node if isinstance(node, str) else ""
-            )
+            _authorize_request(caller, method, request)
             _CALLER.set(caller)
+            if (rechecks := _RECHECKS.get(None)) is not None:
+                environment.log.info("stream opened", **line.fields)
+                opener = self._find_forwarded_user(caller, request) or caller
+                rechecks.append(partial(self._reauthorize, opener, method, request, context, line))
             yield line
+
+    def _authenticate(self, request: Any, context: Any, line: SummaryLogLine) -> Caller:
+        authenticator = self._environment.authenticator
+        if authenticator is None:
+            return Caller()
+        try:
+            return authenticator.authenticate_request(request, context)
+        except PermissionDenied as error:
+            if name := error.context.get("caller"):
+                line.fields.setdefault("user", name)
+            raise
+
+    def _reauthorize(
+        self, opener: Caller, method: str, request: Any, context: Any, line: SummaryLogLine
+    ) -> None:
+        """Raise PermissionDenied if a stream's caller has fewer rights than when it was opened."""
+        try:
+            caller = self._authenticate(request, context, line)
+            if _is_scheduler(caller) and opener.user is not None:
+                user = self._environment.mirror.snapshot.users.get(opener.user.name)
+                caller = dataclasses.replace(opener, user=user)
+            _authorize_request(caller, method, request)
+            # Responses are filtered by the opener's rights, so being authorized is not enough.
+            if opener.user and caller.user and has_lost_rights(opener.user, caller.user):
+                raise PermissionDenied(
+                    f"the rights of {opener.user.name} were reduced while this call was open",
+                    hint="run the command again; `dray whoami` shows your rights",
+                )
+        except PermissionDenied as error:
+            self._environment.log.warning("stream revoked", **line.fields, reason=error.message)
+            raise
+
+    def _find_forwarded_user(self, caller: Caller, request: Any) -> Caller | None:
+        """Return the user for whom another scheduler calls.
+
+        The leader rechecks that user too, since the other scheduler may be cut off from the store.
+        """
+        identity = Identity.parse(request.header.caller) if _is_scheduler(caller) else None
+        if identity is None or identity.kind is not IdentityKind.USER:
+            return None
+        user = self._environment.mirror.snapshot.users.get(identity.name)
+        return Caller(identity, user) if user else None
+
+    def _find_slot(self, task_id: TaskId) -> SlotKey | None:
+        return self._states.current().task_index.slot_of(task_id)
 
     async def filter_for_caller(self, response: Message, context: Any) -> Message:
         """Return a response without what the caller may not see; the call must be authorized."""
@@ -351,6 +434,33 @@ class RpcMiddleware:
         )
 
 
+def _is_scheduler(caller: Caller) -> bool:
+    return caller.identity is not None and caller.identity.kind is IdentityKind.SCHEDULER
+
+
+def _authorize_request(caller: Caller, method: str, request: Any) -> None:
+    node = getattr(request, "node", "")
+    authorize(caller, method, project_of_request(request), node if isinstance(node, str) else "")
+
+
+async def send_response_headers(context: Any) -> None:
+    """Send the response headers, once. They tell an uploading client to stop sending."""
+    with contextlib.suppress(grpc.aio.UsageError):  # they were already sent
+        await context.send_initial_metadata(())
+
+
+async def _stop_upload(context: Any) -> None:
+    """Discard the rest of an interrupted upload: a client that still writes may lose the status."""
+    with contextlib.suppress(TimeoutError, grpc.aio.InternalError):
+        async with asyncio.timeout(_UPLOAD_STOP_TIMEOUT_S):
+            await send_response_headers(context)
+            # gRPC refuses a read while a cancelled one is pending. After this pause, that
+            # means that the client is not writing.
+            await asyncio.sleep(_UPLOAD_SETTLE_S)
+            while await context.read() is not grpc.aio.EOF:
+                continue
+
+
 def _fit_message_limit(reply: Message) -> Message:
     """Return a reply that fits in a message, dropping the per-service diffs if necessary.
 
@@ -452,22 +562,6 @@ def _parse_version(version: str) -> tuple[int, ...]:
 def _is_dry_run(request: Any) -> bool:
     """Return whether a write is only to be planned, which the leader does best."""
     return "write" in request.DESCRIPTOR.fields_by_name and bool(request.write.dry_run)
-
-
-def _log_fields(request: Any) -> dict[str, object]:
-    """Return the fields of a request that its log line contains."""
-    fields: dict[str, object] = {
-        name: text
-        for name in _LOGGED_REQUEST_FIELDS
-        if isinstance(text := getattr(request, name, None), str) and text
-    }
-    project = getattr(getattr(request, "project", None), "name", "")
-    if project:
-        fields["project"] = project
-    user = getattr(request, "user", "")
-    if account := user if isinstance(user, str) else user.name:
-        fields["account"] = account
-    return fields
 
 
 def project_of_request(request: Any) -> str:

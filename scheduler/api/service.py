@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -14,7 +14,7 @@ from google.protobuf.message_factory import GetMessageClass
 from dray.api.v1 import cluster_pb2
 from dray.scheduler.api.admission import MembershipHandlers
 from dray.scheduler.api.ca_handlers import CaHandlers
-from dray.scheduler.api.calls import ChannelFactory, RpcMiddleware, UnaryRpc
+from dray.scheduler.api.calls import ChannelFactory, RpcMiddleware, UnaryRpc, send_response_headers
 from dray.scheduler.api.certificate_renewal import renew_ingress_certificates
 from dray.scheduler.api.context import ApiEnvironment, StateProvider
 from dray.scheduler.api.large_projects import LargeProjectHandlers
@@ -109,14 +109,27 @@ class ClusterService:
         async def respond(request: Any, context: Any) -> Message:
             return await filter_for_caller(await serve(request, context), context)
 
-        async def stream(request: Any, context: Any) -> AsyncIterator[Message]:
+        async def stream(request: Any, context: Any) -> None:
+            is_first = True
             async with contextlib.aclosing(serve(request, context)) as responses:
                 async for response in responses:
-                    yield await filter_for_caller(response, context)
+                    if is_first:  # a write that includes them could not be interrupted safely
+                        await send_response_headers(context)
+                        is_first = False
+                    await context.write(await filter_for_caller(response, context))
 
         rpc = cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"].methods_by_name[method]
+
+        async def guard(request: Any, context: Any) -> Message | None:
+            return await self._middleware.handle_stream(
+                stream if rpc.server_streaming else respond,
+                request,
+                context,
+                is_upload=not rpc.server_streaming,
+            )
+
         return _HANDLER_FACTORIES[rpc.client_streaming, rpc.server_streaming](
-            stream if rpc.server_streaming else respond,
+            guard if rpc.client_streaming or rpc.server_streaming else respond,
             request_deserializer=GetMessageClass(rpc.input_type).FromString,
             response_serializer=_serialize,
         )

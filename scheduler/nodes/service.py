@@ -43,6 +43,7 @@ from dray.model import (
 from dray.names import NodeId, SchedulerId, TaskId, id_bytes, id_text
 from dray.scheduler.access.callers import Authenticator
 from dray.scheduler.access.core.ca_rotation import active_cas, ca_id_of
+from dray.scheduler.access.stream_guard import guard_stream
 from dray.scheduler.api.core.interfaces import Leadership
 from dray.scheduler.nodes.core.admission import (
     Registration,
@@ -268,7 +269,11 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             return
         opened.peer_host = _peer_host(context)
         try:
-            await self._pump_messages(context, opened, streams)
+            # `NodeStreams` ends a removed node's session, with the order to stop its tasks.
+            async with self._guard_certificate(context, node.node_id):
+                await self._pump_messages(context, opened, streams)
+        except PermissionDenied as error:  # the node reconnects, with a newer certificate if any
+            self._log.warning("stream revoked", node=node.name, reason=error.message)
         finally:
             streams.handle_stream_closed(opened)
 
@@ -371,6 +376,27 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         """
         if self._authenticator is not None:
             self._authenticator.check_caller_is_node(context, node_id)
+
+    def _check_member(self, context: Any, node_id: NodeId) -> None:
+        """Like `_check_caller`, but also refuse a node that was removed."""
+        if self._authenticator is not None:
+            self._authenticator.check_caller_is_node(context, node_id)
+            self._authenticator.check_node_is_registered(node_id)
+
+    def _guard_certificate(
+        self, context: Any, node_id: NodeId
+    ) -> contextlib.AbstractAsyncContextManager[None]:
+        """Return a guard that interrupts a session when the CA of its certificate is retired."""
+        checked_cas: object = None
+
+        def check() -> None:
+            nonlocal checked_cas
+            cas = self._get_snapshot().authority
+            if cas is not checked_cas:  # an idle leader does not verify every node every second
+                self._check_caller(context, node_id)
+                checked_cas = cas
+
+        return guard_stream(check) if self._has_ca else contextlib.nullcontext()
 
     async def _admit(
         self, hello: m.Hello, streams: NodeStreams
@@ -566,7 +592,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
     async def GetContent(self, request: Any, context: Any) -> node_pb2.GetContentResponse:
         """Return the content of a config or secret that the node's assignment refers to."""
         try:
-            self._check_caller(context, NodeId(id_text(request.node_id)))
+            self._check_member(context, NodeId(id_text(request.node_id)))
             return await self._read_assigned_content(request)
         except DrayError as error:
             await context.abort(grpc.StatusCode(_grpc_status(error)), str(error))
@@ -595,7 +621,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         """Send a node the image of one of its tasks, from another node."""
         try:
             node_id, task_id = NodeId(id_text(request.node_id)), TaskId(id_text(request.task_id))
-            self._check_caller(context, node_id)
+            self._check_member(context, node_id)
             streams = self._current_streams()
             _check_connected(streams, node_id, request.life)
             observations = streams.observations
@@ -610,7 +636,10 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             sources = image_sources(
                 self._get_snapshot(), observed.attempts, platforms, node_id, task_id, engines_down
             )
-            async with contextlib.aclosing(self._image_copies.stream_archive(sources)) as pieces:
+            async with (
+                guard_stream(partial(self._check_member, context, node_id)),
+                contextlib.aclosing(self._image_copies.stream_archive(sources)) as pieces,
+            ):
                 async for piece in pieces:
                     await context.write(node_pb2.CopyImageResponse(archive=piece))
         except DrayError as error:
@@ -624,7 +653,8 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
                 request = await context.read()
             if request is grpc.aio.EOF or request.WhichOneof("message") != "hello":
                 raise InvalidRequest("the first message must be a RelayHello")
-            self._check_caller(context, NodeId(id_text(request.hello.node_id)))
+            node_id = NodeId(id_text(request.hello.node_id))
+            self._check_member(context, node_id)
             relay = self.relays.claim(request.hello)
         except TimeoutError:
             await context.abort(
@@ -633,7 +663,9 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         except DrayError as error:
             await context.abort(grpc.StatusCode(_grpc_status(error)), str(error))
         else:
-            await relay.serve(context)
+            with contextlib.suppress(PermissionDenied):  # the user's call reports a lost node
+                async with guard_stream(partial(self._check_member, context, node_id)):
+                    await relay.serve(context)
 
 
 def _check_connected(streams: NodeStreams, node_id: NodeId, life: int) -> None:

@@ -29,7 +29,13 @@ from dray.errors import (
 )
 from dray.images import IMAGES_PER_QUERY_MAX, is_reference, registry_of
 from dray.names import NodeId
-from dray.scheduler.api.calls import RpcMiddleware, abort_call, error_from_leader, forward_requests
+from dray.scheduler.api.calls import (
+    RpcMiddleware,
+    abort_call,
+    error_from_leader,
+    forward_requests,
+    send_response_headers,
+)
 from dray.scheduler.api.contents import ProjectContentStore
 from dray.scheduler.api.context import ApiEnvironment, StateProvider, response_header
 from dray.scheduler.api.core.interfaces import LeaderInfo, Relay
@@ -474,7 +480,7 @@ class StreamHandlers:
         pump = asyncio.create_task(forward_requests(first, requests, call), name="copy")
         try:
             await call.initial_metadata()
-            await _signal_stop_sending(context)
+            await send_response_headers(context)
             await pump
             return await call
         except grpc.aio.AioRpcError as failure:
@@ -598,15 +604,9 @@ async def _pump_port_data(requests: AsyncIterator[Any], relay: Relay) -> None:
             await relay.send(request.data)
 
 
-async def _signal_stop_sending(context: Any) -> None:
-    """Send the response headers, which tells the client to stop sending."""
-    with contextlib.suppress(grpc.aio.UsageError):  # they were already sent
-        await context.send_initial_metadata(())
-
-
 async def drain_requests(requests: AsyncIterator[Any], context: Any) -> None:
     """Read a stream to its end: gRPC may lose the response to a client that is still writing."""
-    await _signal_stop_sending(context)
+    await send_response_headers(context)
     async for _ in requests:
         continue
 

@@ -220,7 +220,9 @@ class ApiScheduler:
             self.sealer,
             host_if_etcd_disk_full=lambda: self.full_etcd_disk,
             authenticator=Authenticator(
-                lambda: self.mirror.snapshot, has_authority=bool(self.certificates)
+                lambda: self.mirror.snapshot,
+                has_authority=bool(self.certificates),
+                clock=self.clock,
             ),
             certificates=self.certificates,
             store_urls=("https://192.0.2.1:7404",),

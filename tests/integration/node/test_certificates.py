@@ -13,6 +13,7 @@ from pathlib import Path
 
 import grpc
 import pytest
+from structlog.testing import capture_logs
 
 from dray.access.authority import (
     CertificateAuthority,
@@ -30,7 +31,7 @@ from dray.client import Client
 from dray.clock import SystemClock
 from dray.cluster.node_messages import OpenRelay
 from dray.daemon.log import get_logger
-from dray.errors import PermissionDenied
+from dray.errors import PermissionDenied, Unavailable
 from dray.model import ClusterRecord, GossipKey, StoreRevision
 from dray.names import NodeId, RandomIds, SchedulerId, id_bytes, id_text
 from dray.node.agent.disk.disk_format import unpack_identity
@@ -321,6 +322,50 @@ async def test_a_removed_node_is_out(monkeypatch: pytest.MonkeyPatch) -> None:
         async with Client([made.address], tls=second) as client:
             with pytest.raises(PermissionDenied, match="removed"):
                 await client.renew_certificate(create_csr(generate_private_key()))
+
+
+async def test_the_relays_of_a_removed_node_end() -> None:
+    """Even if the node keeps them open."""
+    async with secure() as made:
+        tls = await made.join(node_id(1), "n1")
+        async with (
+            made.node(tls, 1) as node,
+            client_channel(made.address, tls, has_own_connection=True) as channel,
+            made.root() as root,
+            asyncio.timeout(10.0),
+        ):
+            await node.hello()
+
+            async def fetch() -> None:
+                request = OpenRelay(fetch_image=ImageFetch("web:1"))
+                async with made.cluster.service.relays.open(node_id(1), request) as relay:
+                    await root.remove_node("n1", force=True)
+                    await anext(relay.output())
+
+            fetching = asyncio.create_task(fetch())
+            while not (message := await node.read()).HasField("open_relay"):
+                pass
+            call = node_pb2_grpc.NodeServiceStub(channel).Relay()
+            hello = node_pb2.RelayHello(
+                node_id=id_bytes(node_id(1)), life=1, relay_id=message.open_relay.relay_id
+            )
+            await call.write(node_pb2.RelayRequest(hello=hello))
+            with pytest.raises(Unavailable, match="was lost"):
+                await fetching
+            assert await call.read() is grpc.aio.EOF
+
+
+async def test_a_session_ends_when_its_ca_is_retired() -> None:
+    """The node stays registered, so nothing else would end it."""
+    async with secure() as made, made.node(await made.join(node_id(1), "n1"), 1) as node:
+        await node.hello()
+        sealer = Sealer(b"s" * KEY_BYTES, secrets.token_bytes)
+        cas = (encrypt_ca(CertificateAuthority.new(made.clock.unix_s()), sealer, 0.0),)
+        with capture_logs() as logged:
+            replacement = Put(keys.CA_KEY, encode(AuthorityRecord(cas, cas)))
+            await made.cluster.store.commit(Txn((), (replacement,)))
+            await until(lambda: not made.cluster.streams.connected_nodes())
+        assert "stream revoked" in [line["event"] for line in logged]
 
 
 async def test_a_removed_machine_joins_again_as_a_new_node(

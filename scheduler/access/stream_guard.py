@@ -1,0 +1,54 @@
+"""Interrupts the handler of an open stream when its caller is no longer authorized."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable
+from typing import Final
+
+from dray.clock import in_step_s
+from dray.errors import DrayError
+
+__all__ = ["RECHECK_INTERVAL_S", "guard_stream"]
+
+RECHECK_INTERVAL_S: Final = 1.0  # polled, because an expiry changes nothing in the store
+
+
+@contextlib.asynccontextmanager
+async def guard_stream(check: Callable[[], object]) -> AsyncIterator[None]:
+    """Call `check` periodically while the block runs, and cancel the block if it raises.
+
+    The block is cancelled wherever it waits, so it should include the writes to the client: one
+    that stops reading must not keep its stream.
+
+    Raises:
+        DrayError: The error of `check`. A retryable one is ignored, since it is no refusal.
+    """
+    failure: Exception | None = None
+    loop = asyncio.get_running_loop()
+
+    def schedule() -> asyncio.TimerHandle:
+        return loop.call_later(in_step_s(loop.time(), RECHECK_INTERVAL_S), recheck)
+
+    def recheck() -> None:
+        nonlocal failure, timer
+        try:
+            check()
+        except Exception as error:  # noqa: BLE001  (raised below: a bug must end the stream too)
+            if not (isinstance(error, DrayError) and error.retryable):
+                failure = error
+                deadline.reschedule(loop.time())
+                return
+        timer = schedule()
+
+    timer = schedule()
+    try:
+        async with asyncio.timeout(None) as deadline:
+            yield
+    except TimeoutError:
+        if failure is None:
+            raise
+        raise failure from None
+    finally:
+        timer.cancel()

@@ -1,0 +1,30 @@
+"""Only a change that takes something away from a user ends that user's streams."""
+
+import pytest
+
+from dray.scheduler.access.core.lost_rights import has_lost_rights
+from dray.views import Role, User
+
+
+def parse_user(text):
+    """Return the user for a role and its project patterns."""
+    role, *projects = text.split()
+    return User("eve", Role[role.upper()], tuple(projects))
+
+
+@pytest.mark.parametrize(
+    ("less", "more"),
+    [
+        ("viewer", "deployer shop"),
+        ("operator", "admin"),
+        ("deployer *", "admin"),
+        ("tenant shop", "deployer shop"),
+        ("tenant shop", "tenant bank shop"),
+        ("tenant shop-*", "tenant shop*"),
+    ],
+)
+def test_rights_are_lost_in_one_direction_only(less, more):
+    """A promotion, or a change of something else, leaves streams open."""
+    assert has_lost_rights(parse_user(more), parse_user(less))
+    assert not has_lost_rights(parse_user(less), parse_user(more))
+    assert not has_lost_rights(parse_user(less), parse_user(less))
