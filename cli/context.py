@@ -27,6 +27,11 @@ class Context:
     out: TextIO
     err: TextIO
 
+    @property
+    def is_color(self) -> bool:
+        """Whether output to a terminal may use colours."""
+        return self.settings.is_color
+
     def print_result(self, view: View) -> None:
         """Write a result in the format that was asked for, by default a table."""
         from dray.cli.console.render import write_view

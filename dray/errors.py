@@ -22,10 +22,14 @@ __all__ = [
     "AlreadyExists",
     "AmbiguousWrite",
     "DeadlineExceeded",
+    "DeployFailed",
+    "DeployRolledBack",
+    "DeployTimedOut",
     "DrayError",
     "ErrorCode",
     "FailedPrecondition",
     "InternalError",
+    "InvalidCompose",
     "InvalidRequest",
     "NotFound",
     "NotLeader",
@@ -112,6 +116,35 @@ class InvalidRequest(DrayError):
 
 class UsageError(InvalidRequest):
     """An argument, a variable or a local settings file is wrong. Nothing was sent."""
+
+
+class InvalidCompose(InvalidRequest):
+    """Compose files have errors, or a secret of theirs is unavailable. Nothing was changed.
+
+    Attributes:
+        problems: Each problem, with its file and line.
+    """
+
+    problems: tuple[str, ...] = ()
+
+
+class DeployFailed(DrayError):
+    """A project was applied, but does not run as its files say.
+
+    `context` has `project`, and `service` if one is to blame.
+    """
+
+    code = ErrorCode.FAILED_PRECONDITION
+
+
+class DeployRolledBack(DeployFailed):
+    """The new revision of a service failed, and the previous one runs again."""
+
+
+class DeployTimedOut(DeployFailed):
+    """The services did not converge in time. The cluster keeps trying."""
+
+    code = ErrorCode.DEADLINE_EXCEEDED
 
 
 class NotFound(DrayError):

@@ -36,6 +36,7 @@ from dray.machine.admin_firewall import list_active_firewalls, read_open_ports
 from dray.machine.core.firewall_rules import find_blocked_ports
 from dray.machine.core.packages import DEBIAN_PACKAGES_BY_PROGRAM
 from dray.machine.core.ranges import HostRoute
+from dray.machine.local_addresses import parse_local_addresses
 from dray.machine.restart_settings import find_restart_risks, is_ip_forwarding_persistent
 from dray.machine.tools import TOOL_SEARCH_PATH, run_tool
 from dray.node.network.core.table import ruleset
@@ -130,7 +131,7 @@ def check_ranges(root: Path, address: str, ranges: Sequence[str]) -> tuple[Prefl
 def _inspect_network(root: Path) -> HostFacts:
     """Return only the facts that determine which address ranges are free."""
     return HostFacts(
-        addresses=proc.parse_local_addresses(_read_text_or_empty(root / "proc/net/fib_trie")),
+        addresses=parse_local_addresses(_read_text_or_empty(root / "proc/net/fib_trie")),
         routes=read_routes(root),
         product_name=_read_text_or_empty(root / "sys/class/dmi/id/product_name").strip(),
     )

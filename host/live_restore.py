@@ -105,7 +105,7 @@ async def fetch_docker_info(
         DrayError: It does not respond, refuses, or has no API version that the node supports.
         LookupError, TypeError, ValueError: The server is not a Docker Engine.
     """
-    from dray.host.engine_client import EngineClient, dial_unix_socket
+    from dray.machine.engine_client import EngineClient, dial_unix_socket
 
     path = docker_host.removeprefix("unix://")
     engine = EngineClient(lambda: dial_unix_socket(path), answer_timeout_s)

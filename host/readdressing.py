@@ -20,13 +20,13 @@ from dray.client import Client, ClientLimits
 from dray.cluster.ports import API_PORT
 from dray.errors import DrayError, FailedPrecondition
 from dray.host.clone_guard import adopt_node_identity
-from dray.host.core.proc import parse_local_addresses
 from dray.host.layout import HostLayout
 from dray.host.settings_files import read_environment_file
 from dray.host.steps import HostOptions, SetupSteps
 from dray.host.store.address import readdress_etcd
 from dray.host.store.settings import read_member_name_and_address
 from dray.host.supervision.services import ServiceManager
+from dray.machine.local_addresses import parse_local_addresses
 from dray.model import NodeCondition
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.tls import Tls

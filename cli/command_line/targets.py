@@ -159,29 +159,36 @@ def _read_compose_config(
     args: argparse.Namespace, environment: dict[str, str]
 ) -> Mapping[str, Any]:
     """Return the canonical config of the selected Compose file."""
-    from dray.cli.compose.files import (
+    from dataclasses import replace
+
+    from dray.access.secret_sources import SecretSources
+    from dray.compose.canonical.config import read_project
+    from dray.compose.types import SecretScope
+    from dray.deploy.files import (
+        FileSelection,
         build_load_request,  # brings the loader of Compose files: 30 ms
     )
-    from dray.compose.canonical.config import read_project
     from dray.files import DiskFiles
 
     files = DiskFiles()
-    flags = argparse.Namespace(
-        files=args.files,
-        project_name=None,
-        project_directory=args.project_directory,
-        profiles=["*"],
-        env_files=args.env_files,
+    sources = SecretSources.for_inspection(environment)
+    selection = FileSelection(
+        args.files or (),
+        None,
+        args.project_directory,
+        args.env_files or (),
+        ["*"],
         allow_ignored=True,
     )
     try:
-        request = build_load_request(flags, environment, str(Path.cwd()), files)
+        request = build_load_request(selection, environment, str(Path.cwd()), files, sources)
     except UsageError as error:
         raise NoProjectError(
             "cannot determine the project: there is no Compose file here",
             hint="name it with -p PROJECT, or write PROJECT/SERVICE",
         ) from error
-    canonical = read_project(request, files).canonical
+    request = replace(request, secret_scope=SecretScope.INTERPOLATION)
+    canonical = read_project(request, files, sources).canonical
     if canonical is None:
         raise UsageError(
             f"{request.files[0]} has errors, so its project name is unknown",

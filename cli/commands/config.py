@@ -40,6 +40,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="with --deployed: also print environment values, and the password hashes of routes",
     )
+    parser.add_argument(
+        "--trust",
+        action="store_true",
+        help="get secrets as `dray up` does: run their commands, and use all SOPS key services",
+    )
     output_modes = parser.add_mutually_exclusive_group()
     output_modes.add_argument(
         "-q",
@@ -106,15 +111,22 @@ def _print_deployed_project(args: argparse.Namespace, context: Context) -> ExitC
 def _print_compose_files(args: argparse.Namespace, context: Context) -> ExitCode:
     from dataclasses import replace
 
-    from dray.cli.compose.files import build_load_request
+    from dray.access.secret_sources import SecretSources
+    from dray.cli.compose.flags import select_files
     from dray.compose.canonical.config import read_project
+    from dray.compose.types import SecretScope
+    from dray.deploy.files import build_load_request
     from dray.files import DiskFiles
 
     files = DiskFiles()
     environment = dict(context.settings.environment)
-    request = build_load_request(args, environment, str(Path.cwd()), files)
-    request = replace(request, interpolate=not args.no_interpolate)
-    reading = read_project(request, files)
+    if args.trust:
+        sources, scope = SecretSources.for_deployment(environment), SecretScope.ALL
+    else:
+        sources, scope = SecretSources.for_inspection(environment), SecretScope.ENV_FILES
+    request = build_load_request(select_files(args), environment, str(Path.cwd()), files, sources)
+    request = replace(request, interpolate=not args.no_interpolate, secret_scope=scope)
+    reading = read_project(request, files, sources)
     canonical = reading.canonical
     if canonical is None or (reading.problems and not request.interpolate):
         return _report_errors(reading.sorted_problems(), context)

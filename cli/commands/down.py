@@ -62,8 +62,8 @@ async def _remove_project_or_services(
     from dray.cli.console.status_line import StatusLine
     from dray.cli.storage.removals import summarize_volume_removal, try_fetch_inventory
     from dray.cli.views.text import pluralize
-    from dray.cli.wait.removed import wait_until_project_gone
     from dray.cli.wait.stopped import check_tasks_stopped, list_tasks_to_stop
+    from dray.deploy.removed import wait_until_project_gone
 
     async with open_client(context) as client:
         if services:
@@ -130,8 +130,8 @@ async def _remove_services_and_wait(
 
     from dray.cli.console.status_line import StatusLine
     from dray.cli.exit_status import UsageError
-    from dray.cli.wait.removed import wait_until_tasks_gone
     from dray.cli.wait.stopped import check_tasks_stopped, list_tasks_to_stop
+    from dray.deploy.removed import wait_until_tasks_gone
 
     if args.volumes:
         raise UsageError(

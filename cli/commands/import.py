@@ -107,7 +107,7 @@ async def _run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.swarm.importing import apply_plan, select_steps, write_migration_plan
     from dray.cli.views.swarm import SwarmPlanView
     from dray.clock import SystemClock
-    from dray.host.engine_client import EngineClient, dial_unix_socket
+    from dray.machine.engine_client import EngineClient, dial_unix_socket
 
     socket_path = args.docker_host.removeprefix("unix://")
     hint = "start it, or name its socket with --docker-host"

@@ -33,8 +33,8 @@ async def _start_services(
 ) -> ExitCode:
     from dray.cli.commands.stop import fetch_services, scale_and_wait
     from dray.cli.connection import open_client
-    from dray.cli.rollout.progress import RolloutTracker
     from dray.cli.wait.converged import wait_and_report_outcome
+    from dray.deploy.rollout.progress import RolloutTracker
     from dray.model import JOB_KINDS, ServiceModeKind
 
     async with open_client(context) as client:

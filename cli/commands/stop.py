@@ -66,7 +66,7 @@ def _select_stoppable(
     context: Context, project: str, services: Mapping[str, Service]
 ) -> tuple[dict[str, ServiceSpec], bool]:
     """Return the services that can be stopped, and whether another one keeps running."""
-    from dray.cli.rollout.progress import is_job_finished
+    from dray.deploy.rollout.progress import is_job_finished
     from dray.model import JOB_KINDS, ONLY_BY_HAND
 
     stoppable, reasons = {}, {}
@@ -181,7 +181,7 @@ async def _wait_for_runs_to_stop(
     import asyncio
 
     from dray.cli.console.status_line import StatusLine
-    from dray.cli.wait.removed import wait_until_tasks_gone
+    from dray.deploy.removed import wait_until_tasks_gone
 
     if not runs:
         return ExitCode.CONVERGED

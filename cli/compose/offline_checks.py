@@ -5,11 +5,11 @@ from __future__ import annotations
 import posixpath
 from typing import TYPE_CHECKING
 
-from dray.cli.compose.local_files import read_mount_source
 from dray.client.large import split_into_apply_requests
 from dray.compose import LoadRequest, Problem
 from dray.compose.mounts.local_mounts import LocalMountSources
 from dray.compose.mounts.mount_plan import ClusterFacts, plan_mounts
+from dray.deploy.local_files import read_mount_source
 from dray.errors import DrayError
 
 if TYPE_CHECKING:

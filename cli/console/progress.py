@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
 
     from dray.cli.context import Context
-    from dray.cli.rollout.progress import RolloutTracker, ServiceProgress
+    from dray.deploy.rollout.progress import RolloutTracker, ServiceProgress
 
 __all__ = ["fit_to_screen", "format_progress_cells", "progress_display"]
 

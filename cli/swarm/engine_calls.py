@@ -11,7 +11,7 @@ from docker.errors import APIError
 from dray.docker_api.core.requests import get_object, get_string
 from dray.docker_api.core.values import Json
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest
-from dray.host.engine_client import EngineClient, EngineSession
+from dray.machine.engine_client import EngineClient, EngineSession
 
 __all__ = ["call_swarm", "get_container_id", "list_tasks"]
 

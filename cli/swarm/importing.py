@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from dray.cli.context import Context
     from dray.client import Client
     from dray.clock import Clock
-    from dray.host.engine_client import EngineClient
+    from dray.machine.engine_client import EngineClient
     from dray.views import Node
 
 _PORT_TAKEOVER_WIRE_MINOR: Final = 5  # first `wire_minor` that takes ports over

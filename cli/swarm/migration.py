@@ -14,14 +14,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dray.access.registry_logins import read_registry_credentials
-from dray.cli.rollout.progress import RolloutTracker, WaitOutcome
 from dray.cli.swarm.core.file_checks import find_file_problems
 from dray.cli.swarm.core.plan import MigrationPlan, MigrationStrategy, StackMigration
 from dray.cli.swarm.output_directory import freeze_stack_files, load_stack
-from dray.cli.wait.converged import wait_for_outcome
-from dray.cli.wait.removed import wait_until_project_gone
 from dray.client import Write
 from dray.compose import Loaded
+from dray.deploy.removed import wait_until_project_gone
+from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
+from dray.deploy.waiting import wait_for_outcome
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound
 from dray.images import registry_of
 from dray.model import UNPUBLISHED, ProjectSpec, PublishMode

@@ -11,7 +11,7 @@ from dray.cli.swarm.core.suspension import get_saved_data_nodes, is_suspended, r
 from dray.cli.swarm.engine_calls import call_swarm
 from dray.docker_api.core.requests import get_object, get_objects, get_string
 from dray.docker_api.core.values import Json
-from dray.host.engine_client import EngineClient
+from dray.machine.engine_client import EngineClient
 
 __all__ = ["read_swarm"]
 

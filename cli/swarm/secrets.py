@@ -23,7 +23,7 @@ from dray.docker_api.core.answers.log_frames import extract_stdout
 from dray.docker_api.core.requests import get_object, get_string
 from dray.docker_api.core.values import Json
 from dray.errors import DeadlineExceeded, FailedPrecondition
-from dray.host.engine_client import EngineClient
+from dray.machine.engine_client import EngineClient
 
 __all__ = ["extract_secrets"]
 

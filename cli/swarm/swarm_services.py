@@ -13,7 +13,7 @@ from dray.clock import Clock
 from dray.docker_api.core.requests import get_object, get_string
 from dray.docker_api.core.values import Json
 from dray.errors import DeadlineExceeded
-from dray.host.engine_client import EngineClient
+from dray.machine.engine_client import EngineClient
 
 __all__ = ["SwarmServices"]
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
 from dray.cli.views.text import enum_name, pluralize
+from dray.views.text import change_lines
 
 if TYPE_CHECKING:
     from dray.model import ProjectSpec
@@ -26,18 +27,7 @@ __all__ = [
     "update_batch_lines",
 ]
 
-VALUE_CHARS_SHOWN_MAX: Final = 60  # characters of one value in a line for people
 _UPDATE_REASONS: Final = ("new revision", "rolled back")  # as the scheduler words them
-
-
-def change_lines(project: str, changes: Sequence[ServiceChange]) -> list[str]:
-    """Return a line per changed service, followed by a line for each of its differences."""
-    lines: list[str] = []
-    for change in changes:
-        revision = f" (revision {change.revision})" if change.revision else ""
-        lines.append(f"{project}/{change.service} {enum_name(change.kind)}{revision}")
-        lines += [f"    {_format_difference(difference)}" for difference in change.changes]
-    return lines
 
 
 def change_summary_lines(project: str, changes: Sequence[ServiceChange]) -> list[str]:
@@ -63,17 +53,6 @@ def update_batch_lines(project: ProjectSpec, changes: Sequence[ServiceChange]) -
             how = f"{at_once} at a time; first:"
             lines.append(f"{change.service}: all {number} tasks are replaced, {how}")
     return lines
-
-
-def _format_difference(change: SpecChange) -> str:
-    after = _truncate_value(change.after) if change.after else "(not set)"
-    before = f"{_truncate_value(change.before)} → " if change.before else ""
-    return f"{change.path}: {before}{after}"
-
-
-def _truncate_value(text: str) -> str:
-    line = " ".join(text.split())
-    return line if len(line) <= VALUE_CHARS_SHOWN_MAX else f"{line[: VALUE_CHARS_SHOWN_MAX - 1]}…"
 
 
 def pending_reason_lines(pending: Sequence[PendingExplanation]) -> list[str]:

@@ -3,14 +3,22 @@
 from __future__ import annotations
 
 import datetime
-import enum
 from typing import TYPE_CHECKING, Final
 
+from dray.views.text import (
+    CRASH_LOOP_LABEL,
+    enum_name,
+    format_canary_requests,
+    format_ports,
+    format_slot_counts,
+    pluralize,
+)
+
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable
 
     from dray.model import NodeCapacity, PublishedPort
-    from dray.views import Rollout, SlotStateCount, Task
+    from dray.views import Rollout, Task
 
 __all__ = [
     "CRASH_LOOP_LABEL",
@@ -30,14 +38,8 @@ __all__ = [
     "task_state_label",
 ]
 
-CRASH_LOOP_LABEL: Final = "crash-loop"
 _BYTE_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 _AGE_UNITS: Final = ((86_400.0, "d"), (3_600.0, "h"), (60.0, "min"), (1.0, "s"))
-
-
-def enum_name(value: enum.Enum | None) -> str:
-    """Return an enumeration's value as users write it: lower case; empty for None."""
-    return "" if value is None else value.name.lower()
 
 
 def task_state_label(task: Task) -> str:
@@ -45,13 +47,6 @@ def task_state_label(task: Task) -> str:
     if task.is_replaced and task.state.name == "STOPPING":
         return "replaced"
     return CRASH_LOOP_LABEL if task.is_crash_looping else enum_name(task.state)
-
-
-def format_slot_counts(slots: Sequence[SlotStateCount]) -> str:
-    """Return slots by state, "2 running, 1 crash-loop"; empty without any."""
-    counts = [(slot.count - slot.crash_looping, enum_name(slot.state)) for slot in slots]
-    counts.append((sum(slot.crash_looping for slot in slots), CRASH_LOOP_LABEL))
-    return ", ".join(f"{count} {state}" for count, state in counts if count)
 
 
 def format_timestamp(unix_s: float) -> str:
@@ -98,18 +93,6 @@ def format_reserved_cpu_and_memory(
     return f"{format_cpu_millis(cpu_millis)} of {format_cpu_millis(whole.cpu_millis)}", memory
 
 
-def format_canary_requests(rollout: Rollout) -> str:
-    """Return how many requests to each revision failed, during a canary update."""
-    canary = rollout.canary
-    if canary is None or not canary.old_requests + canary.new_requests:
-        return ""
-    return (
-        f"failed requests: {canary.new_errors} of {canary.new_requests} with revision "
-        f"{rollout.to_revision}, {canary.old_errors} of {canary.old_requests} with revision "
-        f"{rollout.from_revision}"
-    )
-
-
 def rollout_to_json(rollout: Rollout | None) -> dict[str, object] | None:
     """Return an update as JSON values; None: there was none."""
     if rollout is None:
@@ -148,47 +131,6 @@ def capacity_to_json(capacity: NodeCapacity | None) -> dict[str, object] | None:
         "gpus": len(capacity.gpus),
         "tasks_max": capacity.tasks_max,
     }
-
-
-def pluralize(number: int, noun: str) -> str:
-    """Return a number with its noun: "1 task", "2 tasks"."""
-    return f"{number} {noun}{'s' * (number != 1)}"
-
-
-def format_ports(ports: Iterable[PublishedPort]) -> str:
-    """Return published ports as Docker shows them: "8080->80/tcp, 9000-9002->9000-9002/udp"."""
-    runs: list[list[PublishedPort]] = []
-    for port in ports:
-        if runs and _continues_range(runs[-1][-1], port):
-            runs[-1].append(port)
-        else:
-            runs.append([port])
-    return ", ".join(map(_format_port_mapping, runs))
-
-
-def _continues_range(before: PublishedPort, port: PublishedPort) -> bool:
-    """Return whether a port continues a contiguous range."""
-    return (
-        before.published > 0
-        and not before.published_end
-        and (port.published, port.target) == (before.published + 1, before.target + 1)
-        and (port.protocol, port.host_ip) == (before.protocol, before.host_ip)
-        and port.mode is before.mode
-    )
-
-
-def _format_port_mapping(ports: Sequence[PublishedPort]) -> str:
-    first, last = ports[0], ports[-1]
-    published = _format_port_range(first.published, last.published_end or last.published)
-    host = f"[{first.host_ip}]" if ":" in first.host_ip else first.host_ip
-    where = f"{host}:{published}" if host else published
-    return f"{where}->{_format_port_range(first.target, last.target)}/{enum_name(first.protocol)}"
-
-
-def _format_port_range(first: int, last: int) -> str:
-    if not first:
-        return "any"  # the node chooses it
-    return str(first) if first == last else f"{first}-{last}"
 
 
 def ports_to_json(ports: Iterable[PublishedPort]) -> list[dict[str, object]]:

@@ -10,12 +10,12 @@ import os.path
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from dray.cli.compose.local_files import list_copyable_files, read_mount_source
 from dray.compose.mounts.local_mounts import (
     COPIED_DIRECTORY_FILES_MAX,
     LocalMountSources,
     replace_mounts_with_copies,
 )
+from dray.deploy.local_files import list_copyable_files, read_mount_source
 from dray.errors import FailedPrecondition
 from dray.model import Mount, MountKind
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import random
 from collections.abc import AsyncIterator, Callable, Sequence, Set
 from dataclasses import dataclass
@@ -29,6 +30,7 @@ __all__ = ["DEFAULT_LIMITS", "Channels", "ClientLimits", "to_dray_error"]
 ReplyT = TypeVar("ReplyT", bound=Message)
 
 _RPC_PATH_PREFIX: Final = "/dray.api.v1.ClusterService/"
+_REPLACED_CERTIFICATES_MAX: Final = 100  # at one renewal a day, older ones have expired
 _RETRY_BACKOFF: Final = Backoff(first_s=0.05, max_s=1.0)
 
 
@@ -83,9 +85,16 @@ class Channels:
         self._rng = rng
         self._limits = limits
         self._channels = [client_channel(host, tls, insecure=insecure) for host in hosts]
+        self._tls = tls
+        self._replaced_channels: list[list[grpc.aio.Channel]] = []
         self._current_index = 0
         self._has_any_responded = False
         self._is_closed = False
+
+    @property
+    def hosts(self) -> tuple[HostPort, ...]:
+        """All schedulers."""
+        return self._hosts
 
     @property
     def host(self) -> HostPort:
@@ -296,10 +305,20 @@ class Channels:
         """Fail over to the next scheduler."""
         self._current_index = (self._current_index + 1) % len(self._channels)
 
+    async def replace_tls(self, tls: Tls) -> None:
+        """Use other certificates for new calls. Streams that are open keep their connections."""
+        if tls == self._tls or self._is_closed:
+            return
+        self._replaced_channels.append(self._channels)
+        self._tls, self._channels = tls, [client_channel(host, tls) for host in self._hosts]
+        if len(self._replaced_channels) > _REPLACED_CERTIFICATES_MAX:
+            for channel in self._replaced_channels.pop(0):
+                await channel.close()
+
     async def close(self) -> None:
         """Close all connections and cancel all calls. Idempotent."""
         self._is_closed = True
-        for channel in self._channels:
+        for channel in itertools.chain(self._channels, *self._replaced_channels):
             await channel.close()
 
     def _error_after_retries(self, error: DrayError) -> DrayError:

@@ -13,7 +13,7 @@ import asyncio
 import functools
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, contextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
@@ -22,6 +22,7 @@ from dray.addresses import HostPort
 from dray.client.channels import DEFAULT_LIMITS, ClientLimits
 from dray.client.client import Client
 from dray.client.streams import ExecSession
+from dray.errors import DrayError
 from dray.tls import Tls
 
 __all__ = ["SyncClient", "SyncExecSession"]
@@ -113,6 +114,8 @@ class SyncClient:
         thread: Where that one runs.
     """
 
+    _client_type: type[Client] = Client
+
     def __init__(
         self,
         hosts: Sequence[HostPort],
@@ -122,13 +125,29 @@ class SyncClient:
         limits: ClientLimits = DEFAULT_LIMITS,
     ) -> None:
         """Make a client; it connects on first use. The arguments are those of `Client`."""
+
+        @asynccontextmanager
+        async def open_client() -> AsyncIterator[Client]:
+            async with self._client_type(
+                hosts, tls=tls, insecure=insecure, limits=limits
+            ) as client:
+                yield client
+
+        self._open(open_client())
+
+    @classmethod
+    def from_connection(cls, connection: AbstractAsyncContextManager[Client]) -> Self:
+        """Wrap the client that a context manager yields; closing leaves that context."""
+        instance = cls.__new__(cls)
+        instance._open(connection)
+        return instance
+
+    def _open(self, connection: AbstractAsyncContextManager[Client]) -> None:
         self.thread = _LoopThread()
-
-        async def create_client() -> Client:
-            return Client(hosts, tls=tls, insecure=insecure, limits=limits)
-
+        self._connection = connection
+        self._close_lock = threading.RLock()
         try:
-            self.client = self.thread.wait(create_client())
+            self.client = self.thread.wait(_enter_context(connection))
         except BaseException:
             self.thread.close()
             raise
@@ -142,13 +161,20 @@ class SyncClient:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        self.close()
+        # The connection may know why a call has failed, and raise a more specific error.
+        self._close(error if isinstance(error, DrayError) else None)
 
     def close(self) -> None:
         """Close all connections and stop the thread. Idempotent."""
-        if self.thread.is_running:
-            self.thread.wait(self.client.close())
-        self.thread.close()
+        self._close(None)
+
+    def _close(self, error: DrayError | None) -> None:
+        with self._close_lock:
+            try:
+                if self.thread.is_running:
+                    self.thread.wait(_exit_context(self._connection, error))
+            finally:
+                self.thread.close()
 
     get_cluster_info = _blocking_call(Client.get_cluster_info)
     get_status = _blocking_call(Client.get_status)
@@ -248,7 +274,7 @@ class SyncClient:
                     return
         finally:
             close = getattr(source, "aclose", None)
-            if close is not None:
+            if close is not None and self.thread.is_running:
                 self.thread.wait(close())
 
 
@@ -260,8 +286,13 @@ async def _enter_context(context: AbstractAsyncContextManager[_V]) -> _V:
     return await context.__aenter__()
 
 
-async def _exit_context(context: AbstractAsyncContextManager[Any]) -> None:
-    await context.__aexit__(None, None, None)
+async def _exit_context(
+    context: AbstractAsyncContextManager[Any], error: DrayError | None = None
+) -> None:
+    if error is None:
+        await context.__aexit__(None, None, None)
+    else:
+        await context.__aexit__(type(error), error, error.__traceback__)
 
 
 async def _as_async_iterator(archive: Iterator[bytes]) -> AsyncIterator[bytes]:

@@ -25,13 +25,17 @@ __all__ = ["open_connection"]
 
 @contextlib.asynccontextmanager
 async def open_connection(
-    settings: ConnectionSettings, *, for_task: TaskId | None = None
+    settings: ConnectionSettings,
+    *,
+    for_task: TaskId | None = None,
+    client_type: type[Client] = Client,
 ) -> AsyncIterator[Client]:
     """Yield a client of the configured cluster, and close it afterwards.
 
     Args:
         settings: The cluster and the credentials.
         for_task: The local task on whose behalf the node's certificate is presented.
+        client_type: The class of the client.
     """
     if settings.problem is not None:
         raise settings.problem
@@ -43,7 +47,7 @@ async def open_connection(
         raise _expired_login_error(saved)
     files = settings.tls_files
     tls = None if files is None else await asyncio.to_thread(files.read)
-    async with Client(
+    async with client_type(
         settings.hosts, tls=tls, insecure=settings.insecure, for_task=for_task
     ) as client:
         try:

@@ -1,7 +1,7 @@
 """Renews a context's client certificate in the background, about once a day.
 
-Renewal runs in a separate process: a command that takes 0.2 s must neither wait for it nor kill it
-on exit.
+The CLI renews in a separate process: a command that takes 0.2 s must neither wait for it nor kill
+it on exit.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from dray.client import Client
 
 __all__ = [
+    "claim_attempt",
     "is_outside_validity_period",
     "is_renewal_due",
     "renew_context_certificate",
@@ -46,6 +47,21 @@ def is_outside_validity_period(saved: SavedContext, now_unix_s: float) -> bool:
     return not 0 < saved.cert_expires_unix_s - now_unix_s <= _VALIDITY_MAX_S
 
 
+def claim_attempt(saved: SavedContext, now_unix_s: float) -> bool:
+    """Record an attempt to renew; return False if any process has made one recently."""
+    marker = saved.directory / _LAST_ATTEMPT_FILE
+    retry_interval_s = min(
+        RETRY_INTERVAL_S, RETRY_FRACTION_OF_VALIDITY * (saved.cert_expires_unix_s - now_unix_s)
+    )
+    try:
+        if marker.exists() and 0 <= now_unix_s - marker.stat().st_mtime < retry_interval_s:
+            return False
+        marker.touch()
+    except OSError:
+        return False  # then nothing could be written either
+    return True
+
+
 def start_background_renewal(
     saved: SavedContext, environment: Mapping[str, str], now_unix_s: float
 ) -> None:
@@ -53,16 +69,8 @@ def start_background_renewal(
 
     The caller does not wait for the result.
     """
-    marker = saved.directory / _LAST_ATTEMPT_FILE
-    retry_interval_s = min(
-        RETRY_INTERVAL_S, RETRY_FRACTION_OF_VALIDITY * (saved.cert_expires_unix_s - now_unix_s)
-    )
-    try:
-        if marker.exists() and 0 <= now_unix_s - marker.stat().st_mtime < retry_interval_s:
-            return
-        marker.touch()
-    except OSError:
-        return  # then nothing could be written either
+    if not claim_attempt(saved, now_unix_s):
+        return
     # -P: do not import a `dray` directory from the user's working directory.
     command = [sys.executable, "-P", "-m", "dray.cli", "context", "renew", saved.name]
     redirections = [

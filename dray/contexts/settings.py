@@ -26,7 +26,7 @@ from dray.errors import DrayError, UsageError
 if TYPE_CHECKING:
     from dray.tls import TlsFiles
 
-__all__ = ["DEFAULT_HOSTS", "ConnectionSettings"]
+__all__ = ["DEFAULT_HOSTS", "ConnectionSettings", "read_process_environment"]
 
 DEFAULT_HOSTS: Final = (HostPort("127.0.0.1", API_PORT),)
 CONFIG_BYTES_MAX: Final = 1_048_576
@@ -139,6 +139,11 @@ class ConnectionSettings:
     ) -> dict[str, Any]:
         """Return the fields that a subclass adds; each value comes with the name of its source."""
         return {}
+
+
+def read_process_environment() -> dict[str, str]:
+    """Return the current environment, for the interpolation of Compose files."""
+    return dict(os.environ)
 
 
 def _select_saved_context(

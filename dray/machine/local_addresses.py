@@ -1,10 +1,11 @@
-"""Checks whether an IP address belongs to this host."""
+"""Finds out which IP addresses belong to this host."""
 
 from __future__ import annotations
 
+import ipaddress
 import socket
 
-__all__ = ["is_local_address"]
+__all__ = ["is_local_address", "parse_local_addresses"]
 
 _DISCARD_PORT = 9
 
@@ -23,3 +24,15 @@ def is_local_address(address: str) -> bool:
     except OSError:
         return False
     return True
+
+
+def parse_local_addresses(text: str) -> tuple[str, ...]:
+    """Return the host's own IPv4 addresses from /proc/net/fib_trie, sorted."""
+    addresses, address = set(), ""
+    for line in text.splitlines():
+        match line.split():
+            case ["|--", leaf]:
+                address = leaf
+            case ["/32", "host", "LOCAL"] if address:
+                addresses.add(address)
+    return tuple(sorted(addresses, key=ipaddress.IPv4Address))

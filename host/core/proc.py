@@ -18,7 +18,6 @@ __all__ = [
     "default_interface",
     "is_virtual_interface",
     "parse_bound_ports",
-    "parse_local_addresses",
     "parse_routes",
     "process_display_name",
 ]
@@ -99,18 +98,6 @@ def is_virtual_interface(device: str) -> bool:
 def _parse_hex_ipv4(text: str) -> str:
     """Return an IPv4 address that the kernel wrote as a number of this host's byte order."""
     return str(ipaddress.IPv4Address(int.from_bytes(bytes.fromhex(text), "little")))
-
-
-def parse_local_addresses(text: str) -> tuple[str, ...]:
-    """Return the host's own IPv4 addresses from /proc/net/fib_trie, sorted."""
-    addresses, address = set(), ""
-    for line in text.splitlines():
-        match line.split():
-            case ["|--", leaf]:
-                address = leaf
-            case ["/32", "host", "LOCAL"] if address:
-                addresses.add(address)
-    return tuple(sorted(addresses, key=ipaddress.IPv4Address))
 
 
 def process_display_name(argv: Sequence[str]) -> str:

@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
-from dray.cli.wait.overwritten import warn_about_overwritten_changes, warn_if_changed_by_others
 from dray.client import Client
+from dray.deploy.overwritten import warn_about_overwritten_changes, warn_if_changed_by_others
 from dray.model import ProjectSpec
 from dray.scheduler.store.interface import Store
 from dray.views import ApplyProjectResponse

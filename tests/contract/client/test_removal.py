@@ -9,8 +9,8 @@ import pytest
 
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
-from dray.cli.wait.removed import retry_after_removal
 from dray.client import Write
+from dray.deploy.removed import retry_after_removal
 from dray.errors import FailedPrecondition, RevisionConflict
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.interface import Delete

@@ -13,9 +13,10 @@ import yaml
 
 from dray.cli.app import main
 from dray.cli.command_line.arguments import add_compose_flags
-from dray.cli.compose.files import build_load_request
+from dray.cli.compose.flags import select_files
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.compose import Loaded, LoadRequest, load
+from dray.deploy.files import build_load_request
 from tests.compose_cases.files import MemoryFiles
 
 Capture = pytest.CaptureFixture[str]
@@ -37,7 +38,7 @@ def _request(
     if env:
         there[f"{folder}/.env"] = env
     return build_load_request(
-        parser.parse_args(list(arguments)), environment, folder, MemoryFiles(there)
+        select_files(parser.parse_args(list(arguments))), environment, folder, MemoryFiles(there)
     )
 
 

@@ -7,9 +7,9 @@ from typing import Final
 
 import pytest
 
-from dray.cli.compose.host_names import find_dns_problems
 from dray.cli.views.access_log import AccessLogFormatter, find_matching_route
 from dray.cli.views.ingress import IngressView
+from dray.deploy.host_names import find_dns_problems
 from dray.model import IngressRoute, IngressScheme, ServiceKey
 from dray.views import GetIngressResponse, LogLine, RouteStatus, RouteTraffic
 from tests.builders import a_slot, task_id

@@ -19,8 +19,6 @@ from dray.cli.archives import TarStream, unpack_archive
 from dray.cli.command_line.targets import ServiceTarget, parse_services, parse_target
 from dray.cli.commands.cp import _parse_remote_path
 from dray.cli.commands.exec import _build_exec_request
-from dray.cli.commands.up import _warn_about_orphans, add_source_position
-from dray.cli.compose.selection import apply_scale_overrides, select_services
 from dray.cli.console.status_line import StatusLine
 from dray.cli.console.top import render_top_screen
 from dray.cli.context import Context
@@ -40,7 +38,9 @@ from dray.cli.views.text import (
 )
 from dray.cli.views.top import TopState
 from dray.compose import Loaded, LoadRequest, load
-from dray.errors import AlreadyExists, FailedPrecondition
+from dray.deploy.deployment import _warn_about_orphans, add_source_position
+from dray.deploy.selection import apply_scale_overrides, select_services
+from dray.errors import AlreadyExists, FailedPrecondition, NotFound
 from dray.files import DiskFiles
 from dray.model import (
     AttemptState,
@@ -165,11 +165,15 @@ def test_up_waits_when_it_is_told_to(
     file.write_text("name: shop\nservices: {db: {image: x}, web: {image: x, depends_on: [db]}}\n")
     applied: list[tuple[bool, list[tuple[str, int]]]] = []
 
-    async def apply(given: argparse.Namespace, _context: Context, loaded: Loaded, *_: Any) -> int:
-        services = [(each.name, each.mode.replicas) for each in loaded.project.services]
+    async def apply(given: argparse.Namespace, _context: Context, deployment: Any) -> int:
+        services = [(each.name, each.mode.replicas) for each in deployment.loaded.project.services]
         applied.append((given.detach, services))
         return 0
 
+    async def get_project(*_: Any, **__: Any) -> None:
+        raise NotFound("there is no such project")
+
+    monkeypatch.setattr("dray.client.Client.get_project", get_project)
     monkeypatch.setattr("dray.cli.commands.up._apply", apply)
     chosen = ["--no-deps", "--scale", "web=3", "web"]
     assert main(["up", "-f", str(file), *flags, *chosen], {}) == 0

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dray.cli.console.progress import fit_to_screen, format_progress_cells
-from dray.cli.rollout.progress import RolloutTracker, WaitOutcome
+from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
 from dray.model import (
     Canary,
     Dependency,

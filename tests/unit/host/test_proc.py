@@ -6,11 +6,11 @@ from dray.host.core.proc import (
     BoundPort,
     default_interface,
     parse_bound_ports,
-    parse_local_addresses,
     parse_routes,
     process_display_name,
 )
 from dray.machine.core.ranges import HostRoute
+from dray.machine.local_addresses import parse_local_addresses
 
 TCP = """\
   sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode

@@ -2,23 +2,23 @@
 
 from __future__ import annotations
 
-import argparse
 import os
 from pathlib import Path
 from typing import Any, Final
 
 import pytest
 
-from dray.cli.compose.build_command import (
+from dray.cli.context import Context
+from dray.compose import Build, Loaded
+from dray.compose.treatment.lookup import KEY_SUPPORT_TABLE, SupportStatus
+from dray.deploy.images.build_command import (
     make_build_command,
     order_builds_by_dependency,
     select_builds,
 )
-from dray.cli.compose.docker_client import inspect_local_images
-from dray.cli.compose.images import build_images
-from dray.cli.context import Context
-from dray.compose import Build, Loaded
-from dray.compose.treatment.lookup import KEY_SUPPORT_TABLE, SupportStatus
+from dray.deploy.images.building import build_images
+from dray.deploy.images.docker_client import inspect_local_images
+from dray.deploy.options import DeployOptions
 from dray.errors import FailedPrecondition
 from dray.model import ProjectSpec
 from tests.builders import a_service
@@ -130,14 +130,14 @@ def test_an_engine_that_is_away_holds_up_no_images_of_registries(docker: Path) -
     project = ProjectSpec("shop", (a_service("web", image="shop/web:1"),))
     config = {"services": {"web": {"image": "shop/web:1"}}}
     loaded = Loaded(project, config, (Build("web", "shop/web:1", {}),))
-    given = argparse.Namespace(no_build=True, dry_run=False)
-    assert build_images(given, Context.__new__(Context), loaded) == (loaded, {})
+    given = DeployOptions(no_build=True)
+    assert build_images(given, Context.__new__(Context), loaded, {}, None) == (loaded, {})
 
 
 def test_an_engine_that_hangs_is_told(docker: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It ends the command with a sentence, as any other failure of Docker."""
     docker.write_text("#!/bin/sh\nexec sleep 60\n")
-    monkeypatch.setattr("dray.cli.compose.docker_client.ENGINE_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("dray.deploy.images.docker_client.ENGINE_TIMEOUT_S", 0.1)
     with pytest.raises(FailedPrecondition, match=r"local images: .* not respond within 0\.1 s"):
         inspect_local_images(["shop-web"])
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.compose.existing_volumes import check_existing_compose_volumes
+from dray.deploy.existing_volumes import check_existing_compose_volumes
 from dray.errors import FailedPrecondition, NotFound
 from dray.model import (
     ConstraintOp,
@@ -55,7 +55,7 @@ def with_volume(placement: Placement = HERE) -> ServiceSpec:
 def docker(monkeypatch: pytest.MonkeyPatch) -> None:
     """This machine's Docker has one volume of the project."""
     monkeypatch.setattr(
-        "dray.cli.compose.docker_client.list_compose_volumes", lambda _: frozenset({"shop_data"})
+        "dray.deploy.images.docker_client.list_compose_volumes", lambda _: frozenset({"shop_data"})
     )
 
 

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dray.cli.compose.image_pins import pin_images
+from dray.deploy.images.image_pins import pin_images
 from dray.errors import FailedPrecondition, NotFound, Unavailable, Unimplemented
 from dray.model import ImagePin, NodeCondition, ProjectSpec, PullPolicy, ServiceSpec
 from dray.views import GetProjectResponse, ImageInfo, ImageQuery, ListTasksResponse, SlotState, Task

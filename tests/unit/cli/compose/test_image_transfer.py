@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 
-import dray.cli.compose.image_transfer
-from dray.cli.compose.docker_client import LocalImage, _parse_inspection
-from dray.cli.compose.image_transfer import (
+import dray.deploy.images.image_transfer
+from dray.compose import Build
+from dray.deploy.images.docker_client import LocalImage, _parse_inspection
+from dray.deploy.images.image_transfer import (
     select_images_to_send,
     send_images,
     with_content_references,
 )
-from dray.compose import Build
 from dray.errors import Unavailable
 from dray.images import is_sent, sent_reference
 from dray.model import NodeCondition, ProjectSpec
@@ -137,7 +137,7 @@ async def test_nodes_that_a_new_leader_has_not_heard_of_yet_get_images(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Else tasks would be refused there: nobody else has the image."""
-    monkeypatch.setattr(dray.cli.compose.image_transfer, "POLL_INTERVAL_S", 0.001)
+    monkeypatch.setattr(dray.deploy.images.image_transfer, "POLL_INTERVAL_S", 0.001)
     ready, unknown, down = NodeCondition.READY, NodeCondition.UNKNOWN, NodeCondition.DOWN
     cluster = Election((unknown,) * 3, (ready, unknown, unknown), (ready, ready, down))
     await send_images(cluster, {"web:1": ID}, io.StringIO())  # type: ignore[arg-type]
@@ -146,7 +146,7 @@ async def test_nodes_that_a_new_leader_has_not_heard_of_yet_get_images(
 
 async def test_without_any_node_nothing_is_applied(monkeypatch: pytest.MonkeyPatch) -> None:
     """The command says so before it changes the project."""
-    monkeypatch.setattr(dray.cli.compose.image_transfer, "FIRST_NODE_TIMEOUT_S", 0.0)
+    monkeypatch.setattr(dray.deploy.images.image_transfer, "FIRST_NODE_TIMEOUT_S", 0.0)
     with pytest.raises(Unavailable, match="no node can be reached"):
         await send_images(Election(()), {"web:1": ID}, io.StringIO())  # type: ignore[arg-type]
 

@@ -8,8 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.compose.local_files import read_mount_source
-from dray.cli.compose.mount_check import build_cluster_facts
 from dray.compose import Loaded, LoadRequest, load
 from dray.compose.mounts.local_mounts import (
     COPIED_DIRECTORY_FILES_MAX,
@@ -20,6 +18,8 @@ from dray.compose.mounts.local_mounts import (
     replace_mounts_with_copies,
 )
 from dray.compose.mounts.mount_plan import ClusterFacts, MountPlan, plan_mounts
+from dray.deploy.local_files import read_mount_source
+from dray.deploy.mount_check import build_cluster_facts
 from dray.files import DiskFiles
 from dray.model import ContainerSpec, Mount, MountKind, ProjectSpec
 from tests.builders import an_info

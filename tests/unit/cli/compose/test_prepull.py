@@ -9,9 +9,9 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.compose.prepull import prepull_images
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
+from dray.deploy.images.prepull import prepull_images
 from dray.errors import DrayError, FailedPrecondition, NotFound, Unavailable, Unimplemented
 from dray.model import ImageOptions, Placement, ProjectSpec, PullPolicy, ServiceSpec
 from dray.views import (
@@ -162,7 +162,7 @@ async def test_nothing_else_keeps_it_from_going_on(
     answer: DrayError | str, told: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The image is then fetched when its task begins, as ever."""
-    monkeypatch.setattr("dray.cli.compose.prepull.PREPULL_TIMEOUT_S", 0.05)
+    monkeypatch.setattr("dray.deploy.images.prepull.PREPULL_TIMEOUT_S", 0.05)
     said = await fetch(Nodes("n1", answers={"n1": answer}))
     _, _, rest = said.partition("\n")
     assert rest.startswith(told)

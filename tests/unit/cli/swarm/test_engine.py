@@ -13,7 +13,7 @@ from dray.cli.swarm.secrets import extract_secrets
 from dray.cli.swarm.swarm_services import SwarmServices
 from dray.docker_api.core.answers.log_frames import encode_frame
 from dray.errors import FailedPrecondition, InvalidRequest
-from dray.host.engine_client import EngineClient
+from dray.machine.engine_client import EngineClient
 from tests.fakes.scripted_engine import Response, ScriptedEngine
 from tests.unit.cli.swarm.builders import (
     a_file,

@@ -9,14 +9,14 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.rollout.crashes import CRASH_LOOP_TIMEOUT_S
-from dray.cli.rollout.progress import RolloutTracker, WaitOutcome
 from dray.cli.ui.core.lists import is_healthy, summarize_service_state
 from dray.cli.ui.core.spans import Tone
 from dray.cli.views.details import ExplainView
 from dray.cli.views.tasks import TasksView
 from dray.cli.views.text import format_slot_counts
 from dray.cluster.node_messages import REBOOTED_REASON
+from dray.deploy.rollout.crashes import CRASH_LOOP_TIMEOUT_S
+from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
 from dray.model import (
     AttemptReport,
     ConstraintOp,

@@ -1,4 +1,4 @@
-"""Finds the Compose files that a command line means, by the rules of `docker compose`. Pure.
+"""Finds the Compose files that a selection means, by the rules of `docker compose`.
 
 Files named by `-f` come first, then `$COMPOSE_FILE`, which `.env` may hold as well, then the first
 of the usual names in the project's directory or the nearest directory above it, with its override
@@ -7,18 +7,19 @@ file.
 
 from __future__ import annotations
 
-import argparse
 import os.path
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Final
 
-from dray.cli.exit_status import UsageError
-from dray.compose import FileSystem, LoadRequest
-from dray.compose.parse.dotenv import ENV_FILE_BYTES_MAX, EnvFileError, parse_env
+from dray.compose import FileSystem, LoadRequest, SecretResolver
+from dray.compose.parse.dotenv import ENV_FILE_BYTES_MAX, EnvFileError
+from dray.compose.parse.encrypted_env import parse_env_file
+from dray.errors import UsageError
 from dray.files import STANDARD_INPUT
 from dray.model import string_map
 
-__all__ = ["DEFAULT_FILE_NAMES", "build_load_request"]
+__all__ = ["DEFAULT_FILE_NAMES", "PIPE_PATH_PREFIXES", "FileSelection", "build_load_request"]
 
 DEFAULT_FILE_NAMES: Final = (
     "compose.yaml",
@@ -29,40 +30,56 @@ DEFAULT_FILE_NAMES: Final = (
 _OVERRIDE_FILE_NAMES: Final = tuple(
     name.replace(".y", ".override.y") for name in DEFAULT_FILE_NAMES
 )
-_PIPE_PATH_PREFIXES: Final = (
+PIPE_PATH_PREFIXES: Final = (
     STANDARD_INPUT,
     "/dev/fd/",
     "/proc/self/fd/",
 )  # pipes have no project directory
 
 
+@dataclass(frozen=True, slots=True)
+class FileSelection:
+    """The Compose files and how to read them; what is empty has the default of `docker compose`."""
+
+    files: Sequence[str] = ()
+    project_name: str | None = None
+    project_directory: str | None = None
+    env_files: Sequence[str] = ()
+    profiles: Sequence[str] = ()
+    allow_ignored: bool = False
+
+
 def build_load_request(
-    args: argparse.Namespace,
+    selection: FileSelection,
     environment: Mapping[str, str],
     folder: str,
     files: FileSystem,
+    resolver: SecretResolver | None = None,
 ) -> LoadRequest:
     """Build the Compose loader's request from the flags and the environment.
 
     Args:
-        args: The flags of `dray.cli.command_line.arguments.add_compose_flags`.
+        selection: What the user has named.
         environment: Variables.
         folder: The working directory, absolute.
         files: Where `.env` and the usual names are looked for.
+        resolver: Decrypts env files.
 
     Raises:
         UsageError: No file is named and none is found, or an env file is malformed.
     """
-    directory = args.project_directory and _make_absolute_path(folder, args.project_directory)
-    env_files: list[str] = args.env_files or [
+    directory = selection.project_directory and _make_absolute_path(
+        folder, selection.project_directory
+    )
+    env_files: list[str] = list(selection.env_files) or [
         path
         for entry in environment.get("COMPOSE_ENV_FILES", "").split(",")
         if (path := entry.strip())
     ]
-    paths: list[str] = list(args.files or ())
+    paths: list[str] = list(selection.files or ())
     if not paths:
         base = directory or folder
-        environment = _with_env_files(env_files, environment, folder, base, files)
+        environment = _with_env_files(env_files, environment, folder, base, files, resolver)
         paths = _parse_compose_file_variable(environment) or _find_default_files_upwards(
             base, files.exists
         )
@@ -71,22 +88,22 @@ def build_load_request(
                 f"there is no {DEFAULT_FILE_NAMES[0]} in {base} or above it",
                 hint="name a Compose file with -f",
             )
-    if "-" in paths or paths[0].startswith(_PIPE_PATH_PREFIXES):
+    if "-" in paths or paths[0].startswith(PIPE_PATH_PREFIXES):
         paths = [STANDARD_INPUT if path == "-" else path for path in paths]
         directory = directory or folder
-    profiles = args.profiles or [
+    profiles = selection.profiles or [
         name.strip() for name in environment.get("COMPOSE_PROFILES", "").split(",")
     ]
     return LoadRequest(
         files=tuple(_make_absolute_path(folder, path) for path in paths),
-        project_name=args.project_name or environment.get("COMPOSE_PROJECT_NAME") or None,
+        project_name=selection.project_name or environment.get("COMPOSE_PROJECT_NAME") or None,
         project_directory=directory or None,
         profiles=tuple(name for name in profiles if name),
         environment=string_map(environment),
         env_files=tuple(_make_absolute_path(folder, path) for path in env_files)
         if env_files
         else None,
-        allow_ignored=args.allow_ignored,
+        allow_ignored=selection.allow_ignored,
     )
 
 
@@ -96,6 +113,7 @@ def _with_env_files(
     directory: str,
     base: str,
     files: FileSystem,
+    resolver: SecretResolver | None,
 ) -> Mapping[str, str]:
     """Return the environment plus the env files' variables; the environment takes precedence."""
     added: dict[str, str] = {}
@@ -106,7 +124,7 @@ def _with_env_files(
         if content is None or len(content) > ENV_FILE_BYTES_MAX:
             continue  # the loader reports the problem
         try:
-            parse_env(content, added, environment.get)
+            parse_env_file(absolute_path, content, added, environment.get, resolver)
         except EnvFileError as error:
             raise UsageError(f"{absolute_path}:{error.line}: {error.message}") from None
     return added | dict(environment)

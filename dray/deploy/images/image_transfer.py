@@ -13,9 +13,9 @@ import dataclasses
 from collections.abc import AsyncGenerator, Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.compose.docker_client import LocalImage, save_image
-from dray.cli.console.transfers import TransferDisplay
 from dray.clock import SystemClock
+from dray.deploy.images.docker_client import LocalImage, save_image
+from dray.deploy.images.transfers import TransferDisplay
 from dray.errors import DrayError, InvalidRequest, NotFound, Unavailable
 from dray.images import is_sent, names_registry, sent_reference
 

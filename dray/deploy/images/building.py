@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import argparse
 import dataclasses
-from collections.abc import Collection, Iterable
-from typing import Any, cast
+import os
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, Final, cast
 
-from dray.cli.compose.build_command import make_build_command, select_builds
-from dray.cli.compose.docker_client import (
+from dray.compose import Build, Loaded
+from dray.deploy.images.build_command import make_build_command, select_builds
+from dray.deploy.images.docker_client import (
     LocalImage,
     build_image,
     has_docker_command,
@@ -16,17 +17,24 @@ from dray.cli.compose.docker_client import (
     push_image,
     tag_image,
 )
-from dray.cli.compose.image_transfer import select_images_to_send, with_content_references
-from dray.cli.context import Context
-from dray.compose import Build, Loaded
-from dray.errors import FailedPrecondition, NotFound
+from dray.deploy.images.image_transfer import select_images_to_send, with_content_references
+from dray.deploy.options import DeployOptions
+from dray.deploy.output import DeployOutput
+from dray.errors import FailedPrecondition
 from dray.images import names_registry
+from dray.model import ProjectSpec
 
 __all__ = ["build_images"]
 
+_VARIABLE_BYTES_MAX: Final = 130_000  # Linux refuses a variable of 128 KiB
+
 
 def build_images(
-    args: argparse.Namespace, context: Context, loaded: Loaded
+    options: DeployOptions,
+    output: DeployOutput,
+    loaded: Loaded,
+    environment: Mapping[str, str],
+    deployed: ProjectSpec | None,
 ) -> tuple[Loaded, dict[str, str]]:
     """Build and push what is asked for or missing, and name it by its content.
 
@@ -36,8 +44,8 @@ def build_images(
     Raises:
         FailedPrecondition: A build or push failed, or an image is neither here nor anywhere else.
     """
-    if not args.no_build and not args.dry_run:
-        _build_and_push(args, context, loaded)
+    if not options.no_build and not options.dry_run:
+        _build_and_push(options, output, loaded, environment, deployed)
     names = {service.name for service in loaded.project.services}
     selected = tuple(
         spec for spec in loaded.builds if spec.service in names
@@ -46,13 +54,13 @@ def build_images(
     try:
         local = _inspect_built_images(loaded.builds) if has_docker_command() else {}
     except FailedPrecondition:
-        if not args.no_build:
+        if not options.no_build:
             raise
         local = {}  # without an engine there are none; the nodes pull what a registry has
-    if not args.dry_run:
+    if not options.dry_run:
         _check_images_exist(loaded, local)
     images = select_images_to_send(loaded.builds, local)
-    if not args.dry_run:
+    if not options.dry_run:
         for reference, image_id in images.items():
             tag_image(image_id, reference)
     return dataclasses.replace(
@@ -84,40 +92,58 @@ def _check_images_exist(loaded: Loaded, local: Collection[str]) -> None:
             )
 
 
-def _fetch_deployed_references(context: Context, project: str) -> frozenset[str]:
-    """Return the image references that a project has deployed, which their registries must have."""
-    from dray.cli.connection import call_cluster
-
-    try:
-        spec = call_cluster(context, lambda client: client.get_project(project)).spec
-    except NotFound:
-        return frozenset()
-    services = spec.services if spec is not None else ()
-    return frozenset(service.task.container.image.reference for service in services)
-
-
-def _build_and_push(args: argparse.Namespace, context: Context, loaded: Loaded) -> None:
+def _build_and_push(
+    options: DeployOptions,
+    output: DeployOutput,
+    loaded: Loaded,
+    environment: Mapping[str, str],
+    deployed: ProjectSpec | None,
+) -> None:
     """Build what is asked for or missing, and push what its registry lacks."""
     config = cast("dict[str, Any]", loaded.config)
     images = {spec.service: spec.image for spec in loaded.builds}
-    present = {} if args.build else inspect_local_images(images.values())
-    for spec in select_builds(loaded.builds, config["services"], present, is_forced=args.build):
+    present = {} if options.build else inspect_local_images(images.values())
+    for spec in select_builds(loaded.builds, config["services"], present, is_forced=options.build):
         platform = config["services"][spec.service].get("platform") or ""
-        secrets = config.get("secrets") or {}
+        secrets, variables = _pass_resolved_secrets(loaded, spec)
         command = make_build_command(spec, secrets, images, platform)
-        build_image(command, context.err, dict(context.settings.environment))
+        build_image(command, output.err, {**environment, **variables})
     to_push = {
         reference: image
         for reference, image in inspect_local_images(images.values()).items()
         # With containerd's store even an unpushed image has a digest, equal to its id.
         if names_registry(reference) and image.registry_digest in {"", image.image_id}
     }
-    are_all_unpushed = not any(image.registry_digest for image in to_push.values())
-    deployed = (
-        frozenset[str]()
-        if are_all_unpushed
-        else _fetch_deployed_references(context, loaded.project.name)
-    )
+    # What a project has deployed, its registry has.
+    pushed = {
+        spec.task.container.image.reference for spec in (deployed.services if deployed else ())
+    }
     for reference, image in to_push.items():
-        if f"{reference}@{image.registry_digest}" not in deployed:
-            push_image(reference, context.err)
+        if f"{reference}@{image.registry_digest}" not in pushed:
+            push_image(reference, output.err)
+
+
+def _pass_resolved_secrets(loaded: Loaded, build: Build) -> tuple[dict[str, Any], dict[str, str]]:
+    """Return the definitions of the secrets for a build, and the variables that they refer to.
+
+    A secret that was decrypted or came from a command has no file that Docker could read.
+    """
+    definitions = dict(cast("dict[str, Any]", loaded.config.get("secrets") or {}))
+    mounts: Any = build.options.get("secrets") or ()
+    needed = loaded.resolved_secrets & {mount["source"] for mount in mounts}
+    variables = {}
+    for index, secret in enumerate(loaded.project.secrets):
+        if secret.key not in needed:
+            continue
+        if b"\0" in secret.content or len(secret.content) > _VARIABLE_BYTES_MAX:
+            raise FailedPrecondition(
+                f"cannot pass the secret {secret.key} to the build of {build.service}: "
+                f"it is binary or larger than {_VARIABLE_BYTES_MAX:,} bytes",
+                hint="use a plain file for it",
+            )
+        name = f"DRAY_BUILD_SECRET_{index}"
+        definitions[secret.key], variables[name] = (
+            {"environment": name},
+            os.fsdecode(secret.content),
+        )
+    return definitions, variables

@@ -2,32 +2,33 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dray.addresses import is_loopback
-from dray.cli.compose.local_files import read_mount_source
-from dray.cli.connection import call_cluster
 from dray.compose.mounts.local_mounts import LocalMountSources, replace_mounts_with_copies
 from dray.compose.mounts.mount_plan import ClusterFacts, plan_mounts
-from dray.errors import NotFound
-from dray.host.core.proc import parse_local_addresses
+from dray.deploy.local_files import read_mount_source
+from dray.machine.local_addresses import parse_local_addresses
 
 if TYPE_CHECKING:
-    from dray.cli.context import Context
     from dray.client import Client
     from dray.compose import Loaded
+    from dray.deploy.output import DeployOutput
     from dray.model import ProjectSpec
     from dray.views import Node
 
 __all__ = ["build_cluster_facts", "resolve_local_mounts"]
 
 
-def resolve_local_mounts(
-    context: Context,
+async def resolve_local_mounts(
+    client: Client,
+    output: DeployOutput,
     loaded: Loaded,
+    deployed: ProjectSpec | None,
     directory: str,
     services: frozenset[str],
     *,
@@ -36,8 +37,10 @@ def resolve_local_mounts(
     """Return the project with copies of this host's files, or with refusals of its mounts.
 
     Args:
-        context: The cluster, and where notes go.
+        client: The cluster.
+        output: Receives notes.
         loaded: The whole project.
+        deployed: The project as the cluster has it.
         directory: The project directory.
         services: The services that are applied.
         is_recreated: All tasks are replaced anyway.
@@ -45,28 +48,47 @@ def resolve_local_mounts(
     project = loaded.project
     files = LocalMountSources(directory, read_mount_source, loaded.local_sources)
     mounts = (mount for service in project.services for mount in service.task.container.mounts)
-    if not any(map(files.is_local_bind_mount, mounts)):
+    if not await asyncio.to_thread(any, map(files.is_local_bind_mount, mounts)):
         return loaded
-    is_direct = all(is_loopback(address.host) for address in context.settings.hosts)
+    is_direct = all(is_loopback(address.host) for address in client.channels.hosts)
+    nodes = (await client.list_nodes()).nodes
+    return await asyncio.to_thread(
+        lambda: _apply_mount_plan(
+            output,
+            loaded,
+            files,
+            _read_cluster_facts(nodes, deployed, is_direct=is_direct),
+            services,
+            is_recreated=is_recreated,
+        )
+    )
+
+
+def _read_cluster_facts(
+    nodes: Sequence[Node], deployed: ProjectSpec | None, *, is_direct: bool
+) -> ClusterFacts:
     boot_id = _read_proc_file("sys/kernel/random/boot_id").strip()
     addresses = parse_local_addresses(_read_proc_file("net/fib_trie"))
+    return build_cluster_facts(nodes, deployed, boot_id, addresses, is_direct=is_direct)
 
-    async def fetch_facts(client: Client) -> ClusterFacts:
-        nodes = (await client.list_nodes()).nodes
-        try:
-            deployed = (await client.get_project(project.name, with_environment=False)).spec
-        except NotFound:
-            deployed = None
-        return build_cluster_facts(nodes, deployed, boot_id, addresses, is_direct=is_direct)
 
-    cluster = call_cluster(context, fetch_facts)
+def _apply_mount_plan(
+    output: DeployOutput,
+    loaded: Loaded,
+    files: LocalMountSources,
+    cluster: ClusterFacts,
+    services: frozenset[str],
+    *,
+    is_recreated: bool,
+) -> Loaded:
+    project = loaded.project
     plan = plan_mounts(
         project, loaded.config, files, cluster, is_recreated=is_recreated, services=services
     )
     if plan.refusals:
         return dataclasses.replace(loaded, refusals=tuple(plan.refusals))
     for note in plan.notes:
-        context.warn(note)
+        output.warn(note)
     if cluster.is_only_this_host and not plan.copied_mounts:
         return loaded
     return dataclasses.replace(

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from dray.cli.views.text import pluralize
 from dray.model import JOB_KINDS
 from dray.views import Service
+from dray.views.text import pluralize
 
 __all__ = ["CRASH_LOOP_TIMEOUT_S", "CrashTracker"]
 

@@ -13,15 +13,15 @@ from collections.abc import Coroutine, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from dray.cli.console.transfers import TransferDisplay
+from dray.deploy.images.transfers import TransferDisplay
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
 from dray.images import abbreviate_digests, is_sent, registry_of
 from dray.model import GLOBAL_KINDS, PullPolicy
 from dray.views import ImageFetch, SlotState
 
 if TYPE_CHECKING:
-    from dray.cli.context import Context
     from dray.client import Client
+    from dray.deploy.output import DeployOutput
     from dray.model import ProjectSpec, ServiceSpec
 
 __all__ = ["prepull_images"]
@@ -53,7 +53,7 @@ class _PendingPull:
 
 async def prepull_images(
     client: Client,
-    context: Context,
+    output: DeployOutput,
     project: ProjectSpec,
     credentials: Mapping[str, bytes],
 ) -> None:
@@ -61,7 +61,7 @@ async def prepull_images(
 
     Args:
         client: The cluster.
-        context: Receives messages about what is pulled, and what could not be.
+        output: Receives messages about what is pulled, and what could not be.
         project: What is about to be applied.
         credentials: Entries of Docker's `auths` as JSON, by registry.
 
@@ -82,7 +82,7 @@ async def prepull_images(
                 ).pull_on_nodes():
                     return  # the other nodes would fail the same way
 
-    with TransferDisplay(context.err, is_color=context.settings.is_color) as progress:
+    with TransferDisplay(output.err, is_color=output.is_color) as progress:
         try:
             async with asyncio.timeout(PREPULL_TIMEOUT_S):
                 await _gather_or_cancel(fetch(pull) for pull in pending_pulls)

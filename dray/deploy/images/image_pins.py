@@ -13,7 +13,8 @@ import dataclasses
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.compose.pin_rules import (
+from dray.clock import Clock, SystemClock
+from dray.deploy.images.pin_rules import (
     ImageLookupResults,
     PinDecision,
     PinLookup,
@@ -22,7 +23,6 @@ from dray.cli.compose.pin_rules import (
     get_stored_pin,
     list_registry_lookups,
 )
-from dray.clock import Clock, SystemClock
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
 from dray.images import IMAGES_PER_QUERY_MAX, registry_of
 from dray.model import NodeCondition

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, PeerMisbehaved, Unavailable
-from dray.host import engine_client
-from dray.host.engine_client import EngineClient, dial_unix_socket
 from dray.host.live_restore import fetch_docker_info
+from dray.machine import engine_client
+from dray.machine.engine_client import EngineClient, dial_unix_socket
 from tests.fakes.scripted_engine import Response, ScriptedEngine
 
 

@@ -15,12 +15,12 @@ from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
-from dray.cli.compose.build_command import BuildCommand
+from dray.deploy.images.build_command import BuildCommand
 from dray.errors import DrayError, FailedPrecondition
 from dray.images import DOCKER_HUB
 
 if TYPE_CHECKING:
-    from dray.host.engine_client import EngineSession
+    from dray.machine.engine_client import EngineSession
 
 __all__ = [
     "LocalImage",
@@ -35,6 +35,7 @@ __all__ = [
 
 ENGINE_TIMEOUT_S: Final = 30.0
 ARCHIVE_CHUNK_BYTES: Final = 1_048_576
+_ERROR_CHARACTERS_MAX: Final = 2_000
 # buildx timestamps its default attestations, which would give every build a new image id.
 _BUILD_ENVIRONMENT: Final = {"BUILDX_NO_DEFAULT_ATTESTATIONS": "1"}
 
@@ -113,7 +114,7 @@ async def save_image(reference: str) -> AsyncGenerator[bytes, None]:
     Raises:
         FailedPrecondition: Docker refused, or the archive is incomplete.
     """
-    from dray.host.engine_client import EngineClient, dial_docker_command
+    from dray.machine.engine_client import EngineClient, dial_docker_command
 
     engine = EngineClient(dial_docker_command)  # no timeout: a large image starts after minutes
     archive = engine.stream(lambda api: api.get_image(reference, ARCHIVE_CHUNK_BYTES))
@@ -161,24 +162,31 @@ def _run_docker_command(
     environment: Mapping[str, str] | None = None,
 ) -> None:
     _require_docker()
+    try:
+        target = err.fileno()
+    except (OSError, AttributeError):  # a stream in memory
+        target = subprocess.PIPE
     result = subprocess.run(
         command,
         input=stdin,
         text=True,
-        stdout=err.fileno(),
-        stderr=err.fileno(),
+        errors="replace",
+        stdout=target,
+        stderr=subprocess.STDOUT,
         env=environment,
         check=False,
     )
+    err.write(result.stdout or "")
     if result.returncode:
-        raise FailedPrecondition(f"{action} failed with status {result.returncode}")
+        tail = f":\n{result.stdout[-_ERROR_CHARACTERS_MAX:].strip()}" if result.stdout else ""
+        raise FailedPrecondition(f"{action} failed with status {result.returncode}{tail}")
 
 
 @contextlib.contextmanager
 def _open_engine_session(action: str) -> Iterator[EngineSession]:
     """Yield a blocking session; every failure is a FailedPrecondition that names `action`."""
     _require_docker()
-    from dray.host.engine_client import EngineSession, dial_docker_command
+    from dray.machine.engine_client import EngineSession, dial_docker_command
 
     try:
         with EngineSession(dial_docker_command, ENGINE_TIMEOUT_S).open() as api:

@@ -31,7 +31,7 @@ async def check_existing_compose_volumes(client: Client, project: ProjectSpec) -
     Raises:
         FailedPrecondition: The message names the volumes, the services and the fix.
     """
-    from dray.cli.compose.docker_client import list_compose_volumes
+    from dray.deploy.images.docker_client import list_compose_volumes
 
     if not project.volumes:
         return

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from dray.errors import FailedPrecondition, NotFound
 
 if TYPE_CHECKING:
-    from dray.cli.context import Context
     from dray.client import Client
+    from dray.deploy.output import DeployOutput
 
 __all__ = ["retry_after_removal", "wait_until_project_gone", "wait_until_tasks_gone"]
 
@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 async def retry_after_removal(
     client: Client,
-    context: Context,
+    output: DeployOutput,
     project: str,
     timeout_s: float,
     call: Callable[[], Awaitable[T]],
@@ -30,7 +30,7 @@ async def retry_after_removal(
 
     Args:
         client: A client of the cluster.
-        context: Receives the message about the wait.
+        output: Receives the message about the wait.
         project: The project.
         timeout_s: How long to wait for the removal.
         call: The call that creates or changes the project.
@@ -43,7 +43,7 @@ async def retry_after_removal(
     except FailedPrecondition as refused:
         if not await _is_being_removed(client, project):
             raise
-        context.warn(f"project {project} is being removed: waiting for that")
+        output.warn(f"project {project} is being removed: waiting for that")
         try:
             async with asyncio.timeout(timeout_s):
                 await wait_until_project_gone(client, project)
@@ -71,8 +71,8 @@ async def wait_until_project_gone(
         project: The project.
         report: Receives progress messages.
     """
-    from dray.cli.views.text import pluralize
     from dray.views import WatchKind
+    from dray.views.text import pluralize
 
     exists = False
     async for reply in client.watch([WatchKind.PROJECT], project, is_patient=True):
@@ -94,8 +94,8 @@ async def wait_until_tasks_gone(
     client: Client, project: str, services: list[str], report: Callable[[str], None]
 ) -> None:
     """Wait until no task of removed services is left; see `wait_until_project_gone`."""
-    from dray.cli.views.text import pluralize
     from dray.clock import SystemClock
+    from dray.views.text import pluralize
 
     while True:
         tasks = (await client.list_tasks(project)).tasks

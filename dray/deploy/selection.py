@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Iterable, Mapping, Sequence
 
-from dray.cli.exit_status import UsageError
+from dray.errors import UsageError
 from dray.model import ProjectSpec, ServiceModeKind
 from dray.names import pre_start_name
 

@@ -8,9 +8,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from dray.cli.rollout.crashes import CrashTracker
-from dray.cli.rollout.stability import TaskStabilityTracker
-from dray.cli.views.text import format_canary_requests, format_ports, format_slot_counts
+from dray.deploy.rollout.crashes import CrashTracker
+from dray.deploy.rollout.stability import TaskStabilityTracker
 from dray.model import JOB_KINDS, DependencyCondition, PublishedPort
 from dray.views import (
     ObjectChange,
@@ -19,6 +18,7 @@ from dray.views import (
     Service,
     SlotState,
 )
+from dray.views.text import format_canary_requests, format_ports, format_slot_counts
 
 __all__ = ["RolloutTracker", "ServiceProgress", "WaitOutcome", "is_job_finished"]
 

@@ -11,13 +11,13 @@ import contextlib
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.views.changes import change_lines
 from dray.errors import DrayError, NotFound
 from dray.views import ChangeKind, ServiceChange
+from dray.views.text import change_lines
 
 if TYPE_CHECKING:
-    from dray.cli.context import Context
     from dray.client import Client
+    from dray.deploy.output import DeployOutput
 
 __all__ = ["warn_about_overwritten_changes", "warn_if_changed_by_others"]
 
@@ -29,7 +29,7 @@ _RESTART_DIFF_PATH: Final = "x-dray restart"  # the same file, with new tasks
 
 async def warn_about_overwritten_changes(
     client: Client,
-    context: Context,
+    output: DeployOutput,
     project: str,
     changes: Sequence[ServiceChange],
     read_ago_s: float,
@@ -38,7 +38,7 @@ async def warn_about_overwritten_changes(
 
     Args:
         client: The cluster.
-        context: Where to write.
+        output: Where to write.
         project: What was applied.
         changes: What that did.
         read_ago_s: How long before the response the file was read, seconds.
@@ -56,21 +56,21 @@ async def warn_about_overwritten_changes(
             if new.record.created_unix_s - old.record.created_unix_s >= read_ago_s:
                 continue
             what = f"{project}/{change.service} had been changed by somebody else"
-            context.warn(f"warning: {what} since this file was read; this file overwrites that:")
+            output.warn(f"warning: {what} since this file was read; this file overwrites that:")
             for line in await _fetch_diff_lines(
                 client, project, change.service, 0, change.old_revision
             ):
-                context.warn(line)
+                output.warn(line)
 
 
 async def warn_if_changed_by_others(
-    client: Client, context: Context, project: str, changes: Sequence[ServiceChange]
+    client: Client, output: DeployOutput, project: str, changes: Sequence[ServiceChange]
 ) -> bool:
     """Return whether others have changed the applied services since, and warn if so.
 
     Args:
         client: The cluster.
-        context: Where to write.
+        output: Where to write.
         project: What was applied.
         changes: What that did.
     """
@@ -83,7 +83,7 @@ async def warn_if_changed_by_others(
             try:
                 service = (await client.get_service(project, change.service)).service
             except NotFound:
-                context.warn(f"{name} was removed by somebody else meanwhile")
+                output.warn(f"{name} was removed by somebody else meanwhile")
                 is_replaced = True
                 continue
             newest = service.record.revision if service is not None else change.revision
@@ -93,12 +93,12 @@ async def warn_if_changed_by_others(
                 client, project, change.service, change.revision, newest
             )
             if lines:
-                context.warn(
+                output.warn(
                     f"{name} was changed by somebody else meanwhile, and differs from this file:"
                 )
                 is_replaced = True
             for line in lines:
-                context.warn(line)
+                output.warn(line)
     return is_replaced
 
 

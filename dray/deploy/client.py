@@ -1,0 +1,119 @@
+"""Adds `up` to the client. The code behind it is imported on first use."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import importlib
+import os
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TextIO, TypeAlias
+
+from dray.client import Client, SyncClient
+
+if TYPE_CHECKING:
+    from dray.deploy.result import UpResult
+
+__all__ = ["ComposeClient", "SyncComposeClient"]
+
+_P = ParamSpec("_P")
+_Path: TypeAlias = "str | os.PathLike[str]"
+
+
+class ComposeClient(Client):
+    """A `Client` that also deploys this computer's Compose files."""
+
+    async def up(
+        self,
+        *files: _Path,
+        project: str | None = None,
+        project_directory: _Path | None = None,
+        env_files: _Path | Sequence[_Path] = (),
+        variables: Mapping[str, str] | None = None,
+        profiles: Sequence[str] = (),
+        services: Sequence[str] = (),
+        no_deps: bool = False,
+        scale: Mapping[str, int] | None = None,
+        build: bool | None = None,
+        pull: Literal["always", "missing"] | None = None,
+        remove_orphans: bool = False,
+        force_recreate: bool = False,
+        allow_ignored: bool = False,
+        dry_run: bool = False,
+        wait: bool = True,
+        timeout_s: float = 300.0,
+        progress: TextIO | None = None,
+    ) -> UpResult:
+        """Deploy Compose files as `dray up` does, and wait until their services run.
+
+        Args:
+            files: Later ones are merged over earlier ones; none: those that `dray up` finds.
+            project: The project's name, instead of the file's.
+            project_directory: The base of relative paths, instead of the first file's directory.
+            env_files: Files with variables, instead of `.env`.
+            variables: Added to the process's environment for this deployment.
+            profiles: Active profiles.
+            services: Only these services and their dependencies.
+            no_deps: Without those dependencies.
+            scale: Replicas by service, instead of the file's.
+            build: True: build all images; False: none; None: the missing ones.
+            pull: "always" resolves tags again; "missing" keeps pinned images.
+            remove_orphans: Remove services that are not in the files.
+            force_recreate: Also replace tasks that have not changed.
+            allow_ignored: Deploy although some keys have no effect.
+            dry_run: Return what would change, and change nothing.
+            wait: False: return when the cluster has accepted the project.
+            timeout_s: How long to wait for the services, after images are built and pulled.
+            progress: Receives progress and the output of builds, for example `sys.stderr`.
+
+        Raises:
+            InvalidCompose: The files have errors. Nothing was changed.
+            DeployFailed: A service failed, was rolled back (`DeployRolledBack`), or did not
+                converge in time (`DeployTimedOut`).
+            DrayError: A build failed, or the cluster refused or did not respond.
+        """
+        # Importing takes too long for the caller's event loop.
+        await asyncio.to_thread(importlib.import_module, "dray.deploy.up")
+        from dray.deploy.files import FileSelection
+        from dray.deploy.options import DeployOptions
+        from dray.deploy.up import deploy_project
+
+        directory = None if project_directory is None else os.fspath(project_directory)
+        selection = FileSelection(
+            _to_list(files), project, directory, _to_list(env_files), _to_list(profiles),
+            allow_ignored,
+        )  # fmt: skip
+        options = DeployOptions(
+            services=_to_list(services), no_deps=no_deps, scale=scale or {}, build=bool(build),
+            no_build=build is False, pull=pull or "", dry_run=dry_run, timeout_s=timeout_s,
+            remove_orphans=remove_orphans, force_recreate=force_recreate,
+        )  # fmt: skip
+        return await deploy_project(
+            self, selection, options, variables=variables or {}, wait=wait, progress=progress
+        )
+
+
+def _make_blocking(
+    method: Callable[Concatenate[ComposeClient, _P], Coroutine[Any, Any, UpResult]],
+) -> Callable[Concatenate[SyncComposeClient, _P], UpResult]:
+    def wait(self: SyncComposeClient, /, *args: _P.args, **kwargs: _P.kwargs) -> UpResult:
+        return self.thread.wait(method(self.client, *args, **kwargs))
+
+    functools.update_wrapper(wait, method)
+    return wait
+
+
+class SyncComposeClient(SyncClient):
+    """The blocking form of `ComposeClient`."""
+
+    client: ComposeClient
+    _client_type = ComposeClient
+
+    up = _make_blocking(ComposeClient.up)
+
+
+def _to_list(values: _Path | Sequence[_Path]) -> list[str]:
+    """Return strings; a single string counts as one value, not as its characters."""
+    if isinstance(values, str | os.PathLike):
+        return [os.fspath(values)]
+    return [os.fspath(value) for value in values]

@@ -1,0 +1,229 @@
+"""Takes a project from its Compose files to the cluster, step by step."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import os.path
+import time
+from collections.abc import Collection, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from dray.access.registry_logins import read_registry_credentials
+from dray.access.secret_sources import SecretSources
+from dray.client import Client, Write
+from dray.compose import Loaded, Position, Problem, Rejected, load
+from dray.compose.parse.tree import mark_at
+from dray.deploy.existing_volumes import check_existing_compose_volumes
+from dray.deploy.files import FileSelection, build_load_request
+from dray.deploy.images.build_command import order_builds_by_dependency
+from dray.deploy.images.image_pins import pin_images
+from dray.deploy.images.image_transfer import send_images
+from dray.deploy.images.prepull import prepull_images
+from dray.deploy.mount_check import resolve_local_mounts
+from dray.deploy.overwritten import warn_about_overwritten_changes
+from dray.deploy.removed import retry_after_removal
+from dray.deploy.selection import apply_scale_overrides, select_services
+from dray.deploy.source import build_source, describe_source_change
+from dray.errors import DrayError, InvalidCompose, NotFound
+from dray.files import DiskFiles
+from dray.images import registry_of
+from dray.views import ApplyProjectResponse, ChangeKind, ServiceChange
+
+if TYPE_CHECKING:
+    from dray.deploy.options import DeployOptions
+    from dray.deploy.output import DeployOutput
+    from dray.model import ProjectSpec
+
+__all__ = ["Deployment", "add_source_position"]
+
+
+class Deployment:
+    """One deployment: create it, then call `prepare`, `build_images` and `apply` in that order.
+
+    Only `apply` changes the cluster. The steps may use different clients: a build can take long.
+
+    Attributes:
+        loaded: The project, as the steps so far have left it.
+        directory: The project directory.
+    """
+
+    def __init__(
+        self,
+        selection: FileSelection,
+        options: DeployOptions,
+        environment: Mapping[str, str],
+        output: DeployOutput,
+    ) -> None:
+        """Load the files, with their secrets; blocks.
+
+        Raises:
+            InvalidCompose: The files have errors or unsupported settings.
+            DrayError: No file is found, or the options name an unknown service.
+        """
+        self._options, self._environment, self._output = options, environment, output
+        self._read_at_s = time.monotonic()
+        files, sources = DiskFiles(), SecretSources.for_deployment(environment)
+        request = build_load_request(selection, environment, os.getcwd(), files, sources)
+        request = dataclasses.replace(request, services=tuple(options.services))
+        loaded = load(request, files, sources)
+        if isinstance(loaded, Rejected):
+            raise _build_compose_error(loaded.problems)
+        for problem in loaded.warnings:
+            output.warn(f"warning: {problem}")
+        if loaded.refusals:
+            raise _build_compose_error(loaded.refusals)
+        for problem in loaded.ignored:
+            output.warn(f"ignored: {problem}")
+        self.loaded = loaded
+        self.directory = request.project_directory or os.path.dirname(request.files[0])
+        self._source = build_source(request, files)
+        self._services_in_file = frozenset(service.name for service in loaded.project.services)
+        self._selected_services = frozenset(
+            service.name for service in _select_services(options, loaded).project.services
+        )
+        self._deployed: ProjectSpec | None = None
+        self._built_images: dict[str, str] = {}  # ids by reference
+
+    async def prepare(self, client: Client) -> str:
+        """Read the deployed project, and add copies of the local files that nodes lack.
+
+        Returns:
+            A sentence if the project was deployed from other files; else nothing.
+
+        Raises:
+            InvalidCompose: A bind mount cannot work in this cluster.
+        """
+        name, old_source = self.loaded.project.name, None
+        with contextlib.suppress(NotFound):
+            response = await client.get_project(name, with_environment=False)
+            self._deployed = response.spec
+            if response.project is not None and not response.project.is_removing:
+                old_source = response.project.source
+        loaded = await resolve_local_mounts(
+            client,
+            self._output,
+            self.loaded,
+            self._deployed,
+            self.directory,
+            self._selected_services,
+            is_recreated=self._options.force_recreate,
+        )
+        if loaded.refusals:
+            raise _build_compose_error(loaded.refusals)
+        self.loaded = _select_services(self._options, loaded)
+        return describe_source_change(name, old_source, self._source)
+
+    def build_images(self) -> None:
+        """Build and push the images that are missing or asked for; blocks."""
+        if self.loaded.builds:
+            from dray.deploy.images.building import build_images
+
+            self.loaded, self._built_images = build_images(
+                self._options, self._output, self.loaded, self._environment, self._deployed
+            )
+
+    async def apply(self, client: Client) -> ApplyProjectResponse:
+        """Get the images to the nodes and apply the project, without waiting for its tasks."""
+        output, name = self._output, self.loaded.project.name
+        try:
+            response = await self._send_project(client)
+        except DrayError as error:
+            add_source_position(error, self.loaded)
+            raise
+        read_ago_s = time.monotonic() - self._read_at_s
+        for warning in response.header.warnings:
+            output.warn(f"warning: {warning}")
+        changes = _warn_about_orphans(output, name, response.services, self._services_in_file)
+        if not self._options.dry_run:
+            await warn_about_overwritten_changes(client, output, name, changes, read_ago_s)
+        return dataclasses.replace(response, services=tuple(changes))
+
+    async def _send_project(self, client: Client) -> ApplyProjectResponse:
+        options, output, project = self._options, self._output, self.loaded.project
+        registries = {registry_of(spec.task.container.image.reference) for spec in project.services}
+        credentials = await asyncio.to_thread(
+            read_registry_credentials, registries, self._environment, output.warn
+        )
+        await _warn_about_unresolved_hosts(client, output, self.loaded)
+        project = await pin_images(client, project, credentials, output.warn, pull=options.pull)
+        if not options.dry_run:  # these fail before anything is changed
+            await check_existing_compose_volumes(client, project)
+            if self._built_images:
+                await send_images(client, self._built_images, output.err, is_color=output.is_color)
+            await prepull_images(client, output, project, credentials)
+        return await retry_after_removal(
+            client,
+            output,
+            project.name,
+            options.timeout_s,
+            lambda: client.apply_project(
+                project,
+                Write(dry_run=options.dry_run),
+                remove_absent_services=options.remove_orphans,
+                force_replace=options.force_recreate,
+                registry_credentials=credentials,
+                source=self._source,
+            ),
+        )
+
+
+def _build_compose_error(problems: Sequence[Problem]) -> InvalidCompose:
+    error = InvalidCompose("\n".join(map(str, problems)))
+    error.problems = tuple(map(str, problems))
+    return error
+
+
+def _select_services(options: DeployOptions, loaded: Loaded) -> Loaded:
+    """Return the project with only the requested services, at the requested scale."""
+    project = loaded.project
+    if options.services:
+        project = select_services(project, options.services, with_dependencies=not options.no_deps)
+    builds = order_builds_by_dependency(
+        loaded.builds, {service.name for service in project.services}
+    )
+    return dataclasses.replace(
+        loaded, project=apply_scale_overrides(project, options.scale), builds=builds
+    )
+
+
+def add_source_position(error: DrayError, loaded: Loaded) -> None:
+    """Prefix the cluster's error with the file and line, if it names a Compose field."""
+    error.message = _source_position_prefix(loaded, error.context.get("field", "")) + error.message
+
+
+def _source_position_prefix(loaded: Loaded, field: str) -> str:
+    """Return a field's position in the file as a message prefix; empty if unknown."""
+    steps = tuple(field.split("."))
+    services: Any = loaded.config.get("services")
+    if steps[2:] == ("x-dray", "ingress") and "x-ports" in services[steps[1]]:
+        steps = (*steps[:2], "x-ports")  # the equivalent key
+    mark = mark_at(loaded.config, steps) if steps[0] else None
+    return f"{Position(*mark)}: " if mark and steps[0] in loaded.config else ""
+
+
+def _warn_about_orphans(
+    output: DeployOutput, project: str, changes: Sequence[ServiceChange], in_file: Collection[str]
+) -> list[ServiceChange]:
+    """Warn of services that the file lacks; return the changes without unselected services."""
+    kept = [change for change in changes if change.kind is ChangeKind.KEPT]
+    if orphans := [change.service for change in kept if change.service not in in_file]:
+        output.warn(
+            f"warning: project {project} still has services that the file does not have: "
+            f"{', '.join(orphans)}; they keep running (remove them with --remove-orphans)"
+        )
+    return [change for change in changes if change not in kept or change.service not in in_file]
+
+
+async def _warn_about_unresolved_hosts(
+    client: Client, output: DeployOutput, loaded: Loaded
+) -> None:
+    """Warn about host names that do not resolve to the cluster."""
+    services = loaded.project.services
+    if any(service.dray.ingress for service in services):
+        from dray.deploy.host_names import collect_ingress_warnings
+
+        for service, reason in await collect_ingress_warnings(client, services):
+            position = _source_position_prefix(loaded, f"services.{service}.x-dray.ingress")
+            output.warn(f"warning: {position}{reason}")

@@ -1,0 +1,1 @@
+"""Builds, pins, uploads and pre-pulls the images of a project."""

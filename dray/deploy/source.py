@@ -1,0 +1,94 @@
+"""Names the files of a deployment alike in every checkout, and compares them with the last ones."""
+
+from __future__ import annotations
+
+import hashlib
+import os.path
+from pathlib import PurePosixPath
+from typing import Final
+
+from dray.compose import FileSystem, LoadRequest
+from dray.convert.wire import SOURCE_BYTES_MAX
+from dray.deploy.files import DEFAULT_FILE_NAMES, PIPE_PATH_PREFIXES
+from dray.model import ProjectSource
+
+__all__ = ["build_source", "describe_source_change"]
+
+_PART_BYTES_MAX: Final = SOURCE_BYTES_MAX // 3
+_PATH_OVERHEAD_BYTES: Final = 3  # protobuf's tag and length
+
+
+def build_source(request: LoadRequest, files: FileSystem) -> ProjectSource:
+    """Return the source of the project that a request loads."""
+    directory = request.project_directory or os.path.dirname(request.files[0])
+    ancestors = (PurePosixPath(directory), *PurePosixPath(directory).parents)
+    root = next((str(path) for path in ancestors if files.exists(str(path / ".git"))), None)
+
+    def name_file(path: str) -> str:
+        if path.startswith(PIPE_PATH_PREFIXES):
+            return "-"
+        relative = os.path.relpath(path, directory)
+        # The way from a checkout to a file outside it depends on where the checkout is.
+        is_inside = PurePosixPath(path).is_relative_to(root or directory)
+        return relative if is_inside else _name_outside_file(path, directory)
+
+    env_files = tuple(map(name_file, request.env_files or ()))
+    return ProjectSource(
+        _fit_names(tuple(map(name_file, request.files))),
+        _fit_names(() if env_files == (".env",) else env_files),
+        _fit_names((os.path.relpath(directory, root),))[0] if root else "",
+    )
+
+
+def _name_outside_file(path: str, directory: str) -> str:
+    """Return a file's name, with its directory's if only that can tell environments apart."""
+    parent, name = os.path.split(path)
+    is_generic = name in (".env", "env", *DEFAULT_FILE_NAMES)
+    if is_generic and not PurePosixPath(directory).is_relative_to(parent):
+        return f"…/{os.path.basename(parent)}/{name}"
+    return f"…/{name}"
+
+
+def _fit_names(names: tuple[str, ...]) -> tuple[str, ...]:
+    """Return names as valid UTF-8, or their digest if the cluster would refuse their size."""
+    encoded = [name.encode(errors="backslashreplace") for name in names]
+    if sum(len(name) + _PATH_OVERHEAD_BYTES for name in encoded) <= _PART_BYTES_MAX:
+        return tuple(name.decode() for name in encoded)
+    digest = hashlib.sha256(b"\0".join(encoded)).hexdigest()[:12]
+    return (f"{len(names)} paths ({digest})",)
+
+
+def describe_source_change(project: str, old: ProjectSource | None, new: ProjectSource) -> str:
+    """Return a sentence if a project was deployed from another source; else nothing."""
+    if old is None or not (old.files or old.git_url):
+        return ""
+    # An exported tree has no repository, so it knows less about its directory and other files.
+    are_both_in_git = bool(old.directory and new.directory)
+    is_moved = are_both_in_git and old.directory != new.directory
+    has_same_files = _are_same_files(old.files, new.files)
+    has_same_files &= _are_same_files(old.env_files, new.env_files)
+    if has_same_files and not is_moved and old.git_url == new.git_url:
+        return ""
+    before, now = (_format_source(source, with_directory=is_moved) for source in (old, new))
+    return f"project {project} was deployed from {before}, not from {now}"
+
+
+def _are_same_files(old: tuple[str, ...], new: tuple[str, ...]) -> bool:
+    def is_shortened(short: str, full: str) -> bool:
+        return short.startswith("…/") and full.startswith("../") and full.endswith(short[1:])
+
+    return len(old) == len(new) and all(
+        before == now or is_shortened(before, now) or is_shortened(now, before)
+        for before, now in zip(old, new, strict=True)
+    )
+
+
+def _format_source(source: ProjectSource, *, with_directory: bool) -> str:
+    def join_names(names: tuple[str, ...]) -> str:
+        return " + ".join("a pipe" if name == "-" else name for name in names)
+
+    text = join_names(source.files) or "the files"
+    text += f" with {join_names(source.env_files)}" if source.env_files else ""
+    text += f" in {source.directory}/" if with_directory else ""
+    text += f" of {source.git_url}" if source.git_url else ""
+    return "".join(character if character.isprintable() else "?" for character in text)

@@ -1,0 +1,122 @@
+"""Waits for a project's services to converge or fail, by following a watch stream."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING
+
+from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
+from dray.errors import Unavailable
+from dray.views import ChangeKind, ServiceChange, WatchKind
+
+if TYPE_CHECKING:
+    from dray.client import Client
+
+__all__ = [
+    "describe_failure",
+    "list_failure_reasons",
+    "select_awaited_revisions",
+    "wait_for_outcome",
+    "wait_with_timeout",
+]
+
+
+def select_awaited_revisions(changes: Iterable[ServiceChange]) -> dict[str, int]:
+    """Return the revisions that a write has to converge to, by service."""
+    return {
+        change.service: change.revision
+        for change in changes
+        if change.kind not in (ChangeKind.REMOVED, ChangeKind.KEPT)
+    }
+
+
+async def wait_with_timeout(
+    client: Client,
+    project: str,
+    progress: RolloutTracker,
+    show: Callable[[list[str]], None],
+    timeout_s: float,
+) -> WaitOutcome:
+    """Return the outcome, or `PENDING` after the timeout, which a canary's pauses extend."""
+    started_s = asyncio.get_running_loop().time()
+    try:
+        async with asyncio.timeout(timeout_s) as limit:
+
+            def on_progress(lines: list[str]) -> None:
+                show(lines)
+                limit.reschedule(started_s + timeout_s + progress.total_canary_pause_s())
+
+            return await wait_for_outcome(client, project, progress, on_progress)
+    except TimeoutError:
+        return WaitOutcome.PENDING
+
+
+async def wait_for_outcome(
+    client: Client, project: str, progress: RolloutTracker, show: Callable[[list[str]], None]
+) -> WaitOutcome:
+    """Watch a project until the awaited services have converged or failed."""
+    # Tasks are far more numerous than services, so they are watched only when needed.
+    for kinds in ([WatchKind.SERVICE], [WatchKind.SERVICE, WatchKind.TASK]):
+        replies = client.watch(kinds, project, is_patient=True, with_environment=False)
+        async with contextlib.aclosing(replies):
+            async for reply in replies:
+                if reply.is_reset:
+                    progress.clear_state()
+                show(progress.apply_changes(reply.changes, asyncio.get_running_loop().time()))
+                if (outcome := progress.outcome()) is not WaitOutcome.PENDING:
+                    return outcome
+                if WatchKind.TASK not in kinds and progress.needs_task_states():
+                    break
+            else:
+                break
+    raise Unavailable("the cluster has stopped reporting on the project")
+
+
+def list_failure_reasons(progress: RolloutTracker, outcome: WaitOutcome) -> list[str]:
+    """Return what has kept the services from converging."""
+    is_rollout = outcome in (WaitOutcome.ROLLED_BACK, WaitOutcome.PAUSED)
+    return progress.rollout_failure_messages() if is_rollout else progress.problem_lines()
+
+
+def describe_failure(
+    outcome: WaitOutcome, service: str, timeout_s: float
+) -> tuple[str, Mapping[str, str]]:
+    """Return a message and next commands for an outcome other than success.
+
+    Args:
+        outcome: The outcome.
+        service: The first service that did not converge, `PROJECT/SERVICE`.
+        timeout_s: The timeout.
+
+    Returns:
+        A sentence, and commands with what each is for.
+    """
+    retry = {"dray up": "once the cause is fixed"}
+    match outcome:
+        case WaitOutcome.FAILED:
+            text = f"{service} has failed and is not restarted"
+            return (
+                text,
+                {**retry, f"dray restart {service}": ("starts it again unchanged")},
+            )
+        case WaitOutcome.CRASH_LOOP:
+            text = f"{service} is in a crash loop; the cluster keeps restarting it"
+            return text, {f"dray explain {service}": "says why", **retry}
+        case WaitOutcome.ROLLED_BACK:
+            text = (
+                f"rolled back: the new revision of {service} failed, and the previous one runs "
+                "again"
+            )
+            return text, {**retry, f"dray history {service}": "lists both"}
+        case WaitOutcome.PAUSED:
+            text = f"the update of {service} has stopped after failures"
+            return text, {**retry, f"dray revert {service}": "rolls it back"}
+        case _:
+            text = f"not done after {timeout_s:g} s; the cluster keeps trying"
+            next_commands = {
+                f"dray explain {service}": "says what is missing",
+                f"dray logs {service}": "shows its output",
+            }
+            return text, next_commands

@@ -1,0 +1,113 @@
+"""Formats states, ports and changes for the messages of both the library and the CLI."""
+
+from __future__ import annotations
+
+import enum
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from dray.model import PublishedPort
+    from dray.views import Rollout, ServiceChange, SlotStateCount, SpecChange
+
+__all__ = [
+    "CRASH_LOOP_LABEL",
+    "change_lines",
+    "enum_name",
+    "format_canary_requests",
+    "format_ports",
+    "format_slot_counts",
+    "pluralize",
+    "truncate_value",
+]
+
+CRASH_LOOP_LABEL: Final = "crash-loop"
+VALUE_CHARS_SHOWN_MAX: Final = 60  # characters of one value in a line for people
+
+
+def enum_name(value: enum.Enum | None) -> str:
+    """Return an enumeration's value as users write it: lower case; empty for None."""
+    return "" if value is None else value.name.lower()
+
+
+def format_slot_counts(slots: Sequence[SlotStateCount]) -> str:
+    """Return slots by state, "2 running, 1 crash-loop"; empty without any."""
+    counts = [(slot.count - slot.crash_looping, enum_name(slot.state)) for slot in slots]
+    counts.append((sum(slot.crash_looping for slot in slots), CRASH_LOOP_LABEL))
+    return ", ".join(f"{count} {state}" for count, state in counts if count)
+
+
+def format_canary_requests(rollout: Rollout) -> str:
+    """Return how many requests to each revision failed, during a canary update."""
+    canary = rollout.canary
+    if canary is None or not canary.old_requests + canary.new_requests:
+        return ""
+    return (
+        f"failed requests: {canary.new_errors} of {canary.new_requests} with revision "
+        f"{rollout.to_revision}, {canary.old_errors} of {canary.old_requests} with revision "
+        f"{rollout.from_revision}"
+    )
+
+
+def pluralize(number: int, noun: str) -> str:
+    """Return a number with its noun: "1 task", "2 tasks"."""
+    return f"{number} {noun}{'s' * (number != 1)}"
+
+
+def format_ports(ports: Iterable[PublishedPort]) -> str:
+    """Return published ports as Docker shows them: "8080->80/tcp, 9000-9002->9000-9002/udp"."""
+    runs: list[list[PublishedPort]] = []
+    for port in ports:
+        if runs and _continues_range(runs[-1][-1], port):
+            runs[-1].append(port)
+        else:
+            runs.append([port])
+    return ", ".join(map(_format_port_mapping, runs))
+
+
+def _continues_range(before: PublishedPort, port: PublishedPort) -> bool:
+    """Return whether a port continues a contiguous range."""
+    return (
+        before.published > 0
+        and not before.published_end
+        and (port.published, port.target) == (before.published + 1, before.target + 1)
+        and (port.protocol, port.host_ip) == (before.protocol, before.host_ip)
+        and port.mode is before.mode
+    )
+
+
+def _format_port_mapping(ports: Sequence[PublishedPort]) -> str:
+    first, last = ports[0], ports[-1]
+    published = _format_port_range(first.published, last.published_end or last.published)
+    host = f"[{first.host_ip}]" if ":" in first.host_ip else first.host_ip
+    where = f"{host}:{published}" if host else published
+    return f"{where}->{_format_port_range(first.target, last.target)}/{enum_name(first.protocol)}"
+
+
+def _format_port_range(first: int, last: int) -> str:
+    if not first:
+        return "any"  # the node chooses it
+    return str(first) if first == last else f"{first}-{last}"
+
+
+def change_lines(project: str, changes: Sequence[ServiceChange]) -> list[str]:
+    """Return a line per changed service, followed by a line for each of its differences."""
+    lines: list[str] = []
+    for change in changes:
+        revision = f" (revision {change.revision})" if change.revision else ""
+        lines.append(f"{project}/{change.service} {enum_name(change.kind)}{revision}")
+        lines += [f"    {_format_difference(difference)}" for difference in change.changes]
+    return lines
+
+
+def _format_difference(change: SpecChange) -> str:
+    after = truncate_value(change.after) if change.after else "(not set)"
+    before = f"{truncate_value(change.before)} → " if change.before else ""
+    return f"{change.path}: {before}{after}"
+
+
+def truncate_value(text: str) -> str:
+    """Return a value as one short line."""
+    line = " ".join(text.split())
+    return line if len(line) <= VALUE_CHARS_SHOWN_MAX else f"{line[: VALUE_CHARS_SHOWN_MAX - 1]}…"
