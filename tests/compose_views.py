@@ -28,6 +28,7 @@ class View:
     config: Mapping[str, object]
     contents: Mapping[Path, bytes] = field(default_factory=_AnyContent)
     environments: Mapping[str, Mapping[str, str | None]] = field(default_factory=dict)
+    skipped_contents: frozenset[Path] = frozenset()
 
     def position_of(self, path: Path) -> Position | None:
         """Return no position: nothing comes from a file."""

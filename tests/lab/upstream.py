@@ -55,6 +55,7 @@ RECIPES: Final = {
             "runc": "runc==1.4.1",
         },
     ),
+    "sops-3.13": Recipe(conda_packages={"sops": "go-sops==3.13.1", "age-keygen": "age==1.3.1"}),
     "docker-cli-28": Recipe(conda_packages={"docker": "docker-cli==28.3.1"}),
     "etcd-3.6": Recipe(
         "v3.6.8",

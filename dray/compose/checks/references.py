@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
+from dray.compose.canonical.contents import get_option
 from dray.compose.canonical.short_syntax import is_ip_address
 from dray.compose.checks.dependencies import describe_cycle, find_cycles
 from dray.compose.parse.tree import KeyPath, MarkedDict, ProblemCollector, format_key_path, mark_at
@@ -35,6 +36,10 @@ def check_individual_entries(tree: MarkedDict, problems: ProblemCollector) -> No
         _check_service_entries(service, ("services", name), problems)
 
 
+def _has_command(entry: MarkedDict, path: KeyPath) -> bool:
+    return path[0] == "secrets" and get_option(entry, "command") is not None
+
+
 def _check_content_source(
     entry: MarkedDict, path: KeyPath, keys: tuple[str, ...], problems: ProblemCollector
 ) -> None:
@@ -43,7 +48,7 @@ def _check_content_source(
     if len(given) > 1:
         message = f"has both {given[0]} and {given[1]}"
         problems.add(entry.key_mark(given[1]), path, message, f"set only one of {listed}")
-    elif not given and "driver" not in entry and "external" not in entry:
+    elif not (given or "driver" in entry or "external" in entry or _has_command(entry, path)):
         if any(
             problems.is_rejected_or_incomplete((*path, key))
             for key in (*keys, "driver", "external")
@@ -271,7 +276,7 @@ def check_project_references(
     for name, secret in (config.get("secrets") or {}).items():
         path: KeyPath = ("secrets", name)
         sources = ("external", "file", "environment")
-        if not any(
+        if not _has_command(secret, path) and not any(
             secret.get(key) or problems.is_rejected_or_incomplete((*path, key)) for key in sources
         ):
             check.report_error(path, "has no content", "set one of file or environment")

@@ -63,6 +63,10 @@ class _RewrittenConfigView:
     def environments(self) -> Mapping[str, Mapping[str, str | None]]:
         return self.view.environments
 
+    @property
+    def skipped_contents(self) -> frozenset[Path]:
+        return self.view.skipped_contents
+
     def position_of(self, path: Path) -> Position | None:
         return self.view.position_of(path)
 

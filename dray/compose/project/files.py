@@ -37,6 +37,10 @@ def skip_if_content_missing(cursor: ConfigCursor) -> bool:
 
     Its service may be in an inactive profile, whose files need not exist.
     """
+    if cursor.path in cursor.state.canonical.skipped_contents:
+        cursor.mark_as_read()
+        cursor.report_ignored("only a service of an inactive profile uses it")
+        return True
     sources = [key for key in _CONTENT_SOURCE_KEYS if cursor.child(key).is_set]
     has_content = (
         cursor.state.canonical.contents.get(cursor.path) is not None or "content" in sources

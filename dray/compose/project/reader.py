@@ -45,6 +45,7 @@ class CanonicalView(Protocol):
             here nor external could not be read.
         environments: Variables that a service's `env_file` gives it, by the service's name; its
             `environment` wins over them.
+        skipped_contents: Entries of inactive profiles that would need a key or a command.
     """
 
     @property
@@ -55,6 +56,9 @@ class CanonicalView(Protocol):
 
     @property
     def environments(self) -> Mapping[str, Mapping[str, str | None]]: ...  # noqa: D102
+
+    @property
+    def skipped_contents(self) -> frozenset[Path]: ...  # noqa: D102
 
     def position_of(self, path: Path) -> Position | None:
         """Return the source position of a path, or of its nearest ancestor."""
