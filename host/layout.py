@@ -62,6 +62,11 @@ class HostLayout:
         return TlsFiles(directory / "cert.pem", directory / "key.pem", directory / "ca.pem")
 
     @property
+    def join_key_file(self) -> Path:
+        """The node's next key, from the first attempt to join until its certificate is written."""
+        return self.node_data_directory / "join.key"
+
+    @property
     def manager_directory(self) -> Path:
         """The directory of a manager's keys and etcd data; only root may read it."""
         return self.data_directory / "manager"

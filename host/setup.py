@@ -217,7 +217,9 @@ class HostSetup:
             bootstrapped.cluster.cluster_id, address, admin, authority.key.public_key()
         )
 
-    async def create_join_tokens(self, cluster: CreatedCluster) -> tuple[str, str]:
+    async def create_join_tokens(
+        self, cluster: CreatedCluster, *, is_for_migration: bool = False
+    ) -> tuple[str, str]:
         """Create a worker token and a manager token, each valid for a day."""
         host = HostPort(cluster.address, API_PORT)
         tokens = []
@@ -225,7 +227,7 @@ class HostSetup:
             for kind in (TokenKind.WORKER, TokenKind.MANAGER):
                 token = Token.new(cluster.ca_public_key)
                 token_ca = token.derive_ca(self._steps.clock.unix_s())
-                await client.create_token(token_ca.pem, kind)
+                await client.create_token(token_ca.pem, kind, is_for_migration=is_for_migration)
                 tokens.append(token.text)
         worker, manager = tokens
         return worker, manager
@@ -327,9 +329,17 @@ class HostSetup:
     ) -> JoinResult:
         """Exchange the token for a certificate; `cluster_id` is the host's cluster, if any."""
         node_id = await asyncio.to_thread(self._steps.ensure_node_id)
+        key = await asyncio.to_thread(self._steps.ensure_join_key)
+        previous = await asyncio.to_thread(self._steps.read_node_certificate)
         try:
             return await join_with_token(
-                host, token_text, node_id=node_id, node_name=options.name, cluster_id=cluster_id
+                host,
+                token_text,
+                node_id=node_id,
+                node_name=options.name,
+                cluster_id=cluster_id,
+                key=key,
+                previous=previous,
             )
         except FailedPrecondition as error:
             if not cluster_id:

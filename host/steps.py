@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from dray.access.authority import (
     CertificateAuthority,
+    PrivateKey,
     create_csr,
     generate_private_key,
     private_key_to_pem,
@@ -21,6 +22,7 @@ from dray.access.authority import (
 from dray.access.ca_rotation import CaBundle
 from dray.access.files import write_certificate
 from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
+from dray.access.key_proof import load_private_key
 from dray.access.token import Token
 from dray.addresses import HostPort
 from dray.client import Client, ClientLimits
@@ -302,11 +304,12 @@ class SetupSteps:
         """
         async with Client([host], tls=admin, limits=_CLIENT_TIMEOUTS) as client:
             node_ids = {node.record.node_id for node in (await client.list_nodes()).nodes}
-            if not node_ids or node_id in node_ids:
+            if not node_ids:
                 return self.issue_certificate(authority, Identity(IdentityKind.NODE, node_id))
             token = Token.new(authority.key.public_key())
             token_ca = token.derive_ca(self.clock.unix_s())
-            await client.create_token(token_ca.pem, TokenKind.WORKER, uses_max=1)
+            known_id = node_id if node_id in node_ids else ""
+            await client.create_token(token_ca.pem, TokenKind.WORKER, uses_max=1, node=known_id)
         return (await join_with_token(host, token.text, node_id=node_id, node_name=name)).tls
 
     async def start_node(
@@ -423,6 +426,23 @@ class SetupSteps:
         files = self.layout.node_tls_files
         files.cert.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_certificate(files, tls)
+        self.layout.join_key_file.unlink(missing_ok=True)
+
+    def read_node_certificate(self) -> Tls | None:
+        """Return the node's credentials, even if they have expired; None if it has none."""
+        try:
+            return self.layout.node_tls_files.read()
+        except FailedPrecondition:
+            return None
+
+    def ensure_join_key(self) -> PrivateKey:
+        """Return the key to join with. It is kept, since only its holder can retry the join."""
+        file = self.layout.join_key_file
+        key = load_private_key(file.read_bytes()) if file.exists() else None
+        if key is None:
+            key = generate_private_key()
+            write_file(file, private_key_to_pem(key))
+        return key
 
 
 async def _accepts_connections(address: HostPort) -> bool:

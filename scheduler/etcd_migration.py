@@ -209,6 +209,7 @@ def _token_record(token: Token, kind: TokenKind, admin: str, now_unix_s: float) 
         created_unix_s=now_unix_s,
         expires_unix_s=now_unix_s + REJOIN_TOKEN_TTL_S,
         created_by=admin,
+        is_for_migration=True,
     )
     return TokenRecord(join_token, token_ca.pem)
 

@@ -75,6 +75,7 @@ async def create_token(
     kind: TokenKind,
     *,
     user: str = "",
+    node: str = "",
     ttl_s: float | None = None,
     uses_max: int | None = None,
     hosts: Sequence[HostPort],
@@ -86,6 +87,7 @@ async def create_token(
         authority: The public key of the cluster's CA.
         kind: Whether it admits a worker, a manager or a user.
         user: The user that it logs in.
+        node: The only node that it admits.
         ttl_s: Its validity; None for the cluster's default.
         uses_max: How often it can be used; None for the cluster's default.
         hosts: The schedulers that this host talks to.
@@ -95,7 +97,9 @@ async def create_token(
     """
     token = Token.new(authority)
     certificate = token.derive_ca(SystemClock().unix_s()).pem
-    reply = await client.create_token(certificate, kind, user=user, ttl_s=ttl_s, uses_max=uses_max)
+    reply = await client.create_token(
+        certificate, kind, user=user, node=node, ttl_s=ttl_s, uses_max=uses_max
+    )
     assert reply.token is not None, "a token without what is kept of it"
     # The CA may have been rotated since this host got its certificate.
     text = dataclasses.replace(

@@ -110,6 +110,7 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
     "node pause": {"dray node pause n2": "keep new tasks off n2"},
     "node activate": {"dray node activate n2": "return n2 to service"},
     "node label": {"dray node label n1 disk=ssd zone-": "set the label disk, and remove zone"},
+    "node protect-label": {"dray node protect-label db 'pci.*'": "let only users set these labels"},
     "node taint": {
         "dray node taint n1 gpu=a100:NoSchedule": "keep new tasks without a toleration off n1",
         "dray node taint n1 gpu:NoExecute --dry-run": "see which running tasks this would evict",

@@ -48,6 +48,18 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="KEY=VALUE | KEY-",
         help="KEY=VALUE sets a label, KEY- removes it",
     )
+    protect = actions.add_parser(
+        "protect-label",
+        help="list, add and remove the label keys that nodes cannot give themselves",
+        description="Nodes cannot add a protected label through their own settings. `dray node "
+        "label` protects the keys that it changes. Labels that nodes already have stay.",
+    )
+    protect.add_argument(
+        "keys",
+        nargs="*",
+        metavar="KEY | KEY-",
+        help="KEY protects a key, with * for any text; KEY- removes that entry",
+    )
     _add_taint_arguments(
         actions.add_parser(
             "taint",
@@ -174,6 +186,27 @@ def _edit_labels(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
+def _edit_protected_labels(args: argparse.Namespace, context: Context) -> ExitCode:
+    from dray.cli.connection import call_cluster
+    from dray.errors import FailedPrecondition
+
+    added = [key for key in args.keys if not key.endswith("-")]
+    removed = [key[:-1] for key in args.keys if key.endswith("-")]
+    if args.keys:
+        cluster = call_cluster(
+            context, lambda api: api.update_cluster(protect_labels=added, unprotect_labels=removed)
+        ).cluster
+    else:
+        cluster = call_cluster(context, lambda client: client.get_cluster_info()).cluster
+    assert cluster is not None, "every response names the cluster"
+    if added and not cluster.protected_labels:
+        raise FailedPrecondition(
+            "this scheduler cannot protect labels", hint="upgrade all managers"
+        )
+    print(f"protected labels: {', '.join(cluster.protected_labels) or 'none'}", file=context.out)
+    return ExitCode.CONVERGED
+
+
 def _edit_taints(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.node_taints import run_taint_command
 
@@ -237,6 +270,7 @@ _HANDLERS_BY_ACTION: Final[Mapping[str, Callable[[argparse.Namespace, Context], 
     "pause": _make_availability_handler("PAUSE"),
     "activate": _make_availability_handler("ACTIVE"),
     "label": _edit_labels,
+    "protect-label": _edit_protected_labels,
     "taint": _edit_taints,
     "rm": _remove_nodes,
     "orphans": _list_or_remove_orphans,

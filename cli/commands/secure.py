@@ -47,7 +47,8 @@ def run(_args: argparse.Namespace, context: Context) -> ExitCode:
         created = await setup.migrate_to_managed_etcd(legacy, options)
         await asyncio.to_thread(save_admin_context, contexts, created, options.name)
         missing = await setup.wait_for_rejoined_nodes(created)
-        return created.address, *await setup.create_join_tokens(created), missing
+        tokens = await setup.create_join_tokens(created, is_for_migration=True)
+        return created.address, *tokens, missing
 
     address, worker, manager, missing = asyncio.run(secure())
     lines = [

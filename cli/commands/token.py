@@ -50,6 +50,12 @@ def _add_create_options(parser: argparse.ArgumentParser) -> None:
         help="for logging in as this user; see `dray user add`",
     )
     parser.add_argument(
+        "--node",
+        metavar="NODE",
+        default=argparse.SUPPRESS,
+        help="for this existing node only, once: it can join again although it has lost its key",
+    )
+    parser.add_argument(
         "--ttl",
         type=parse_duration_s,
         metavar="DURATION",
@@ -85,6 +91,7 @@ def _create_token(args: argparse.Namespace, context: Context) -> ExitCode:
             ca_key,
             TokenKind.USER if user else kind,
             user=user,
+            node=getattr(args, "node", ""),
             ttl_s=getattr(args, "ttl", None),
             uses_max=getattr(args, "uses", None),
             hosts=context.settings.hosts,

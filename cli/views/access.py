@@ -69,7 +69,7 @@ class TokensView:
             tuple(
                 (
                     token.token_id,
-                    f"user {token.user}" if token.user else enum_name(token.kind),
+                    _describe_token_holder(token),
                     "any" if token.uses_left is None else str(token.uses_left),
                     format_age(self.now_s, token.expires_unix_s),
                     token.created_by,
@@ -92,6 +92,10 @@ class TokensView:
             }
             for token in self.tokens
         ]
+
+
+def _describe_token_holder(token: JoinToken) -> str:
+    return f"{enum_name(token.kind)} {token.user or token.node_id or ''}".rstrip()
 
 
 @dataclass(frozen=True, slots=True)

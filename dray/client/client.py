@@ -81,7 +81,12 @@ class Client(StreamCalls, ChunkedProjectCalls):
         )
 
     async def update_cluster(
-        self, write: Write = _DEFAULT_WRITE, *, failover_delay_s: float | None = None
+        self,
+        write: Write = _DEFAULT_WRITE,
+        *,
+        failover_delay_s: float | None = None,
+        protect_labels: Sequence[str] = (),
+        unprotect_labels: Sequence[str] = (),
     ) -> views.UpdateClusterResponse:
         """Change cluster-wide settings.
 
@@ -89,8 +94,14 @@ class Client(StreamCalls, ChunkedProjectCalls):
             write: Write options.
             failover_delay_s: How long a node must be down before its tasks are replaced; None:
                 unchanged.
+            protect_labels: Label keys that nodes may not give themselves, with `*` for any text.
+            unprotect_labels: Entries to remove from the protected labels.
         """
-        request = cluster_pb2.UpdateClusterRequest(failover_delay_s=failover_delay_s)
+        request = cluster_pb2.UpdateClusterRequest(
+            failover_delay_s=failover_delay_s,
+            protect_labels=protect_labels,
+            unprotect_labels=unprotect_labels,
+        )
         return await self._call_write(request, write, views.UpdateClusterResponse)
 
     async def get_status(self) -> views.GetStatusResponse:
@@ -113,6 +124,8 @@ class Client(StreamCalls, ChunkedProjectCalls):
         *,
         node_id: str = "",
         node_name: str = "",
+        previous_certificate: bytes = b"",
+        previous_key_signature: bytes = b"",
     ) -> views.JoinResponse:
         """Join as a node or user, authenticated by a token's certificate (`dray.access`).
 
@@ -121,11 +134,15 @@ class Client(StreamCalls, ChunkedProjectCalls):
             write: Write options.
             node_id: Id of the node; empty for a user.
             node_name: Name of the node; empty for a user.
+            previous_certificate: The last certificate of a node that has joined before, PEM.
+            previous_key_signature: The request's signature by its key (`dray.access.key_proof`).
         """
         request = cluster_pb2.JoinRequest(
             certificate_request=certificate_request,
             node_id=id_bytes(node_id) if node_id else b"",
             node_name=node_name,
+            previous_certificate=previous_certificate,
+            previous_key_signature=previous_key_signature,
         )
         return await self._call_write(request, write, views.JoinResponse)
 
@@ -143,6 +160,8 @@ class Client(StreamCalls, ChunkedProjectCalls):
         user: str = "",
         ttl_s: float | None = None,
         uses_max: int | None = None,
+        node: str = "",
+        is_for_migration: bool = False,
     ) -> views.CreateTokenResponse:
         """Register a join token for nodes or a user.
 
@@ -153,6 +172,8 @@ class Client(StreamCalls, ChunkedProjectCalls):
             user: For a user token: the existing user that it logs in as.
             ttl_s: Its TTL, 60 s to 30 d; None: 24 h.
             uses_max: How often it can be used; None: unlimited for nodes, once for a user.
+            node: Admit only this existing node, without its key; by default once.
+            is_for_migration: Also admit registered nodes without a recorded key (`dray secure`).
         """
         request = cluster_pb2.CreateTokenRequest(
             certificate=certificate,
@@ -160,6 +181,8 @@ class Client(StreamCalls, ChunkedProjectCalls):
             user=user,
             ttl_s=ttl_s,
             uses_max=uses_max,
+            node=node,
+            is_for_migration=is_for_migration,
         )
         return await self._call_write(request, write, views.CreateTokenResponse)
 

@@ -10,7 +10,8 @@ import asyncio
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dray.access.authority import create_csr, generate_private_key, private_key_to_pem
+from dray.access.authority import PrivateKey, create_csr, generate_private_key, private_key_to_pem
+from dray.access.key_proof import sign_request
 from dray.access.tls_probe import ProbeResult, probe_scheduler
 from dray.access.token import Token
 from dray.addresses import HostPort
@@ -68,7 +69,14 @@ class JoinResult:
 
 
 async def join_with_token(
-    address: HostPort, text: str, *, node_id: str = "", node_name: str = "", cluster_id: str = ""
+    address: HostPort,
+    text: str,
+    *,
+    node_id: str = "",
+    node_name: str = "",
+    cluster_id: str = "",
+    key: PrivateKey | None = None,
+    previous: Tls | None = None,
 ) -> JoinResult:
     """Join a cluster with a token.
 
@@ -79,6 +87,8 @@ async def join_with_token(
         node_name: The node's name.
         cluster_id: The cluster that this host already belongs to, so that no other admits it; empty
             if none.
+        key: The key to certify; None: a new one. A node must retry a failed join with the same key.
+        previous: The last credentials of a node that has joined before; they prove its identity.
 
     Raises:
         InvalidRequest: The text is not a token.
@@ -88,7 +98,8 @@ async def join_with_token(
             then.
         DrayError: The cluster refused the request.
     """
-    token, key, clock = Token.parse(text), generate_private_key(), SystemClock()
+    token, key, clock = Token.parse(text), key or generate_private_key(), SystemClock()
+    request = create_csr(key)
     tls = token.create_tls_credentials(clock.unix_s())
     if await asyncio.to_thread(probe_scheduler, address, tls) is ProbeResult.OTHER_CLUSTER:
         raise FailedPrecondition(
@@ -99,7 +110,13 @@ async def join_with_token(
         # Try even if the probe was rejected: a new token takes a moment to reach every scheduler.
         async with Client([address], tls=tls, limits=_JOIN_TIMEOUTS) as client:
             client.cluster_id = ClusterId(cluster_id) if cluster_id else None
-            reply = await client.join(create_csr(key), node_id=node_id, node_name=node_name)
+            reply = await client.join(
+                request,
+                node_id=node_id,
+                node_name=node_name,
+                previous_certificate=previous.cert if previous else b"",
+                previous_key_signature=sign_request(request, previous.key) if previous else b"",
+            )
     except Unavailable as error:
         if (
             await asyncio.to_thread(probe_scheduler, address, tls)

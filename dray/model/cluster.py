@@ -61,6 +61,7 @@ class ClusterRecord:
         created_unix_s: When it was created.
         failover_delay_s: How long a node must be down before its tasks are replaced, unless their
             service has a delay of its own.
+        protected_labels: Label keys that nodes cannot give themselves, with `*` for any text.
     """
 
     cluster_id: ClusterId
@@ -73,6 +74,7 @@ class ClusterRecord:
     limits: ClusterLimits = ClusterLimits()
     created_unix_s: float = 0.0
     failover_delay_s: float = 0.0
+    protected_labels: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

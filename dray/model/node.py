@@ -189,6 +189,7 @@ class NodeRecord:
         created_unix_s: When it was registered.
         by: The user who changed it last; empty: unknown.
         is_manager: Its role is manager: its host runs a scheduler, or did lately.
+        key_sha256: SHA-256 of the public key that was last certified for it; empty: unknown.
     """
 
     node_id: NodeId
@@ -203,6 +204,7 @@ class NodeRecord:
     created_unix_s: float = 0.0
     by: str = ""
     is_manager: bool = False
+    key_sha256: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ from .access import JoinResponse as JoinResponse
 from .access import JoinToken as JoinToken
 from .access import ListTokensResponse as ListTokensResponse
 from .access import ListUsersResponse as ListUsersResponse
+from .access import LoginRenewal as LoginRenewal
 from .access import ManagerKeys as ManagerKeys
 from .access import Quota as Quota
 from .access import RemoveTokenResponse as RemoveTokenResponse

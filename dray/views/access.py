@@ -5,6 +5,7 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 
+from dray.names import NodeId
 from dray.views.header import NO_HEADER, ResponseHeader
 
 __all__ = [
@@ -16,6 +17,7 @@ __all__ = [
     "JoinToken",
     "ListTokensResponse",
     "ListUsersResponse",
+    "LoginRenewal",
     "ManagerKeys",
     "Quota",
     "RemoveTokenResponse",
@@ -76,6 +78,8 @@ class JoinToken:
         expires_unix_s: When it expires.
         uses_left: How often it can still be used; None: unlimited.
         created_by: Name of the user who made it.
+        node_id: The only node that it admits, even without that node's key; None: any.
+        is_for_migration: It also admits registered nodes without a recorded key.
     """
 
     token_id: str
@@ -85,6 +89,8 @@ class JoinToken:
     expires_unix_s: float = 0.0
     uses_left: int | None = None
     created_by: str = ""
+    node_id: NodeId | None = None
+    is_for_migration: bool = False
 
     def admits(self, now_unix_s: float) -> bool:
         """Return whether the token is still valid."""
@@ -188,6 +194,21 @@ class Quota:
 
 
 @dataclass(frozen=True, slots=True)
+class LoginRenewal:
+    """A renewed certificate. Open connections with the same key stay valid as long as it does.
+
+    Attributes:
+        key_sha256: SHA-256 of its public key.
+        authority_id: The CA that signed it.
+        expires_unix_s: When it expires.
+    """
+
+    key_sha256: str
+    authority_id: str
+    expires_unix_s: float
+
+
+@dataclass(frozen=True, slots=True)
 class User:
     """A user of the cluster.
 
@@ -200,6 +221,7 @@ class User:
         certified_unix_s: When the user last got a certificate; 0: never.
         quota: What the projects that they may change may use together. None: any amount; in
             `Client.set_user` what the user has, unless the role changes. `Quota()` takes it away.
+        renewals: The latest renewal of each login; `Client.set_user` ignores it.
     """
 
     name: str
@@ -209,6 +231,7 @@ class User:
     valid_from_unix_s: float = 0.0
     certified_unix_s: float = 0.0
     quota: Quota | None = None
+    renewals: tuple[LoginRenewal, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,23 +4,32 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any, Final
+from urllib.parse import unquote
 
 from dray.access.authority import VerifiedCertificate, read_ca_ids, verify_issuer
 from dray.access.identity import REMOVED_NODE_ERROR_KEY, Identity, IdentityKind
+from dray.access.key_proof import compute_key_digest
 from dray.clock import Clock, SystemClock
 from dray.cluster.docker_sockets import access_of
 from dray.errors import PermissionDenied
 from dray.names import NodeId, id_text
+from dray.scheduler.access.core.ca_rotation import ca_id_of
 from dray.scheduler.access.core.permissions import Caller
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Role, User
 
-__all__ = ["Authenticator"]
+__all__ = ["Authenticator", "read_peer_host"]
 
 _CACHED_CERTIFICATES_MAX: Final = 10_000  # certificates that are kept parsed
 _CERTIFICATE_TIME_PRECISION_S: Final = 1.0  # certificates have whole seconds
 # Daemons keep their connections when they renew, and a wrong clock must not disconnect them all.
 _DAEMON_KINDS: Final = (IdentityKind.NODE, IdentityKind.SCHEDULER)
+
+
+def read_peer_host(context: Any) -> str:
+    """Return the IP address that a call comes from; gRPC writes "ipv4:HOST:PORT"."""
+    peer = context.peer() if hasattr(context, "peer") else ""  # streams in memory have none
+    return unquote(peer).partition(":")[2].rpartition(":")[0].strip("[]")
 
 
 class Authenticator:
@@ -67,7 +76,11 @@ class Authenticator:
             raise PermissionDenied("this scheduler does not support this kind of certificate")
         # TLS checks the dates only during the handshake, and a connection can stay open for ever.
         has_expired = self._clock.unix_s() > signed.expires_unix_s
-        if has_expired and signed.identity.kind not in _DAEMON_KINDS:
+        if (
+            has_expired
+            and signed.identity.kind not in _DAEMON_KINDS
+            and not self._is_renewed(context, signed, snapshot)
+        ):
             raise PermissionDenied(
                 f"the certificate of {signed.identity.name} has expired",
                 hint="log in again: `dray login`",
@@ -177,6 +190,20 @@ class Authenticator:
         user = snapshot.users.get(record.by) if record.by else User("", Role.VIEWER)
         return Caller(identity, user, access)
 
+    def _is_renewed(self, context: Any, signed: VerifiedCertificate, snapshot: Snapshot) -> bool:
+        """Return whether a user has a valid certificate for the key of an open connection."""
+        identity = signed.identity
+        if identity is None or identity.kind is not IdentityKind.USER or snapshot.authority is None:
+            return False
+        user = snapshot.users.get(identity.name)
+        key_sha256 = compute_key_digest(context.auth_context()["x509_pem_cert"][0])
+        return user is not None and any(
+            renewal.key_sha256 == key_sha256
+            and renewal.expires_unix_s >= self._clock.unix_s()
+            and renewal.authority_id in map(ca_id_of, snapshot.authority.cluster)
+            for renewal in user.renewals
+        )
+
     def _verify_certificate(
         self, context: Any, snapshot: Snapshot
     ) -> tuple[VerifiedCertificate, bytes]:
@@ -186,7 +213,9 @@ class Authenticator:
         cluster_cas = [ca.certificate for ca in authority.cluster] if authority else []
         trusted = [*cluster_cas, *(token.certificate for token in snapshot.tokens.values())]
         known = self._verified_certificates.get(presented)
-        if known is not None and known[1] in trusted:
+        if known is not None and (
+            known[1] in trusted or self._is_renewed(context, known[0], snapshot)
+        ):
             return known
         signed = verify_issuer(presented, trusted)
         if signed is None:

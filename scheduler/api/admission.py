@@ -2,22 +2,34 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import dataclasses
 
 from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
 
-from dray.access.authority import PublicKey, private_key_to_pem
+from dray.access.authority import (
+    PublicKey,
+    get_ca_subject_name,
+    private_key_to_pem,
+    read_issuer_id,
+    valid_until_unix_s,
+    verify_issuer,
+)
 from dray.access.ca_rotation import build_cross_signed_chain
 from dray.access.identity import Identity, IdentityKind
+from dray.access.key_proof import compute_key_digest, verify_request
 from dray.access.token import compute_token_id
 from dray.api.v1 import cluster_pb2
 from dray.convert import from_proto
 from dray.errors import DrayError, InvalidRequest, PermissionDenied
-from dray.names import ID_BYTES, id_text
+from dray.names import ID_BYTES, NodeId, id_text
 from dray.scheduler.access.certificates import CertificateIssuer
 from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
+from dray.scheduler.api.core.lookup import find_node
 from dray.scheduler.api.writes.core.cluster import access
+from dray.scheduler.api.writes.core.cluster.joining import NodeClaim, admit_node, record_node_key
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.api.writes.handlers import WriteHandlers
 from dray.scheduler.store.core.records import TokenRecord
@@ -27,6 +39,7 @@ from dray.views import (
     JoinToken,
     ListTokensResponse,
     ListUsersResponse,
+    LoginRenewal,
     ManagerKeys,
     RenewCertificateResponse,
     Role,
@@ -37,6 +50,7 @@ from dray.views import (
 __all__ = ["MembershipHandlers"]
 
 _PEM_BYTES_MAX = 4_096
+_RECORD_RENEWAL_TIMEOUT_S = 2.0
 
 
 class MembershipHandlers:
@@ -64,8 +78,10 @@ class MembershipHandlers:
         identity, name = _identity_for_token(token, request)
         if identity.kind is IdentityKind.NODE:
             access.check_node_name(snapshot, identity.name, name)
+        certificate = certificates.sign(request.certificate_request, identity)
+        is_dry_run = request.write.dry_run  # it does not count as a use, so it gets no credentials
         reply = JoinResponse(
-            certificate=certificates.sign(request.certificate_request, identity),
+            certificate=b"" if is_dry_run else certificate,
             authorities=certificates.trust_bundle,
             name=name,
             schedulers=snapshot.scheduler_addresses,
@@ -76,10 +92,10 @@ class MembershipHandlers:
             used = access.use_token(snapshot, token.token_id, reply, call)
             if identity.kind is not IdentityKind.NODE:
                 return used
-            return access.register_node(used, identity.name, name, call)
+            return admit_node(used, token, _verify_claim(request, certificate, snapshot), call)
 
         result = await self._writes.commit_or_dry_run(request, draft)
-        if token.kind is not TokenKind.MANAGER:
+        if token.kind is not TokenKind.MANAGER or is_dry_run:
             return result
         # Added afterwards, because the reply is stored and must not contain keys.
         keys = self._build_manager_keys(certificates)
@@ -100,9 +116,18 @@ class MembershipHandlers:
             certificate=certificates.sign(request.certificate_request, caller),
             authorities=certificates.trust_bundle,
         )
+        key_sha256 = compute_key_digest(reply.certificate)
         if caller.kind is IdentityKind.USER:
-            with contextlib.suppress(DrayError):  # the timestamp is only informational
-                txn = access.certificate_issued_txn(state.snapshot, caller.name, state.now_unix_s)
+            renewal = LoginRenewal(
+                key_sha256, read_issuer_id(reply.certificate), valid_until_unix_s(reply.certificate)
+            )
+            txn = access.certificate_issued_txn(
+                state.snapshot, caller.name, state.now_unix_s, renewal
+            )
+        else:
+            txn = record_node_key(state.snapshot, NodeId(caller.name), key_sha256)
+        with contextlib.suppress(DrayError, TimeoutError):  # renewals must work without a quorum
+            async with asyncio.timeout(_RECORD_RENEWAL_TIMEOUT_S):
                 await self._environment.store.commit(txn)
         return HandlerResult(reply, state)
 
@@ -112,12 +137,19 @@ class MembershipHandlers:
         caller = Identity.parse(request.header.caller)
         kind = _parse_token_kind(request.kind)
         snapshot = self._environment.mirror.snapshot
-        self._check_may_create_token(caller, kind, snapshot)
+        if kind is not TokenKind.WORKER or request.node or request.is_for_migration:
+            self._check_is_admin(caller, snapshot)
         by = caller.name if caller else ""
+        token_id, certificate = _parse_token_certificate(request.certificate, snapshot)
         token = JoinToken(
-            _token_id_from_certificate(request.certificate), kind, request.user, created_by=by
+            token_id,
+            kind,
+            request.user,
+            created_by=by,
+            node_id=find_node(snapshot, request.node).node_id if request.node else None,
+            is_for_migration=request.is_for_migration,
         )
-        record = TokenRecord(token, request.certificate)
+        record = TokenRecord(token, certificate)
         ttl_s = request.ttl_s if request.HasField("ttl_s") else None
         uses_max = request.uses_max if request.HasField("uses_max") else None
 
@@ -179,16 +211,14 @@ class MembershipHandlers:
 
         return await self._writes.commit_or_dry_run(request, draft)
 
-    def _check_may_create_token(
-        self, caller: Identity | None, kind: TokenKind, snapshot: Snapshot
-    ) -> None:
+    def _check_is_admin(self, caller: Identity | None, snapshot: Snapshot) -> None:
         """Refuse a token that would grant more access than its creator has."""
-        if kind is TokenKind.WORKER or caller is None:
+        if caller is None:
             return
         user = snapshot.users.get(caller.name) if caller.kind is IdentityKind.USER else None
         if user is None or user.role is not Role.ADMIN:
             raise PermissionDenied(
-                "only an admin may create tokens for managers and users",
+                "only an admin may create tokens for managers, users and existing nodes",
                 hint="workers join without `--manager`",
             )
 
@@ -214,6 +244,26 @@ def _identity_for_token(token: JoinToken, request: cluster_pb2.JoinRequest) -> t
     return Identity(IdentityKind.NODE, id_text(request.node_id)), request.node_name
 
 
+def _verify_claim(
+    request: cluster_pb2.JoinRequest, certificate: bytes, snapshot: Snapshot
+) -> NodeClaim:
+    """Return what a joining host has proven; `certificate` is the one that it would get."""
+    node_id, previous = NodeId(id_text(request.node_id)), request.previous_certificate
+    claim = NodeClaim(node_id, request.node_name, compute_key_digest(certificate))
+    if not verify_request(request.certificate_request, request.previous_key_signature, previous):
+        return claim
+    signed = verify_issuer(previous, _list_cluster_cas(snapshot))
+    return dataclasses.replace(
+        claim,
+        previous_key_sha256=compute_key_digest(previous),
+        is_certified=signed is not None and signed.identity == Identity(IdentityKind.NODE, node_id),
+    )
+
+
+def _list_cluster_cas(snapshot: Snapshot) -> list[bytes]:
+    return [ca.certificate for ca in snapshot.authority.cluster] if snapshot.authority else []
+
+
 def _parse_token_kind(value: int) -> TokenKind:
     try:
         return TokenKind(value)
@@ -223,14 +273,25 @@ def _parse_token_kind(value: int) -> TokenKind:
         ) from error
 
 
-def _token_id_from_certificate(certificate: bytes) -> str:
-    """Return the id of the token with this certificate."""
+def _parse_token_certificate(certificate: bytes, snapshot: Snapshot) -> tuple[str, bytes]:
+    """Return a token's id, and its certificate without anything that follows it.
+
+    Every scheduler trusts it in TLS, so one that can be mistaken for a CA would lock everyone out.
+    """
     try:
         if len(certificate) > _PEM_BYTES_MAX:
             raise ValueError("too long")
-        key = x509.load_pem_x509_certificate(certificate).public_key()
+        parsed = x509.load_pem_x509_certificate(certificate)
+        key = parsed.public_key()
     except ValueError as error:
         raise InvalidRequest("certificate is not PEM", context={"field": "certificate"}) from error
     if not isinstance(key, PublicKey):
         raise InvalidRequest("a token needs an ECDSA key", context={"field": "certificate"})
-    return compute_token_id(key)
+    is_ca = compute_key_digest(certificate) in map(compute_key_digest, _list_cluster_cas(snapshot))
+    if is_ca or parsed.subject != get_ca_subject_name(key):
+        raise InvalidRequest(
+            "the certificate is not that of a token",
+            hint="`Token.derive_ca` creates it",
+            context={"field": "certificate"},
+        )
+    return compute_token_id(key), parsed.public_bytes(Encoding.PEM)

@@ -44,6 +44,7 @@ from dray.errors import (
 )
 from dray.model import SlotKey
 from dray.names import ID_BYTES, TaskId, id_bytes, id_text
+from dray.scheduler.access.callers import read_peer_host
 from dray.scheduler.access.core.lost_rights import has_lost_rights
 from dray.scheduler.access.core.permissions import Caller, authorize
 from dray.scheduler.access.stream_guard import guard_stream
@@ -57,6 +58,7 @@ from dray.scheduler.api.context import (
 from dray.scheduler.api.core.etcd_servers import etcd_disk_full_message
 from dray.scheduler.api.core.interfaces import LeaderInfo
 from dray.scheduler.api.response_filter import filter_response
+from dray.scheduler.nodes.roles import scheduler_hosts
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = [
@@ -246,8 +248,12 @@ class RpcMiddleware:
             _CALLER.set(caller)
             if (rechecks := _RECHECKS.get(None)) is not None:
                 environment.log.info("stream opened", **line.fields)
-                opener = self._find_forwarded_user(caller, request) or caller
-                rechecks.append(partial(self._reauthorize, opener, method, request, context, line))
+                if _is_scheduler(caller):
+                    opener = self._find_forwarded_user(request) or caller
+                    identify = partial(self._identify_forwarded, opener, request, context, line)
+                else:
+                    opener, identify = caller, partial(self._authenticate, request, context, line)
+                rechecks.append(partial(self._reauthorize, opener, identify, method, request, line))
             yield line
 
     def _authenticate(self, request: Any, context: Any, line: SummaryLogLine) -> Caller:
@@ -262,14 +268,16 @@ class RpcMiddleware:
             raise
 
     def _reauthorize(
-        self, opener: Caller, method: str, request: Any, context: Any, line: SummaryLogLine
+        self,
+        opener: Caller,
+        identify: Callable[[], Caller],
+        method: str,
+        request: Any,
+        line: SummaryLogLine,
     ) -> None:
         """Raise PermissionDenied if a stream's caller has fewer rights than when it was opened."""
         try:
-            caller = self._authenticate(request, context, line)
-            if _is_scheduler(caller) and opener.user is not None:
-                user = self._environment.mirror.snapshot.users.get(opener.user.name)
-                caller = dataclasses.replace(opener, user=user)
+            caller = identify()
             _authorize_request(caller, method, request)
             # Responses are filtered by the opener's rights, so being authorized is not enough.
             if opener.user and caller.user and has_lost_rights(opener.user, caller.user):
@@ -281,12 +289,23 @@ class RpcMiddleware:
             self._environment.log.warning("stream revoked", **line.fields, reason=error.message)
             raise
 
-    def _find_forwarded_user(self, caller: Caller, request: Any) -> Caller | None:
+    def _identify_forwarded(
+        self, opener: Caller, request: Any, context: Any, line: SummaryLogLine
+    ) -> Caller:
+        """Return the current rights of the user whose stream another scheduler forwards."""
+        snapshot = self._environment.mirror.snapshot
+        # A running manager keeps its connections during a CA rotation, with the old certificate.
+        if read_peer_host(context) not in scheduler_hosts(snapshot):
+            self._authenticate(request, context, line)
+        user = snapshot.users.get(opener.user.name) if opener.user else None
+        return dataclasses.replace(opener, user=user)
+
+    def _find_forwarded_user(self, request: Any) -> Caller | None:
         """Return the user for whom another scheduler calls.
 
         The leader rechecks that user too, since the other scheduler may be cut off from the store.
         """
-        identity = Identity.parse(request.header.caller) if _is_scheduler(caller) else None
+        identity = Identity.parse(request.header.caller)
         if identity is None or identity.kind is not IdentityKind.USER:
             return None
         user = self._environment.mirror.snapshot.users.get(identity.name)

@@ -39,8 +39,9 @@ _RECHECK_INTERVAL_S: Final = 10.0  # how soon an expired grace period is noticed
 class RoleTracker:
     """Finds nodes whose role has changed, by comparing successive snapshots."""
 
-    def __init__(self) -> None:
-        """Start with no history."""
+    def __init__(self, get_peer_host: Callable[[NodeId], str] = lambda _: "") -> None:
+        """Start with no history; `get_peer_host` returns the source address of a node's stream."""
+        self._get_peer_host = get_peer_host
         self._no_scheduler_since_s: dict[NodeId, float] = {}
         self._sole_node_id: NodeId | None = None  # a manager only for being the only node
 
@@ -68,11 +69,29 @@ class RoleTracker:
             info = observations.node_info(node_id)
             if info is None:
                 continue
-            has_scheduler = info.advertise_address in hosts or record.name in hosts
+            address = info.advertise_address
+            has_scheduler = record.name in hosts or (
+                address in hosts
+                and self._is_address_credible(record, address, snapshot, observations)
+            )
             is_manager = self._is_manager(record, now_s, has_scheduler, is_only)
             if is_manager is not record.is_manager:
                 updated.append(replace(record, is_manager=is_manager))
         return [node for node in updated if node_key(node.node_id) not in snapshot.damaged]
+
+    def _is_address_credible(
+        self, record: NodeRecord, address: str, snapshot: Snapshot, observations: Observations
+    ) -> bool:
+        """Return False if a worker may be reporting a manager's address to attract its tasks."""
+        if snapshot.authority is None or record.is_manager:
+            return True
+        if self._get_peer_host(record.node_id) == address:
+            return True
+        # Behind NAT the source differs. Then the address must be known to be no other manager's.
+        infos = (
+            observations.node_info(key) for key, node in snapshot.nodes.items() if node.is_manager
+        )
+        return all(info is not None and info.advertise_address != address for info in infos)
 
     def _is_manager(
         self, record: NodeRecord, now_s: float, has_scheduler: bool, is_only: bool
@@ -110,7 +129,7 @@ async def sync_node_roles(
     log: Logger,
 ) -> None:
     """Write the role of each node whenever it changes, until cancelled."""
-    roles = RoleTracker()
+    roles = RoleTracker(streams.get_peer_host)
     fence = Compare(
         LEADER_KEY, CompareField.CREATE_REVISION, StoreRevision(streams.epoch.create_revision)
     )

@@ -13,7 +13,6 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, TypeAlias
-from urllib.parse import unquote
 
 import grpc
 
@@ -41,7 +40,7 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId, SchedulerId, TaskId, id_bytes, id_text
-from dray.scheduler.access.callers import Authenticator
+from dray.scheduler.access.callers import Authenticator, read_peer_host
 from dray.scheduler.access.core.ca_rotation import active_cas, ca_id_of
 from dray.scheduler.access.stream_guard import guard_stream
 from dray.scheduler.api.core.interfaces import Leadership
@@ -257,7 +256,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             return
         node = hello.node
         if original := await streams.find_original_of_clone(
-            node.node_id, node.boot_id, _peer_host(context)
+            node.node_id, node.boot_id, read_peer_host(context)
         ):
             text = f"this host is a copy of {node.name}, which runs at {original}"
             await self._write(context, m.Refused(m.RefusedReason.CLONE, text, 30.0), None)
@@ -267,7 +266,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         if not isinstance(opened, NodeConnection):
             await self._write(context, opened, None)
             return
-        opened.peer_host = _peer_host(context)
+        opened.peer_host = read_peer_host(context)
         try:
             # `NodeStreams` ends a removed node's session, with the order to stop its tasks.
             async with self._guard_certificate(context, node.node_id):
@@ -289,7 +288,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             await context.abort(grpc.StatusCode(_grpc_status(error)), str(error))
             raise
         original = await streams.find_original_of_clone(
-            node_id, request.boot_id, _peer_host(context)
+            node_id, request.boot_id, read_peer_host(context)
         )
         return node_pb2.CheckIdentityResponse(original_address=original)
 
@@ -321,6 +320,12 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         try:
             admitted = await self._admit(hello, streams)
             if not isinstance(admitted, m.Refused | m.NotLeader):
+                if ignored := dict(hello.node.labels).keys() - dict(admitted.record.labels).keys():
+                    self._log.warning(
+                        "protected labels ignored",
+                        node=admitted.record.name,
+                        labels=sorted(ignored),
+                    )
                 async with self._loop_throttle:
                     push = build_assignment_push(self._get_snapshot(), hello.node.node_id)
                     welcome = self._build_welcome(admitted, hello, streams)
@@ -381,6 +386,14 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         """Like `_check_caller`, but also refuse a node that was removed."""
         if self._authenticator is not None:
             self._authenticator.check_caller_is_node(context, node_id)
+            self._authenticator.check_node_is_registered(node_id)
+
+    def _recheck_member(self, context: Any, node_id: NodeId) -> None:
+        """Like `_check_member`; a stream outlives its CA if the node has moved to a newer one."""
+        info = self._current_streams().observations.node_info(node_id)
+        if info is None or info.authority_id not in self._trusted_ca_ids(self._get_snapshot()):
+            self._check_caller(context, node_id)
+        if self._authenticator is not None:
             self._authenticator.check_node_is_registered(node_id)
 
     def _guard_certificate(
@@ -637,7 +650,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
                 self._get_snapshot(), observed.attempts, platforms, node_id, task_id, engines_down
             )
             async with (
-                guard_stream(partial(self._check_member, context, node_id)),
+                guard_stream(partial(self._recheck_member, context, node_id)),
                 contextlib.aclosing(self._image_copies.stream_archive(sources)) as pieces,
             ):
                 async for piece in pieces:
@@ -664,7 +677,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             await context.abort(grpc.StatusCode(_grpc_status(error)), str(error))
         else:
             with contextlib.suppress(PermissionDenied):  # the user's call reports a lost node
-                async with guard_stream(partial(self._check_member, context, node_id)):
+                async with guard_stream(partial(self._recheck_member, context, node_id)):
                     await relay.serve(context)
 
 
@@ -674,12 +687,6 @@ def _check_connected(streams: NodeStreams, node_id: NodeId, life: int) -> None:
     if not observations.is_connected(node_id) or observations.incarnation_of(node_id) != life:
         name = streams.node_name_of(node_id)
         raise PermissionDenied(f"node {name} is not connected with boot number {life}")
-
-
-def _peer_host(context: Any) -> str:
-    """Return the IP address that a call comes from; gRPC writes "ipv4:HOST:PORT"."""
-    peer = context.peer() if hasattr(context, "peer") else ""  # streams in memory have none
-    return unquote(peer).partition(":")[2].rpartition(":")[0].strip("[]")
 
 
 def _decode_and_dispatch(streams: NodeStreams, link: NodeConnection, request: Any) -> None:

@@ -331,6 +331,11 @@ class NodeStreams:
             if self._connection_of(node_id)
         ]
 
+    def get_peer_host(self, node_id: NodeId) -> str:
+        """Return the IP address that a node's stream comes from; empty: unknown."""
+        link = self._connection_of(node_id)
+        return link.peer_host if link else ""
+
     def connected_nodes_after(self, node_id: NodeId, count: int) -> list[NodeId]:
         """Return up to `count` other nodes with a stream that is up, next in the ring of ids."""
         others = (

@@ -4147,6 +4147,8 @@ class UpdateClusterRequest(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     WRITE_FIELD_NUMBER: _builtins.int
     FAILOVER_DELAY_S_FIELD_NUMBER: _builtins.int
+    PROTECT_LABELS_FIELD_NUMBER: _builtins.int
+    UNPROTECT_LABELS_FIELD_NUMBER: _builtins.int
     failover_delay_s: _builtins.float
     """How long a node must be down before its tasks are replaced, 0 to 86,400 s."""
     @_builtins.property
@@ -4157,16 +4159,26 @@ class UpdateClusterRequest(_message.Message):
     def write(self) -> _types_pb2.WriteOptions:
         """How it is written."""
 
+    @_builtins.property
+    def protect_labels(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Entries to add to `ClusterRecord.protected_labels`."""
+
+    @_builtins.property
+    def unprotect_labels(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Entries to remove from it."""
+
     def __init__(
         self,
         *,
         header: _types_pb2.RequestHeader | None = ...,
         write: _types_pb2.WriteOptions | None = ...,
         failover_delay_s: _builtins.float | None = ...,
+        protect_labels: _abc.Iterable[_builtins.str] | None = ...,
+        unprotect_labels: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "failover_delay_s", b"failover_delay_s", "header", b"header", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "failover_delay_s", b"failover_delay_s", "header", b"header", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "failover_delay_s", b"failover_delay_s", "header", b"header", "protect_labels", b"protect_labels", "unprotect_labels", b"unprotect_labels", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__failover_delay_s: _TypeAlias = _typing.Literal["failover_delay_s"]  # noqa: Y015
     _WhichOneofArgType__failover_delay_s: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s"]  # noqa: Y015
@@ -5653,6 +5665,8 @@ class JoinToken(_message.Message):
     EXPIRES_UNIX_S_FIELD_NUMBER: _builtins.int
     USES_LEFT_FIELD_NUMBER: _builtins.int
     CREATED_BY_FIELD_NUMBER: _builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    IS_FOR_MIGRATION_FIELD_NUMBER: _builtins.int
     token_id: _builtins.str
     """Identifies it: the beginning of its certificate's digest, 16 hexadecimal digits."""
     kind: Global___TokenKind.ValueType
@@ -5667,6 +5681,10 @@ class JoinToken(_message.Message):
     """How often it can still be used. Absent: as often as it is needed."""
     created_by: _builtins.str
     """Name of the user who made it."""
+    node_id: _builtins.bytes
+    """The only node that it admits; empty: any new one, and known ones that have their key."""
+    is_for_migration: _builtins.bool
+    """It also admits registered nodes without a recorded key, after `dray secure`."""
     def __init__(
         self,
         *,
@@ -5677,10 +5695,12 @@ class JoinToken(_message.Message):
         expires_unix_s: _builtins.float = ...,
         uses_left: _builtins.int | None = ...,
         created_by: _builtins.str = ...,
+        node_id: _builtins.bytes = ...,
+        is_for_migration: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_uses_left", b"_uses_left", "uses_left", b"uses_left"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_uses_left", b"_uses_left", "created_by", b"created_by", "created_unix_s", b"created_unix_s", "expires_unix_s", b"expires_unix_s", "kind", b"kind", "token_id", b"token_id", "user", b"user", "uses_left", b"uses_left"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_uses_left", b"_uses_left", "created_by", b"created_by", "created_unix_s", b"created_unix_s", "expires_unix_s", b"expires_unix_s", "is_for_migration", b"is_for_migration", "kind", b"kind", "node_id", b"node_id", "token_id", b"token_id", "user", b"user", "uses_left", b"uses_left"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__uses_left: _TypeAlias = _typing.Literal["uses_left"]  # noqa: Y015
     _WhichOneofArgType__uses_left: _TypeAlias = _typing.Literal["_uses_left", b"_uses_left"]  # noqa: Y015
@@ -5699,6 +5719,8 @@ class JoinRequest(_message.Message):
     CERTIFICATE_REQUEST_FIELD_NUMBER: _builtins.int
     NODE_ID_FIELD_NUMBER: _builtins.int
     NODE_NAME_FIELD_NUMBER: _builtins.int
+    PREVIOUS_CERTIFICATE_FIELD_NUMBER: _builtins.int
+    PREVIOUS_KEY_SIGNATURE_FIELD_NUMBER: _builtins.int
     certificate_request: _builtins.bytes
     """PKCS #10 request in DER, signed by the key that the certificate will be for. Its names are
     ignored: the token says who the caller becomes.
@@ -5707,6 +5729,12 @@ class JoinRequest(_message.Message):
     """Id that the node keeps in its folder. Empty for persons."""
     node_name: _builtins.str
     """Name of the machine. Empty for persons."""
+    previous_certificate: _builtins.bytes
+    """For a node that has joined before: its last certificate, PEM. It may have expired."""
+    previous_key_signature: _builtins.bytes
+    """ECDSA signature (SHA-256) by that certificate's key, of "dray rejoin", a zero byte and
+    `certificate_request`.
+    """
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -5723,10 +5751,12 @@ class JoinRequest(_message.Message):
         certificate_request: _builtins.bytes = ...,
         node_id: _builtins.bytes = ...,
         node_name: _builtins.str = ...,
+        previous_certificate: _builtins.bytes = ...,
+        previous_key_signature: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_request", b"certificate_request", "header", b"header", "node_id", b"node_id", "node_name", b"node_name", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_request", b"certificate_request", "header", b"header", "node_id", b"node_id", "node_name", b"node_name", "previous_certificate", b"previous_certificate", "previous_key_signature", b"previous_key_signature", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5901,6 +5931,8 @@ class CreateTokenRequest(_message.Message):
     USER_FIELD_NUMBER: _builtins.int
     TTL_S_FIELD_NUMBER: _builtins.int
     USES_MAX_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    IS_FOR_MIGRATION_FIELD_NUMBER: _builtins.int
     certificate: _builtins.bytes
     """Certificate of the token, which signs those that its users show, PEM."""
     kind: Global___TokenKind.ValueType
@@ -5911,6 +5943,10 @@ class CreateTokenRequest(_message.Message):
     """How long it lasts, 60 s to 30 d. Absent: 24 h."""
     uses_max: _builtins.int
     """How often it can be used, 1 to 1,000. Absent: machines as often as needed, a person once."""
+    node: _builtins.str
+    """Name or id of the only node that it admits, without that node's key; by default once."""
+    is_for_migration: _builtins.bool
+    """It also admits registered nodes without a recorded key, after `dray secure`."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -5929,10 +5965,12 @@ class CreateTokenRequest(_message.Message):
         user: _builtins.str = ...,
         ttl_s: _builtins.float | None = ...,
         uses_max: _builtins.int | None = ...,
+        node: _builtins.str = ...,
+        is_for_migration: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_ttl_s", b"_ttl_s", "_uses_max", b"_uses_max", "header", b"header", "ttl_s", b"ttl_s", "uses_max", b"uses_max", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_ttl_s", b"_ttl_s", "_uses_max", b"_uses_max", "certificate", b"certificate", "header", b"header", "kind", b"kind", "ttl_s", b"ttl_s", "user", b"user", "uses_max", b"uses_max", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_ttl_s", b"_ttl_s", "_uses_max", b"_uses_max", "certificate", b"certificate", "header", b"header", "is_for_migration", b"is_for_migration", "kind", b"kind", "node", b"node", "ttl_s", b"ttl_s", "user", b"user", "uses_max", b"uses_max", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__ttl_s: _TypeAlias = _typing.Literal["ttl_s"]  # noqa: Y015
     _WhichOneofArgType__ttl_s: _TypeAlias = _typing.Literal["_ttl_s", b"_ttl_s"]  # noqa: Y015
@@ -6092,6 +6130,36 @@ class RemoveTokenResponse(_message.Message):
 Global___RemoveTokenResponse: _TypeAlias = RemoveTokenResponse  # noqa: Y015
 
 @_typing.final
+class LoginRenewal(_message.Message):
+    """A renewed certificate. Connections that were opened with the same key stay valid as long as it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_SHA256_FIELD_NUMBER: _builtins.int
+    AUTHORITY_ID_FIELD_NUMBER: _builtins.int
+    EXPIRES_UNIX_S_FIELD_NUMBER: _builtins.int
+    key_sha256: _builtins.str
+    """SHA-256 of its public key, hexadecimal."""
+    authority_id: _builtins.str
+    """The CA that signed it."""
+    expires_unix_s: _builtins.float
+    """When it expires."""
+    def __init__(
+        self,
+        *,
+        key_sha256: _builtins.str = ...,
+        authority_id: _builtins.str = ...,
+        expires_unix_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["authority_id", b"authority_id", "expires_unix_s", b"expires_unix_s", "key_sha256", b"key_sha256"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LoginRenewal: _TypeAlias = LoginRenewal  # noqa: Y015
+
+@_typing.final
 class User(_message.Message):
     """Somebody who uses the cluster."""
 
@@ -6104,6 +6172,7 @@ class User(_message.Message):
     VALID_FROM_UNIX_S_FIELD_NUMBER: _builtins.int
     CERTIFIED_UNIX_S_FIELD_NUMBER: _builtins.int
     QUOTA_FIELD_NUMBER: _builtins.int
+    RENEWALS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Lower-case letters, digits, '.', '_', '-' and '@'; at most 63."""
     role: Global___Role.ValueType
@@ -6124,6 +6193,10 @@ class User(_message.Message):
         `SetUserRequest` what the user has, unless the role changes. An empty one takes it away.
         """
 
+    @_builtins.property
+    def renewals(self) -> _containers.RepeatedCompositeFieldContainer[Global___LoginRenewal]:
+        """The latest renewal of each login, at most 16. Ignored in `SetUserRequest`."""
+
     def __init__(
         self,
         *,
@@ -6134,10 +6207,11 @@ class User(_message.Message):
         valid_from_unix_s: _builtins.float = ...,
         certified_unix_s: _builtins.float = ...,
         quota: Global___Quota | None = ...,
+        renewals: _abc.Iterable[Global___LoginRenewal] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["quota", b"quota"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certified_unix_s", b"certified_unix_s", "created_unix_s", b"created_unix_s", "name", b"name", "projects", b"projects", "quota", b"quota", "role", b"role", "valid_from_unix_s", b"valid_from_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certified_unix_s", b"certified_unix_s", "created_unix_s", b"created_unix_s", "name", b"name", "projects", b"projects", "quota", b"quota", "renewals", b"renewals", "role", b"role", "valid_from_unix_s", b"valid_from_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

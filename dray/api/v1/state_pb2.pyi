@@ -1356,6 +1356,7 @@ class NodeRecord(_message.Message):
     CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
     BY_FIELD_NUMBER: _builtins.int
     IS_MANAGER_FIELD_NUMBER: _builtins.int
+    KEY_SHA256_FIELD_NUMBER: _builtins.int
     node_id: _builtins.bytes
     """Its id."""
     cluster_id: _builtins.bytes
@@ -1376,6 +1377,8 @@ class NodeRecord(_message.Message):
     """The user who changed it last; empty: it is not known."""
     is_manager: _builtins.bool
     """Its role is manager: its machine runs a scheduler, or did lately."""
+    key_sha256: _builtins.str
+    """SHA-256 of the public key that was last certified for it; empty: unknown."""
     @_builtins.property
     def labels(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
         """What the operator and the node's command line gave it."""
@@ -1399,10 +1402,11 @@ class NodeRecord(_message.Message):
         created_unix_s: _builtins.float = ...,
         by: _builtins.str = ...,
         is_manager: _builtins.bool = ...,
+        key_sha256: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["availability", b"availability", "by", b"by", "certificate_sha256", b"certificate_sha256", "cluster_id", b"cluster_id", "created_unix_s", b"created_unix_s", "is_manager", b"is_manager", "labels", b"labels", "name", b"name", "node_id", b"node_id", "subnet", b"subnet", "subnet6", b"subnet6", "taints", b"taints"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["availability", b"availability", "by", b"by", "certificate_sha256", b"certificate_sha256", "cluster_id", b"cluster_id", "created_unix_s", b"created_unix_s", "is_manager", b"is_manager", "key_sha256", b"key_sha256", "labels", b"labels", "name", b"name", "node_id", b"node_id", "subnet", b"subnet", "subnet6", b"subnet6", "taints", b"taints"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1595,6 +1599,7 @@ class ClusterRecord(_message.Message):
     LIMITS_FIELD_NUMBER: _builtins.int
     CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
     FAILOVER_DELAY_S_FIELD_NUMBER: _builtins.int
+    PROTECTED_LABELS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """Random id, made once by `dray init`."""
     generation: _builtins.int
@@ -1617,6 +1622,10 @@ class ClusterRecord(_message.Message):
     def limits(self) -> Global___ClusterLimits:
         """Limits."""
 
+    @_builtins.property
+    def protected_labels(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Label keys that nodes cannot give themselves, with `*` for any text."""
+
     def __init__(
         self,
         *,
@@ -1630,10 +1639,11 @@ class ClusterRecord(_message.Message):
         limits: Global___ClusterLimits | None = ...,
         created_unix_s: _builtins.float = ...,
         failover_delay_s: _builtins.float = ...,
+        protected_labels: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "generation", b"generation", "limits", b"limits", "node_prefix_length", b"node_prefix_length", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "cluster_id", b"cluster_id", "created_unix_s", b"created_unix_s", "failover_delay_s", b"failover_delay_s", "generation", b"generation", "limits", b"limits", "min_version", b"min_version", "node_prefix_length", b"node_prefix_length", "range6_cidr", b"range6_cidr", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "cluster_id", b"cluster_id", "created_unix_s", b"created_unix_s", "failover_delay_s", b"failover_delay_s", "generation", b"generation", "limits", b"limits", "min_version", b"min_version", "node_prefix_length", b"node_prefix_length", "protected_labels", b"protected_labels", "range6_cidr", b"range6_cidr", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__generation: _TypeAlias = _typing.Literal["generation"]  # noqa: Y015
     _WhichOneofArgType__generation: _TypeAlias = _typing.Literal["_generation", b"_generation"]  # noqa: Y015

@@ -14,11 +14,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, TypeAlias
 
-from dray.access.identity import parse_user_name
+from dray.access.identity import Identity, IdentityKind, parse_user_name
 from dray.api.v1 import cluster_pb2, types_pb2
 from dray.convert import from_proto, refuse_unknown_fields
 from dray.convert.wire import SOURCE_BYTES_MAX
-from dray.errors import InvalidRequest, NotFound, NotLeader, RevisionConflict
+from dray.errors import InvalidRequest, NotFound, NotLeader, PermissionDenied, RevisionConflict
 from dray.model import (
     Availability,
     ConfigSpec,
@@ -270,6 +270,12 @@ class WriteHandlers:
     async def update_node(self, request: cluster_pb2.UpdateNodeRequest) -> HandlerResult:
         """Change a node's labels, taints or availability."""
         change = _parse_node_change(request)
+        caller = Identity.parse(request.header.caller)
+        is_from_node = caller is not None and caller.kind is IdentityKind.NODE
+        if is_from_node and change != nodes.NodeChange(availability=Availability.DRAIN):
+            raise PermissionDenied(  # any other change could attract tasks, and their secrets
+                "a node may only drain itself", hint="log in as an admin or operator: `dray login`"
+            )
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return nodes.update_node(snapshot, request.node, change, call)
@@ -380,7 +386,13 @@ class WriteHandlers:
         delay_s = request.failover_delay_s if request.HasField("failover_delay_s") else None
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
-            return update_cluster(snapshot, call, failover_delay_s=delay_s)
+            return update_cluster(
+                snapshot,
+                call,
+                failover_delay_s=delay_s,
+                protected=request.protect_labels,
+                unprotected=request.unprotect_labels,
+            )
 
         return await self.commit_or_dry_run(request, draft)
 

@@ -28,6 +28,7 @@ from dray.model import (
     string_map,
 )
 from dray.names import NodeId, check_label
+from dray.scheduler.nodes.core.protected_labels import is_label_protected
 from dray.scheduler.nodes.core.subnets import subnet6_of, subnet_count, subnet_of
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import node_key, node_name_key, subnet_key
@@ -125,7 +126,8 @@ def find_or_register(
 ) -> Registration | Refused:
     """Return a node's record, or a new one if the node asks to be registered.
 
-    Labels from the node's command line are added if the record has no value for them.
+    Labels from the node's command line are added if the record has no value for them, and
+    their keys are not protected.
 
     Args:
         hello: The node's Hello, which `check_hello` has accepted.
@@ -138,9 +140,12 @@ def find_or_register(
             just be missing from a restored backup.
     """
     info = hello.node
+    own_labels = {
+        key: value for key, value in info.labels if not is_label_protected(snapshot.cluster, key)
+    }
     record = snapshot.nodes.get(info.node_id)
     if record is not None:
-        labels = string_map({**dict(info.labels), **dict(record.labels)})
+        labels = string_map({**own_labels, **dict(record.labels)})
         if labels == record.labels:
             return Registration(record)
         key = node_key(info.node_id)
@@ -174,7 +179,7 @@ def find_or_register(
             _RETRY_DELAY_AFTER_JOIN_S,
         )
     return register_new_node(
-        snapshot, info.node_id, info.name, now_unix_s, labels=info.labels, taken=taken
+        snapshot, info.node_id, info.name, now_unix_s, labels=string_map(own_labels), taken=taken
     )
 
 
@@ -185,6 +190,7 @@ def register_new_node(
     now_unix_s: float,
     *,
     labels: StringMap = (),
+    key_sha256: str = "",
     taken: Collection[int] = frozenset(),
 ) -> Registration | Refused:
     """Build the record and transaction that register a new node with a free subnet."""
@@ -218,6 +224,7 @@ def register_new_node(
         subnet6_of(cluster, free),
         labels=labels,
         created_unix_s=now_unix_s,
+        key_sha256=key_sha256,
     )
     puts = (
         Put(node_key(node_id), encode(record)),

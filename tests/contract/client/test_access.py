@@ -70,27 +70,28 @@ async def joined(made, token, **node):
 
 async def test_a_machine_joins_and_renews_its_certificate(authority):
     """A token lets machines in, as nodes and as nothing else."""
-    async with cluster(authority=authority) as made:
-        await with_nodes(made, 1)
-        async with made.client(tls=user(authority, "root")) as root:
-            token = await token_for(root, authority, TokenKind.WORKER)
-            reply, machine = await joined(made, token, node_id=node_id(1), node_name="n1")
-            assert reply.name == "n1"
-            assert reply.manager_keys is None
-            async with made.client(tls=machine) as client:
-                renewed = await client.renew_certificate(create_csr(generate_private_key()))
-                assert renewed.certificate != reply.certificate
-                with pytest.raises(PermissionDenied):
-                    await client.list_nodes()
-                # `dray leave` drains and removes its own machine, and no other.
-                await client.update_node(node_id(1), availability=Availability.DRAIN)
-                with pytest.raises(PermissionDenied):
-                    await client.update_node("n1", availability=Availability.ACTIVE)
-                with pytest.raises(PermissionDenied):
-                    await client.join(create_csr(generate_private_key()))
-            with pytest.raises(DrayError) as taken:
-                await joined(made, token, node_id=node_id(2), node_name="n1")
-            assert taken.value.code is ErrorCode.ALREADY_EXISTS
+    async with (
+        cluster(authority=authority) as made,
+        made.client(tls=user(authority, "root")) as root,
+    ):
+        token = await token_for(root, authority, TokenKind.WORKER)
+        reply, machine = await joined(made, token, node_id=node_id(1), node_name="n1")
+        assert reply.name == "n1"
+        assert reply.manager_keys is None
+        async with made.client(tls=machine) as client:
+            renewed = await client.renew_certificate(create_csr(generate_private_key()))
+            assert renewed.certificate != reply.certificate
+            with pytest.raises(PermissionDenied):
+                await client.list_nodes()
+            # `dray leave` drains and removes its own machine, and no other.
+            await client.update_node(node_id(1), availability=Availability.DRAIN)
+            with pytest.raises(PermissionDenied):
+                await client.update_node("n1", availability=Availability.ACTIVE)
+            with pytest.raises(PermissionDenied):
+                await client.join(create_csr(generate_private_key()))
+        with pytest.raises(DrayError) as taken:
+            await joined(made, token, node_id=node_id(2), node_name="n1")
+        assert taken.value.code is ErrorCode.ALREADY_EXISTS
 
 
 async def test_a_manager_gets_the_keys_of_the_store(authority):

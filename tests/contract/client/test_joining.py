@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.access.authority import CertificateAuthority
+from dray.access.authority import CertificateAuthority, generate_private_key
 from dray.client.joining import join_with_token
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition
@@ -26,13 +26,14 @@ async def test_a_machine_whose_clock_is_off_is_told() -> None:
         async with made.client(tls=user(authority, "root")) as root:
             token = await token_for(root, authority, TokenKind.WORKER)
         made.clock.ahead_s = 3_000.0
+        key = generate_private_key()
         with pytest.raises(FailedPrecondition, match="clock is 50 min behind the cluster's"):
             await join_with_token(
-                made.first.address, token.text, node_id=node_id(1), node_name="n1"
+                made.first.address, token.text, node_id=node_id(1), node_name="n1", key=key
             )
         made.clock.ahead_s = 0.0
         found = await join_with_token(
-            made.first.address, token.text, node_id=node_id(1), node_name="n1"
+            made.first.address, token.text, node_id=node_id(1), node_name="n1", key=key
         )
         assert found.reply.name == "n1"
 

@@ -9,8 +9,9 @@ from dataclasses import replace
 import pytest
 from structlog.testing import capture_logs
 
-from dray.access.authority import CERTIFICATE_VALIDITY_S, CertificateAuthority
+from dray.access.authority import CERTIFICATE_VALIDITY_S, CertificateAuthority, create_csr
 from dray.access.identity import IdentityKind
+from dray.access.key_proof import load_private_key
 from dray.clock import SystemClock
 from dray.errors import PermissionDenied
 from dray.scheduler.access.certificates import encrypt_ca
@@ -193,6 +194,24 @@ async def test_expiry_ends_streams_and_later_calls_on_the_same_connection():
         for call in (read_all(watch), eve.list_nodes()):
             with pytest.raises(PermissionDenied, match="has expired"):
                 await call
+
+
+async def test_a_renewal_extends_the_connections_of_that_login_only():
+    """Another key of the same user may be a stolen one."""
+    async with connect_eve() as (made, other_login, _):
+        tls = shown_by(made.first.certificates.signing_ca, IdentityKind.USER, "eve")
+        async with made.client(made.first, tls=tls) as eve:
+            await asyncio.gather(eve.list_nodes(), other_login.list_nodes())
+            made.clock.ahead_s = 3_600.0
+            await eve.renew_certificate(create_csr(load_private_key(tls.key)))
+            await wait_until(lambda: made.first.mirror.snapshot.users["eve"].renewals)
+            made.clock.ahead_s = CERTIFICATE_VALIDITY_S + 60.0
+            assert (await eve.list_nodes()).nodes
+            with pytest.raises(PermissionDenied, match="has expired"):
+                await other_login.list_nodes()
+            made.clock.ahead_s += 3_600.0
+            with pytest.raises(PermissionDenied, match="has expired"):
+                await eve.list_nodes()
 
 
 async def test_retiring_a_ca_ends_the_streams_of_its_certificates():

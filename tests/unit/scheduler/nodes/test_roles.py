@@ -15,7 +15,7 @@ from dray.scheduler.nodes.roles import MANAGER_ROLE_GRACE_S, RoleTracker, sync_n
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import LEADER_KEY, node_key
-from dray.scheduler.store.core.records import SchedulerRecord
+from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord
 from dray.scheduler.store.interface import Put, Txn
 from tests.builders import EPOCH, a_node, a_snapshot, an_id, an_info, node_id
 from tests.fakes.store import MemoryData, MemoryStore
@@ -51,6 +51,18 @@ def test_a_machine_with_a_scheduler_is_a_manager(address):
         cluster(*nodes, schedulers=[address]), seen(1, 2, 3), 0.0
     )
     assert names(found) == {"n2": True}
+
+
+@pytest.mark.parametrize("connected", [(), (1,)], ids=["manager away", "manager connected"])
+def test_a_worker_does_not_become_a_manager_by_reporting_its_address(connected):
+    """Unless it connects from there, as the replacement of a lost host does."""
+    snapshot = cluster(a_node(1, is_manager=True), a_node(2), schedulers=["127.0.0.1:7400"])
+    snapshot = replace(snapshot, authority=AuthorityRecord((), ()))
+    observations = seen(*connected)
+    observations.record_connected(Hello(replace(an_info(2), advertise_address="127.0.0.1")), 0.0)
+    assert RoleTracker().find_role_changes(snapshot, observations, 0.0) == []
+    changes = RoleTracker(lambda _: "127.0.0.1").find_role_changes(snapshot, observations, 0.0)
+    assert names(changes) == {"n2": True}
 
 
 def test_the_only_node_is_a_manager():

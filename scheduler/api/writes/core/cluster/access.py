@@ -6,7 +6,6 @@ import dataclasses
 import re
 from typing import Any, Final
 
-from dray.cluster.node_messages import Refused
 from dray.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -18,7 +17,6 @@ from dray.model import StoreRevision
 from dray.names import NodeId
 from dray.scheduler.access.core.permissions import RIGHTS_BY_ROLE, Right
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
-from dray.scheduler.nodes.core.admission import register_new_node
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import token_key, user_key
 from dray.scheduler.store.core.records import TokenRecord
@@ -26,6 +24,7 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Operation, Put, Txn
 from dray.views import (
     CreateTokenResponse,
+    LoginRenewal,
     Quota,
     RemoveTokenResponse,
     RemoveUserResponse,
@@ -40,7 +39,6 @@ __all__ = [
     "add_token",
     "certificate_issued_txn",
     "check_node_name",
-    "register_node",
     "remove_token",
     "remove_user",
     "set_user",
@@ -52,6 +50,7 @@ _TOKEN_TTL_MIN_S: Final = 60.0
 _TOKEN_TTL_MAX_S: Final = 30 * 86_400.0
 _TOKENS_MAX: Final = 100  # each is a certificate that every scheduler trusts
 _TOKEN_USES_MAX: Final = 1_000
+_RENEWALS_MAX: Final = 16  # logins of one user
 _USERS_MAX: Final = 1_000
 _PROJECT_PATTERNS_MAX: Final = 100
 _USER_NAME_PATTERN: Final = re.compile(r"[a-z0-9]([a-z0-9._@-]{0,61}[a-z0-9])?")
@@ -92,7 +91,9 @@ def add_token(
         raise InvalidRequest("a user token must name a user, and a node token must not")
     if token.user and token.user not in snapshot.users:
         raise NotFound("there is no such user", hint="`dray user add` adds them first")
-    if uses_max is None and token.kind is TokenKind.USER:
+    if token.user and (token.node_id or token.is_for_migration):
+        raise InvalidRequest("a token is either for a user or for nodes")
+    if uses_max is None and (token.user or token.node_id):
         uses_max = 1
     invalid_ids = [key for key, stored in snapshot.tokens.items() if not stored.token.admits(now)]
     if len(snapshot.tokens) - len(invalid_ids) >= _TOKENS_MAX:
@@ -144,12 +145,17 @@ def use_token(snapshot: Snapshot, token_id: str, reply: Any, call: WriteContext)
     )
 
 
-def certificate_issued_txn(snapshot: Snapshot, name: str, now_unix_s: float) -> Txn:
+def certificate_issued_txn(
+    snapshot: Snapshot, name: str, now_unix_s: float, renewal: LoginRenewal | None = None
+) -> Txn:
     """Return the write that records when a user got a certificate; empty for a node."""
     user = snapshot.users.get(name)
     if user is None:
         return Txn((), ())
     key = user_key(name)
+    if renewal is not None:
+        others = (old for old in user.renewals if old.key_sha256 != renewal.key_sha256)
+        user = dataclasses.replace(user, renewals=(renewal, *others)[:_RENEWALS_MAX])
     # A user who was added while the clock was ahead would have no valid certificate until then.
     valid_from_unix_s = min(user.valid_from_unix_s, now_unix_s)
     user = dataclasses.replace(
@@ -179,29 +185,6 @@ def check_node_name(snapshot: Snapshot, node_id: str, name: str) -> None:
                 f"rm {name}`"
             ),
         )
-
-
-def register_node(draft: Draft, node_id: str, name: str, call: WriteContext) -> Draft:
-    """Add a node's registration to the write that admits it, unless it is registered.
-
-    Raises:
-        FailedPrecondition: There is no room for it, or its name is malformed.
-    """
-    if node_id in draft.snapshot_after.nodes:
-        return draft
-    entry = register_new_node(draft.snapshot_after, NodeId(node_id), name, call.now_unix_s)
-    if isinstance(entry, Refused):
-        raise FailedPrecondition(entry.message)
-    assert entry.txn is not None
-    return dataclasses.replace(
-        draft,
-        compares=(*draft.compares, *entry.txn.compares),
-        operations=(*draft.operations, *entry.txn.operations),
-        snapshot_after=dataclasses.replace(
-            draft.snapshot_after,
-            nodes={**draft.snapshot_after.nodes, entry.record.node_id: entry.record},
-        ),
-    )
 
 
 def remove_token(snapshot: Snapshot, token_id: str) -> Draft:
@@ -245,6 +228,7 @@ def set_user(snapshot: Snapshot, wanted: User, call: WriteContext) -> Draft:
         created_unix_s=existing.created_unix_s if existing else now,
         valid_from_unix_s=existing.valid_from_unix_s if existing else now,
         certified_unix_s=existing.certified_unix_s if existing else 0.0,
+        renewals=existing.renewals if existing else (),
     )
     return Draft(
         (Compare(key, CompareField.MOD_REVISION, revision),),

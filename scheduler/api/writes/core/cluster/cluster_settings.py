@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 
 from dray.errors import InvalidRequest
+from dray.model import ClusterRecord
 from dray.model.extensions import FAILOVER_DELAY_MAX_S
+from dray.scheduler.api.writes.core.cluster.nodes import is_label_key
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
+from dray.scheduler.nodes.core.protected_labels import protect_labels
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import CLUSTER_KEY
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -17,7 +21,12 @@ __all__ = ["update_cluster"]
 
 
 def update_cluster(
-    snapshot: Snapshot, call: WriteContext, *, failover_delay_s: float | None
+    snapshot: Snapshot,
+    call: WriteContext,
+    *,
+    failover_delay_s: float | None,
+    protected: Sequence[str] = (),
+    unprotected: Sequence[str] = (),
 ) -> Draft:
     """Change the cluster's settings; None leaves one unchanged.
 
@@ -27,7 +36,7 @@ def update_cluster(
     """
     revision = snapshot.mod_revisions[CLUSTER_KEY]
     check_revision("the cluster", call.if_revision, revision)
-    cluster = snapshot.cluster
+    cluster = _edit_protected_labels(snapshot.cluster, protected, unprotected)
     if failover_delay_s is not None:
         if not 0 <= failover_delay_s <= FAILOVER_DELAY_MAX_S:
             raise InvalidRequest(
@@ -40,3 +49,21 @@ def update_cluster(
         replace(snapshot, cluster=cluster),
         UpdateClusterResponse(cluster=cluster),
     )
+
+
+def _edit_protected_labels(
+    cluster: ClusterRecord, added: Sequence[str], removed: Sequence[str]
+) -> ClusterRecord:
+    for pattern in added:
+        if not is_label_key(pattern.replace("*", "x")):
+            raise InvalidRequest(
+                f"{pattern[:100]!r} is not a valid label name",
+                hint="`zone`, or `pci.*` for several",
+            )
+    if unknown := set(removed).difference(cluster.protected_labels):
+        raise InvalidRequest(
+            f"{min(unknown)[:100]!r} is not in the list of protected labels",
+            hint="`dray node protect-label` shows it",
+        )
+    kept = set(cluster.protected_labels).difference(removed)
+    return protect_labels(replace(cluster, protected_labels=()), (*kept, *added))

@@ -22,8 +22,10 @@ from dray.model import (
 from dray.scheduler.api.core.lookup import find_node, refuse_if_unreadable
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.nodes.core.condition_messages import describe_condition
+from dray.scheduler.nodes.core.protected_labels import is_label_protected, protect_labels
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import (
+    CLUSTER_KEY,
     GOSSIP_KEYRING_KEY,
     node_key,
     node_name_key,
@@ -36,7 +38,7 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Operation, Put
 from dray.views import RemoveNodeResponse, RotateGossipKeyResponse, UpdateNodeResponse
 
-__all__ = ["NodeChange", "remove_node", "rotate_gossip_key", "update_node"]
+__all__ = ["NodeChange", "is_label_key", "remove_node", "rotate_gossip_key", "update_node"]
 
 LABELS_MAX: Final = 256  # labels, and taints, of a node
 LABEL_LENGTH_MAX: Final = 256  # characters of a label's key or value
@@ -85,12 +87,39 @@ def update_node(snapshot: Snapshot, name: str, change: NodeChange, call: WriteCo
         availability=change.availability or record.availability,
     )
     reply = UpdateNodeResponse()  # the handler adds the node, which is more than its record
-    if after == record:
-        return Draft((unchanged,), (), snapshot, reply)
-    after = dataclasses.replace(after, by=call.user)
-    nodes = {**snapshot.nodes, record.node_id: after}
-    put = Put(unchanged.key, encode(after))
-    return Draft((unchanged,), (put,), dataclasses.replace(snapshot, nodes=nodes), reply)
+    draft = Draft((unchanged,), (), snapshot, reply)
+    if after != record:
+        after = dataclasses.replace(after, by=call.user)
+        nodes = {**snapshot.nodes, record.node_id: after}
+        put = Put(unchanged.key, encode(after))
+        draft = Draft((unchanged,), (put,), dataclasses.replace(snapshot, nodes=nodes), reply)
+    # Without users, a node could make this call itself, so protection would only be in the way.
+    return _protect_changed_labels(draft, change) if call.user else draft
+
+
+def _protect_changed_labels(draft: Draft, change: NodeChange) -> Draft:
+    """Protect the keys that a user sets or removes, so that no node can give them to itself."""
+    snapshot = draft.snapshot_after
+    keys = [
+        key
+        for key in (*dict(change.labels), *change.labels_removed)
+        if is_label_key(key) and not is_label_protected(snapshot.cluster, key)
+    ]
+    if not keys:
+        return draft
+    cluster = protect_labels(snapshot.cluster, keys)
+    unchanged = Compare(CLUSTER_KEY, CompareField.MOD_REVISION, snapshot.mod_revisions[CLUSTER_KEY])
+    return dataclasses.replace(
+        draft,
+        compares=(*draft.compares, unchanged),
+        operations=(*draft.operations, Put(CLUSTER_KEY, encode(cluster))),
+        snapshot_after=dataclasses.replace(snapshot, cluster=cluster),
+    )
+
+
+def is_label_key(key: str) -> bool:
+    """Return whether a text is a valid key of a label or taint."""
+    return len(key) <= LABEL_LENGTH_MAX and _LABEL_KEY_PATTERN.fullmatch(key) is not None
 
 
 def remove_node(
@@ -216,7 +245,7 @@ def _compare_unchanged(snapshot: Snapshot, record: NodeRecord, call: WriteContex
 
 def _validate_node_change(change: NodeChange) -> None:
     for key, value in change.labels:
-        if _LABEL_KEY_PATTERN.fullmatch(key) is None or len(key) > LABEL_LENGTH_MAX:
+        if not is_label_key(key):
             raise InvalidRequest(
                 f"{key[:100]!r} is not a valid label name",
                 hint="letters, digits, and '._/-' between them",
@@ -227,5 +256,5 @@ def _validate_node_change(change: NodeChange) -> None:
                 f"label {key} has {len(value)} characters; the limit is {LABEL_LENGTH_MAX}"
             )
     for taint in change.taints:
-        if _LABEL_KEY_PATTERN.fullmatch(taint.key) is None or len(taint.key) > LABEL_LENGTH_MAX:
+        if not is_label_key(taint.key):
             raise InvalidRequest(f"{taint.key[:100]!r} is not a valid taint name")
