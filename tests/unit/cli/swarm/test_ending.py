@@ -13,8 +13,11 @@ from tests.unit.cli.swarm.test_importing import a_context
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
-async def test_a_signal_ends_the_command_in_order(number: signal.Signals) -> None:
+async def test_a_signal_ends_the_command_in_order(number: signal.Signals, request) -> None:
     """A second one does not disturb that."""
+    # A test run in the background inherits ignored signals, which the command leaves ignored.
+    previous = signal.signal(number, signal.SIG_DFL)
+    request.addfinalizer(lambda: signal.signal(number, previous))
     command = importlib.import_module("dray.cli.commands.import")
     ended: list[signal.Signals] = []
 
