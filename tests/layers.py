@@ -52,6 +52,7 @@ SCRIPTS: Final = (
     *(f"packaging/deb/{name}" for name in ("build", "postinst", "prerm")),
 )
 LAB_VARIABLES: Final = "DRAY_LAB_CACHE,DRAY_LAB_ENGINE,DRAY_LAB_RELEASE"
+PYTHON_VARIABLES: Final = ("PYTHONPYCACHEPREFIX", "PYTHONPATH")
 LAB_MEMORY_BYTES: Final = 8 * 1024**3  # an upper limit; hosts report it as the size of their disk
 ENDING_GRACE_S: Final = 3.0
 # Locked itself: every user may, no file is left over, and systems in chroots share it with us.
@@ -246,6 +247,7 @@ class Run:
             # Compiled modules: once a run, for the hundreds of processes that tests start, and not
             # in the tree, where its owner could not replace what root has written.
             "PYTHONPYCACHEPREFIX": str(self.folder / "compiled"),
+            "PYTHONPATH": str(Path(__file__).with_name("startup")),
         }
         if ending.RUN_VARIABLE in os.environ and sys.pycache_prefix:  # a test of this runner
             self.environment["PYTHONPYCACHEPREFIX"] = sys.pycache_prefix
@@ -283,7 +285,7 @@ class Run:
         if in_background:
             command = [*LOWER_PRIORITY, *command]
         if layer.needs_root and os.geteuid() != 0:
-            kept = ",".join((ending.RUN_VARIABLE, "TMPDIR", "CI", "PATH", "PYTHONPYCACHEPREFIX"))
+            kept = ",".join((ending.RUN_VARIABLE, "TMPDIR", "CI", "PATH", *PYTHON_VARIABLES))
             command = ["sudo", "-n", f"--preserve-env={kept},{LAB_VARIABLES}", *command]
         return command
 
