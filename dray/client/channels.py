@@ -31,6 +31,7 @@ ReplyT = TypeVar("ReplyT", bound=Message)
 
 _RPC_PATH_PREFIX: Final = "/dray.api.v1.ClusterService/"
 _REPLACED_CERTIFICATES_MAX: Final = 100  # at one renewal a day, older ones have expired
+_EXTRA_TIMEOUT_S_BY_RPC: Final = {"ApplyCompose": 80.0}  # to load files and query registries
 _RETRY_BACKOFF: Final = Backoff(first_s=0.05, max_s=1.0)
 
 
@@ -116,7 +117,8 @@ class Channels:
             DrayError: It was refused, or timed out.
         """
         last_error: DrayError | None = None
-        attempt_s, duration_s = self._limits.attempt_s, self._limits.call_s
+        extra_s = _EXTRA_TIMEOUT_S_BY_RPC.get(method, 0.0)
+        attempt_s, duration_s = self._limits.attempt_s + extra_s, self._limits.call_s + extra_s
         started_s = self._clock.monotonic_s()
         tried: set[int] = set()
 

@@ -23,7 +23,7 @@ from dray.api.v1 import cluster_pb2, node_pb2, spec_pb2, state_pb2, types_pb2
 from dray.client.large import ChunkedProjectCalls, split_into_apply_requests
 from dray.client.streams import StreamCalls
 from dray.convert import PAGE_ITEMS_MAX, from_proto, to_proto
-from dray.errors import DrayError, ErrorCode, ResourceExhausted
+from dray.errors import DrayError, ErrorCode, InvalidCompose, ResourceExhausted
 from dray.names import RequestId, TaskId, id_bytes
 
 if TYPE_CHECKING:
@@ -322,6 +322,71 @@ class Client(StreamCalls, ChunkedProjectCalls):
             return await self._call_write(requests[0], write, views.ApplyProjectResponse)
         requests[0].write.CopyFrom(self._encode_write_options(write))
         return await self._apply_project_in_chunks(requests)
+
+    async def apply_compose(
+        self,
+        files: Mapping[str, str | bytes] | Sequence[views.ProjectFile],
+        write: Write = _DEFAULT_WRITE,
+        *,
+        project: str = "",
+        compose_files: Sequence[str] = (),
+        project_directory: str = "",
+        env_files: Sequence[str] = (),
+        profiles: Sequence[str] = (),
+        variables: Mapping[str, str] | None = None,
+        allow_ignored: bool = False,
+        pull: str = "",
+        remove_absent_services: bool = False,
+        force_replace: bool = False,
+        registry_credentials: Mapping[str, bytes] | None = None,
+    ) -> views.ApplyComposeResponse:
+        """Deploy Compose files from memory, which the scheduler loads; does not wait.
+
+        Args:
+            files: The Compose files and all that they refer to, by relative path; 4 MB in all.
+            write: Write options; `if_revision` is the project's.
+            project: The project's name; empty: what the files say.
+            compose_files: The paths to merge; empty: `compose.yaml` and its override file.
+            project_directory: The base of relative paths; empty: the first Compose file's.
+            env_files: Paths to read instead of `.env`.
+            profiles: The active profiles.
+            variables: For interpolation, in place of the environment.
+            allow_ignored: Accept keys that have no effect in a cluster.
+            pull: "always" or "missing", instead of each service's `pull_policy`.
+            remove_absent_services: Remove services that the files do not have.
+            force_replace: Replace tasks that have not changed, too.
+            registry_credentials: As for `apply_project`.
+
+        Raises:
+            InvalidCompose: The files have errors; `context` has the first one's `file` and `line`.
+        """
+        if isinstance(files, Mapping):
+            files = [
+                views.ProjectFile(path, content.encode() if isinstance(content, str) else content)
+                for path, content in sorted(files.items())
+            ]
+        request = cluster_pb2.ApplyComposeRequest(
+            files=[to_proto(file, cluster_pb2.ProjectFile) for file in files],
+            project=project,
+            compose_files=compose_files,
+            project_directory=project_directory,
+            env_files=env_files,
+            profiles=profiles,
+            allow_ignored=allow_ignored,
+            pull=pull,
+            remove_absent_services=remove_absent_services,
+            force_replace=force_replace,
+        )
+        for key, value in sorted((variables or {}).items()):
+            request.variables.add(key=key, value=value)
+        for registry, auth in sorted((registry_credentials or {}).items()):
+            request.registry_credentials.add(registry=registry, auth=auth)
+        try:
+            return await self._call_write(request, write, views.ApplyComposeResponse)
+        except InvalidCompose as error:
+            listed = (text for key, text in error.context.items() if key.startswith("problem."))
+            error.problems = tuple(listed) or (error.message,)
+            raise
 
     async def get_project(
         self, project: str, *, with_environment: bool = True, with_secret_times: bool = False

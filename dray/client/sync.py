@@ -196,6 +196,7 @@ class SyncClient:
     rotate_secrets_key = _blocking_call(Client.rotate_secrets_key)
     retire_secrets_keys = _blocking_call(Client.retire_secrets_keys)
     apply_project = _blocking_call(Client.apply_project)
+    apply_compose = _blocking_call(Client.apply_compose)
     get_config = _blocking_call(Client.get_config)
     get_project = _blocking_call(Client.get_project)
     list_projects = _blocking_call(Client.list_projects)

@@ -8,6 +8,7 @@ import stat
 from dray.compose.mounts.local_mounts import (
     COPIED_DIRECTORY_BYTES_MAX,
     COPIED_DIRECTORY_FILES_MAX,
+    PLACEHOLDER_FILE_NAMES,
     LocalFile,
     MountSource,
     MountSourceKind,
@@ -18,8 +19,6 @@ from dray.files import DiskFiles
 
 __all__ = ["list_copyable_files", "read_mount_source"]
 
-# Files that only keep an empty directory in version control.
-_PLACEHOLDER_FILE_NAMES = frozenset({".gitkeep", ".gitignore", ".keep", ".DS_Store"})
 _SUBDIRECTORIES_MAX = 1000  # that are walked below one mounted directory
 
 
@@ -48,7 +47,7 @@ def read_mount_source(path: str) -> MountSource:
     try:
         if kind is MountSourceKind.FILE:
             return MountSource(kind, {"": _read_file(path)})
-        if _PLACEHOLDER_FILE_NAMES.issuperset(os.listdir(path)):
+        if PLACEHOLDER_FILE_NAMES.issuperset(os.listdir(path)):
             kind = MountSourceKind.EMPTY_DIRECTORY
         return MountSource(kind, _read_directory(path))
     except _NotCopyableError as error:

@@ -23,6 +23,8 @@ from .access import SecretsKey as SecretsKey
 from .access import SetUserResponse as SetUserResponse
 from .access import TokenKind as TokenKind
 from .access import User as User
+from .compose import ApplyComposeResponse as ApplyComposeResponse
+from .compose import ProjectFile as ProjectFile
 from .explanations import ExplainServiceResponse as ExplainServiceResponse
 from .explanations import RestartExplanation as RestartExplanation
 from .header import NO_HEADER as NO_HEADER

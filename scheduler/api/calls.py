@@ -67,6 +67,7 @@ __all__ = [
     "RpcMiddleware",
     "UnaryRpc",
     "abort_call",
+    "authorize_project",
     "error_from_leader",
     "forward_requests",
     "send_response_headers",
@@ -97,6 +98,7 @@ _PROJECT_FIELD_PATHS: Final = (  # where requests name their project
 )
 # The authorized caller of the RPC that this task handles. gRPC runs each call in its own task.
 _CALLER: Final = ContextVar[Caller]("caller")
+_PROJECT_AUTHORIZER: Final = ContextVar[Callable[[str], None]]("project authorizer")
 # The checks to repeat while this task's stream is open; unset in unary calls.
 _RECHECKS: Final = ContextVar[list[Callable[[], None]]]("rechecks")
 
@@ -114,6 +116,8 @@ class UnaryRpc:
         prefers_leader: Its response includes state that only the leader has.
         needs_leader: Without a leader it fails, instead of returning a partial response.
         forward_timeout_s: The timeout when it is forwarded to the leader.
+        authorizes_project: Its handler calls `authorize_project`. It is never forwarded, because
+            the leader takes a forwarded call as authorized.
     """
 
     method: str
@@ -121,6 +125,7 @@ class UnaryRpc:
     prefers_leader: bool = False
     needs_leader: bool = False
     forward_timeout_s: float = FORWARD_TIMEOUT_S
+    authorizes_project: bool = False
 
 
 class RpcMiddleware:
@@ -155,7 +160,7 @@ class RpcMiddleware:
                 if call.needs_leader and leader is None and not environment.is_leader:
                     raise NotLeader("there is no leader", hint="try again in a moment")
                 wants_leader = call.prefers_leader or call.needs_leader or _is_dry_run(request)
-                if wants_leader and leader is not None:
+                if wants_leader and leader is not None and not call.authorizes_project:
                     is_forwarding = True
                     forwarded = await self._forward_to_leader(call, request, leader)
                     is_forwarding = False
@@ -246,6 +251,12 @@ class RpcMiddleware:
             _check_header(environment.mirror.snapshot, header.cluster_id, header.version)
             _authorize_request(caller, method, request)
             _CALLER.set(caller)
+
+            def authorize_late(project: str) -> None:
+                line.fields["project"] = project
+                authorize(self._authenticate(request, context, line), method, project)
+
+            _PROJECT_AUTHORIZER.set(authorize_late)
             if (rechecks := _RECHECKS.get(None)) is not None:
                 environment.log.info("stream opened", **line.fields)
                 if _is_scheduler(caller):
@@ -455,6 +466,16 @@ class RpcMiddleware:
 
 def _is_scheduler(caller: Caller) -> bool:
     return caller.identity is not None and caller.identity.kind is IdentityKind.SCHEDULER
+
+
+def authorize_project(project: str) -> None:
+    """Authorize and log the current call for a project that its handler has determined.
+
+    Raises:
+        PermissionDenied: The caller may not change it, or no longer may.
+    """
+    assert project
+    _PROJECT_AUTHORIZER.get()(project)
 
 
 def _authorize_request(caller: Caller, method: str, request: Any) -> None:

@@ -16,6 +16,8 @@ from dray.scheduler.api.admission import MembershipHandlers
 from dray.scheduler.api.ca_handlers import CaHandlers
 from dray.scheduler.api.calls import ChannelFactory, RpcMiddleware, UnaryRpc, send_response_headers
 from dray.scheduler.api.certificate_renewal import renew_ingress_certificates
+from dray.scheduler.api.compose.deployer import ComposeDeployer
+from dray.scheduler.api.compose.handler import apply_compose
 from dray.scheduler.api.context import ApiEnvironment, StateProvider
 from dray.scheduler.api.large_projects import LargeProjectHandlers
 from dray.scheduler.api.reads.explain import ExplainHandler
@@ -60,7 +62,12 @@ class ClusterService:
             environment, states, self._middleware, reads, writes
         )
         admission = MembershipHandlers(environment, states, writes)
+        self._stream_handlers = StreamHandlers(environment, states, self._middleware)
+        deployer = ComposeDeployer(
+            environment, states, self._middleware, reads, writes, self._stream_handlers
+        )
         self._unary_rpcs = (
+            UnaryRpc("ApplyCompose", partial(apply_compose, deployer), authorizes_project=True),
             UnaryRpc("GetProject", self._large_projects.get_project, prefers_leader=True),
             UnaryRpc("GetIngress", IngressHandler(states).get_ingress, prefers_leader=True),
             *_state_rpcs(reads, writes),
@@ -72,7 +79,6 @@ class ClusterService:
                 SecretsKeyHandlers(environment, states, writes),
             ),
         )
-        self._stream_handlers = StreamHandlers(environment, states, self._middleware)
         self._watch_handler = WatchHandler(environment, states, self._middleware)
 
     def add_to(self, server: grpc.aio.Server) -> None:

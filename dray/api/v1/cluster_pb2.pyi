@@ -958,6 +958,207 @@ class ApplyProjectResponse(_message.Message):
 Global___ApplyProjectResponse: _TypeAlias = ApplyProjectResponse  # noqa: Y015
 
 @_typing.final
+class ApplyComposeRequest(_message.Message):
+    """Compose files to deploy. The scheduler uses no other file or variable, and runs no command. Each
+    list has at most 2,000 items. A field that the scheduler does not know is refused.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    FILES_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    COMPOSE_FILES_FIELD_NUMBER: _builtins.int
+    PROJECT_DIRECTORY_FIELD_NUMBER: _builtins.int
+    ENV_FILES_FIELD_NUMBER: _builtins.int
+    PROFILES_FIELD_NUMBER: _builtins.int
+    VARIABLES_FIELD_NUMBER: _builtins.int
+    ALLOW_IGNORED_FIELD_NUMBER: _builtins.int
+    PULL_FIELD_NUMBER: _builtins.int
+    REMOVE_ABSENT_SERVICES_FIELD_NUMBER: _builtins.int
+    FORCE_REPLACE_FIELD_NUMBER: _builtins.int
+    REGISTRY_CREDENTIALS_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The project's name. Empty: COMPOSE_PROJECT_NAME, `name:`, or the project directory's name."""
+    project_directory: _builtins.str
+    """The base of relative paths in the Compose files. Empty: the first one's directory."""
+    allow_ignored: _builtins.bool
+    """Accept keys that have no effect in a cluster, with a warning."""
+    pull: _builtins.str
+    """"always": resolve tags again. "missing": keep pinned digests. Empty: as `pull_policy` says."""
+    remove_absent_services: _builtins.bool
+    """Remove services of the project that the files do not have."""
+    force_replace: _builtins.bool
+    """Replace tasks that have not changed, too."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The caller."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """Write options. `if_revision` is the project's."""
+
+    @_builtins.property
+    def files(self) -> _containers.RepeatedCompositeFieldContainer[Global___ProjectFile]:
+        """The Compose files and all that they refer to: includes, env files, secrets, configs and
+        bind-mounted files.
+        """
+
+    @_builtins.property
+    def compose_files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Paths of the Compose files, in the order of merging. Empty: COMPOSE_FILE, or compose.yaml (or
+        another default name) and its override file.
+        """
+
+    @_builtins.property
+    def env_files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Paths of env files to read instead of the project directory's `.env`."""
+
+    @_builtins.property
+    def profiles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The active profiles; "*" means all."""
+
+    @_builtins.property
+    def variables(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
+        """Variables, in place of the environment of `dray up`. They override those of env files."""
+
+    @_builtins.property
+    def registry_credentials(self) -> _containers.RepeatedCompositeFieldContainer[Global___RegistryCredential]:
+        """Logins for the registries of the images. A registry that is not named keeps its stored login."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        files: _abc.Iterable[Global___ProjectFile] | None = ...,
+        project: _builtins.str = ...,
+        compose_files: _abc.Iterable[_builtins.str] | None = ...,
+        project_directory: _builtins.str = ...,
+        env_files: _abc.Iterable[_builtins.str] | None = ...,
+        profiles: _abc.Iterable[_builtins.str] | None = ...,
+        variables: _abc.Iterable[_types_pb2.StringPair] | None = ...,
+        allow_ignored: _builtins.bool = ...,
+        pull: _builtins.str = ...,
+        remove_absent_services: _builtins.bool = ...,
+        force_replace: _builtins.bool = ...,
+        registry_credentials: _abc.Iterable[Global___RegistryCredential] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_ignored", b"allow_ignored", "compose_files", b"compose_files", "env_files", b"env_files", "files", b"files", "force_replace", b"force_replace", "header", b"header", "profiles", b"profiles", "project", b"project", "project_directory", b"project_directory", "pull", b"pull", "registry_credentials", b"registry_credentials", "remove_absent_services", b"remove_absent_services", "variables", b"variables", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ApplyComposeRequest: _TypeAlias = ApplyComposeRequest  # noqa: Y015
+
+@_typing.final
+class ProjectFile(_message.Message):
+    """A file of a project. Mode and owner matter only if it is bind-mounted."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PATH_FIELD_NUMBER: _builtins.int
+    CONTENT_FIELD_NUMBER: _builtins.int
+    MODE_FIELD_NUMBER: _builtins.int
+    UID_FIELD_NUMBER: _builtins.int
+    GID_FIELD_NUMBER: _builtins.int
+    path: _builtins.str
+    """Relative, with "/" between directories and without ".."; at most 1,024 characters."""
+    content: _builtins.bytes
+    """Its bytes."""
+    mode: _builtins.int
+    """Permission bits. A file that is not world-readable is stored as a secret. Absent: those of the
+    deployed copy, or 0444.
+    """
+    uid: _builtins.int
+    """Its owner. Absent: that of the deployed copy, or 0."""
+    gid: _builtins.int
+    """Its group. Absent: that of the deployed copy, or 0."""
+    def __init__(
+        self,
+        *,
+        path: _builtins.str = ...,
+        content: _builtins.bytes = ...,
+        mode: _builtins.int | None = ...,
+        uid: _builtins.int | None = ...,
+        gid: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_gid", b"_gid", "_mode", b"_mode", "_uid", b"_uid", "gid", b"gid", "mode", b"mode", "uid", b"uid"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_gid", b"_gid", "_mode", b"_mode", "_uid", b"_uid", "content", b"content", "gid", b"gid", "mode", b"mode", "path", b"path", "uid", b"uid"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__gid: _TypeAlias = _typing.Literal["gid"]  # noqa: Y015
+    _WhichOneofArgType__gid: _TypeAlias = _typing.Literal["_gid", b"_gid"]  # noqa: Y015
+    _WhichOneofReturnType__mode: _TypeAlias = _typing.Literal["mode"]  # noqa: Y015
+    _WhichOneofArgType__mode: _TypeAlias = _typing.Literal["_mode", b"_mode"]  # noqa: Y015
+    _WhichOneofReturnType__uid: _TypeAlias = _typing.Literal["uid"]  # noqa: Y015
+    _WhichOneofArgType__uid: _TypeAlias = _typing.Literal["_uid", b"_uid"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__gid) -> _WhichOneofReturnType__gid | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__mode) -> _WhichOneofReturnType__mode | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__uid) -> _WhichOneofReturnType__uid | None: ...
+
+Global___ProjectFile: _TypeAlias = ProjectFile  # noqa: Y015
+
+@_typing.final
+class ApplyComposeResponse(_message.Message):
+    """The changes that ApplyCompose made, or would make."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    ACTIONS_FIELD_NUMBER: _builtins.int
+    UNPLACED_FIELD_NUMBER: _builtins.int
+    IS_REPEATED_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    """The project's revision afterwards."""
+    is_repeated: _builtins.bool
+    """This is the stored result of an earlier call with the same `request_id`."""
+    project: _builtins.str
+    """The project's name."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The scheduler, and warnings about the files."""
+
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceChange]:
+        """One entry for each service that the project has or had."""
+
+    @_builtins.property
+    def actions(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlannedAction]:
+        """With `dry_run`: what the leader would do."""
+
+    @_builtins.property
+    def unplaced(self) -> _containers.RepeatedCompositeFieldContainer[Global___PendingExplanation]:
+        """With `dry_run`: slots that fit on no node."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        revision: _builtins.int = ...,
+        services: _abc.Iterable[Global___ServiceChange] | None = ...,
+        actions: _abc.Iterable[Global___PlannedAction] | None = ...,
+        unplaced: _abc.Iterable[Global___PendingExplanation] | None = ...,
+        is_repeated: _builtins.bool = ...,
+        project: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "header", b"header", "is_repeated", b"is_repeated", "project", b"project", "revision", b"revision", "services", b"services", "unplaced", b"unplaced"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ApplyComposeResponse: _TypeAlias = ApplyComposeResponse  # noqa: Y015
+
+@_typing.final
 class ApplyLargeProjectRequest(_message.Message):
     """One message of a project that is applied in parts. It came with wire_minor 2."""
 

@@ -60,6 +60,11 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ApplyLargeProjectRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ApplyLargeProjectResponse.FromString,
                 _registered_method=True)
+        self.ApplyCompose = channel.unary_unary(
+                '/dray.api.v1.ClusterService/ApplyCompose',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ApplyComposeRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ApplyComposeResponse.FromString,
+                _registered_method=True)
         self.GetProject = channel.unary_unary(
                 '/dray.api.v1.ClusterService/GetProject',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetProjectRequest.SerializeToString,
@@ -406,6 +411,14 @@ class ClusterServiceServicer(object):
 
     def ApplyLargeProject(self, request_iterator, context):
         """Does what ApplyProject does, for a project that is too large for one message.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ApplyCompose(self, request, context):
+        """Loads Compose files from the request and applies their project, without waiting for its tasks.
+        Allow 90 s: registries are queried. Older schedulers respond with UNIMPLEMENTED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -880,6 +893,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ApplyLargeProjectRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ApplyLargeProjectResponse.SerializeToString,
             ),
+            'ApplyCompose': grpc.unary_unary_rpc_method_handler(
+                    servicer.ApplyCompose,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ApplyComposeRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ApplyComposeResponse.SerializeToString,
+            ),
             'GetProject': grpc.unary_unary_rpc_method_handler(
                     servicer.GetProject,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetProjectRequest.FromString,
@@ -1327,6 +1345,33 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/ApplyLargeProject',
             dray_dot_api_dot_v1_dot_cluster__pb2.ApplyLargeProjectRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.ApplyLargeProjectResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ApplyCompose(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/ApplyCompose',
+            dray_dot_api_dot_v1_dot_cluster__pb2.ApplyComposeRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.ApplyComposeResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -59,6 +59,10 @@ class ClusterServiceStub:
     """Makes a project what the given one says, or says what that would do."""
     ApplyLargeProject: _grpc.StreamStreamMultiCallable[_cluster_pb2.ApplyLargeProjectRequest, _cluster_pb2.ApplyLargeProjectResponse]
     """Does what ApplyProject does, for a project that is too large for one message."""
+    ApplyCompose: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ApplyComposeRequest, _cluster_pb2.ApplyComposeResponse]
+    """Loads Compose files from the request and applies their project, without waiting for its tasks.
+    Allow 90 s: registries are queried. Older schedulers respond with UNIMPLEMENTED.
+    """
     GetProject: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetProjectRequest, _cluster_pb2.GetProjectResponse]
     """Returns one project with what was asked for it."""
     GetLargeProject: _grpc.UnaryStreamMultiCallable[_cluster_pb2.GetLargeProjectRequest, _cluster_pb2.GetLargeProjectResponse]
@@ -213,6 +217,10 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Makes a project what the given one says, or says what that would do."""
     ApplyLargeProject: _aio.StreamStreamMultiCallable[_cluster_pb2.ApplyLargeProjectRequest, _cluster_pb2.ApplyLargeProjectResponse]  # type: ignore[assignment]
     """Does what ApplyProject does, for a project that is too large for one message."""
+    ApplyCompose: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ApplyComposeRequest, _cluster_pb2.ApplyComposeResponse]  # type: ignore[assignment]
+    """Loads Compose files from the request and applies their project, without waiting for its tasks.
+    Allow 90 s: registries are queried. Older schedulers respond with UNIMPLEMENTED.
+    """
     GetProject: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetProjectRequest, _cluster_pb2.GetProjectResponse]  # type: ignore[assignment]
     """Returns one project with what was asked for it."""
     GetLargeProject: _aio.UnaryStreamMultiCallable[_cluster_pb2.GetLargeProjectRequest, _cluster_pb2.GetLargeProjectResponse]  # type: ignore[assignment]
@@ -394,6 +402,16 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_cluster_pb2.ApplyLargeProjectResponse], _abc.AsyncIterator[_cluster_pb2.ApplyLargeProjectResponse]]:
         """Does what ApplyProject does, for a project that is too large for one message."""
+
+    @_abc_1.abstractmethod
+    def ApplyCompose(
+        self,
+        request: _cluster_pb2.ApplyComposeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ApplyComposeResponse, _abc.Awaitable[_cluster_pb2.ApplyComposeResponse]]:
+        """Loads Compose files from the request and applies their project, without waiting for its tasks.
+        Allow 90 s: registries are queried. Older schedulers respond with UNIMPLEMENTED.
+        """
 
     @_abc_1.abstractmethod
     def GetProject(

@@ -21,7 +21,14 @@ from dray.compose.mounts.local_mounts import LocalMountSources, MountSourceKind
 from dray.compose.parse.tree import mark_at
 from dray.model import GLOBAL_KINDS, ConstraintOp, Mount, MountKind, ProjectSpec, ServiceSpec
 
-__all__ = ["ClusterFacts", "MountPlan", "plan_mounts"]
+__all__ = [
+    "ClusterFacts",
+    "MountPlan",
+    "ServiceBindMount",
+    "iter_bind_mounts",
+    "make_mount_problem",
+    "plan_mounts",
+]
 
 _SQLITE_MAGIC: Final = b"SQLite format 3\0"
 _BOLTDB_MAGIC: Final = b"\xed\xda\x0c\xed"  # from byte 16 on
@@ -66,12 +73,15 @@ class MountPlan:
     refusals: list[Problem] = field(default_factory=list)
 
 
-class _ServiceBindMount(NamedTuple):
+class ServiceBindMount(NamedTuple):
+    """A bind mount and its service."""
+
     service: ServiceSpec
     mount: Mount
 
     @property
     def path(self) -> str:
+        """The normalized source."""
         return posixpath.normpath(self.mount.source)
 
 
@@ -110,7 +120,7 @@ def plan_mounts(
         elif refusal := planner.find_refusal(bind):
             if path not in refused:
                 plan.refusals.append(
-                    _make_mount_problem(config, bind, f"{path} {refusal[0]}", refusal[1])
+                    make_mount_problem(config, bind, f"{path} {refusal[0]}", refusal[1])
                 )
             refused.add(path)
         elif note := planner.find_warning(bind):
@@ -136,10 +146,10 @@ class _MountPlanner:
         self._sources = files
         self._cluster_facts = cluster
         self.local_binds = [
-            bind for bind in _iter_bind_mounts(project) if files.is_local_bind_mount(bind.mount)
+            bind for bind in iter_bind_mounts(project) if files.is_local_bind_mount(bind.mount)
         ]
         deployed = (
-            list(_iter_bind_mounts(cluster.deployed_project)) if cluster.deployed_project else []
+            list(iter_bind_mounts(cluster.deployed_project)) if cluster.deployed_project else []
         )
         self._deployed_binds_by_target = {
             (bind.service.name, bind.mount.target): bind for bind in deployed
@@ -162,9 +172,9 @@ class _MountPlanner:
             for bind in self.local_binds
             if not bind.mount.read_only and not self._looks_like_config_file(bind)
         ]
-        self._writable_binds_by_path: dict[str, _ServiceBindMount] = {}  # by path
+        self._writable_binds_by_path: dict[str, ServiceBindMount] = {}  # by path
         self._writable_binds_by_ancestor: dict[
-            str, _ServiceBindMount
+            str, ServiceBindMount
         ] = {}  # by each directory above that path
         for bind in writing:
             if files.is_local_bind_mount(bind.mount):
@@ -172,7 +182,7 @@ class _MountPlanner:
                 for parent in _list_parent_directories(bind.path):
                     self._writable_binds_by_ancestor.setdefault(parent, bind)
 
-    def is_copied(self, bind: _ServiceBindMount) -> bool:
+    def is_copied(self, bind: ServiceBindMount) -> bool:
         """Return whether a read-only copy takes the place of a mount."""
         source = self._sources.read_source(bind.mount.source)
         if source.files is None or not (bind.mount.read_only or self._looks_like_config_file(bind)):
@@ -192,7 +202,7 @@ class _MountPlanner:
             else self._find_overlapping_writable_bind(bind) is None
         )
 
-    def find_refusal(self, bind: _ServiceBindMount) -> tuple[str, str] | None:
+    def find_refusal(self, bind: ServiceBindMount) -> tuple[str, str] | None:
         """Return why a mount that is not copied cannot stay either, and what to do; or None."""
         mount, source = bind.mount, self._sources.read_source(bind.mount.source)
         if bind.path in self._deployed_paths or not _creates_missing_source(mount):
@@ -227,7 +237,7 @@ class _MountPlanner:
             )
         return None
 
-    def find_warning(self, bind: _ServiceBindMount) -> str:
+    def find_warning(self, bind: ServiceBindMount) -> str:
         """Return a warning about a mount that is kept; empty if none is needed."""
         if self._runs_on_this_host(bind.service) or not _creates_missing_source(bind.mount):
             return ""
@@ -245,14 +255,14 @@ class _MountPlanner:
             note += " (--force-recreate copies it)"
         return note
 
-    def _looks_like_config_file(self, bind: _ServiceBindMount) -> bool:
+    def _looks_like_config_file(self, bind: ServiceBindMount) -> bool:
         """Return whether a source is a small file that services do not seem to keep data in."""
         file = (self._sources.read_source(bind.mount.source).files or {}).get("")
         if file is None or not file.content or posixpath.basename(bind.path) in _DATA_FILE_NAMES:
             return False
         return not file.content.startswith(_SQLITE_MAGIC) and file.content[16:20] != _BOLTDB_MAGIC
 
-    def _find_overlapping_writable_bind(self, bind: _ServiceBindMount) -> _ServiceBindMount | None:
+    def _find_overlapping_writable_bind(self, bind: ServiceBindMount) -> ServiceBindMount | None:
         """Return a writable mount above a source, of the source itself, or inside it."""
         paths = (*_list_parent_directories(bind.path), bind.path)
         above = next(
@@ -265,7 +275,7 @@ class _MountPlanner:
         )
         return above or self._writable_binds_by_ancestor.get(bind.path)
 
-    def _find_deployed_source_path(self, bind: _ServiceBindMount) -> str:
+    def _find_deployed_source_path(self, bind: ServiceBindMount) -> str:
         """Return where the deployed service has the same relative source, if it writes to it."""
         before = self._deployed_binds_by_target.get((bind.service.name, bind.mount.target))
         if before is None or before.mount.read_only:
@@ -299,7 +309,7 @@ class _MountPlanner:
             and (mount.kind is MountKind.VOLUME or mount.source in self._writable_binds_by_path)
         }
 
-    def _explain_not_copied(self, bind: _ServiceBindMount) -> tuple[str, str]:
+    def _explain_not_copied(self, bind: ServiceBindMount) -> tuple[str, str]:
         """Return why a source with content is not copied, and the closest fix."""
         source = self._sources.read_source(bind.mount.source)
         if source.files is None:
@@ -318,7 +328,7 @@ class _MountPlanner:
         fix = f"add `:ro` there if {name} only reads it; {volume}"
         return f"is not copied, because {name} may write to {path}", fix
 
-    def _build_refusal_hint(self, bind: _ServiceBindMount, fix: str) -> str:
+    def _build_refusal_hint(self, bind: ServiceBindMount, fix: str) -> str:
         hint = fix
         if (
             self._cluster_facts.local_node_identifiers
@@ -331,11 +341,12 @@ class _MountPlanner:
         return f"{hint}; if the nodes have this path, set `bind.create_host_path: false`"
 
 
-def _iter_bind_mounts(project: ProjectSpec) -> Iterator[_ServiceBindMount]:
+def iter_bind_mounts(project: ProjectSpec) -> Iterator[ServiceBindMount]:
+    """Yield the bind mounts of all services."""
     for service in project.services:
         for mount in service.task.container.mounts:
             if mount.kind is MountKind.BIND:
-                yield _ServiceBindMount(service, mount)
+                yield ServiceBindMount(service, mount)
 
 
 def _get_config_and_secret_targets(project: ProjectSpec | None) -> set[tuple[str, str]]:
@@ -380,8 +391,8 @@ def _get_pinned_nodes(service: ServiceSpec) -> set[str]:
     }
 
 
-def _make_mount_problem(
-    config: Mapping[str, object], bind: _ServiceBindMount, message: str, hint: str
+def make_mount_problem(
+    config: Mapping[str, object], bind: ServiceBindMount, message: str, hint: str
 ) -> Problem:
     """Return a problem at the line of a mount; a service made of a hook has none."""
     name, services = bind.service.name, config["services"]

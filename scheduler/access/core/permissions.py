@@ -79,6 +79,7 @@ RIGHT_BY_RPC: Final[Mapping[str, Right]] = {
     **dict.fromkeys(
         (
             "ApplyProject",
+            "ApplyCompose",
             "ApplyLargeProject",
             "RemoveProject",
             "GetConfig",  # files that travel with a project are configs, too
@@ -147,8 +148,8 @@ RIGHTS_BY_ROLE: Final[Mapping[Role, frozenset[Right]]] = {
 """The rights of each role. Deployers and tenants may change only their own projects."""
 
 # RPCs that a deployer may call without a project, because images are shared. A pull that names a
-# project uses that project's credentials.
-_PROJECTLESS_RPCS: Final = frozenset({"LoadImage", "FetchImage", "InspectImages"})
+# project uses that project's credentials. ApplyCompose is authorized again after loading.
+_PROJECTLESS_RPCS: Final = frozenset({"ApplyCompose", "LoadImage", "FetchImage", "InspectImages"})
 # Writes allowed to a task that has mounted Docker's socket. None issues a token or certificate,
 # which the task's node could keep after the task has gone.
 _RPCS_ALLOWED_TO_TASKS: Final = frozenset(

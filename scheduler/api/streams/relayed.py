@@ -126,7 +126,7 @@ class StreamHandlers:
     async def inspect_images(self, request: Any, context: Any) -> AsyncIterator[Any]:
         """Have a node look images up, and stream what it finds."""
         async for reply in self._serve_server_stream(
-            "InspectImages", request, context, self._inspect_images_replies
+            "InspectImages", request, context, self.inspect_images_as_leader
         ):
             yield reply
 
@@ -199,7 +199,8 @@ class StreamHandlers:
                 yield to_proto(reply, cluster_pb2.FetchImageResponse)
                 header = None
 
-    async def _inspect_images_replies(self, request: Any) -> AsyncIterator[Any]:
+    async def inspect_images_as_leader(self, request: Any) -> AsyncIterator[Any]:
+        """Yield the responses to an `InspectImages` request that is already authorized."""
         query = from_proto(request.query, ImageQuery, name="query")
         references = [image.reference for image in query.images]
         if len(references) > IMAGES_PER_QUERY_MAX or not all(map(is_reference, references)):

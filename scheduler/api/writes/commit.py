@@ -247,7 +247,7 @@ class Committer:
         is_new = Compare(key, CompareField.MOD_REVISION, StoreRevision(0))
         operations = (put, *draft.operations)
         if draft.prerequisite_puts or draft.address_claims or draft.staged_operations:
-            if (earlier := await self._find_earlier_outcome(intent)) is not None:
+            if (earlier := await self.find_earlier_outcome(intent)) is not None:
                 return earlier
             pending = await self._store_prerequisites(draft)
             if isinstance(pending, _StaleSnapshot):
@@ -338,7 +338,7 @@ class Committer:
     ) -> WriteOutcome:
         """Look up the stored response once; without it the write may still be applied."""
         try:
-            earlier = await self._find_earlier_outcome(intent)
+            earlier = await self.find_earlier_outcome(intent)
         except DrayError:
             earlier = None
         if earlier is not None:
@@ -349,7 +349,7 @@ class Committer:
             context={"request_id": intent.request_id},
         ) from error
 
-    async def _find_earlier_outcome(self, intent: WriteIntent) -> WriteOutcome | None:
+    async def find_earlier_outcome(self, intent: WriteIntent) -> WriteOutcome | None:
         """Return the outcome of the same call, if it was carried out before."""
         reading = await self._store.get(request_key(intent.request_id))
         return None if reading.item is None else _outcome_from_stored_response(intent, reading.item)

@@ -428,6 +428,11 @@ class WriteHandlers:
             await self._committer.write(intent, draft, is_large=is_large)
         )
 
+    async def find_result(self, intent: WriteIntent) -> HandlerResult | None:
+        """Return the result of the same call, if it was committed before."""
+        outcome = await self._committer.find_earlier_outcome(intent)
+        return None if outcome is None else await self._build_result(outcome)
+
     def _write_context(self, request: Any, state: ClusterState) -> WriteContext:
         """Return the context that a write is drafted with."""
         options = request.write

@@ -287,5 +287,5 @@ async def check_calls(authority, role):
         }
         if role.is_project_scoped:
             expected |= {each for each, right in RIGHT_BY_RPC.items() if right is Right.DEPLOY}
-            expected -= {"LoadImage", "FetchImage", "InspectImages"}
+            expected -= {"ApplyCompose", "LoadImage", "FetchImage", "InspectImages"}
         assert found == expected

@@ -1,0 +1,1 @@
+"""Loads and applies Compose files that the scheduler holds in memory."""

@@ -1,0 +1,138 @@
+"""Defines a bundle, which is Compose files in memory, and the file system that the loader sees."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from dray.compose import Position
+from dray.errors import InvalidRequest
+from dray.model import ProjectSource, ProjectSpec
+from dray.views import ProjectFile
+
+__all__ = ["ROOT", "BundleFiles", "ComposeBundle", "LoadedBundle", "strip_root"]
+
+ROOT: Final = "/dray-files"  # the loader needs absolute paths; this one is never opened
+_PATH_LENGTH_MAX: Final = 1_024
+_ID_MAX: Final = 2**31 - 1  # of a user or group
+
+
+@dataclass(frozen=True, slots=True)
+class ComposeBundle:
+    """Everything that a project is loaded from. All paths are relative to the root of `files`.
+
+    Attributes:
+        files: The Compose files and all that they refer to.
+        compose_files: As `-f`; empty: the default names, with the override file.
+        project_name: As `-p`; empty: what the files say.
+        project_directory: As `--project-directory`; empty: that of the first Compose file.
+        env_files: As `--env-file`; empty: the project directory's `.env`.
+        profiles: As `--profile`.
+        variables: In place of the environment.
+        allow_ignored: As `--allow-ignored`.
+        force_replace: As `--force-recreate`.
+        pull: As `--pull`: "always", "missing" or empty.
+        omitted: Paths that exist but are not in `files`, each with a reason such as "is a link".
+            Using one is an error, also as part of a mounted directory.
+        age_key: Decrypts SOPS files by running `sops`; empty: they are refused.
+    """
+
+    files: Sequence[ProjectFile]
+    compose_files: Sequence[str] = ()
+    project_name: str = ""
+    project_directory: str = ""
+    env_files: Sequence[str] = ()
+    profiles: Sequence[str] = ()
+    variables: Mapping[str, str] = field(default_factory=dict, repr=False)
+    allow_ignored: bool = False
+    force_replace: bool = False
+    pull: str = ""
+    omitted: Mapping[str, str] = field(default_factory=dict)
+    age_key: str = field(default="", repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class LoadedBundle:
+    """The project of a bundle.
+
+    Attributes:
+        project: Ready to apply, except that its images are not pinned.
+        source: The files that it was loaded from.
+        warnings: For the user.
+        positions: Where its fields were written, by path: "services.web.ports".
+        pull: The bundle's `pull`.
+    """
+
+    project: ProjectSpec
+    source: ProjectSource
+    warnings: tuple[str, ...]
+    positions: Mapping[str, Position]
+    pull: str
+
+
+class BundleFiles:
+    """A bundle's files below `ROOT` (`dray.compose.FileSystem`); nothing else exists.
+
+    Attributes:
+        files: By absolute path.
+        omitted: The reasons of omitted files, by absolute path.
+        paths_by_directory: All paths of both kinds below each directory, sorted.
+    """
+
+    def __init__(self, bundle: ComposeBundle) -> None:
+        """Index the files.
+
+        Raises:
+            InvalidRequest: They could not be a directory tree.
+        """
+        self.files: dict[str, ProjectFile] = {}
+        self.omitted = {f"{ROOT}/{path}": reason for path, reason in bundle.omitted.items()}
+        self.paths_by_directory: dict[str, list[str]] = {ROOT: []}
+        for file in bundle.files:
+            _check_file(file)
+            path = posixpath.normpath(f"{ROOT}/{file.path}")
+            if path in self.files:
+                raise _build_file_error(file, "is given twice")
+            self.files[path] = file
+        for path in sorted({*self.files, *self.omitted}):
+            directory = path
+            while (directory := posixpath.dirname(directory)) != "/":
+                self.paths_by_directory.setdefault(directory, []).append(path)
+        if both := self.files.keys() & self.paths_by_directory.keys():
+            raise _build_file_error(self.files[min(both)], "is both a file and a directory")
+
+    def read(self, path: str, bytes_max: int) -> bytes | None:
+        """Return at most `bytes_max` + 1 bytes of a file, or None if there is none."""
+        path = posixpath.normpath(path)
+        if path in self.omitted or path in self.paths_by_directory:
+            raise InvalidRequest(f"{path} {self.omitted.get(path, 'is not a file')}")
+        if path == "/dev/null":  # the usual way to say "no env file"
+            return b""
+        return self.files[path].content[: bytes_max + 1] if path in self.files else None
+
+    def exists(self, path: str) -> bool:
+        """Return whether there is a file or directory of that name; `PATH/.` is a directory."""
+        normal = posixpath.normpath(path)
+        is_file = normal in self.files or normal in self.omitted or normal == "/dev/null"
+        return normal in self.paths_by_directory or (is_file and not path.endswith("/."))
+
+
+def strip_root(text: str) -> str:
+    """Return a message with paths as the bundle names them."""
+    return text.replace(f"{ROOT}/", "").replace(ROOT, ".")
+
+
+def _check_file(file: ProjectFile) -> None:
+    path = file.path
+    if not 0 < len(path) <= _PATH_LENGTH_MAX or "\0" in path:
+        raise _build_file_error(file, f"is not a path of 1 to {_PATH_LENGTH_MAX} characters")
+    if path.startswith("/") or ".." in path.split("/"):
+        raise _build_file_error(file, "must be relative and without `..`")
+    if not all(0 <= (number or 0) <= _ID_MAX for number in (file.mode, file.uid, file.gid)):
+        raise _build_file_error(file, "has an invalid mode or owner")
+
+
+def _build_file_error(file: ProjectFile, text: str) -> InvalidRequest:
+    return InvalidRequest(f"files: {file.path[:100]!r} {text}", context={"field": "files"})
