@@ -106,10 +106,10 @@ async def run_caddy(program: str, directory: Path, ports: Mapping[str, int]) -> 
 async def run_proxy(
     program: str, config: IngressConfig, directory: Path, addresses: Sequence[str]
 ) -> AsyncIterator[Proxy]:
-    """Run a proxy with certificates for a.test and www.a.test; services resolve to `addresses`."""
+    """Run a proxy, by default for a.test and www.a.test; services resolve to `addresses`."""
     authority = CertificateAuthority.new(_NOW_UNIX_S)
-    certificates = tuple(
-        IngressCertificate(*issue_local_certificate(authority, host, _NOW_UNIX_S))
+    certificates = config.certificates or tuple(
+        IngressCertificate(*issue_local_certificate(authority, host, _NOW_UNIX_S), host)
         for host in ("a.test", "www.a.test")
     )
     config = replace(config, certificates=certificates, is_served=True, has_access_log=True)

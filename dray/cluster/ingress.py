@@ -39,6 +39,7 @@ __all__ = [
     "IMAGE",
     "NODE_LABEL",
     "PROXY",
+    "PROXY_PORTS",
     "REQUESTS",
     "SOCKET",
     "Acme",
@@ -70,7 +71,7 @@ _PRIVATE_DOMAIN_SUFFIXES: Final = (
     "test", "invalid", "localhost", "local", "internal", "home.arpa", "lan", "home", "corp",
     "intranet", "private", "localdomain",
 )  # fmt: skip
-_PROXY_PORTS: Final = tuple(
+PROXY_PORTS: Final = tuple(
     PublishedPort(port, port, protocol=protocol, mode=PublishMode.HOST)
     for port, protocol in (
         (80, PortProtocol.TCP),
@@ -210,4 +211,4 @@ def logs_requests(project: ProjectSpec) -> bool:
 
 def with_ports_of_proxy(key: ServiceKey, spec: ServiceSpec) -> ServiceSpec:
     """Add the proxy's ports to its service spec; it listens in the host network."""
-    return replace(spec, ports=_PROXY_PORTS) if key == PROXY else spec
+    return replace(spec, ports=PROXY_PORTS) if key == PROXY else spec

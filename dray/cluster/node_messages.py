@@ -448,10 +448,14 @@ class IngressTarget:
 
 @dataclass(frozen=True, slots=True)
 class IngressCertificate:
-    """A certificate chain for the proxies and its private key, as PEM."""
+    """A certificate chain for the proxies and its private key, as PEM.
+
+    It is served only for `host`, whatever other names it has. Older leaders leave that empty.
+    """
 
     chain: bytes
     private_key: bytes = field(repr=False)
+    host: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -41,6 +41,7 @@ from dray.model import (
     ServiceSpec,
     TaskTemplate,
     UpdatePolicy,
+    VolumeSpec,
 )
 from dray.units import format_bytes, format_cpus, format_duration
 
@@ -92,7 +93,7 @@ def export_project(project: ProjectSpec) -> _Config:
     services = {service.name: _export_service(service) for service in project.services}
     sections = {
         "networks": {network.key: _export_network(network) for network in project.networks},
-        "volumes": {volume.key: _export_fields(volume, "key") for volume in project.volumes},
+        "volumes": {volume.key: _export_resource(volume) for volume in project.volumes},
         "configs": _export_configs_or_secrets(project.configs),
         "secrets": _export_configs_or_secrets(project.secrets),
     }
@@ -175,13 +176,20 @@ def _hyphenate_enum_values(values: _Config, *keys: str) -> _Config:
 # --- top-level sections ---
 
 
+def _export_resource(
+    entry: NetworkSpec | VolumeSpec | ConfigSpec | SecretSpec, *excluded: str
+) -> _Config:
+    extensions = {"x-dray": {"shared_with": list(entry.shared_with)}} if entry.shared_with else {}
+    return _export_fields(entry, "key", "shared_with", *excluded) | extensions
+
+
 def _export_network(network: NetworkSpec) -> _Config:
     ipam = _drop_empty({"driver": network.ipam_driver, "config": _export_value(network.ipam_pools)})
-    return _export_fields(network, "key", "ipam_driver", "ipam_pools") | _drop_empty({"ipam": ipam})
+    return _export_resource(network, "ipam_driver", "ipam_pools") | _drop_empty({"ipam": ipam})
 
 
 def _export_configs_or_secrets(entries: Iterable[ConfigSpec | SecretSpec]) -> _Config:
-    return {entry.key: _export_fields(entry, "key", "content") for entry in entries}
+    return {entry.key: _export_resource(entry, "content") for entry in entries}
 
 
 # --- services ---

@@ -47,6 +47,7 @@ class IngressRoute:
         sticky: Clients stay with one replica, by a cookie.
         compress: Compress responses for clients that accept it.
         grpc: The service speaks HTTP/2 in clear text, as servers of gRPC do.
+        shared_with: Patterns of the other projects that may add routes below it.
     """
 
     host: str
@@ -63,6 +64,7 @@ class IngressRoute:
     sticky: bool = False
     compress: bool = False
     grpc: bool = False
+    shared_with: tuple[str, ...] = ()
 
     @property
     def url(self) -> str:

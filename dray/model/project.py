@@ -69,6 +69,7 @@ class NetworkSpec:
         enable_ipv4: None: yes.
         enable_ipv6: None: as the cluster has it.
         labels: Labels of the network.
+        shared_with: Patterns of the other projects that may use it.
     """
 
     key: str
@@ -83,6 +84,7 @@ class NetworkSpec:
     enable_ipv4: bool | None = None
     enable_ipv6: bool | None = None
     labels: StringMap = ()
+    shared_with: tuple[str, ...] = ()
 
 
 def is_everywhere(path: str) -> bool:
@@ -120,6 +122,7 @@ class VolumeSpec:
         driver: Volume driver; empty: "local".
         driver_opts: Options of the driver.
         labels: Labels of the volume.
+        shared_with: Patterns of the other projects that may use it.
     """
 
     key: str
@@ -128,6 +131,7 @@ class VolumeSpec:
     driver: str = ""
     driver_opts: StringMap = ()
     labels: StringMap = ()
+    shared_with: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,6 +145,7 @@ class ConfigSpec:
         content: The bytes, at most 500 kB (Docker's limit of a config).
         labels: Labels of the config.
         template_driver: "golang" to fill in placeholders; empty: none.
+        shared_with: Patterns of the other projects that may use it.
     """
 
     key: str
@@ -149,6 +154,7 @@ class ConfigSpec:
     content: bytes = b""
     labels: StringMap = ()
     template_driver: str = ""
+    shared_with: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,6 +172,7 @@ class SecretSpec:
         driver: External secret driver; empty: dray's own.
         driver_opts: Options of the driver.
         template_driver: "golang" to fill in placeholders; empty: none.
+        shared_with: Patterns of the other projects that may use it.
     """
 
     key: str
@@ -176,6 +183,7 @@ class SecretSpec:
     driver: str = ""
     driver_opts: StringMap = ()
     template_driver: str = ""
+    shared_with: tuple[str, ...] = ()
 
     def __repr__(self) -> str:
         """Return the secret's name and size, never its content."""

@@ -57,7 +57,7 @@ from dray.scheduler.api.context import (
 )
 from dray.scheduler.api.core.etcd_servers import etcd_disk_full_message
 from dray.scheduler.api.core.interfaces import LeaderInfo
-from dray.scheduler.api.response_filter import filter_response
+from dray.scheduler.api.response_filter import filter_errors, filter_response
 from dray.scheduler.nodes.roles import scheduler_hosts
 from dray.scheduler.store.core.snapshot import Snapshot
 
@@ -265,7 +265,8 @@ class RpcMiddleware:
                 else:
                     opener, identify = caller, partial(self._authenticate, request, context, line)
                 rechecks.append(partial(self._reauthorize, opener, identify, method, request, line))
-            yield line
+            with filter_errors(caller, lambda: environment.mirror.snapshot):
+                yield line
 
     def _authenticate(self, request: Any, context: Any, line: SummaryLogLine) -> Caller:
         authenticator = self._environment.authenticator

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from dray.model import ContentKind, ProjectSpec, StoreRevision
 from dray.scheduler.api.context import ApiEnvironment
+from dray.scheduler.api.writes.core.ownership.names import NameOwnership
 from dray.scheduler.api.writes.core.rules.contents import StoredContents
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import content_key
@@ -23,27 +24,20 @@ class ProjectContentStore:
         """Use the environment's store, and its sealer to decrypt secrets."""
         self._environment = environment
 
-    async def read_stored(self, spec: ProjectSpec) -> StoredContents:
-        """Read a project's contents, and the current ones of others that it declares `external`."""
+    async def read_stored(self, spec: ProjectSpec, user: str) -> StoredContents:
+        """Read a project's contents, and the current ones of others that it declares `external`.
+
+        Raises:
+            PermissionDenied: The user may not give the project one of those.
+        """
         snapshot = self._environment.mirror.snapshot
         record = snapshot.projects.get(spec.name)
         keys = {
             (ref.kind, ref.key): content_key(spec.name, ref.kind, ref.key, ref.digest)
             for ref in (record.contents if record else ())
         }
-        wanted = _external_configs_and_secrets(spec)
-        has_copy = {(ref.kind, ref.name) for ref in (record.contents if record else ())}
-        for name, other in sorted(snapshot.projects.items()) if wanted else ():
-            borrowed = _external_configs_and_secrets(other.spec)
-            for ref in other.contents if name != spec.name else ():
-                if (ref.kind, ref.name) not in wanted:
-                    continue
-                lookup_key = (ref.kind, f"name:{ref.name}")
-                key = content_key(name, ref.kind, ref.key, ref.digest)
-                if (ref.kind, ref.name) not in borrowed:
-                    keys[lookup_key] = key
-                elif (ref.kind, ref.name) not in has_copy:  # in case its owner has been removed
-                    keys.setdefault(lookup_key, key)
+        for owner, ref in NameOwnership(snapshot, spec.name, user).find_content_sources(spec):
+            keys[ref.kind, f"name:{ref.name}"] = content_key(owner, ref.kind, ref.key, ref.digest)
         contents = {name: await self._read_and_decrypt(key) for name, key in keys.items()}
         return {
             lookup_key: content for lookup_key, content in contents.items() if content is not None
@@ -89,11 +83,3 @@ class ProjectContentStore:
     async def _read_and_decrypt(self, key: str) -> ContentRecord | None:
         item = (await self._environment.store.get(key)).item
         return self._environment.sealer.unseal(decode_as(item, ContentRecord)) if item else None
-
-
-def _external_configs_and_secrets(spec: ProjectSpec) -> set[tuple[ContentKind, str]]:
-    """Return the kinds and full names of a project's external configs and secrets."""
-    return {
-        *((ContentKind.CONFIG, config.name) for config in spec.configs if config.external),
-        *((ContentKind.SECRET, secret.name) for secret in spec.secrets if secret.external),
-    }

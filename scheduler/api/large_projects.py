@@ -158,6 +158,7 @@ class LargeProjectHandlers:
             if remaining_bytes < 0:
                 yield part
                 part, remaining_bytes = cluster_pb2.GetProjectResponse(), PROJECT_CHUNK_BYTES
+                part.spec.name = spec.name  # each part is filtered by its project
             part.spec.services.append(message)
             if number % _SERVICES_PER_YIELD == 0:
                 await asyncio.sleep(0)

@@ -7,21 +7,23 @@ type, and so hold for every RPC that returns that type.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+import contextlib
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from dray.errors import NotFound
+from dray.errors import DrayError, NotFound
 from dray.images import full_name
 from dray.model import EventKind
 from dray.names import id_text
 from dray.scheduler.access.core.permissions import Caller
 from dray.scheduler.access.core.visibility import TenantScope
+from dray.scheduler.api.password_hashes import hide_password_hashes
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Role
 
-__all__ = ["filter_response"]
+__all__ = ["filter_errors", "filter_response"]
 
 _EVENT_KIND_BY_NUMBER: Final = {kind.value: kind for kind in EventKind}
 # The project of each type of list item that belongs to one.
@@ -69,6 +71,7 @@ def filter_response(response: Any, caller: Caller, snapshot: Snapshot) -> None:
     Raises:
         NotFound: It is a task that the caller may not see.
     """
+    hide_password_hashes(response, caller)
     user = caller.user
     if user is None or user.role is not Role.TENANT:
         return
@@ -77,6 +80,21 @@ def filter_response(response: Any, caller: Caller, snapshot: Snapshot) -> None:
     if response.DESCRIPTOR.name == "GetTaskResponse" and not _is_visible(response.task, scope):
         raise NotFound(f"there is no task {id_text(response.task.task_id)}", hint="see `dray ps`")
     _filter_message(response, scope)
+
+
+@contextlib.contextmanager
+def filter_errors(caller: Caller, get_snapshot: Callable[[], Snapshot]) -> Iterator[None]:
+    """Remove other projects' services, such as the holder of a port, from a tenant's errors."""
+    try:
+        yield
+    except DrayError as error:
+        if caller.user is not None and caller.user.role is Role.TENANT:
+            with contextlib.suppress(DrayError):  # while the mirror resyncs, keep the call's error
+                scope = TenantScope(caller.user, get_snapshot())
+                error.message = scope.hide_service_names(error.message)
+                if scope.hide_service_names(error.hint) != error.hint:
+                    error.hint = ""  # a command that the tenant may not run
+        raise
 
 
 def _filter_message(message: Any, scope: TenantScope) -> None:

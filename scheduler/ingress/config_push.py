@@ -15,7 +15,7 @@ from dray.scheduler.api.core.sealing import Sealer
 from dray.scheduler.ingress.core.routes import (
     certificates_within_size_limit,
     ingress_targets,
-    required_certificates,
+    select_served_keys,
 )
 from dray.scheduler.ingress.pem import jwk_thumbprint, load_private_key
 from dray.scheduler.nodes.streams import NodeStreams
@@ -100,8 +100,7 @@ def _build_config(snapshot: Snapshot, sealer: Sealer, log: Logger) -> IngressCon
     Raises:
         FailedPrecondition: This scheduler can open none of the keys.
     """
-    names = (IngressKey.ACCOUNT, *required_certificates(snapshot))
-    stored = (snapshot.ingress_keys.get(name) for name in names)
+    stored = (snapshot.ingress_keys.get(IngressKey.ACCOUNT), *select_served_keys(snapshot))
     keys = _decrypt_keys([key for key in stored if key is not None and key.public], sealer, log)
     account = keys.pop(IngressKey.ACCOUNT, None)
     routes, certificates = ingress_targets(snapshot), certificates_within_size_limit(keys.values())

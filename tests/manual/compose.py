@@ -40,7 +40,11 @@ _NOT_IN_FILES: Final = (
 )
 _OF_FILE: Final = ("include", "jobs", "models", "name", "version")
 _OF_PROJECT: Final = {"name": "name"}
-_OF_NETWORK: Final = {"ipam_driver": "ipam.driver", "ipam_pools": "ipam.config"}
+_OF_RESOURCE: Final = {
+    "ipam_driver": "ipam.driver",
+    "ipam_pools": "ipam.config",
+    "shared_with": "x-dray.shared_with",
+}
 
 
 def keys() -> str:
@@ -142,7 +146,7 @@ def _key(path: str) -> str:
     if section == "services":
         return compose_path_of(field)
     first, dot, rest = field.partition(".")
-    return f"{section}.*.{_OF_NETWORK.get(first, first)}{dot}{rest}"
+    return f"{section}.*.{_OF_RESOURCE.get(first, first)}{dot}{rest}"
 
 
 def _change_lines() -> Iterator[tuple[str, str]]:

@@ -26,6 +26,7 @@ from tests.caddy_proxy import (
 )
 from tests.dns_upstream import Manner, an_upstream
 from tests.integration.node.test_caddy import *  # noqa: F403 - collects its tests here
+from tests.integration.node.test_caddy_certificates import *  # noqa: F403
 from tests.integration.node.test_caddy_forwarding import *  # noqa: F403
 from tests.integration.node.test_caddy_forwarding import (
     BALANCER,

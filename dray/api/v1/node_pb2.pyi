@@ -1378,19 +1378,23 @@ class IngressCertificate(_message.Message):
 
     CHAIN_FIELD_NUMBER: _builtins.int
     PRIVATE_KEY_FIELD_NUMBER: _builtins.int
+    HOST_FIELD_NUMBER: _builtins.int
     chain: _builtins.bytes
     """Itself and those between it and its authority, PEM."""
     private_key: _builtins.bytes
     """Its key, PEM."""
+    host: _builtins.str
+    """The only host name to serve it for, whatever other names it has. Empty from older leaders."""
     def __init__(
         self,
         *,
         chain: _builtins.bytes = ...,
         private_key: _builtins.bytes = ...,
+        host: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["chain", b"chain", "private_key", b"private_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chain", b"chain", "host", b"host", "private_key", b"private_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

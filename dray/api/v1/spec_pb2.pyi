@@ -1430,6 +1430,7 @@ class IngressRoute(_message.Message):
     STICKY_FIELD_NUMBER: _builtins.int
     COMPRESS_FIELD_NUMBER: _builtins.int
     GRPC_FIELD_NUMBER: _builtins.int
+    SHARED_WITH_FIELD_NUMBER: _builtins.int
     host: _builtins.str
     """Host name, in lower case; "*.example.com" stands for every name one label longer."""
     port: _builtins.int
@@ -1464,6 +1465,10 @@ class IngressRoute(_message.Message):
     def headers(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
         """Headers that every answer gets."""
 
+    @_builtins.property
+    def shared_with(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Patterns of the other projects that may add routes below it, at most 64."""
+
     def __init__(
         self,
         *,
@@ -1481,10 +1486,11 @@ class IngressRoute(_message.Message):
         sticky: _builtins.bool = ...,
         compress: _builtins.bool = ...,
         grpc: _builtins.bool = ...,
+        shared_with: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["body_bytes_max", b"body_bytes_max", "certificate", b"certificate", "compress", b"compress", "grpc", b"grpc", "headers", b"headers", "host", b"host", "path", b"path", "port", b"port", "redirect_from", b"redirect_from", "scheme", b"scheme", "sticky", b"sticky", "strip_path", b"strip_path", "timeout_s", b"timeout_s", "users", b"users"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["body_bytes_max", b"body_bytes_max", "certificate", b"certificate", "compress", b"compress", "grpc", b"grpc", "headers", b"headers", "host", b"host", "path", b"path", "port", b"port", "redirect_from", b"redirect_from", "scheme", b"scheme", "shared_with", b"shared_with", "sticky", b"sticky", "strip_path", b"strip_path", "timeout_s", b"timeout_s", "users", b"users"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3048,6 +3054,7 @@ class NetworkSpec(_message.Message):
     ENABLE_IPV4_FIELD_NUMBER: _builtins.int
     ENABLE_IPV6_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
+    SHARED_WITH_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     """The key under `networks:`."""
     name: _builtins.str
@@ -3078,6 +3085,10 @@ class NetworkSpec(_message.Message):
     def labels(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
         """Labels of the network."""
 
+    @_builtins.property
+    def shared_with(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Patterns of the other projects that may use it, at most 64."""
+
     def __init__(
         self,
         *,
@@ -3093,10 +3104,11 @@ class NetworkSpec(_message.Message):
         enable_ipv4: _builtins.bool | None = ...,
         enable_ipv6: _builtins.bool | None = ...,
         labels: _abc.Iterable[_types_pb2.StringPair] | None = ...,
+        shared_with: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_enable_ipv4", b"_enable_ipv4", "_enable_ipv6", b"_enable_ipv6", "enable_ipv4", b"enable_ipv4", "enable_ipv6", b"enable_ipv6"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_enable_ipv4", b"_enable_ipv4", "_enable_ipv6", b"_enable_ipv6", "attachable", b"attachable", "driver", b"driver", "driver_opts", b"driver_opts", "enable_ipv4", b"enable_ipv4", "enable_ipv6", b"enable_ipv6", "external", b"external", "internal", b"internal", "ipam_driver", b"ipam_driver", "ipam_pools", b"ipam_pools", "key", b"key", "labels", b"labels", "name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_enable_ipv4", b"_enable_ipv4", "_enable_ipv6", b"_enable_ipv6", "attachable", b"attachable", "driver", b"driver", "driver_opts", b"driver_opts", "enable_ipv4", b"enable_ipv4", "enable_ipv6", b"enable_ipv6", "external", b"external", "internal", b"internal", "ipam_driver", b"ipam_driver", "ipam_pools", b"ipam_pools", "key", b"key", "labels", b"labels", "name", b"name", "shared_with", b"shared_with"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__enable_ipv4: _TypeAlias = _typing.Literal["enable_ipv4"]  # noqa: Y015
     _WhichOneofArgType__enable_ipv4: _TypeAlias = _typing.Literal["_enable_ipv4", b"_enable_ipv4"]  # noqa: Y015
@@ -3123,6 +3135,7 @@ class VolumeSpec(_message.Message):
     DRIVER_FIELD_NUMBER: _builtins.int
     DRIVER_OPTS_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
+    SHARED_WITH_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     """The key under `volumes:`."""
     name: _builtins.str
@@ -3139,6 +3152,10 @@ class VolumeSpec(_message.Message):
     def labels(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
         """Labels of the volume."""
 
+    @_builtins.property
+    def shared_with(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Patterns of the other projects that may use it, at most 64."""
+
     def __init__(
         self,
         *,
@@ -3148,10 +3165,11 @@ class VolumeSpec(_message.Message):
         driver: _builtins.str = ...,
         driver_opts: _abc.Iterable[_types_pb2.StringPair] | None = ...,
         labels: _abc.Iterable[_types_pb2.StringPair] | None = ...,
+        shared_with: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["driver", b"driver", "driver_opts", b"driver_opts", "external", b"external", "key", b"key", "labels", b"labels", "name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["driver", b"driver", "driver_opts", b"driver_opts", "external", b"external", "key", b"key", "labels", b"labels", "name", b"name", "shared_with", b"shared_with"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3169,6 +3187,7 @@ class ConfigSpec(_message.Message):
     CONTENT_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
     TEMPLATE_DRIVER_FIELD_NUMBER: _builtins.int
+    SHARED_WITH_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     """The key under `configs:`."""
     name: _builtins.str
@@ -3183,6 +3202,10 @@ class ConfigSpec(_message.Message):
     def labels(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
         """Labels of the config."""
 
+    @_builtins.property
+    def shared_with(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Patterns of the other projects that may use it, at most 64."""
+
     def __init__(
         self,
         *,
@@ -3192,10 +3215,11 @@ class ConfigSpec(_message.Message):
         content: _builtins.bytes = ...,
         labels: _abc.Iterable[_types_pb2.StringPair] | None = ...,
         template_driver: _builtins.str = ...,
+        shared_with: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["content", b"content", "external", b"external", "key", b"key", "labels", b"labels", "name", b"name", "template_driver", b"template_driver"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["content", b"content", "external", b"external", "key", b"key", "labels", b"labels", "name", b"name", "shared_with", b"shared_with", "template_driver", b"template_driver"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3217,6 +3241,7 @@ class SecretSpec(_message.Message):
     DRIVER_FIELD_NUMBER: _builtins.int
     DRIVER_OPTS_FIELD_NUMBER: _builtins.int
     TEMPLATE_DRIVER_FIELD_NUMBER: _builtins.int
+    SHARED_WITH_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     """The key under `secrets:`."""
     name: _builtins.str
@@ -3237,6 +3262,10 @@ class SecretSpec(_message.Message):
     def driver_opts(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
         """Options of the driver."""
 
+    @_builtins.property
+    def shared_with(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Patterns of the other projects that may use it, at most 64."""
+
     def __init__(
         self,
         *,
@@ -3248,10 +3277,11 @@ class SecretSpec(_message.Message):
         driver: _builtins.str = ...,
         driver_opts: _abc.Iterable[_types_pb2.StringPair] | None = ...,
         template_driver: _builtins.str = ...,
+        shared_with: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["content", b"content", "driver", b"driver", "driver_opts", b"driver_opts", "external", b"external", "key", b"key", "labels", b"labels", "name", b"name", "template_driver", b"template_driver"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["content", b"content", "driver", b"driver", "driver_opts", b"driver_opts", "external", b"external", "key", b"key", "labels", b"labels", "name", b"name", "shared_with", b"shared_with", "template_driver", b"template_driver"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import enum
+import hashlib
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
@@ -432,6 +433,12 @@ def _format_value(value: Any) -> str:
 
 def _format_route(route: IngressRoute) -> str:
     """Format a route with the options that are set: "https://a.test -> port 80 (grpc: true)"."""
+    # Viewers read diffs. Without the salt, a fingerprint of a hash gives nothing to guess against.
+    users = tuple(
+        (name, f"#{hashlib.sha256(password.encode()).hexdigest()[:6]}")
+        for name, password in route.users
+    )
+    route = dataclasses.replace(route, users=users)
     options = ", ".join(
         f"{_COMPOSE_KEYS_BY_ROUTE_FIELD.get(name, name)}: {_format_field(name, value)}"
         for name, value in dataclasses.asdict(route).items()

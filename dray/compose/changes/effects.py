@@ -40,6 +40,9 @@ _APPLIES_TO_NEW_TASKS: Final = ChangeRule(TaskImpact.NOTHING, "applies to new ta
 _APPLIES_AT_NEXT_START: Final = ChangeRule(TaskImpact.NOTHING, "applies at the next start")
 _APPLIES_TO_THIS_UPDATE: Final = ChangeRule(TaskImpact.NOTHING, "already applies to this update")
 _NO_EFFECT: Final = ChangeRule(TaskImpact.NOTHING, "has no effect here")
+_APPLIES_TO_OTHER_PROJECTS: Final = ChangeRule(
+    TaskImpact.NOTHING, "applies to the next `dray up` of other projects"
+)
 _METADATA_ONLY: Final = ChangeRule(TaskImpact.IN_PLACE, "stored and shown")
 _REPLACES_TASKS: Final = ChangeRule(TaskImpact.NEW_TASK)
 _MOVES_MISPLACED_TASKS: Final = ChangeRule(
@@ -123,6 +126,7 @@ CHANGE_RULES_BY_PATH: Final[dict[str, ChangeRule]] = {
     ),
     "networks.enable_ipv4": _NO_EFFECT,
     "networks.enable_ipv6": _NO_EFFECT,
+    "networks.shared_with": _APPLIES_TO_OTHER_PROJECTS,
     "networks.labels": _METADATA_ONLY,
     "volumes.key": ChangeRule(TaskImpact.NEW_TASK, "another volume; the first one keeps its data"),
     "volumes.name": ChangeRule(
@@ -132,17 +136,20 @@ CHANGE_RULES_BY_PATH: Final[dict[str, ChangeRule]] = {
     "volumes.external": _REPLACES_TASKS,
     "volumes.driver": _FIXED_AT_VOLUME_CREATION,
     "volumes.driver_opts": _FIXED_AT_VOLUME_CREATION,
+    "volumes.shared_with": _APPLIES_TO_OTHER_PROJECTS,
     "volumes.labels": _FIXED_AT_VOLUME_CREATION,
     "configs.key": _RENAME_REPLACES_TASKS,
     "configs.name": _RENAME_REPLACES_TASKS,
     "configs.external": _REPLACES_TASKS,
     "configs.content": _REPLACES_TASKS,
+    "configs.shared_with": _APPLIES_TO_OTHER_PROJECTS,
     "configs.labels": _METADATA_ONLY,
     "configs.template_driver": _REPLACES_TASKS,
     "secrets.key": _RENAME_REPLACES_TASKS,
     "secrets.name": _RENAME_REPLACES_TASKS,
     "secrets.external": _REPLACES_TASKS,
     "secrets.content": _REPLACES_TASKS,
+    "secrets.shared_with": _APPLIES_TO_OTHER_PROJECTS,
     "secrets.labels": _METADATA_ONLY,
     "secrets.driver": _REPLACES_TASKS,
     "secrets.driver_opts": _REPLACES_TASKS,

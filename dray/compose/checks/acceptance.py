@@ -23,6 +23,7 @@ from dray.compose.checks.engine import engine_problems
 from dray.compose.checks.listeners import PortListeners
 from dray.compose.checks.placeholders import find_placeholder_errors
 from dray.compose.checks.routes import find_route_conflicts, route_problem
+from dray.compose.checks.sharing import find_sharing_problems
 from dray.compose.project.extensions.xdray import X_DRAY_KEY, suggest_alternative
 from dray.compose.treatment.lookup import find_unapplied_keys
 from dray.model import (
@@ -156,6 +157,7 @@ def find_contradictions(
     yield from _check_volume_names(project)
     for path, (message, hint) in find_placeholder_errors(project):
         yield ValidationProblem(path, message, hint)
+    yield from (ValidationProblem(*problem) for problem in find_sharing_problems(project))
     yield from _check_published_ports(project)
     yield from _check_routes(project)
     yield from _check_static_addresses(project)

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
+from dray.compose.checks.sharing import find_pattern_problem
 from dray.model import IngressRoute, IngressScheme, ServiceSpec
 
 __all__ = ["RouteConflict", "find_route_conflicts", "route_problem"]
@@ -75,7 +76,7 @@ def route_problem(route: IngressRoute) -> tuple[str, str] | None:
         return f"{route.path!r} is not a path prefix", "write it as /shop/images"
     if route.certificate and route.scheme is not IngressScheme.HTTPS:
         return "a certificate needs https", "remove one of them"
-    return _route_option_problem(route)
+    return _route_option_problem(route) or find_pattern_problem(route.shared_with)
 
 
 def _route_option_problem(route: IngressRoute) -> tuple[str, str] | None:

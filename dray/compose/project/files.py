@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from dray.compose.project.extensions.xdray import convert_shared_with
 from dray.compose.project.networks import is_external
 from dray.compose.project.reader import ConfigCursor
 from dray.compose.types import CONFIG_OR_SECRET_BYTES_MAX
@@ -26,6 +27,7 @@ def convert_volume(key: str, cursor: ConfigCursor, project: str) -> VolumeSpec:
         key=key,
         name=cursor.child("name").as_str() or f"{project}_{key}",
         external=is_external(cursor),
+        shared_with=convert_shared_with(cursor),
         driver=cursor.child("driver").as_str(),
         driver_opts=cursor.child("driver_opts").as_string_map(),
         labels=cursor.child("labels").as_string_map(),
@@ -60,6 +62,7 @@ def convert_config(key: str, cursor: ConfigCursor, project: str) -> ConfigSpec:
         key=key,
         name=cursor.child("name").as_str() or f"{project}_{key}",
         external=is_external(cursor),
+        shared_with=convert_shared_with(cursor),
         content=_load_content("config", cursor),
         labels=cursor.child("labels").as_string_map(),
         template_driver=_parse_template_driver(cursor.child("template_driver")),
@@ -72,6 +75,7 @@ def convert_secret(key: str, cursor: ConfigCursor, project: str) -> SecretSpec:
         key=key,
         name=cursor.child("name").as_str() or f"{project}_{key}",
         external=is_external(cursor),
+        shared_with=convert_shared_with(cursor),
         content=_load_content("secret", cursor),
         labels=cursor.child("labels").as_string_map(),
         driver=cursor.child("driver").as_str(),

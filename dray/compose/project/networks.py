@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from dray.compose.project.extensions.xdray import convert_shared_with
 from dray.compose.project.reader import ConfigCursor
 from dray.model import (
     IpamPool,
@@ -168,6 +169,7 @@ def convert_network(key: str, cursor: ConfigCursor, project: str) -> NetworkSpec
         key=key,
         name=cursor.child("name").as_str() or f"{project}_{key}",
         external=is_external(cursor),
+        shared_with=convert_shared_with(cursor),
         internal=cursor.child("internal").as_bool(),
         attachable=cursor.child("attachable").as_bool(),
         driver=cursor.child("driver").as_str(),

@@ -16,6 +16,8 @@ from dray.compose.schema.value_types import NAME_PATTERN, ValueType
 from dray.compose.schema.xdray_keys import (
     LIST_LENGTH_MAX,
     PROJECT_KEYS,
+    RESOURCE_KEYS,
+    RESOURCE_SECTIONS,
     SERVICE_KEYS,
     X_DRAY_VERSION,
     KeySpec,
@@ -113,10 +115,17 @@ class _SchemaBuilder:
         return {"description": describe_support(row), **schema}
 
     def x_dray_property(self, path: Path) -> Schema:
-        """Return `x-dray` where a file can have it: at the top and in services."""
-        key_specs = {0: PROJECT_KEYS, 2: SERVICE_KEYS}.get(len(path))
-        if key_specs is None or path[:1] not in ((), ("services",)):
-            return {}
+        """Return `x-dray` where a file can have it: at the top, in services and in resources."""
+        key_specs: tuple[KeySpec, ...]
+        match path:
+            case ():
+                key_specs = PROJECT_KEYS
+            case ("services", _):
+                key_specs = SERVICE_KEYS
+            case (section, _) if section in RESOURCE_SECTIONS:
+                key_specs = RESOURCE_KEYS
+            case _:
+                return {}
         x_dray_path = (*path, X_DRAY_KEY)
         return {
             X_DRAY_KEY: self.with_description(

@@ -19,6 +19,8 @@ __all__ = [
     "LIST_LENGTH_MAX",
     "PRIORITY_MAX",
     "PROJECT_KEYS",
+    "RESOURCE_KEYS",
+    "RESOURCE_SECTIONS",
     "SCHEDULE_KEYS",
     "SERVICE_KEYS",
     "TOLERATION_KEYS",
@@ -326,6 +328,20 @@ INGRESS_KEYS: Final = (
     KeySpec("compress", XDrayValueKind.BOOLEAN, "Compress responses for clients that accept it."),
     KeySpec(
         "grpc", XDrayValueKind.BOOLEAN, "The service speaks HTTP/2 without TLS, like gRPC servers."
+    ),
+    KeySpec(
+        "shared_with",
+        XDrayValueKind.STRING_LIST,
+        "Other projects that may add routes below this one: names, or patterns such as `shop-*`.",
+    ),
+)
+
+RESOURCE_SECTIONS: Final = ("networks", "volumes", "configs", "secrets")
+RESOURCE_KEYS: Final = (
+    KeySpec(
+        "shared_with",
+        XDrayValueKind.STRING_LIST,
+        "Other projects that may use it: names, or patterns such as `shop-*`.",
     ),
 )
 

@@ -10,7 +10,14 @@ from dataclasses import replace
 from typing import Final
 
 from dray.compose.schema.keys import COMPOSE_FILE_TYPE, WINDOWS_ONLY_REASON, ValueType
-from dray.compose.schema.xdray_keys import PROJECT_KEYS, SERVICE_KEYS, KeySpec, XDrayValueKind
+from dray.compose.schema.xdray_keys import (
+    PROJECT_KEYS,
+    RESOURCE_KEYS,
+    RESOURCE_SECTIONS,
+    SERVICE_KEYS,
+    KeySpec,
+    XDrayValueKind,
+)
 from dray.compose.treatment.kinds import KeySupport, SupportStatus, ValueSupport
 from dray.compose.treatment.network_security import UNSUPPORTED_SECURITY_OPTIONS
 
@@ -82,6 +89,14 @@ KEY_SUPPORT_TABLE: Final[tuple[KeySupport, ...]] = (
     *_canonical_only_key_support(),
     KeySupport("x-dray", reason="dray's project settings"),
     *_x_dray_key_support("x-dray", PROJECT_KEYS),
+    *(
+        row
+        for section in RESOURCE_SECTIONS
+        for row in (
+            KeySupport(f"{section}.*.x-dray", reason="dray's settings"),
+            *_x_dray_key_support(f"{section}.*.x-dray", RESOURCE_KEYS),
+        )
+    ),
     KeySupport(_SERVICE_PATH_PREFIX + "x-dray", reason="dray's service settings"),
     *_x_dray_key_support(_SERVICE_PATH_PREFIX + "x-dray", SERVICE_KEYS),
     KeySupport(

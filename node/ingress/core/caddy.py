@@ -8,11 +8,12 @@ service's VIP.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import hashlib
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from dray.cluster.ingress import REQUESTS, SOCKET
-from dray.cluster.node_messages import IngressConfig, IngressTarget
+from dray.cluster.node_messages import IngressCertificate, IngressConfig, IngressTarget
 from dray.model import IngressRoute, IngressScheme
 from dray.names import dns_label
 from dray.node.dns.core.names import TASKS_LABEL, ZONE_NAME
@@ -78,13 +79,17 @@ def build_caddy_config(
         "https": {
             "listen": [":443"],
             "routes": [*client_routes, *_build_port_443_routes(config, proxy)],
-            "tls_connection_policies": [{}],
+            "tls_connection_policies": _build_tls_policies(config.certificates),
             **build_server_options(config, has_tls=True, is_recent=is_recent),
             **common,
         },
     }
     certificate_pairs = [
-        {"certificate": certificate.chain.decode(), "key": certificate.private_key.decode()}
+        {
+            "certificate": certificate.chain.decode(),
+            "key": certificate.private_key.decode(),
+            "tags": [_compute_tag(certificate)],
+        }
         for certificate in config.certificates
     ]
     # With OCSP stapling Caddy would query a server for each certificate before serving.
@@ -98,6 +103,27 @@ def build_caddy_config(
         "logging": {"logs": _build_logging_config(directory, has_access_log=config.has_access_log)},
         "apps": {"http": {"servers": servers}, "tls": tls},
     }
+
+
+def _build_tls_policies(certificates: Sequence[IngressCertificate]) -> list[Json]:
+    """Return the policies that give each host name its own certificate; the first match wins.
+
+    Caddy alone would choose any that lists the name, and a project's own can list any name.
+    """
+    policies = [
+        {
+            "match": {"sni": [certificate.host]},
+            "certificate_selection": {"any_tag": [_compute_tag(certificate)]},
+        }
+        for certificate in sorted(certificates, key=lambda entry: entry.host.startswith("*"))
+        if certificate.host
+    ]
+    return policies or [{}]
+
+
+def _compute_tag(certificate: IngressCertificate) -> str:
+    """Return a tag by content: Caddy keeps one copy of a certificate that several names use."""
+    return hashlib.sha256(certificate.chain).hexdigest()
 
 
 def _build_port_443_routes(config: IngressConfig, proxy: ProxySettings) -> list[Json]:

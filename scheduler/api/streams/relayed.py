@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 
 import grpc
 
+from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2, stream_pb2, types_pb2
 from dray.cluster.node_messages import OpenRelay, PullProgress
 from dray.convert import CHUNK_BYTES_MAX, from_proto, to_proto
@@ -42,6 +43,7 @@ from dray.scheduler.api.core.interfaces import LeaderInfo, Relay
 from dray.scheduler.api.core.lookup import find_node, find_service
 from dray.scheduler.api.core.state import ClusterState
 from dray.scheduler.api.streams.log_merge import LogMerger
+from dray.scheduler.api.writes.core.ownership.names import NameOwnership
 from dray.scheduler.api.writes.core.volume_moves import services_using_volume, volume_in_use_error
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.reconcile.data.copies import (
@@ -388,6 +390,10 @@ class StreamHandlers:
 
     def _copy_destination(self, opened: Any) -> tuple[NodeId, OpenRelay]:
         node_id, options = self._resolve_copy(opened.options)
+        if (volume := options.volume) is not None and volume.made is not None:
+            # The node checks the label of an existing volume, but would create a missing one.
+            snapshot, user = self._states.current().snapshot, parse_user_name(opened.header.caller)
+            NameOwnership(snapshot, volume.project, user).check_volume_write(volume.name)
         return node_id, OpenRelay(copy_to=options)
 
     def _resolve_copy(self, message: Any) -> tuple[NodeId, CopyOptions]:

@@ -140,7 +140,7 @@ class WriteHandlers:
     ) -> HandlerResult:
         """Store the contents that are new, then the project that refers to them."""
         before = _content_refs_of(self._environment.mirror.snapshot, spec.name)
-        known = await self._contents.read_stored(spec)
+        known = await self._contents.read_stored(spec, parse_user_name(request.header.caller))
         if request.relabeled_configs or request.relabeled_secrets:
             record = find_project(self._environment.mirror.snapshot, spec.name)
             spec = with_relabeled_entries(spec, _parse_relabeled(request), record.spec, known)

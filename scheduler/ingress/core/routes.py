@@ -31,6 +31,7 @@ __all__ = [
     "ingress_targets",
     "required_certificates",
     "route_statuses",
+    "select_served_keys",
     "target_size_bytes",
 ]
 
@@ -104,10 +105,18 @@ def required_certificates(snapshot: Snapshot) -> dict[str, RequiredCertificate]:
     if acme is None:
         return {}
     by_host: dict[str, RequiredCertificate] = {}
+    guests = {
+        (project, borrowed.name)
+        for project, record in snapshot.projects.items()
+        for borrowed in record.borrowed
+        if borrowed.kind == "host"
+    }
     for key, route in _iter_service_routes(snapshot):
         if route.scheme is not IngressScheme.HTTPS:
             continue
         for host in route.hosts:
+            if (key.project, host) in guests and host in by_host and by_host[host].project:
+                continue  # the owner's certificate comes first
             if route.certificate:  # a name's own certificate counts for all of its routes
                 by_host[host] = _required_certificate_from_secret(
                     snapshot, key.project, host, route.certificate
@@ -151,12 +160,31 @@ def _required_certificate_from_secret(
     return RequiredCertificate(host, issuer, project, secret)
 
 
+def select_served_keys(snapshot: Snapshot) -> Iterator[IngressKey]:
+    """Yield the stored certificates that routes need.
+
+    A certificate is served until its replacement is issued, but one from a project's secret only
+    while that project has a route on the name.
+    """
+    routes = _iter_service_routes(snapshot)
+    routed = {(service.project, host) for service, route in routes for host in route.hosts}
+    for host in required_certificates(snapshot):
+        key = snapshot.ingress_keys.get(host)
+        if key is None:
+            continue
+        source, _, secret = (key.certificate_issuer or key.issuer).partition(" ")
+        if source != "secret" or (secret.partition("/")[0], host) in routed:
+            yield key
+
+
 def certificates_within_size_limit(keys: Iterable[IngressKey]) -> tuple[IngressCertificate, ...]:
     """Return as many certificates as fit in one message, with their decrypted keys."""
-    certificates = [IngressCertificate(key.public, key.private_key) for key in keys]
+    certificates = [IngressCertificate(key.public, key.private_key, key.name) for key in keys]
     return _take_smallest_within_bytes(
         certificates,
-        lambda certificate: len(certificate.chain) + len(certificate.private_key),
+        lambda certificate: (
+            len(certificate.chain) + len(certificate.private_key) + len(certificate.host)
+        ),
         CERTIFICATES_BYTES_MAX,
     )
 

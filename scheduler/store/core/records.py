@@ -29,6 +29,7 @@ from dray.views import JoinToken, RebalanceGoal, RebalanceSettings, RolloutState
 __all__ = [
     "ApplyUndo",
     "AuthorityRecord",
+    "BorrowedName",
     "CanaryVerdict",
     "ContentRecord",
     "CronVerdict",
@@ -183,6 +184,21 @@ class ApplyUndo:
 
 
 @dataclass(frozen=True, slots=True)
+class BorrowedName:
+    """A name that a project uses and another project owns.
+
+    Attributes:
+        kind: "network", "volume", "config", "secret" or "host".
+        name: The full name.
+        owner: The project that owns it.
+    """
+
+    kind: str
+    name: str
+    owner: str
+
+
+@dataclass(frozen=True, slots=True)
 class ProjectRecord:
     """A project, without its services and contents. Its revision is the key's mod revision.
 
@@ -200,6 +216,7 @@ class ProjectRecord:
         promotions: Requested promotions, at most one per service, sorted by its name.
         undo: What undoes the last apply; None: there is nothing to undo.
         source: The files that it was last deployed from; None: unknown.
+        borrowed: The names that it uses and other projects own, sorted.
     """
 
     spec: ProjectSpec
@@ -214,6 +231,7 @@ class ProjectRecord:
     promotions: tuple[Promotion, ...] = ()
     undo: ApplyUndo | None = None
     source: ProjectSource | None = None
+    borrowed: tuple[BorrowedName, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

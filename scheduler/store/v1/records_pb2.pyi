@@ -183,6 +183,7 @@ class ProjectRecord(_message.Message):
     PROMOTIONS_FIELD_NUMBER: _builtins.int
     UNDO_FIELD_NUMBER: _builtins.int
     SOURCE_FIELD_NUMBER: _builtins.int
+    BORROWED_FIELD_NUMBER: _builtins.int
     created_unix_s: _builtins.float
     """When it was first applied."""
     updated_unix_s: _builtins.float
@@ -221,6 +222,10 @@ class ProjectRecord(_message.Message):
     def source(self) -> _spec_pb2.ProjectSource:
         """The files that it was last deployed from. Absent: unknown."""
 
+    @_builtins.property
+    def borrowed(self) -> _containers.RepeatedCompositeFieldContainer[Global___BorrowedName]:
+        """The names that it uses and other projects own, sorted."""
+
     def __init__(
         self,
         *,
@@ -236,16 +241,47 @@ class ProjectRecord(_message.Message):
         promotions: _abc.Iterable[Global___Promotion] | None = ...,
         undo: Global___ApplyUndo | None = ...,
         source: _spec_pb2.ProjectSource | None = ...,
+        borrowed: _abc.Iterable[Global___BorrowedName] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "request_id", b"request_id", "source", b"source", "spec", b"spec", "undo", b"undo"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "by", b"by", "contents", b"contents", "counters", b"counters", "created_unix_s", b"created_unix_s", "is_removing", b"is_removing", "promotions", b"promotions", "remove_volumes", b"remove_volumes", "request_id", b"request_id", "source", b"source", "spec", b"spec", "undo", b"undo", "updated_unix_s", b"updated_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "borrowed", b"borrowed", "by", b"by", "contents", b"contents", "counters", b"counters", "created_unix_s", b"created_unix_s", "is_removing", b"is_removing", "promotions", b"promotions", "remove_volumes", b"remove_volumes", "request_id", b"request_id", "source", b"source", "spec", b"spec", "undo", b"undo", "updated_unix_s", b"updated_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__request_id: _TypeAlias = _typing.Literal["request_id"]  # noqa: Y015
     _WhichOneofArgType__request_id: _TypeAlias = _typing.Literal["_request_id", b"_request_id"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__request_id) -> _WhichOneofReturnType__request_id | None: ...
 
 Global___ProjectRecord: _TypeAlias = ProjectRecord  # noqa: Y015
+
+@_typing.final
+class BorrowedName(_message.Message):
+    """A name that a project uses and another project owns."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KIND_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    kind: _builtins.str
+    """"network", "volume", "config", "secret" or "host"."""
+    name: _builtins.str
+    """The full name."""
+    owner: _builtins.str
+    """The project that owns it."""
+    def __init__(
+        self,
+        *,
+        kind: _builtins.str = ...,
+        name: _builtins.str = ...,
+        owner: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "name", b"name", "owner", b"owner"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BorrowedName: _TypeAlias = BorrowedName  # noqa: Y015
 
 @_typing.final
 class ApplyUndo(_message.Message):

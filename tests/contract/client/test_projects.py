@@ -580,7 +580,7 @@ async def test_an_address_is_kept_while_its_service_may_go_back_to_it(new_store:
         async def is_refused() -> None:
             with pytest.raises(AlreadyExists, match=r"is still used by shop/web") as caught:
                 await client.apply_project(other)
-            assert "revision 1 of web" in str(caught.value.hint)
+            assert "revision 1 of that service" in str(caught.value.hint)
             assert caught.value.context["field"] == "services.db.networks.n.ipv4_address"
 
         await with_nodes(made, 1)

@@ -125,6 +125,7 @@ VALUES: Final[dict[str, Any]] = {
     "networks.name": "other",
     "networks.external": True,
     "networks.internal": True,
+    **{f"{kind}s.shared_with": ("blog",) for kind in ("network", "volume", "config", "secret")},
     "networks.attachable": True,
     "networks.driver": "bridge",
     "networks.driver_opts": LABELS,

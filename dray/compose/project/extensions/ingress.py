@@ -87,6 +87,7 @@ def _convert_route(cursor: ConfigCursor) -> IngressRoute | None:
         cursor.child("sticky").as_bool(),
         cursor.child("compress").as_bool(),
         cursor.child("grpc").as_bool(),
+        cursor.child("shared_with").as_strings(),
     )
 
 

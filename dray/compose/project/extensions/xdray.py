@@ -19,6 +19,7 @@ from dray.compose.project.reader import ConfigCursor
 from dray.compose.schema.xdray_keys import (
     LIST_LENGTH_MAX,
     PROJECT_KEYS,
+    RESOURCE_KEYS,
     SERVICE_KEYS,
     X_DRAY_KEY,
     KeySpec,
@@ -49,6 +50,7 @@ __all__ = [
     "add_disk_and_gpu_reservations",
     "convert_project_extensions",
     "convert_service_extensions",
+    "convert_shared_with",
     "suggest_alternative",
     "validate_keys",
     "wants_engine_socket",
@@ -88,6 +90,13 @@ def convert_project_extensions(cursor: ConfigCursor) -> ProjectExtensions:
         gang=cursor.child("gang").as_bool(),
         labels=cursor.child("labels").as_string_map(),
     )
+
+
+def convert_shared_with(resource: ConfigCursor) -> tuple[str, ...]:
+    """Return `x-dray.shared_with` of a network, volume, config or secret."""
+    cursor = resource.child(X_DRAY_KEY)
+    cursor.mark_as_read()
+    return cursor.child("shared_with").as_strings() if validate_keys(cursor, RESOURCE_KEYS) else ()
 
 
 def convert_service_extensions(service: ConfigCursor) -> ServiceExtensions:

@@ -40,6 +40,7 @@ from dray.scheduler.api.core.lookup import (
 )
 from dray.scheduler.api.core.outcomes import RevisionOutcomes
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
+from dray.scheduler.api.writes.core.ownership.project_check import check_ownership
 from dray.scheduler.api.writes.core.rules.autoscaled_replicas import (
     check_autoscale_bounds,
     services_with_current_replicas,
@@ -51,7 +52,6 @@ from dray.scheduler.api.writes.core.rules.checks import (
     check_replica_capacity,
 )
 from dray.scheduler.api.writes.core.rules.contents import without_services_and_contents
-from dray.scheduler.api.writes.core.rules.full_names import check_full_names
 from dray.scheduler.api.writes.core.rules.image_pins import with_image_pins
 from dray.scheduler.api.writes.core.rules.published_ports import assign_published_ports
 from dray.scheduler.api.writes.core.rules.undo import build_undo_record
@@ -133,7 +133,6 @@ def apply_project(
     wanted = _complete_partial_apply(record, wanted, before, others)
     check_project(_without_stored_network_options(wanted.spec, requested_networks), before)
     check_replica_capacity(snapshot, project, wanted.spec.services)
-    check_full_names(snapshot, wanted.spec)
     _refuse_if_being_removed(record)
     services = tuple(services_with_current_replicas(with_image_pins(wanted.spec, before), before))
     spec = resolve_volume_names(snapshot, dataclasses.replace(wanted.spec, services=services))
@@ -179,9 +178,28 @@ def apply_project(
     elif record is not None:
         undo = build_undo_record(snapshot, record, after, edits, call)
     after = dataclasses.replace(after, undo=undo)
-    return project_draft(
-        snapshot, call, after, edits, reply_of or _services_reply_maker(ApplyProjectResponse)
-    )
+    reply_of = reply_of or _services_reply_maker(ApplyProjectResponse)
+    whole = None if wanted.is_partial else spec
+    return _draft_checked_write(snapshot, call, after, edits, reply_of, whole)
+
+
+def _draft_checked_write(
+    snapshot: Snapshot,
+    call: WriteContext,
+    record: ProjectRecord,
+    edits: Mapping[str, ServiceEdit],
+    reply_of: ReplyMaker,
+    whole: ProjectSpec | None = None,
+) -> Draft:
+    """Draft a write that can add names or ports; `whole` is the project of a whole apply."""
+    services = {name: old.spec for name, old in services_of(snapshot, record.spec.name).items()}
+    for name, edit in edits.items():
+        if edit.spec is not None:
+            services[name] = edit.spec
+        elif edit.kind is ChangeKind.REMOVED:
+            del services[name]
+    record, has_new_claims = check_ownership(snapshot, call.user, record, services.values(), whole)
+    return project_draft(snapshot, call, record, edits, reply_of, has_new_claims=has_new_claims)
 
 
 def _without_stored_network_options(
@@ -654,7 +672,7 @@ def revert_service(
         if kind is ChangeKind.REPLACED and _has_same_task_spec(prepared, newest.spec):
             prepared = _with_force_counter(prepared, newest.spec.task.force + 1)
         edit = ServiceEdit(kind, prepared, changes, older.revision)
-    return project_draft(
+    return _draft_checked_write(
         snapshot,
         call,
         record,

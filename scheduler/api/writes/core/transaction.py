@@ -21,8 +21,6 @@ from dray.cluster.revisions import last_working_revision
 from dray.convert.wire import SERVICE_SPEC_BYTES_MAX, service_too_large_error
 from dray.errors import InvalidRequest, ResourceExhausted
 from dray.model import (
-    PortProtocol,
-    PublishMode,
     ServiceKey,
     ServiceRecord,
     ServiceRevision,
@@ -111,6 +109,8 @@ def project_draft(
     record: ProjectRecord,
     edits: Mapping[str, ServiceEdit],
     reply_of: ReplyMaker,
+    *,
+    has_new_claims: bool = False,
 ) -> Draft:
     """Return the write of a project.
 
@@ -120,6 +120,7 @@ def project_draft(
         record: The project afterwards; times, revision counters and the call are put in here.
         edits: What happens to its services, by name. Those that are not named stay as they are.
         reply_of: Makes the reply.
+        has_new_claims: It takes a name or port that a concurrent write must not take too.
 
     Raises:
         InvalidRequest: A service is too large, or asks for an address that it cannot have.
@@ -127,7 +128,7 @@ def project_draft(
         ResourceExhausted: The project is too large, no address is left, or the quota of the user
             who asks does not allow it.
     """
-    write = _ProjectWrite(snapshot, record.spec.name, call)
+    write = _ProjectWrite(snapshot, record.spec.name, call, has_new_claims=has_new_claims)
     changes = tuple(write.add_edit(name, edits[name]) for name in sorted(edits))
     return write.build_draft(record, changes, reply_of)
 
@@ -135,7 +136,9 @@ def project_draft(
 class _ProjectWrite:
     """Collects the store writes of a change to one project."""
 
-    def __init__(self, snapshot: Snapshot, project: str, call: WriteContext) -> None:
+    def __init__(
+        self, snapshot: Snapshot, project: str, call: WriteContext, *, has_new_claims: bool
+    ) -> None:
         self._snapshot = snapshot
         self._project = project
         self._write_context = call
@@ -154,7 +157,7 @@ class _ProjectWrite:
         self._changed_address_owners: dict[
             str, ServiceKey | None
         ] = {}  # new owners; None: released
-        self._has_new_ports = False  # or routes
+        self._has_new_claims = has_new_claims
         self._increases_quota_usage = False
         self._outcomes = RevisionOutcomes(snapshot, call.observed_outcome)
 
@@ -194,9 +197,6 @@ class _ProjectWrite:
         )
         self._encoded_records[key] = _validate_and_encode(record)
         self._changed_services[key] = record
-        self._has_new_ports |= not _exclusive_claims(spec) <= (
-            _exclusive_claims(old.spec) if old else set()
-        )
         return number
 
     def _assign_vip(self, key: ServiceKey, old: str, spec: ServiceSpec) -> str:
@@ -253,7 +253,7 @@ class _ProjectWrite:
         services = self._service_writes(environments)
         outdated = chain(self._prune_revisions(after), self._prune_contents(written))
         guards = (
-            [Put(PUBLISHED_PORTS_GUARD_KEY, self._project.encode())] if self._has_new_ports else []
+            [Put(PUBLISHED_PORTS_GUARD_KEY, self._project.encode())] if self._has_new_claims else []
         )
         if user is not None and self._increases_quota_usage:
             guards.append(Put(user_key(user.name), encode(user)))
@@ -343,7 +343,7 @@ class _ProjectWrite:
     def _guard_compares(self, addresses: Iterable[str]) -> list[Compare]:
         """Return what must still hold of addresses, of ports, and of the quota."""
         compares = [self._address_compare(address) for address in addresses]
-        if self._has_new_ports:  # nobody else has published one since the snapshot
+        if self._has_new_claims:  # nobody else has taken a name or port since the snapshot
             last = self._snapshot.mod_revisions.get(PUBLISHED_PORTS_GUARD_KEY, StoreRevision(0))
             compares.append(Compare(PUBLISHED_PORTS_GUARD_KEY, CompareField.MOD_REVISION, last))
         if self._increases_quota_usage:  # its user has changed no other project since the snapshot
@@ -510,11 +510,3 @@ def _validate_and_encode(record: ServiceRecord) -> bytes | None:
     if size_bytes > SERVICE_SPEC_BYTES_MAX:
         raise service_too_large_error(name, size_bytes, variables_bytes)
     return value if is_small else None
-
-
-def _exclusive_claims(spec: ServiceSpec) -> set[tuple[int, PortProtocol] | tuple[str, str]]:
-    """Return what no other service may have: ports on every node, host names with a path."""
-    ports = {
-        (port.published, port.protocol) for port in spec.ports if port.mode is PublishMode.INGRESS
-    }
-    return {*ports, *(claim for route in spec.dray.ingress for claim in route.claims)}

@@ -8,6 +8,7 @@ from dray.errors import FailedPrecondition, NotFound
 from dray.model import MountKind, NodeRecord, ServiceKey, StoreRevision, is_in_engine
 from dray.scheduler.api.core.lookup import find_node, refuse_if_unreadable
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
+from dray.scheduler.api.writes.core.ownership.names import NameOwnership
 from dray.scheduler.planning.placement.constraints.eligibility import (
     ineligibility_reason,
     may_be_eligible,
@@ -71,6 +72,7 @@ def move_volume(
 
     Raises:
         NotFound: The project has no such volume, or there is no such node.
+        PermissionDenied: It is another project's.
         FailedPrecondition: Its data is not on a node; a service that mounts it cannot run on the
             node, or has tasks that may write to the old copy; or the node has a stale copy.
     """
@@ -82,6 +84,7 @@ def move_volume(
     moved = next((spec for spec in declared if spec.name == volume), None)
     if moved is None:
         raise NotFound(f"project {project} has no volume {volume}", hint="see `dray volume ls`")
+    NameOwnership(snapshot, project, call.user).check_volume_write(volume)
     if not is_in_engine(moved.driver, moved.driver_opts):
         raise FailedPrecondition(
             f"volume {volume} is not stored by a node's Docker Engine, so there is nothing to move"

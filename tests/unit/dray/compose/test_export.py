@@ -62,7 +62,7 @@ services:
     depends_on: {db: {condition: service_healthy, restart: true}}
     secrets: [{source: shared, uid: "5", mode: 0400}]
   db: {image: db:1, restart: "on-failure:3", expose: [5432], healthcheck: {test: [CMD, "true"]}}
-volumes: {data: {labels: {backup: daily}}}
+volumes: {data: {labels: {backup: daily}, x-dray: {shared_with: [backup-*]}}}
 networks: {back: {internal: true, ipam: {config: [{subnet: 172.30.0.0/24}]}}}
 secrets: {shared: {external: true, name: bank_key}}
 """

@@ -164,7 +164,7 @@ def _check_address_is_free(
     hint = "use another ipv4_address"
     if is_old:
         hint = (
-            f"revision {needed[address]} of {holder.service} uses it, and still runs or may "
+            f"revision {needed[address]} of that service uses it, and still runs or may "
             f"come back: try again when its rollout has finished, or {hint}"
         )
     named = (

@@ -74,7 +74,7 @@ def _ingress_usage(
 ) -> _IngressUsage:
     targets = [IngressTarget(key, _LONGEST_VIP, route) for key in routes for route in routes[key]]
     certificates = {
-        host: _certificate_bytes(snapshot, host, target.route)
+        host: len(host) + _certificate_bytes(snapshot, host, target.route)
         for target in targets
         if target.route.scheme is IngressScheme.HTTPS
         for host in target.route.hosts

@@ -303,6 +303,7 @@ SERVICE: Final[dict[str, _Case]] = {
             "sticky": True,
             "compress": True,
             "grpc": True,
+            "shared_with": ["blog"],
         }.items()
     },
     "x-ports": ({}, {"x-ports": ["a.test:80/https"]}),
@@ -324,6 +325,19 @@ _FRONT: Final = {"name": "shop_front", "ipam": {"config": [{"subnet": "10.5.0.0/
 # path: (an entry of the file's top, and the same with another value of the key)
 TOP: Final[dict[str, _Case]] = {
     "x-dray.gang": ({}, {"x-dray": {"gang": True}}),
+    **{
+        f"{kind}.*.{key}": (
+            {kind: {"a": entry}},
+            {kind: {"a": entry | {"x-dray": {"shared_with": ["blog"]}}}},
+        )
+        for kind, entry in {
+            "networks": {},
+            "volumes": {},
+            "configs": {"file": "/a"},
+            "secrets": {"file": "/a"},
+        }.items()
+        for key in ("x-dray", "x-dray.shared_with")
+    },
     **{
         f"networks.*.{key}": ({"networks": {"a": {}}}, {"networks": {"a": {key: value}}})
         for key, value in {"name": "mine", "external": True, "internal": True}.items()

@@ -1,0 +1,240 @@
+"""Lists the cluster-wide names that projects use, and finds the owner of each.
+
+The first project that defines a name owns it. Later users store that owner in their own record, so
+it stays the owner while it is removed and deployed again.
+"""
+
+from __future__ import annotations
+
+import enum
+import re
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from dray.compose.schema.xdray_keys import LIST_LENGTH_MAX
+from dray.model import IngressRoute, ProjectSpec, ServiceSpec
+from dray.scheduler.access.core.permissions import matches_project_patterns
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.templates.swarm import has_placeholders, swarm_service_name
+
+__all__ = [
+    "Claim",
+    "ClaimIndex",
+    "ClaimKind",
+    "Owner",
+    "list_host_claims",
+    "list_resource_claims",
+    "overlaps",
+]
+
+# For Docker's clients, which cannot send `x-dray`.
+_SHARED_WITH_LABEL: Final = "dray.shared_with"
+_LEADING_SERVICE_NAME: Final = re.compile(r"{{\s*\.(Service|Task)\.Name\s*}}")
+
+
+class ClaimKind(enum.StrEnum):
+    """The kinds of cluster-wide names. The values are stored."""
+
+    NETWORK = "network"
+    VOLUME = "volume"
+    CONFIG = "config"
+    SECRET = "secret"  # noqa: S105 - a kind
+    HOST = "host"
+
+
+@dataclass(frozen=True, slots=True)
+class Claim:
+    """A project's use of a name.
+
+    Attributes:
+        project: The project.
+        kind: What the name is of.
+        name: The full name. In a volume's, `*` is a placeholder; in a host's, one label.
+        key: The entry's key, or the route's service; empty: a volume's data on a node.
+        is_external: The project does not define it.
+        shared_with: Patterns of the projects that it consents to.
+        route: The route of a host name.
+    """
+
+    project: str
+    kind: ClaimKind
+    name: str
+    key: str = ""
+    is_external: bool = False
+    shared_with: tuple[str, ...] = ()
+    route: IngressRoute | None = None
+
+    @property
+    def field(self) -> str:
+        """Its path in the Compose file."""
+        return f"services.{self.key}.x-dray.ingress" if self.route else f"{self.kind}s.{self.key}"
+
+    @property
+    def is_pattern(self) -> bool:
+        """Whether it stands for many names."""
+        return "*" in self.name and self.kind in (ClaimKind.VOLUME, ClaimKind.HOST)
+
+    def is_shared_with(self, project: str) -> bool:
+        """Return whether it consents to a project."""
+        return matches_project_patterns(project, self.shared_with)
+
+
+class Owner(NamedTuple):
+    """A project, and the name or pattern that it owns."""
+
+    project: str
+    name: str
+
+
+def list_resource_claims(spec: ProjectSpec) -> Iterator[Claim]:
+    """Yield the claims of a project's networks, volumes, configs and secrets."""
+    for kind, entries in (
+        (ClaimKind.NETWORK, spec.networks),
+        (ClaimKind.VOLUME, spec.volumes),
+        (ClaimKind.CONFIG, spec.configs),
+        (ClaimKind.SECRET, spec.secrets),
+    ):
+        for entry in entries:
+            name = entry.name
+            if kind is ClaimKind.VOLUME and has_placeholders(name):
+                name = _convert_template_to_pattern(spec.name, name)
+            labeled = dict(entry.labels).get(_SHARED_WITH_LABEL, "").replace(",", " ").split()
+            shared_with = (*entry.shared_with, *labeled[:LIST_LENGTH_MAX])
+            yield Claim(spec.name, kind, name, entry.key, entry.external, shared_with)
+
+
+def list_host_claims(project: str, services: Iterable[ServiceSpec]) -> Iterator[Claim]:
+    """Yield a claim for each host name of each route."""
+    for service in services:
+        for route in service.dray.ingress:
+            for host in route.hosts:
+                yield Claim(
+                    project, ClaimKind.HOST, host, service.name, False, route.shared_with, route
+                )
+
+
+def _convert_template_to_pattern(project: str, template: str) -> str:
+    """Return "PREFIX*SUFFIX", which matches every expansion: labels can make a placeholder any."""
+    prefix, suffix = template.partition("{{")[0], template.rpartition("}}")[2]
+    if _LEADING_SERVICE_NAME.match(template, len(prefix)):
+        prefix += swarm_service_name(project, "")
+    return f"{prefix.strip()}*{suffix.strip()}"
+
+
+class ClaimIndex:
+    """The stored claims of all projects."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._projects = snapshot.projects
+        self._pins = snapshot.volume_pins
+        self._claims: defaultdict[tuple[ClaimKind, str], list[Claim]] = defaultdict(list)
+        self._names_by_group: defaultdict[str, set[str]] = defaultdict(set)
+        self._patterns_by_group: defaultdict[str, set[str]] = defaultdict(set)
+        self._lenders = {
+            (project, borrowed.kind, borrowed.name): borrowed.owner
+            for project, record in snapshot.projects.items()
+            for borrowed in record.borrowed
+        }
+        for claim in _list_stored_claims(snapshot):
+            self._claims[claim.kind, claim.name].append(claim)
+            self._names_by_group[_get_group(claim)].add(claim.name)
+            # A template such as `{{.Node.ID}}` must not make a project the owner of all volumes.
+            if claim.is_pattern and (claim.route or not claim.name.startswith("*")):
+                self._patterns_by_group[_get_group(claim)].add(claim.name)
+
+    def find_overlapping(self, claim: Claim) -> list[Claim]:
+        """Return other projects' claims that may mean the same object as this one."""
+        return [
+            other
+            for name in self._find_overlapping_names(claim)
+            for other in self._claims.get((claim.kind, name), ())
+            if other.project != claim.project
+        ]
+
+    def find_definitions(self, kind: ClaimKind, owner: Owner) -> list[Claim]:
+        """Return the entries or routes by which a project defines a name now."""
+        return [
+            claim
+            for claim in self._claims.get((kind, owner.name), ())
+            if claim.project == owner.project and claim.key and not claim.is_external
+        ]
+
+    def is_stored(self, claim: Claim) -> bool:
+        """Return whether the project already declares this name, in the same way."""
+        return any(
+            other.key and (other.project, other.is_external) == (claim.project, claim.is_external)
+            for other in self._claims.get((claim.kind, claim.name), ())
+        )
+
+    def get_lender(self, claim: Claim) -> str:
+        """Return the owner that the project has stored for a name; empty: none."""
+        return self._lenders.get((claim.project, claim.kind, claim.name), "")
+
+    def find_owners(self, claim: Claim) -> list[Owner]:
+        """Return the owners of what a claim means; a pattern can overlap with several."""
+        if self._find_owner(claim.kind, claim.name) == claim.project:
+            return [Owner(claim.project, claim.name)]  # whatever has overlapped with it since
+        names = self._find_overlapping_names(claim)
+        owners = (Owner(self._find_owner(claim.kind, name), name) for name in names)
+        return [owner for owner in owners if owner.project]
+
+    def _find_owner(self, kind: ClaimKind, name: str) -> str:
+        claims = self._claims.get((kind, name), ())
+        lenders = {self.get_lender(claim) for claim in claims} - {""}
+        candidates = [
+            claim for claim in claims if not (claim.is_external or self.get_lender(claim))
+        ]
+
+        # There are several only in records that earlier releases wrote, and with leftover data.
+        def rank(claim: Claim) -> tuple[object, ...]:
+            record = self._projects.get(claim.project)
+            pin = None if claim.key else self._pins[VolumeKey(claim.project, name)]
+            return (
+                claim.project not in lenders,
+                not name.startswith(f"{claim.project}_"),
+                not claim.key,
+                bool(claim.route and claim.route.path),
+                pin.since_unix_s if pin else 0.0,
+                record.created_unix_s if record else 0.0,
+                claim.project,
+            )
+
+        return min(candidates, key=rank).project if candidates else min(lenders, default="")
+
+    def _find_overlapping_names(self, claim: Claim) -> list[str]:
+        """Return the claim's own name, then the others that overlap with it."""
+        by_group = self._names_by_group if claim.is_pattern else self._patterns_by_group
+        names = by_group.get(_get_group(claim), ())
+        others = (name for name in names if name != claim.name and overlaps(name, claim.name))
+        return [claim.name, *sorted(others)]
+
+
+def _list_stored_claims(snapshot: Snapshot) -> Iterator[Claim]:
+    for record in snapshot.projects.values():
+        yield from list_resource_claims(record.spec)
+    for key, service in snapshot.services.items():
+        if service.spec.dray.ingress:
+            yield from list_host_claims(key.project, (service.spec,))
+    for pin in snapshot.volume_pins.values():  # they outlive a project, as its data does
+        if not pin.volume.startswith("/"):
+            yield Claim(pin.project, ClaimKind.VOLUME, pin.volume)
+
+
+def _get_group(claim: Claim) -> str:
+    """Return a key that all overlapping claims have: a wildcard matches only one label."""
+    return f".{claim.name.partition('.')[2]}" if claim.route else claim.kind
+
+
+def overlaps(one: str, other: str) -> bool:
+    """Return whether two different names, at least one a pattern, can mean the same."""
+    pattern, name = (one, other) if "*" in one else (other, one)
+    prefix, suffix = pattern.partition("*")[0], pattern.rpartition("*")[2]
+    if "*" not in name:
+        return name.startswith(prefix) and name.endswith(suffix)
+    start, end = name.partition("*")[0], name.rpartition("*")[2]
+    has_common_start = bool(prefix and start) and (
+        start.startswith(prefix) or prefix.startswith(start)
+    )
+    return has_common_start and (end.endswith(suffix) or suffix.endswith(end))
