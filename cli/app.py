@@ -91,6 +91,7 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "dev": "run a one-node cluster for development",
         "backup": "save the state of the cluster to an encrypted file",
         "restore": "restore a cluster from a backup",
+        "recover-admin": "log in as an admin, as root on a manager",
         "recover-quorum": "continue with this manager after losing quorum",
         "readdress": "update the cluster after this node's address changed",
         "daemon": "run this node's daemons, on a host without systemd",

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from cryptography import x509
 
 from dray.access.authority import PublicKey
+from dray.access.identity import LOGIN_HINT
 from dray.access.token import Token
 from dray.addresses import HostPort, is_loopback
 from dray.clock import SystemClock
@@ -65,7 +66,7 @@ def read_ca_public_key(context: Context) -> PublicKey:
             return key
     raise FailedPrecondition(
         "this connection has no certificate of the cluster, and tokens need one",
-        hint="`dray login` first; a cluster made with `dray init --etcd` has no tokens",
+        hint=f"{LOGIN_HINT}; a cluster made with `dray init --etcd` has no tokens",
     )
 
 

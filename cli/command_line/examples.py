@@ -141,6 +141,7 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
         "dray backup /srv/backups --keep 14 --passphrase-file /etc/dray/passphrase": "from cron",
     },
     "restore": {"dray restore cluster.backup": "restore the cluster on this host"},
+    "recover-admin": {"dray recover-admin": "log in after every admin's login has expired"},
     "recover-quorum": {"dray recover-quorum": "continue with this manager as the only one"},
     "readdress": {"dray readdress --advertise 192.0.2.20": "announce this node's new address"},
     "secure": {"dray secure": "migrate a cluster from an external etcd to mTLS and managed etcd"},

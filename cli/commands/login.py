@@ -13,10 +13,12 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
 if TYPE_CHECKING:
+    from dray.addresses import HostPort
     from dray.client.joining import JoinResult
+    from dray.contexts.store import ContextStore
     from dray.views import User
 
-__all__ = ["add_arguments", "run"]
+__all__ = ["add_arguments", "open_context_store", "redeem_login_token", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -32,26 +34,41 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Join, save the context and use it."""
-    import asyncio
-
     from dray.addresses import parse_host_port
-    from dray.cli.access.saving import fetch_user, save_login_context
     from dray.cli.access.token_input import read_token
-    from dray.client.joining import join_with_token
     from dray.cluster.ports import API_PORT
-    from dray.contexts.store import ContextStore, config_directory, validate_context_name
     from dray.errors import InvalidRequest
 
     try:
         address = parse_host_port(args.address, API_PORT)
     except InvalidRequest as error:
         raise UsageError(error.message, hint=error.hint) from error
-    if args.name is not None:
-        validate_context_name(args.name)
-    environment = dict(context.settings.environment)
-    contexts = ContextStore(config_directory(environment))
-    contexts.check_writable()  # before the token is used up
-    token = read_token(args.token, environment)
+    contexts = open_context_store(context, args.name)
+    token = read_token(args.token, dict(context.settings.environment))
+    return redeem_login_token(context, contexts, address, token, args.name)
+
+
+def open_context_store(context: Context, name: str | None) -> ContextStore:
+    """Return the user's contexts, and check that one can be saved before a token is used up."""
+    from dray.contexts.store import ContextStore, config_directory, validate_context_name
+
+    if name is not None:
+        validate_context_name(name)
+    contexts = ContextStore(config_directory(dict(context.settings.environment)))
+    contexts.check_writable()
+    return contexts
+
+
+def redeem_login_token(
+    context: Context, contexts: ContextStore, address: HostPort, token: str, name: str | None
+) -> ExitCode:
+    """Exchange a token for a certificate, save it as the current context, and print the result."""
+    import asyncio
+
+    from dray.addresses import parse_host_port
+    from dray.cli.access.saving import fetch_user, save_login_context
+    from dray.client.joining import join_with_token
+    from dray.cluster.ports import API_PORT
 
     async def log_in() -> tuple[JoinResult, User | None]:
         admitted = await join_with_token(address, token)
@@ -66,7 +83,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         user=reply.name,
         known=user,
         cluster_id=reply.header.cluster_id or "",
-        name=args.name or "",
+        name=name or "",
     )
     if admitted.clock_skew_message:
         context.warn(f"warning: {admitted.clock_skew_message}")

@@ -13,6 +13,8 @@ from urllib.parse import quote, unquote
 
 __all__ = [
     "CA_ORGANIZATION_NAME",
+    "LOGIN_HINT",
+    "RECOVER_ADMIN_HINT",
     "REMOVED_NODE_ERROR_KEY",
     "SCHEDULER_TLS_SERVER_NAME",
     "Identity",
@@ -25,6 +27,9 @@ SCHEDULER_TLS_SERVER_NAME: Final = "scheduler.dray.internal"
 
 CA_ORGANIZATION_NAME: Final = "dray cluster authority"
 """Organization in the subject of every CA that a dray cluster generates."""
+
+RECOVER_ADMIN_HINT: Final = "if no admin can log in, run `sudo dray recover-admin` on a manager"
+LOGIN_HINT: Final = f"`dray login`, with a token from an admin; {RECOVER_ADMIN_HINT}"
 
 REMOVED_NODE_ERROR_KEY: Final = "removed_node"
 """Key in the context of the error that refuses a removed node's certificate."""

@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING
 
+from dray.access.identity import LOGIN_HINT, RECOVER_ADMIN_HINT
 from dray.client import Client
 from dray.clock import SystemClock
 from dray.contexts import renewal
@@ -53,6 +54,8 @@ async def open_connection(
         try:
             yield client
         except Unavailable as error:
+            if tls is None and not settings.insecure and not error.retryable:
+                error.hint = "; ".join(filter(None, (error.hint, f"to log in: {LOGIN_HINT}")))
             if saved is None or tls is None or error.retryable:
                 raise
             await _diagnose_connection(saved, client.channels.host, tls)
@@ -69,7 +72,7 @@ def _expired_login_error(saved: SavedContext) -> DrayError:
     return FailedPrecondition(
         f"the login of {saved.user} at the cluster {saved.name} has expired",
         hint=f"log in again: `dray login {saved.hosts[0]} --name {saved.name}`, with a token "
-        f"that an admin creates by `dray token --user {saved.user}`",
+        f"that an admin creates by `dray token --user {saved.user}`; {RECOVER_ADMIN_HINT}",
     )
 
 
@@ -81,7 +84,7 @@ async def _diagnose_connection(saved: SavedContext, host: HostPort, tls: Tls) ->
     """
     from dray.access.tls_probe import ProbeResult, probe_scheduler
 
-    hint = f"log in again, with a token from an admin: `dray login {host}`"
+    hint = f"log in again, with a token from an admin: `dray login {host}`; {RECOVER_ADMIN_HINT}"
     try:
         result = await asyncio.to_thread(probe_scheduler, host, tls)
     except Unavailable:

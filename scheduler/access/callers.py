@@ -7,7 +7,13 @@ from typing import Any, Final
 from urllib.parse import unquote
 
 from dray.access.authority import VerifiedCertificate, read_ca_ids, verify_issuer
-from dray.access.identity import REMOVED_NODE_ERROR_KEY, Identity, IdentityKind
+from dray.access.identity import (
+    LOGIN_HINT,
+    RECOVER_ADMIN_HINT,
+    REMOVED_NODE_ERROR_KEY,
+    Identity,
+    IdentityKind,
+)
 from dray.access.key_proof import compute_key_digest
 from dray.clock import Clock, SystemClock
 from dray.cluster.docker_sockets import access_of
@@ -83,7 +89,7 @@ class Authenticator:
         ):
             raise PermissionDenied(
                 f"the certificate of {signed.identity.name} has expired",
-                hint="log in again: `dray login`",
+                hint=LOGIN_HINT,
                 context={"caller": signed.identity.name},
             )
         if signed.identity.kind is not IdentityKind.USER:
@@ -95,7 +101,7 @@ class Authenticator:
         ):
             raise PermissionDenied(
                 f"this certificate of {user.name} is no longer accepted",
-                hint="log in again: `dray login`",
+                hint=LOGIN_HINT,
                 context={"caller": user.name},
             )
         return Caller(signed.identity, user)
@@ -221,7 +227,7 @@ class Authenticator:
         if signed is None:
             raise PermissionDenied(
                 "the CA of this certificate is no longer trusted",
-                hint="join or log in again, with a new token",
+                hint=f"join or log in again, with a new token; {RECOVER_ADMIN_HINT}",
             )
         if len(self._verified_certificates) >= _CACHED_CERTIFICATES_MAX:
             self._verified_certificates.clear()

@@ -26,6 +26,7 @@ from dray.convert import from_proto
 from dray.errors import DrayError, InvalidRequest, PermissionDenied
 from dray.names import ID_BYTES, NodeId, id_text
 from dray.scheduler.access.certificates import CertificateIssuer
+from dray.scheduler.access.core.admin_recovery import is_recovery_token
 from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.api.core.lookup import find_node
 from dray.scheduler.api.writes.core.cluster import access
@@ -95,6 +96,8 @@ class MembershipHandlers:
             return admit_node(used, token, _verify_claim(request, certificate, snapshot), call)
 
         result = await self._writes.commit_or_dry_run(request, draft)
+        if is_recovery_token(token):
+            self._environment.log.warning("admin recovered", account=name, by=token.created_by)
         if token.kind is not TokenKind.MANAGER or is_dry_run:
             return result
         # Added afterwards, because the reply is stored and must not contain keys.

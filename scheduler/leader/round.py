@@ -23,6 +23,7 @@ from dray.errors import AmbiguousWrite, DrayError
 from dray.model import Assignment, SlotKey, StoreRevision
 from dray.names import IdFactory
 from dray.retry import Backoff
+from dray.scheduler.access.core.admin_recovery import list_recovery_events
 from dray.scheduler.api.core.events import (
     EVENT_DRAFTS_MAX,
     EventDraft,
@@ -493,6 +494,7 @@ class SchedulingLoop:
             drafts += desired_state_events(self._previous_snapshot, snapshot)
             drafts += verdict_events(self._previous_snapshot, snapshot)
             drafts += run_events(self._previous_snapshot, snapshot)
+        drafts += list_recovery_events(self._previous_snapshot, snapshot)
         drafts += node_condition_events(snapshot, self._streams.take_condition_changes())
         now_s, attempts = self._clock.monotonic_s(), planned.observed.attempts
         drafts += self._task_failure_events.collect_new_events(

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from dray.access.identity import Identity, IdentityKind
+from dray.access.identity import LOGIN_HINT, Identity, IdentityKind
 from dray.cluster.docker_sockets import Access
 from dray.cluster.ingress import PROXY
 from dray.errors import PermissionDenied
@@ -210,11 +210,13 @@ def authorize(caller: Caller, method: str, project: str, node: str = "") -> None
             return
         raise PermissionDenied(
             "a node's certificate does not give access to the API",
-            hint="log in: `dray login`, with a token of `dray user add`",
+            hint=LOGIN_HINT,
         )
     user = caller.user
     if user is None:
-        raise PermissionDenied(f"the user {identity.name} was removed from the cluster")
+        raise PermissionDenied(
+            f"the user {identity.name} was removed from the cluster", hint=LOGIN_HINT
+        )
     is_read = needed in (Right.READ, Right.INSPECT) or method == "GetClusterInfo"
     if caller.task_access is not None and not is_read:
         if method not in _RPCS_ALLOWED_TO_TASKS:

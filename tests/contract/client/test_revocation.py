@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import aclosing, asynccontextmanager
+import io
+from argparse import Namespace
+from contextlib import aclosing, asynccontextmanager, nullcontext
 from dataclasses import replace
 
 import pytest
@@ -12,6 +14,9 @@ from structlog.testing import capture_logs
 from dray.access.authority import CERTIFICATE_VALIDITY_S, CertificateAuthority, create_csr
 from dray.access.identity import IdentityKind
 from dray.access.key_proof import load_private_key
+from dray.cli.commands import port_forward
+from dray.cli.context import Context
+from dray.cli.settings import CliSettings
 from dray.clock import SystemClock
 from dray.errors import PermissionDenied
 from dray.scheduler.access.certificates import encrypt_ca
@@ -183,6 +188,22 @@ async def test_a_watch_ends_when_its_user_loses_rights(role, changes, message):
         await made.write(put_user(user, **changes))
         with pytest.raises(PermissionDenied, match=message):
             await read_all(watch)
+
+
+async def test_port_forward_exits_when_a_connection_is_revoked(monkeypatch):
+    """It only warns about other failures of a connection."""
+    async with connect_eve() as (made, eve, relays):
+        monkeypatch.setattr("dray.cli.connection.open_client", lambda _: nullcontext(eve))
+        context = Context(CliSettings(), io.StringIO(), io.StringIO())
+        args = Namespace(address="127.0.0.1", target="web", ports=[port_forward.PortPair(0, 80)])
+        command = asyncio.create_task(port_forward._forward_ports(args, context, WEB))
+        await wait_until(context.out.getvalue)
+        _, writer = await asyncio.open_connection(*context.out.getvalue().split()[0].split(":"))
+        await wait_until(lambda: relays.open_count == 1)
+        await made.write(Delete(keys.user_key("eve")))
+        with pytest.raises(PermissionDenied, match="eve was removed"):
+            await asyncio.wait_for(command, DEADLINE_S)
+        writer.close()
 
 
 async def test_expiry_ends_streams_and_later_calls_on_the_same_connection():

@@ -55,7 +55,7 @@ print(got or "nothing")
 def test_three_machines_become_a_cluster(lab_factory: LabFactory) -> None:
     """Three commands, a project on it, nothing that a stranger could read, and a way back."""
     lab = lab_factory(3)
-    first, _, third = lab.hosts
+    first, second, third = lab.hosts
     with machines(lab) as made:
         worker, manager = made.form(managers=2)
         wait_for(
@@ -80,6 +80,11 @@ def test_three_machines_become_a_cluster(lab_factory: LabFactory) -> None:
         # The machine is in the cluster already: a token renews its certificate.
         again = made.dray(third, "join", first.address, DRAY_TOKEN=worker)
         assert "new certificate" in again
+        assert "logged in as admin" in made.dray(second, "recover-admin")
+        wait_for(
+            lambda: f"root on {second.name}" in made.dray(second, "events", "--warnings"),
+            "the recovery is audited",
+        )
         _comes_back_from_its_own_backup(made, first)
 
 
