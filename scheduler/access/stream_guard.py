@@ -25,7 +25,7 @@ async def guard_stream(check: Callable[[], object]) -> AsyncIterator[None]:
     Raises:
         DrayError: The error of `check`. A retryable one is ignored, since it is no refusal.
     """
-    failure: Exception | None = None
+    failure: DrayError | None = None
     loop = asyncio.get_running_loop()
 
     def schedule() -> asyncio.TimerHandle:
@@ -33,13 +33,14 @@ async def guard_stream(check: Callable[[], object]) -> AsyncIterator[None]:
 
     def recheck() -> None:
         nonlocal failure, timer
+        deadline.reschedule(loop.time())  # undone below, so a bug in the check ends the stream too
         try:
             check()
-        except Exception as error:  # noqa: BLE001  (raised below: a bug must end the stream too)
-            if not (isinstance(error, DrayError) and error.retryable):
+        except DrayError as error:
+            if not error.retryable:
                 failure = error
-                deadline.reschedule(loop.time())
                 return
+        deadline.reschedule(None)
         timer = schedule()
 
     timer = schedule()
