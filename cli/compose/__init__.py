@@ -1,1 +1,1 @@
-"""Prepares a local Compose project for deployment: its files, images and bind mounts."""
+"""Holds the Compose flags of commands, and the checks and export of `dray config`."""

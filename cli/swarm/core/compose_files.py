@@ -17,6 +17,7 @@ from dray.cli.swarm.core.local_data import (
 from dray.cli.swarm.core.node_mapping import SwarmNode, translate_constraints
 from dray.cli.swarm.core.simplify import simplify_compose_file
 from dray.cli.swarm.core.snapshot import Stack, SwarmSnapshot, get_stack_name
+from dray.compose.parse.sops import is_encrypted
 from dray.docker_api.core.compose_conversion import ComposeFileBuilder, ResourceNamesBySection
 from dray.docker_api.core.names import ProjectResources
 from dray.docker_api.core.requests import get_object, get_objects, get_string, get_string_map
@@ -263,4 +264,6 @@ def _extract_configs(
         contents[path] = base64.b64decode(get_string(spec, "Data"))
         driver = get_string(get_object(spec, "Templating"), "Name")
         entries[key] = {"file": f"./{path}", **({"template_driver": driver} if driver else {})}
+        if is_encrypted(contents[path]):  # in Swarm, only the container can have decrypted it
+            entries[key]["x-dray"] = {"decrypt": False}
     return contents
