@@ -113,7 +113,7 @@ async def renew_context_certificate(
         saved,
         # Keep the address that the user typed first: it may be the only one reachable from here.
         hosts=tuple(dict.fromkeys((saved.hosts[0], *(addresses or saved.hosts))))[:ADDRESSES_MAX],
-        role=account.role.name.lower() if account and account.role else saved.role,
+        role=account.role.name.lower() if account else saved.role,
         projects=account.projects if account else saved.projects,
         cert_expires_unix_s=valid_until_unix_s(reply.certificate),
     )

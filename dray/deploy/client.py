@@ -107,7 +107,7 @@ class SyncComposeClient(SyncClient):
     """The blocking form of `ComposeClient`."""
 
     client: ComposeClient
-    _client_type = ComposeClient
+    _client_type: type[Client] = ComposeClient
 
     up = _make_blocking(ComposeClient.up)
 

@@ -30,7 +30,7 @@ def get_option(entry: Mapping[str, Any], name: str) -> Any:
 def find_mounted_entries(config: MarkedDict) -> set[KeyPath]:
     """Return the paths of the configs and secrets that services or their builds mount."""
     return {
-        (section, mount.get("source"))
+        (section, mount.get("source", ""))
         for service in config["services"].values()
         for user in (service, service.get("build"))
         if isinstance(user, dict)
