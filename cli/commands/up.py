@@ -219,7 +219,6 @@ def _confirm_source_change(args: argparse.Namespace, context: Context, change: s
 async def _apply(args: argparse.Namespace, context: Context, deployment: Deployment) -> ExitCode:
     """Apply a project, or a part of it, and wait for it."""
     from dray.cli.connection import open_client
-    from dray.deploy.overwritten import warn_if_changed_by_others
 
     project = deployment.loaded.project
     async with open_client(context) as client:
@@ -234,7 +233,7 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
         status = await report_changes_and_wait(client, context, args, project.name, view)
         if status is not ExitCode.CONVERGED or args.detach:
             return status
-        is_replaced = await warn_if_changed_by_others(client, context, project.name, reply.services)
+        is_replaced = await deployment.check_if_overwritten(client, reply)
         return ExitCode.REFUSED if is_replaced else status
 
 

@@ -24,6 +24,7 @@ __all__ = ["SecretSources", "is_encrypted"]
 USER_TIMEOUT_S: Final = 120.0  # leaves time to type a passphrase or touch a hardware key
 SERVER_TIMEOUT_S: Final = 10.0
 PLAINTEXT_BYTES_MAX: Final = 2_097_152  # the loader applies its own, lower limits
+DECRYPTED_FILES_MAX: Final = 500  # each starts a process
 _ERROR_CHARACTERS_MAX: Final = 400
 # Not Vault and Azure: the file holds their address, to which sops sends the user's token.
 _INSPECTION_KEY_TYPES: Final = ("age", "pgp", "kms", "gcp_kms")
@@ -107,6 +108,10 @@ class SecretSources:
             )
         call = (restricted, file_format.value, "json" if as_json else file_format.value)
         if call not in self._results:
+            if len(self._results) >= DECRYPTED_FILES_MAX:
+                raise FailedPrecondition(
+                    f"the project has more than {DECRYPTED_FILES_MAX} encrypted files"
+                )
             try:
                 self._results[call] = self._run_sops(*call)
             except DrayError as error:

@@ -51,6 +51,7 @@ def load(
         used_files=canonical.used_files,
         local_sources=canonical.local_sources,
         resolved_secrets=canonical.resolved_secrets,
+        has_encrypted_variables=canonical.has_encrypted_variables,
     )
 
 

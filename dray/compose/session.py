@@ -78,6 +78,7 @@ class LoadSession:
         resolver: Decrypts files and runs commands; None: both are refused.
         resolved_secrets: Keys of the secrets that were decrypted or came from a command.
         skipped_contents: Entries of inactive profiles that would need a key or a command.
+        has_encrypted_variables: Whether an env file was encrypted.
     """
 
     def __init__(
@@ -88,6 +89,7 @@ class LoadSession:
         self.resolver = resolver
         self.resolved_secrets: set[str] = set()
         self.skipped_contents: set[KeyPath] = set()
+        self.has_encrypted_variables = False
         self.problems = ProblemCollector()
         self.budget = SizeBudget()
         self.unset_variables: dict[str, SourceMark | None] = {}
@@ -275,10 +277,11 @@ class LoadSession:
         except EnvFileError as error:
             self.problems.add((path, error.line, 1), "", error.message)
             return False
-        self._record_env_report(path, report)
+        self._record_env_report(path, content, report)
         return True
 
-    def _record_env_report(self, path: str, report: EnvParseReport) -> None:
+    def _record_env_report(self, path: str, content: bytes, report: EnvParseReport) -> None:
+        self.has_encrypted_variables |= is_encrypted(content)
         self.charge_size_budget(0, (path, 1, 1), "", report.added_characters)
         for line, key, name in report.unset_references[
             : max(PROBLEMS_MAX - len(self.env_warnings), 0)
@@ -316,7 +319,7 @@ class LoadSession:
                 environment, mark, error.message, content
             )
             return self.malformed_env_fallback
-        self._record_env_report(path, report)
+        self._record_env_report(path, content, report)
         return added | dict(environment)
 
     def with_env_files(

@@ -191,6 +191,7 @@ class Loaded:
         local_sources: Absolute sources of the bind mounts that were written relative to this host:
             as a relative path, or with `~`, `$HOME` or `$PWD`.
         resolved_secrets: Keys of the secrets that were decrypted or came from a command.
+        has_encrypted_variables: Whether an env file was encrypted.
     """
 
     project: ProjectSpec
@@ -202,6 +203,7 @@ class Loaded:
     used_files: tuple[str, ...] = ()
     local_sources: frozenset[str] = frozenset()
     resolved_secrets: frozenset[str] = frozenset()
+    has_encrypted_variables: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,7 +22,8 @@ from dray.deploy.images.image_pins import pin_images
 from dray.deploy.images.image_transfer import send_images
 from dray.deploy.images.prepull import prepull_images
 from dray.deploy.mount_check import resolve_local_mounts
-from dray.deploy.overwritten import warn_about_overwritten_changes
+from dray.deploy.overwritten import warn_about_overwritten_changes, warn_if_changed_by_others
+from dray.deploy.redaction import hide_values
 from dray.deploy.removed import retry_after_removal
 from dray.deploy.selection import apply_scale_overrides, select_services
 from dray.deploy.source import build_source, describe_source_change
@@ -136,9 +137,23 @@ class Deployment:
         for warning in response.header.warnings:
             output.warn(f"warning: {warning}")
         changes = _warn_about_orphans(output, name, response.services, self._services_in_file)
+        if is_confidential := self.loaded.has_encrypted_variables:
+            changes = list(map(hide_values, changes))
         if not self._options.dry_run:
-            await warn_about_overwritten_changes(client, output, name, changes, read_ago_s)
+            await warn_about_overwritten_changes(
+                client, output, name, changes, read_ago_s, is_confidential=is_confidential
+            )
         return dataclasses.replace(response, services=tuple(changes))
+
+    async def check_if_overwritten(self, client: Client, response: ApplyProjectResponse) -> bool:
+        """Return whether others have changed the services since `apply`, and warn if so."""
+        return await warn_if_changed_by_others(
+            client,
+            self._output,
+            self.loaded.project.name,
+            response.services,
+            is_confidential=self.loaded.has_encrypted_variables,
+        )
 
     async def _send_project(self, client: Client) -> ApplyProjectResponse:
         options, output, project = self._options, self._output, self.loaded.project

@@ -11,6 +11,7 @@ import contextlib
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from dray.deploy.redaction import hide_values
 from dray.errors import DrayError, NotFound
 from dray.views import ChangeKind, ServiceChange
 from dray.views.text import change_lines
@@ -33,6 +34,8 @@ async def warn_about_overwritten_changes(
     project: str,
     changes: Sequence[ServiceChange],
     read_ago_s: float,
+    *,
+    is_confidential: bool = False,
 ) -> None:
     """Warn about changes by others, made since the file was read, that this apply replaced.
 
@@ -42,6 +45,7 @@ async def warn_about_overwritten_changes(
         project: What was applied.
         changes: What that did.
         read_ago_s: How long before the response the file was read, seconds.
+        is_confidential: Hide the values of changes.
     """
     with contextlib.suppress(DrayError):  # the write succeeded; the warning is optional
         for change in [change for change in changes if change.kind in _MODIFYING_CHANGE_KINDS][
@@ -58,13 +62,23 @@ async def warn_about_overwritten_changes(
             what = f"{project}/{change.service} had been changed by somebody else"
             output.warn(f"warning: {what} since this file was read; this file overwrites that:")
             for line in await _fetch_diff_lines(
-                client, project, change.service, 0, change.old_revision
+                client,
+                project,
+                change.service,
+                0,
+                change.old_revision,
+                is_confidential=is_confidential,
             ):
                 output.warn(line)
 
 
 async def warn_if_changed_by_others(
-    client: Client, output: DeployOutput, project: str, changes: Sequence[ServiceChange]
+    client: Client,
+    output: DeployOutput,
+    project: str,
+    changes: Sequence[ServiceChange],
+    *,
+    is_confidential: bool = False,
 ) -> bool:
     """Return whether others have changed the applied services since, and warn if so.
 
@@ -73,6 +87,7 @@ async def warn_if_changed_by_others(
         output: Where to write.
         project: What was applied.
         changes: What that did.
+        is_confidential: Hide the values of changes.
     """
     is_replaced = False
     with contextlib.suppress(DrayError):
@@ -90,7 +105,12 @@ async def warn_if_changed_by_others(
             if newest <= change.revision:
                 continue
             lines = await _fetch_diff_lines(
-                client, project, change.service, change.revision, newest
+                client,
+                project,
+                change.service,
+                change.revision,
+                newest,
+                is_confidential=is_confidential,
             )
             if lines:
                 output.warn(
@@ -103,7 +123,7 @@ async def warn_if_changed_by_others(
 
 
 async def _fetch_diff_lines(
-    client: Client, project: str, service: str, before: int, after: int
+    client: Client, project: str, service: str, before: int, after: int, *, is_confidential: bool
 ) -> list[str]:
     """Return what differs between two revisions; 0: the one before. Restarts are no difference."""
     try:
@@ -111,4 +131,5 @@ async def _fetch_diff_lines(
     except NotFound:  # its first one, or the one before is no longer kept
         return []
     changes = tuple(change for change in reply.changes if change.path != _RESTART_DIFF_PATH)
-    return change_lines(project, [ServiceChange(service, ChangeKind.UPDATED, changes=changes)])[1:]
+    update = ServiceChange(service, ChangeKind.UPDATED, changes=changes)
+    return change_lines(project, [hide_values(update) if is_confidential else update])[1:]

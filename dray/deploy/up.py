@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 import logging
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, TextIO
@@ -12,7 +13,6 @@ from typing import TYPE_CHECKING, Final, TextIO
 from dray.contexts.settings import read_process_environment
 from dray.deploy.deployment import Deployment
 from dray.deploy.log_tails import fetch_log_tails
-from dray.deploy.overwritten import warn_if_changed_by_others
 from dray.deploy.result import UpResult
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
 from dray.deploy.waiting import (
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 
 __all__ = ["deploy_project"]
 
+_WARNING_PATTERN: Final = re.compile(r"^(?:dray: )?warning: (.*)", re.MULTILINE)
 _ERROR_BY_OUTCOME: Final[Mapping[WaitOutcome, type[DeployFailed]]] = {
     WaitOutcome.ROLLED_BACK: DeployRolledBack,
     WaitOutcome.PENDING: DeployTimedOut,
@@ -60,18 +61,29 @@ async def deploy_project(
     progress: TextIO | None,
 ) -> UpResult:
     """Deploy a project as `client.up` describes."""
-    output = _LoggedOutput(progress or io.StringIO())
+    unshown = io.StringIO()
+    output = _LoggedOutput(progress or unshown)
     environment = {**read_process_environment(), **variables}
     deployment = await asyncio.to_thread(Deployment, selection, options, environment, output)
     if source_change := await deployment.prepare(client):
         output.warn(source_change)
     await asyncio.to_thread(deployment.build_images)
+    build_output_length = unshown.tell()
     response = await deployment.apply(client)
+    # Image transfers print their warnings between the lines of their progress.
+    for warning in _WARNING_PATTERN.findall(unshown.getvalue(), build_output_length):
+        output.warn(warning)
     project = deployment.loaded.project.name
     if options.dry_run:
         _check_capacity(project, response)
     elif wait:
         await _wait_for_services(client, output, project, response, options.timeout_s)
+        if await deployment.check_if_overwritten(client, response):
+            raise DeployFailed(
+                f"project {project} was changed during the deployment, and differs from these files",
+                hint="deploy again to overwrite that change",
+                context={"project": project},
+            )
     return UpResult(project, response.revision, response.services, tuple(output.warnings))
 
 
@@ -113,9 +125,3 @@ async def _wait_for_services(
         raise error
     for line in tracker.warning_lines():
         output.warn(line)
-    if await warn_if_changed_by_others(client, output, project, response.services):
-        raise DeployFailed(
-            f"project {project} was changed during the deployment, and differs from these files",
-            hint="deploy again to overwrite that change",
-            context={"project": project},
-        )

@@ -60,6 +60,7 @@ class CanonicalProject:
         local_sources: Bind mount sources that were written relative to this host.
         resolved_secrets: Keys of the secrets that were decrypted or came from a command.
         skipped_contents: Entries of inactive profiles that would need a key or a command.
+        has_encrypted_variables: Whether an env file was encrypted.
     """
 
     config: dict[str, Any]
@@ -73,6 +74,7 @@ class CanonicalProject:
     local_sources: frozenset[str] = frozenset()
     resolved_secrets: frozenset[str] = frozenset()
     skipped_contents: frozenset[KeyPath] = frozenset()
+    has_encrypted_variables: bool = False
 
     @property
     def environments(self) -> Mapping[str, Mapping[str, str | None]]:
@@ -189,6 +191,7 @@ def _build_canonical_config(session: LoadSession) -> CanonicalProject:
         frozenset(session.local_sources),
         frozenset(session.resolved_secrets),
         frozenset(session.skipped_contents),
+        session.has_encrypted_variables,
     )
 
 

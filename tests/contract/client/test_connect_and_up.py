@@ -212,3 +212,18 @@ async def test_the_source_follows_deployments_and_reverts(admin):
         assert await get_env_files() == ()
         await client.revert_project("shop")
         assert await get_env_files() == ("staging.env",)
+
+
+async def test_changes_do_not_show_decrypted_values(admin):
+    """`dray up` prints them, often into the log of a pipeline."""
+    files = ("compose.yaml", "more.yaml")
+    more = "services: {web: {env_file: .env, command: 'run ${DSN}'}}"
+    await asyncio.to_thread((admin.home / "more.yaml").write_text, more)
+    async with connected(admin) as (_, client):
+        for tag in "12":
+            content = encrypt(f"DSN=hunter{tag}", "dotenv")
+            await asyncio.to_thread((admin.home / ".env").write_text, content)
+            result = await client.up(*files, variables={"TAG": tag}, wait=False)
+    changes = {change.path: change.after for change in result.services[0].changes}
+    assert "hunter" not in repr(result)
+    assert (changes["image"], "environment.DSN" in changes) == ("web:2", True)
