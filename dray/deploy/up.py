@@ -80,7 +80,7 @@ async def deploy_project(
         await _wait_for_services(client, output, project, response, options.timeout_s)
         if await deployment.check_if_overwritten(client, response):
             raise DeployFailed(
-                f"project {project} was changed during the deployment, and differs from these files",
+                f"project {project} was changed during the deployment, and differs from its files",
                 hint="deploy again to overwrite that change",
                 context={"project": project},
             )

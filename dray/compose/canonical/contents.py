@@ -17,7 +17,6 @@ from dray.errors import DrayError, FailedPrecondition, InvalidRequest
 __all__ = ["find_mounted_entries", "get_option", "read_configs_and_secrets"]
 
 _KEEP_ENCRYPTED_HINT: Final = "if the container decrypts it, add `x-dray: {decrypt: false}`"
-_FALSE_WORDS: Final = ("false", "no", "n", "off")
 _SINGLE_LINE_PATTERN: Final = re.compile(rb"([^\r\n]*+)\r?\n")
 
 
@@ -83,7 +82,7 @@ def _read_content(session: LoadSession, path: KeyPath, entry: MarkedDict) -> byt
 def _needs_resolver(section: str, entry: MarkedDict, content: bytes | None) -> bool:
     if section == "secrets" and get_option(entry, "command") is not None:
         return True
-    is_kept = str(get_option(entry, "decrypt")).lower() in _FALSE_WORDS
+    is_kept = get_option(entry, "decrypt") in (False, "false")
     is_read = not (entry.get("content") or entry.get("external"))
     return is_read and not is_kept and is_encrypted(content or b"")
 
@@ -104,7 +103,7 @@ def _resolve_content(
     if session.request.secret_scope is not SecretScope.ALL or session.problems:
         return b""
     if command is not None:
-        return _run_command(session, [str(word) for word in command], directory)
+        return _run_command(session, command, directory)
     try:
         return require_resolver(session.resolver, origin).decrypt(content or b"", origin)
     except DrayError as error:

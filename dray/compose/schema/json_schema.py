@@ -16,7 +16,7 @@ from dray.compose.schema.value_types import NAME_PATTERN, ValueType
 from dray.compose.schema.xdray_keys import (
     LIST_LENGTH_MAX,
     PROJECT_KEYS,
-    RESOURCE_KEYS,
+    RESOURCE_KEYS_BY_SECTION,
     RESOURCE_SECTIONS,
     SERVICE_KEYS,
     X_DRAY_VERSION,
@@ -123,7 +123,7 @@ class _SchemaBuilder:
             case ("services", _):
                 key_specs = SERVICE_KEYS
             case (section, _) if section in RESOURCE_SECTIONS:
-                key_specs = RESOURCE_KEYS
+                key_specs = RESOURCE_KEYS_BY_SECTION[str(section)]
             case _:
                 return {}
         x_dray_path = (*path, X_DRAY_KEY)

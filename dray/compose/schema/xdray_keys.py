@@ -19,7 +19,7 @@ __all__ = [
     "LIST_LENGTH_MAX",
     "PRIORITY_MAX",
     "PROJECT_KEYS",
-    "RESOURCE_KEYS",
+    "RESOURCE_KEYS_BY_SECTION",
     "RESOURCE_SECTIONS",
     "SCHEDULE_KEYS",
     "SERVICE_KEYS",
@@ -336,14 +336,30 @@ INGRESS_KEYS: Final = (
     ),
 )
 
-RESOURCE_SECTIONS: Final = ("networks", "volumes", "configs", "secrets")
-RESOURCE_KEYS: Final = (
+_SHARING_KEYS: Final = (
     KeySpec(
         "shared_with",
         XDrayValueKind.STRING_LIST,
         "Other projects that may use it: names, or patterns such as `shop-*`.",
     ),
 )
+_DECRYPT_KEY: Final = KeySpec(
+    "decrypt",
+    XDrayValueKind.BOOLEAN,
+    "`false` passes a SOPS file on encrypted, for a container that decrypts it.",
+)
+_COMMAND_KEY: Final = KeySpec(
+    "command",
+    XDrayValueKind.STRING_LIST,
+    "A program that prints the secret, with its arguments; `dray up` runs it on the client.",
+)
+RESOURCE_KEYS_BY_SECTION: Final[dict[str, tuple[KeySpec, ...]]] = {
+    "networks": _SHARING_KEYS,
+    "volumes": _SHARING_KEYS,
+    "configs": (*_SHARING_KEYS, _DECRYPT_KEY),
+    "secrets": (*_SHARING_KEYS, _DECRYPT_KEY, _COMMAND_KEY),
+}
+RESOURCE_SECTIONS: Final = tuple(RESOURCE_KEYS_BY_SECTION)
 
 SERVICE_KEYS: Final = (
     KeySpec(

@@ -12,7 +12,7 @@ from typing import Final
 from dray.compose.schema.keys import COMPOSE_FILE_TYPE, WINDOWS_ONLY_REASON, ValueType
 from dray.compose.schema.xdray_keys import (
     PROJECT_KEYS,
-    RESOURCE_KEYS,
+    RESOURCE_KEYS_BY_SECTION,
     RESOURCE_SECTIONS,
     SERVICE_KEYS,
     KeySpec,
@@ -94,7 +94,7 @@ KEY_SUPPORT_TABLE: Final[tuple[KeySupport, ...]] = (
         for section in RESOURCE_SECTIONS
         for row in (
             KeySupport(f"{section}.*.x-dray", reason="dray's settings"),
-            *_x_dray_key_support(f"{section}.*.x-dray", RESOURCE_KEYS),
+            *_x_dray_key_support(f"{section}.*.x-dray", RESOURCE_KEYS_BY_SECTION[section]),
         )
     ),
     KeySupport(_SERVICE_PATH_PREFIX + "x-dray", reason="dray's service settings"),

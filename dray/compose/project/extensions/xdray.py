@@ -19,7 +19,7 @@ from dray.compose.project.reader import ConfigCursor
 from dray.compose.schema.xdray_keys import (
     LIST_LENGTH_MAX,
     PROJECT_KEYS,
-    RESOURCE_KEYS,
+    RESOURCE_KEYS_BY_SECTION,
     SERVICE_KEYS,
     X_DRAY_KEY,
     KeySpec,
@@ -96,7 +96,8 @@ def convert_shared_with(resource: ConfigCursor) -> tuple[str, ...]:
     """Return `x-dray.shared_with` of a network, volume, config or secret."""
     cursor = resource.child(X_DRAY_KEY)
     cursor.mark_as_read()
-    return cursor.child("shared_with").as_strings() if validate_keys(cursor, RESOURCE_KEYS) else ()
+    key_specs = RESOURCE_KEYS_BY_SECTION[str(resource.path[0])]
+    return cursor.child("shared_with").as_strings() if validate_keys(cursor, key_specs) else ()
 
 
 def convert_service_extensions(service: ConfigCursor) -> ServiceExtensions:

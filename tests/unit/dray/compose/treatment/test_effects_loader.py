@@ -7,8 +7,10 @@ from typing import Final
 
 import pytest
 
+from dray.access.secret_sources import SecretSources
 from dray.compose import Loaded, LoadRequest, load
 from tests.compose_cases.files import FOLDER, MemoryFiles
+from tests.fakes.sops import encrypt
 
 _Files = Mapping[str, str]
 _WEB: Final = "services: {web: {image: x}}\n"
@@ -27,6 +29,20 @@ _ENV: Final = {"a.env": "A=1\n", "b.env": "A=$$B\n", "w.env": "W=1\n"}
 
 # path: (the files without the key, the files with it)
 EFFECTS: Final[dict[str, tuple[_Files | str, _Files | str]]] = {
+    "secrets.*.x-dray.command": (
+        _config("secrets", "file: a.env"),
+        _config("secrets", "file: a.env, x-dray: {command: [echo, x]}"),
+    ),
+    **{  # without the key, this file is refused
+        f"{kind}.*.x-dray.decrypt": (
+            _config(kind, "file: a.env"),
+            {
+                "compose.yaml": _config(kind, "file: a.env, x-dray: {decrypt: false}"),
+                "a.env": encrypt("A=1\n"),
+            },
+        )
+        for kind in ("configs", "secrets")
+    },
     "name": (_WEB, f"name: other\n{_WEB}"),
     "include": (_WEB, {"compose.yaml": f"include: [other.yaml]\n{_WEB}"}),
     "include[].path": (_WEB, {"compose.yaml": f"include: [{{path: other.yaml}}]\n{_WEB}"}),
@@ -145,7 +161,7 @@ def _loaded(files: _Files | str, name: str = "compose.yaml") -> Loaded:
     request = LoadRequest(
         (f"{FOLDER}/{name}",), project_name=None, environment=(("A", "a"), ("B", "b"))
     )
-    result = load(request, MemoryFiles(given))
+    result = load(request, MemoryFiles(given), SecretSources.for_deployment({}))
     assert isinstance(result, Loaded), "\n".join(map(str, result.problems))
     return result
 

@@ -1,0 +1,251 @@
+"""Secrets and env files come from SOPS files and commands, and ciphertext is never deployed."""
+
+import dataclasses
+import json
+
+import pytest
+
+from dray.access.secret_sources import SecretSources
+from dray.cli.app import main
+from dray.compose import Loaded, LoadRequest, Rejected, load
+from dray.compose.parse.sops import SopsFormat, restrict_key_types
+from dray.deploy.images.building import _pass_resolved_secrets
+from dray.errors import FailedPrecondition
+from dray.files import DiskFiles
+from tests.fakes.sops import encrypt, install_fake_sops
+
+FORMATS = [kind.value for kind in SopsFormat]
+WITH_SECRET = "services: {web: {image: web, secrets: [pw]}}\nsecrets:\n  pw: "
+WITH_ENV_FILE = "services: {web: {image: web, env_file: file}}"
+
+
+class Checkout:
+    """A project directory with the stand-in for sops."""
+
+    def __init__(self, directory):
+        self.directory = directory
+        self.environment = install_fake_sops(directory)
+        self.sources = SecretSources.for_deployment(self.environment)
+
+    def write(self, compose, content="", name="file"):
+        """Write the Compose file and one other; return the Compose file's path."""
+        (self.directory / name).write_text(content)
+        (self.directory / "compose.yaml").write_text(f"name: shop\n{compose}\n")
+        return str(self.directory / "compose.yaml")
+
+    def load(self, *files):
+        """Return a project that can be deployed."""
+        loaded = load(LoadRequest((self.write(*files),)), DiskFiles(), self.sources)
+        assert isinstance(loaded, Loaded), loaded
+        assert not loaded.refusals
+        return loaded
+
+    def reject(self, *files):
+        """Return the problems of a project that is rejected."""
+        loaded = load(LoadRequest((self.write(*files),)), DiskFiles(), self.sources)
+        assert isinstance(loaded, Rejected)
+        return "\n".join(map(str, loaded.problems))
+
+
+@pytest.fixture
+def checkout(tmp_path):
+    """Return an empty project directory."""
+    return Checkout(tmp_path)
+
+
+def with_command(script):
+    """Return a Compose file whose secret comes from a shell script."""
+    return WITH_SECRET + json.dumps({"x-dray": {"command": ["sh", "-c", script]}})
+
+
+@pytest.mark.parametrize("file_format", FORMATS)
+def test_a_secret_is_decrypted_whatever_its_name(checkout, file_format):
+    """The format comes from the content, and other ciphertext gives the same project."""
+    first, second = (
+        checkout.load(WITH_SECRET + "{file: file}", encrypt("hunter2", file_format, iv)).project
+        for iv in ("AAAA", "BBBB")
+    )
+    assert first == second
+    assert first.secrets[0].content == b"hunter2"
+    assert f"--input-type {file_format} " in (checkout.directory / "sops.calls").read_text()
+
+
+@pytest.mark.parametrize(
+    ("file_format", "plaintext"),
+    [
+        ("dotenv", "A='a$b'\nB=1\nC=true"),
+        ("binary", "A='a$b'\nB=1\nC=true"),
+        ("yaml", '{"A": "a$b", "B": 1, "C": true}'),
+        ("ini", '{"DEFAULT": {"A": "a$b"}, "s": {"B": "1", "C": "true"}}'),
+    ],
+)
+def test_env_files_are_decrypted_once(checkout, file_format, plaintext):
+    """One file is both `.env` and a service's `env_file`."""
+    compose = "services: {web: {image: 'web:${B}', env_file: .env}}"
+    web = checkout.load(compose, encrypt(plaintext, file_format), ".env").config["services"]["web"]
+    assert (web["image"], web["environment"]) == ("web:1", {"A": "a$b", "B": "1", "C": "true"})
+    assert len((checkout.directory / "sops.calls").read_text().splitlines()) == 1
+
+
+@pytest.mark.parametrize(
+    ("compose", "name"),
+    [(WITH_SECRET + "{file: file}", "file"), (WITH_ENV_FILE, "file"), ("services: {}", ".env")],
+)
+@pytest.mark.parametrize(
+    ("variables", "message"),
+    [
+        ({"PATH": "/nonexistent"}, "sops is not installed"),
+        ({"SOPS_AGE_KEY": ""}, "none of its keys is available"),
+        ({"SOPS_AGE_KEY": "", "SOPS_STATUS": "1"}, "exited with status 1"),
+        (None, "no key is available here"),
+    ],
+)
+def test_a_file_that_cannot_be_decrypted_is_refused(checkout, compose, name, variables, message):
+    """The error names the file, and quotes nothing that sops has printed."""
+    checkout.sources = variables and SecretSources.for_deployment(checkout.environment | variables)
+    problems = checkout.reject(compose, encrypt("A=1", "dotenv"), name)
+    assert message in problems
+    assert str(checkout.directory / name) in problems
+    assert "leaked" not in problems
+
+
+@pytest.mark.parametrize(
+    ("compose", "content", "message"),
+    [
+        (WITH_ENV_FILE, encrypt("A=1", "dotenv").splitlines()[0], "metadata is missing"),
+        (WITH_SECRET + "{file: file}", encrypt("x")[:-5], "metadata is missing"),
+        (WITH_ENV_FILE, encrypt('{"A": {"B": 1}}', "yaml"), "is not a variable"),
+        (WITH_ENV_FILE, encrypt('{"s": {"A": "1"}, "t": {"A": "2"}}', "ini"), "two sections"),
+        ("services: {web: {image: web, label_file: file}}", encrypt("A=1"), "not confidential"),
+        ("services: {}\nconfigs: {c: {file: file}}", encrypt("x"), "make it a secret"),
+    ],
+    ids=["copied line", "truncated", "nested", "duplicate", "labels", "config"],
+)
+def test_misplaced_ciphertext_is_refused(checkout, compose, content, message):
+    """Neither ciphertext nor plaintext gets where it does not belong."""
+    assert message in checkout.reject(compose, content)
+
+
+@pytest.mark.parametrize("section", ["secrets", "configs"])
+def test_a_container_may_decrypt_its_own_file(checkout, section):
+    """It needs neither sops nor a key here."""
+    checkout.sources = None
+    compose = WITH_SECRET.replace("secrets", section) + "{file: file, x-dray: {decrypt: false}}"
+    loaded = checkout.load(compose, encrypt("x"))
+    assert getattr(loaded.project, section)[0].content == encrypt("x").encode()
+    assert not loaded.ignored
+
+
+@pytest.mark.parametrize("secret", ["{file: file}", "{x-dray: {command: ['false']}}"])
+def test_an_inactive_profile_needs_no_key(checkout, secret):
+    """Its secret is left out, so the cluster keeps the value that it has."""
+    checkout.sources = None
+    compose = WITH_SECRET.replace("image:", "profiles: [ops], image:") + secret
+    loaded = checkout.load(compose, encrypt("x"))
+    assert not loaded.project.secrets
+    assert "inactive profile" in loaded.ignored[0].message
+
+
+@pytest.mark.parametrize("file_format", FORMATS)
+def test_a_server_uses_only_the_given_age_key(checkout, monkeypatch, file_format):
+    """Neither the host's variables nor the file's other keys reach sops."""
+    monkeypatch.setenv("VAULT_TOKEN", "of the host")
+    sources = SecretSources.for_age_key("right", str(checkout.directory))
+    assert sources.decrypt(encrypt("x", file_format).encode(), "file") == b"x"
+    sent = (checkout.directory / "sops.input").read_text()
+    assert ("age1x" in sent, "key_name" in sent) == (True, False)
+    assert "VAULT" not in (checkout.directory / "sops.environment").read_text()
+
+
+@pytest.mark.parametrize(
+    ("file_format", "text"),
+    [
+        ("yaml", "sops: {hc_vault: []}\n"),
+        ("yaml", 'sops:\n  mac: x\n  "hc_vault": []\n'),
+        ("yaml", "a: &a {hc_vault: []}\nsops: *a\n"),
+        ("yaml", "<<: {sops: {hc_vault: []}}\n"),
+        ("yaml", "!!binary c29wcw==: {hc_vault: []}\n"),
+        ("yaml", "a: " + "[" * 200),
+        ("json", '{"sops": {}, "SOPS": {"hc_vault": []}}'),
+        ("ini", "[sops]\nmac = x\n[sops]\nhc_vault__list_0__map_key_name = k\n"),
+    ],
+)
+def test_metadata_in_another_layout_is_refused(file_format, text):
+    """It could hide a key service."""
+    assert restrict_key_types(text.encode(), SopsFormat(file_format), ["age"]) is None
+
+
+@pytest.mark.parametrize(
+    ("script", "content"),
+    [("cat file", b"hunter2"), ("echo a; echo b", b"a\nb\n"), (r"printf '\377\n'", b"\xff\n")],
+)
+def test_a_command_prints_the_secret(checkout, script, content):
+    """It runs in the project directory; only a single line of text loses its line break."""
+    loaded = checkout.load(with_command(script), "hunter2\n")
+    assert (loaded.project.secrets[0].content, loaded.ignored) == (content, ())
+
+
+@pytest.mark.parametrize(
+    ("compose", "message"),
+    [
+        (with_command("echo hunter2; echo sealed >&2; exit 2"), "exited with status 2: sealed"),
+        (with_command("echo"), "printed nothing"),
+        (with_command("exec yes hunter2"), "more than 500,000 bytes"),
+        (WITH_SECRET + "{x-dray: {command: [no-such-vault]}}", "no-such-vault is not installed"),
+        (WITH_SECRET + "{x-dray: {command: echo x}}", "must be a list"),
+        (WITH_SECRET + "{external: true, x-dray: {command: [id]}}", "external secret"),
+        (WITH_SECRET + "{file: file, x-dray: {comand: [id]}}", "command"),
+    ],
+)
+def test_a_failing_command_is_refused(checkout, compose, message):
+    """Its standard output is never quoted."""
+    problems = checkout.reject(compose)
+    assert (message in problems, "hunter2" in problems) == (True, False), problems
+
+
+def test_a_later_file_replaces_a_command(checkout):
+    """Its words are not appended to those of the first file."""
+    base = checkout.write(with_command("echo staging"), with_command("echo production"))
+    loaded = load(
+        LoadRequest((base, str(checkout.directory / "file"))), DiskFiles(), checkout.sources
+    )
+    assert loaded.project.secrets[0].content == b"production"
+
+
+def test_a_command_that_hangs_is_killed(checkout):
+    """The guard would report a process that is left."""
+    checkout.sources = dataclasses.replace(checkout.sources, timeout_s=0.01)
+    assert "timed out after 0.01 s" in checkout.reject(with_command("exec tail -f file"))
+
+
+def test_only_a_deploying_client_runs_commands(checkout):
+    """Servers refuse them, and `dray config` needs --trust."""
+    compose, marker = with_command("touch ran; echo x"), checkout.directory / "ran"
+    for sources in (None, SecretSources.for_age_key("right")):
+        checkout.sources = sources
+        assert "only on a client" in checkout.reject(compose)
+    config = ["config", "-f", checkout.write(compose)]
+    assert [main(config + flags, checkout.environment) for flags in ([], ["--check"])] == [0, 0]
+    assert not marker.exists()
+    assert main([*config, "--check", "--trust"], checkout.environment) == 0
+    assert marker.exists()
+
+
+def test_inspecting_a_project_contacts_no_address_from_its_files(checkout, monkeypatch, capsys):
+    """An encrypted `.env` still names the project."""
+    checkout.write("services: {}", encrypt("COMPOSE_PROJECT_NAME=staging", "dotenv"), ".env")
+    monkeypatch.chdir(checkout.directory)
+    assert main(["config"], checkout.environment) == 0
+    assert "name: staging" in capsys.readouterr().out
+    assert "hc_vault" not in (checkout.directory / "sops.input").read_text()
+
+
+def test_a_build_gets_the_plaintext_in_a_variable(checkout):
+    """Docker would read the ciphertext from the file."""
+    compose = "services: {web: {build: {context: ., secrets: [pw]}}}\nsecrets: {pw: {file: file}}"
+    loaded = checkout.load(compose, encrypt("hunter2"))
+    definitions, variables = _pass_resolved_secrets(loaded, loaded.builds[0])
+    assert variables == {definitions["pw"]["environment"]: "hunter2"}
+    loaded = checkout.load(compose, encrypt("\0"))
+    with pytest.raises(FailedPrecondition, match="binary"):
+        _pass_resolved_secrets(loaded, loaded.builds[0])
