@@ -219,6 +219,8 @@ _MERGE_FUNCTIONS_BY_RULE: Final[dict[MergeRule, _MergeFunction]] = {
 
 
 def _merge_function_at(path: KeyPath) -> _MergeFunction | None:
+    if path[0] == "secrets" and path[2:] == ("x-dray", "command"):
+        return _merge_by_replacing  # like the command of a service
     kind = find_type(path)
     return None if kind is None or kind.merge is None else _MERGE_FUNCTIONS_BY_RULE[kind.merge]
 

@@ -203,9 +203,17 @@ def test_a_failing_command_is_refused(checkout, compose, message):
     assert (message in problems, "hunter2" in problems) == (True, False), problems
 
 
-def test_a_later_file_replaces_a_command(checkout):
+@pytest.mark.parametrize(
+    "override",
+    [
+        with_command("echo production"),
+        "secrets: {pw: {environment: PW, x-dray: {command: !reset null}}}",
+    ],
+)
+def test_a_later_file_replaces_a_command(checkout, override):
     """Its words are not appended to those of the first file."""
-    base = checkout.write(with_command("echo staging"), with_command("echo production"))
+    base = checkout.write(with_command("echo staging"), override)
+    (checkout.directory / ".env").write_text("PW=production")
     loaded = load(
         LoadRequest((base, str(checkout.directory / "file"))), DiskFiles(), checkout.sources
     )

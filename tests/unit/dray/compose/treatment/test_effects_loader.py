@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from types import SimpleNamespace
 from typing import Final
 
 import pytest
 
-from dray.access.secret_sources import SecretSources
 from dray.compose import Loaded, LoadRequest, load
 from tests.compose_cases.files import FOLDER, MemoryFiles
 from tests.fakes.sops import encrypt
@@ -161,7 +161,8 @@ def _loaded(files: _Files | str, name: str = "compose.yaml") -> Loaded:
     request = LoadRequest(
         (f"{FOLDER}/{name}",), project_name=None, environment=(("A", "a"), ("B", "b"))
     )
-    result = load(request, MemoryFiles(given), SecretSources.for_deployment({}))
+    resolver = SimpleNamespace(allows_commands=True, run_command=lambda *_: b"x")
+    result = load(request, MemoryFiles(given), resolver)
     assert isinstance(result, Loaded), "\n".join(map(str, result.problems))
     return result
 
