@@ -246,6 +246,7 @@ class SummaryLogLine:
     def __init__(self, fields: dict[str, object]) -> None:
         """Start with the fields that are known at the beginning."""
         self.fields = fields
+        self.is_routine = False  # then a success is logged at the debug level
 
     def add(self, **fields: object) -> None:
         """Add fields, or replace those of the same name."""
@@ -279,7 +280,7 @@ def _classify_outcome(
     """Return the log method and outcome for an error (or None); add its fields to the line."""
     match error:
         case None:
-            return log.info, "ok"
+            return log.debug if line.is_routine else log.info, "ok"
         case DrayError():
             line.add(error=error.message, error_code=error.code.name)
             is_bug = isinstance(error, InternalError)

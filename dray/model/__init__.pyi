@@ -8,6 +8,7 @@ from .cluster import EventLevel as EventLevel
 from .cluster import GossipKey as GossipKey
 from .cluster import RevisionOutcome as RevisionOutcome
 from .cluster import ServiceRecord as ServiceRecord
+from .cluster import SocketUser as SocketUser
 from .container import BindOptions as BindOptions
 from .container import ContainerSpec as ContainerSpec
 from .container import CredentialSpec as CredentialSpec

@@ -21,6 +21,7 @@ __all__ = [
     "GossipKey",
     "RevisionOutcome",
     "ServiceRecord",
+    "SocketUser",
 ]
 
 
@@ -111,6 +112,21 @@ class RevisionOutcome(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
+class SocketUser:
+    """A user who has changed a service that mounts Docker's socket.
+
+    Attributes:
+        name: The user's name.
+        is_admin: The user was an admin then. The role decides who can replace a removed user.
+        is_tenant: The user was a tenant then.
+    """
+
+    name: str
+    is_admin: bool = False
+    is_tenant: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class ServiceRecord:
     """One revision in a service's history.
 
@@ -125,6 +141,8 @@ class ServiceRecord:
         by: The user who made it; empty: unknown.
         is_restart: It has the content of the one before, and replaces its tasks.
         outcome: Whether it served, recorded when the next revision replaced it.
+        socket_users: Its tasks use Docker's socket with the rights that all of these have;
+            empty: those of `by`.
     """
 
     project: str
@@ -137,6 +155,7 @@ class ServiceRecord:
     by: str = ""
     is_restart: bool = False
     outcome: RevisionOutcome = RevisionOutcome.UNKNOWN
+    socket_users: tuple[SocketUser, ...] = ()
 
     @property
     def spec_entry(self) -> TaskSpecEntry:

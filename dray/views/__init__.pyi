@@ -98,6 +98,7 @@ from .scaling import ServiceScaling as ServiceScaling
 from .slots import SlotState as SlotState
 from .slots import SlotStateCount as SlotStateCount
 from .status import ConditionCount as ConditionCount
+from .status import EngineAccess as EngineAccess
 from .status import EtcdStatus as EtcdStatus
 from .status import GetClusterInfoResponse as GetClusterInfoResponse
 from .status import GetStatusResponse as GetStatusResponse

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 from dataclasses import dataclass
 
 from dray.addresses import HostPort
@@ -13,6 +14,7 @@ from dray.views.slots import SlotStateCount
 
 __all__ = [
     "ConditionCount",
+    "EngineAccess",
     "EtcdStatus",
     "GetClusterInfoResponse",
     "GetStatusResponse",
@@ -111,14 +113,26 @@ class RoundStatus:
     reason: str = ""
 
 
+class EngineAccess(enum.Enum):
+    """A caller's access to the Docker Engine behind a Docker API socket, in ascending order."""
+
+    NONE = 1
+    """Nothing."""
+    READ = 2
+    """Metadata and logs, but no contents of files."""
+    FULL = 3
+    """Everything."""
+
+
 @dataclass(frozen=True, slots=True)
 class GetClusterInfoResponse:
-    """The cluster's record, and the version of the scheduler that responded."""
+    """The cluster's record, the responding scheduler's version, and the caller's engine access."""
 
     header: ResponseHeader = NO_HEADER
     cluster: ClusterRecord | None = None
     version: str = ""
     wire_minor: int = 0
+    engine_access: EngineAccess | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,8 +21,8 @@ from dray.errors import PermissionDenied
 from dray.names import NodeId, id_text
 from dray.scheduler.access.core.ca_rotation import ca_id_of
 from dray.scheduler.access.core.permissions import Caller
+from dray.scheduler.access.core.task_rights import resolve_task_caller
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.views import Role, User
 
 __all__ = ["Authenticator", "read_peer_host"]
 
@@ -190,11 +190,7 @@ class Authenticator:
             raise PermissionDenied(
                 "the call does not come from a task of this node that has mounted Docker's socket"
             )
-        identity = Identity(IdentityKind.USER, record.by)
-        # Services stored by older versions, or before the cluster had users, have no recorded
-        # deployer. Their tasks get read-only access.
-        user = snapshot.users.get(record.by) if record.by else User("", Role.VIEWER)
-        return Caller(identity, user, access)
+        return resolve_task_caller(snapshot, record, access)
 
     def _is_renewed(self, context: Any, signed: VerifiedCertificate, snapshot: Snapshot) -> bool:
         """Return whether a user has a valid certificate for the key of an open connection."""

@@ -70,6 +70,7 @@ __all__ = [
     "authorize_project",
     "error_from_leader",
     "forward_requests",
+    "get_current_caller",
     "send_response_headers",
 ]
 
@@ -246,6 +247,7 @@ class RpcMiddleware:
             if (identity := caller.identity) and identity.kind is not IdentityKind.SCHEDULER:
                 line.add(user=identity.name)
             is_from_task = caller.task_access is not None
+            line.is_routine = is_from_task and method == "GetClusterInfo"  # polled by its socket
             line.add(**extract_task_fields(request, self._find_slot, is_from_task=is_from_task))
             header = request.header
             _check_header(environment.mirror.snapshot, header.cluster_id, header.version)
@@ -500,6 +502,11 @@ async def _stop_upload(context: Any) -> None:
             await asyncio.sleep(_UPLOAD_SETTLE_S)
             while await context.read() is not grpc.aio.EOF:
                 continue
+
+
+def get_current_caller() -> Caller:
+    """Return the authorized caller of the RPC that is being handled."""
+    return _CALLER.get()
 
 
 def _fit_message_limit(reply: Message) -> Message:

@@ -40,6 +40,34 @@ else:
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class _EngineAccess:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _EngineAccessEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_EngineAccess.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    ENGINE_ACCESS_UNSPECIFIED: _EngineAccess.ValueType  # 0
+    """The scheduler is older, and sets no limit."""
+    ENGINE_ACCESS_NONE: _EngineAccess.ValueType  # 1
+    """Nothing."""
+    ENGINE_ACCESS_READ: _EngineAccess.ValueType  # 2
+    """Metadata and logs, but no contents of files."""
+    ENGINE_ACCESS_FULL: _EngineAccess.ValueType  # 3
+    """Everything."""
+
+class EngineAccess(_EngineAccess, metaclass=_EngineAccessEnumTypeWrapper):
+    """A caller's access to the Docker Engine behind a Docker API socket."""
+
+ENGINE_ACCESS_UNSPECIFIED: EngineAccess.ValueType  # 0
+"""The scheduler is older, and sets no limit."""
+ENGINE_ACCESS_NONE: EngineAccess.ValueType  # 1
+"""Nothing."""
+ENGINE_ACCESS_READ: EngineAccess.ValueType  # 2
+"""Metadata and logs, but no contents of files."""
+ENGINE_ACCESS_FULL: EngineAccess.ValueType  # 3
+"""Everything."""
+Global___EngineAccess: _TypeAlias = EngineAccess  # noqa: Y015
+
 class _SlotState:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -350,10 +378,13 @@ class GetClusterInfoResponse(_message.Message):
     CLUSTER_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     WIRE_MINOR_FIELD_NUMBER: _builtins.int
+    ENGINE_ACCESS_FIELD_NUMBER: _builtins.int
     version: _builtins.str
     """Version of dray of the scheduler that answered."""
     wire_minor: _builtins.int
     """Minor version of the wire that it speaks."""
+    engine_access: Global___EngineAccess.ValueType
+    """What a Docker API socket may pass to its engine for this caller."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """Who answers."""
@@ -369,10 +400,11 @@ class GetClusterInfoResponse(_message.Message):
         cluster: _state_pb2.ClusterRecord | None = ...,
         version: _builtins.str = ...,
         wire_minor: _builtins.int = ...,
+        engine_access: Global___EngineAccess.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "header", b"header", "version", b"version", "wire_minor", b"wire_minor"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "engine_access", b"engine_access", "header", b"header", "version", b"version", "wire_minor", b"wire_minor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1695,6 +1695,36 @@ class GossipKey(_message.Message):
 Global___GossipKey: _TypeAlias = GossipKey  # noqa: Y015
 
 @_typing.final
+class SocketUser(_message.Message):
+    """A user who has changed a service that mounts Docker's socket."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    IS_ADMIN_FIELD_NUMBER: _builtins.int
+    IS_TENANT_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """The user's name."""
+    is_admin: _builtins.bool
+    """The user was an admin then. The role decides who can replace a removed user."""
+    is_tenant: _builtins.bool
+    """The user was a tenant then."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        is_admin: _builtins.bool = ...,
+        is_tenant: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_admin", b"is_admin", "is_tenant", b"is_tenant", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SocketUser: _TypeAlias = SocketUser  # noqa: Y015
+
+@_typing.final
 class ServiceRecord(_message.Message):
     """One kept revision of a service."""
 
@@ -1710,6 +1740,7 @@ class ServiceRecord(_message.Message):
     BY_FIELD_NUMBER: _builtins.int
     IS_RESTART_FIELD_NUMBER: _builtins.int
     OUTCOME_FIELD_NUMBER: _builtins.int
+    SOCKET_USERS_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     revision: _builtins.int
@@ -1732,6 +1763,10 @@ class ServiceRecord(_message.Message):
     def spec(self) -> _spec_pb2.ServiceSpec:
         """What was asked."""
 
+    @_builtins.property
+    def socket_users(self) -> _containers.RepeatedCompositeFieldContainer[Global___SocketUser]:
+        """Its tasks use Docker's socket with the rights that all of these have; at most 100. Empty: `by`."""
+
     def __init__(
         self,
         *,
@@ -1745,10 +1780,11 @@ class ServiceRecord(_message.Message):
         by: _builtins.str = ...,
         is_restart: _builtins.bool = ...,
         outcome: Global___RevisionOutcome.ValueType = ...,
+        socket_users: _abc.Iterable[Global___SocketUser] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "created_unix_s", b"created_unix_s", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "reverted_from", b"reverted_from", "revision", b"revision", "spec", b"spec", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "created_unix_s", b"created_unix_s", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "reverted_from", b"reverted_from", "revision", b"revision", "socket_users", b"socket_users", "spec", b"spec", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

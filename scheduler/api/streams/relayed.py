@@ -30,6 +30,7 @@ from dray.errors import (
 )
 from dray.images import IMAGES_PER_QUERY_MAX, is_reference, registry_of
 from dray.names import NodeId
+from dray.scheduler.access.core.task_rights import check_may_enter
 from dray.scheduler.api.calls import (
     RpcMiddleware,
     abort_call,
@@ -339,6 +340,7 @@ class StreamHandlers:
                 context={"field": "start.command"},
             )
         assigned = self._resolve_running_task(start.target)
+        self._check_may_enter(opened, assigned)
         relay_request = OpenRelay(exec=_pin_exec_to_task(start, assigned))
         async with self._environment.relays.open(assigned.node_id, relay_request) as relay:
             yield cluster_pb2.ExecResponse(
@@ -394,7 +396,14 @@ class StreamHandlers:
             # The node checks the label of an existing volume, but would create a missing one.
             snapshot, user = self._states.current().snapshot, parse_user_name(opened.header.caller)
             NameOwnership(snapshot, volume.project, user).check_volume_write(volume.name)
+        if options.volume is None:
+            self._check_may_enter(opened, self._resolve_running_task(options.target))
         return node_id, OpenRelay(copy_to=options)
+
+    def _check_may_enter(self, opened: Any, assigned: AssignedTask) -> None:
+        snapshot, task = self._states.current().snapshot, assigned.task
+        if record := snapshot.service_revision(task.slot.service_key, task.service_revision):
+            check_may_enter(snapshot, record, parse_user_name(opened.header.caller))
 
     def _resolve_copy(self, message: Any) -> tuple[NodeId, CopyOptions]:
         """Return the node for a copy, and its options with the task or volume resolved.

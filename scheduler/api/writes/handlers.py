@@ -446,6 +446,7 @@ class WriteHandlers:
 
         now_unix_s = self._environment.clock.unix_s()
         by = parse_user_name(request.header.caller)
+        for_task = request.header.for_task
         return WriteContext(
             request_id_of(options),
             now_unix_s,
@@ -454,6 +455,7 @@ class WriteHandlers:
             by,
             state.has_service_failed,
             partial(observed_outcome, state),
+            task_id=TaskId(id_text(for_task)) if len(for_task) == ID_BYTES else None,
         )
 
     async def _dry_run(

@@ -96,7 +96,9 @@ async def test_tasks_of_nobody_may_look() -> None:
     async with applied() as (made, _, node), made.client(tls=node, for_task=TASKS["all"]) as client:
         key = ServiceKey("shop", "all")
         record = made.first.mirror.snapshot.services[key]
-        await made.write(Put(keys.service_key(key), encode(replace(record, by=""))))
+        await made.write(
+            Put(keys.service_key(key), encode(replace(record, by="", socket_users=())))
+        )
         assert (await client.list_services()).services
         with pytest.raises(PermissionDenied, match="service is unknown, so it has read-only"):
             await client.scale_services("shop", {"none": 2})

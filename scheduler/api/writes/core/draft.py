@@ -8,7 +8,7 @@ from typing import Any
 
 from dray.errors import RevisionConflict
 from dray.model import RevisionOutcome, ServiceKey, ServiceRecord
-from dray.names import RequestId
+from dray.names import RequestId, TaskId
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.staging import KeyReservation
 from dray.scheduler.store.interface import Compare, Operation, Put
@@ -31,6 +31,7 @@ class WriteContext:
         has_service_failed: Returns whether all tasks of a service have exited permanently, and one
             has failed. None: unknown.
         observed_outcome: Returns a revision's outcome, judged by its tasks. None: unknown.
+        task_id: The task that calls through Docker's socket; None: the user calls directly.
     """
 
     request_id: RequestId
@@ -40,6 +41,7 @@ class WriteContext:
     user: str = ""
     has_service_failed: Callable[[ServiceKey], bool] | None = None
     observed_outcome: Callable[[ServiceRecord], RevisionOutcome] | None = None
+    task_id: TaskId | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ from dray.convert.wire import SERVICE_SPEC_BYTES_MAX
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound, ResourceExhausted
 from dray.model import JobRun, ServiceKey, ServiceRecord, StoreRevision
 from dray.names import check_label
+from dray.scheduler.access.core.task_rights import assign_socket_users
 from dray.scheduler.api.core.lookup import find_project, find_service, refuse_if_unreadable
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.api.writes.core.rules.quotas import check_quota
@@ -48,6 +49,7 @@ def run_service(
     requested = dataclasses.replace(
         record, spec=apply_run_options(record.spec, options), by=call.user
     )
+    requested = assign_socket_users(snapshot, requested, (record,), call.task_id)
     run_record = dataclasses.replace(
         build_run_service(requested, run, call.now_unix_s), request_id=call.request_id
     )

@@ -27,6 +27,7 @@ from dray.model import (
     ServiceSpec,
     StoreRevision,
 )
+from dray.scheduler.access.core.task_rights import assign_socket_users
 from dray.scheduler.api.core.lookup import services_of
 from dray.scheduler.api.core.outcomes import RevisionOutcomes
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
@@ -194,6 +195,10 @@ class _ProjectWrite:
             edit.reverted_from,
             self._write_context.user,
             edit.is_restart,
+        )
+        restored = self._snapshot.service_revision(key, ServiceRevision(edit.reverted_from))
+        record = assign_socket_users(
+            self._snapshot, record, (old, restored), self._write_context.task_id
         )
         self._encoded_records[key] = _validate_and_encode(record)
         self._changed_services[key] = record
