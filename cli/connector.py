@@ -36,6 +36,11 @@ class ContextConnector:
         settings = self.context.settings
         return settings.hosts, settings.tls_cert, settings.insecure
 
+    @property
+    def has_certificate(self) -> bool:
+        """Whether it connects with mTLS."""
+        return self.context.settings.tls_files is not None
+
     def connect(self) -> AbstractAsyncContextManager[Client]:
         """Return a context manager that opens a client and closes it."""
         return open_client(self.context, for_task=self.for_task)

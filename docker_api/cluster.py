@@ -40,6 +40,10 @@ class Connector(Protocol):
     def key(self) -> Hashable:
         """A value that is equal for connectors with the same addresses and credentials."""
 
+    @property
+    def has_certificate(self) -> bool:
+        """Whether it presents a certificate; without one, the cluster knows no roles."""
+
     def connect(self) -> contextlib.AbstractAsyncContextManager[Client]:
         """Return a context manager that opens a client and closes it."""
 

@@ -120,9 +120,16 @@ class EngineProxy:
     # --- pass through ---
 
     async def proxy_request(
-        self, request: IncomingRequest, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        self,
+        request: IncomingRequest,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+        *,
+        may_tunnel: bool = True,
     ) -> bool:
         """Proxy a request and its response byte for byte, including hijacked connections.
+
+        Without `may_tunnel`, nothing that the client sends after the request reaches the engine.
 
         Returns:
             Whether the client's connection can have another request.
@@ -133,9 +140,8 @@ class EngineProxy:
         """
         from_engine, to_engine = await self._connect()
         tracker = _ResponseTracker(request)
-        sending = asyncio.create_task(
-            _forward_request(request, reader, to_engine, tracker.tunnel_started)
-        )
+        is_tunnel = tracker.tunnel_started if may_tunnel else asyncio.Event()
+        sending = asyncio.create_task(_forward_request(request, reader, to_engine, is_tunnel))
         try:
             while not tracker.is_complete and (data := await from_engine.read(CHUNK_BYTES)):
                 writer.write(data)

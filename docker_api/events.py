@@ -19,7 +19,7 @@ from dray.docker_api.core.answers.swarm_events import (
 )
 from dray.docker_api.core.entries import Filters, parse_filters
 from dray.docker_api.core.routes import Route
-from dray.docker_api.engine import EngineProxy
+from dray.docker_api.guarded_engine import GuardedEngine
 from dray.docker_api.replies import HandlerResult, StreamReply
 from dray.errors import DrayError, InvalidRequest
 from dray.model import Event
@@ -62,7 +62,7 @@ class _EventCursor:
 class EventsHandler:
     """The handler of `/events`."""
 
-    def __init__(self, cluster: CachedCluster, engine: EngineProxy, clock: Clock) -> None:
+    def __init__(self, cluster: CachedCluster, engine: GuardedEngine, clock: Clock) -> None:
         """Use the cluster and the engine as event sources."""
         self._cluster = cluster
         self._engine = engine

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from typing import Final, Self
 
 import h11
@@ -89,6 +90,16 @@ class IncomingRequest:
         )
         self.uri = uri
 
+    def strip_to_head(self, header_names: Iterable[str]) -> None:
+        """Reduce a complete request to its request line and these headers, for proxying."""
+        assert self.is_complete
+        assert self.parser.their_http_version is not None
+        kept = {name: self.headers[name] for name in header_names if name in self.headers}
+        self.headers = {"host": "docker", **kept}
+        line = f"{self.method} {self.uri} HTTP/{self.parser.their_http_version.decode()}\r\n"
+        fields = "".join(f"{name}: {value}\r\n" for name, value in self.headers.items())
+        self._unforwarded_bytes = bytearray(f"{line}{fields}\r\n", "latin-1")
+
     def take_unforwarded_bytes(self) -> bytes:
         """Return the raw bytes that are not forwarded yet, and discard the buffered body."""
         data = bytes(self._unforwarded_bytes)
@@ -100,7 +111,7 @@ class IncomingRequest:
         """Read the request to its end, and return its body.
 
         Raises:
-            InvalidRequest: It is too long.
+            InvalidRequest: It is too long, or malformed.
             ConnectionError: The client has gone.
         """
         if self.parser.they_are_waiting_for_100_continue:
@@ -112,5 +123,8 @@ class IncomingRequest:
             data = await reader.read(CHUNK_BYTES)
             if not data:
                 raise ConnectionError("the request is incomplete")
-            self.feed(data)
+            try:
+                self.feed(data)
+            except h11.RemoteProtocolError as error:
+                raise InvalidRequest(f"malformed request: {error}") from error
         return bytes(self._body)

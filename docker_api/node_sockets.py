@@ -7,11 +7,14 @@ import socket
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 from dray.clock import Clock
+from dray.docker_api.access_store import AccessStore
 from dray.docker_api.cluster import CachedCluster, Connector
 from dray.docker_api.engine import EngineProxy
+from dray.docker_api.gate import AccessGate
 from dray.docker_api.peers import PeerResolver
 from dray.docker_api.serving import DockerApi, reject_connection
 from dray.errors import DrayError
@@ -28,7 +31,11 @@ class NodeDockerApi:
     """The Docker API server on the sockets of one node."""
 
     def __init__(
-        self, access: Callable[[TaskId | None], Connector], engine: EngineProxy, clock: Clock
+        self,
+        access: Callable[[TaskId | None], Connector],
+        engine: EngineProxy,
+        clock: Clock,
+        cache_directory: Path,
     ) -> None:
         """Create the server without starting it.
 
@@ -36,10 +43,12 @@ class NodeDockerApi:
             access: Returns the connector for a task or for the host's root; blocks.
             engine: The local engine.
             clock: The time source.
+            cache_directory: Where the tasks' last known engine access is kept.
         """
         self._get_connector = access
         self._engine = engine
         self._clock = clock
+        self._cache_directory = cache_directory
         self._peer_resolver = PeerResolver(engine)
         self._apis_by_caller: dict[object, tuple[CachedCluster, DockerApi]] = {}
         self._connection_count = 0
@@ -96,15 +105,22 @@ class NodeDockerApi:
         if key not in self._apis_by_caller:
             await self._evict_idle_apis()
             cluster = CachedCluster(connector, self._clock)
-            api = DockerApi(cluster, self._engine, self._clock, is_read_only=is_read_only)
-            self._apis_by_caller[key] = cluster, api
+            gate = None  # the host's root can open the engine's own socket anyway
+            if task is not None and connector.has_certificate:
+                store = AccessStore(self._cache_directory, task)
+                gate = AccessGate(cluster, self._clock, await asyncio.to_thread(store.read), store)
+            api = DockerApi(
+                cluster, self._engine, self._clock, gate=gate, is_read_only=is_read_only
+            )
+            self._apis_by_caller.setdefault(key, (cluster, api))  # another connection may be first
         return self._apis_by_caller[key][1]
 
     async def _evict_idle_apis(self) -> None:
         """Close idle per-caller APIs once the cache is full."""
         if len(self._apis_by_caller) >= _CACHED_APIS_MAX:
             idle = [key for key, (_, api) in self._apis_by_caller.items() if api.is_idle]
-            for cluster, _ in [self._apis_by_caller.pop(key) for key in idle]:
+            for cluster, api in [self._apis_by_caller.pop(key) for key in idle]:
+                await api.close_connections()
                 await cluster.close()
 
 

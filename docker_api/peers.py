@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
 import re
 import socket
 import struct
@@ -19,6 +21,8 @@ _CONTAINER_ID: Final = re.compile(r"[0-9a-f]{64}")
 _TASK_LABEL: Final = "dray.task-id"
 _UCRED: Final = struct.Struct("3i")  # Linux' `ucred`: process, user, group
 _CACHE_SIZE_MAX: Final = 1_000
+_SO_PEERPIDFD: Final = 77  # since Linux 6.5
+_PF_EXITING: Final = 0x4  # in the flags of `/proc/PID/stat`
 
 
 def parse_cgroup_container_ids(groups: str) -> list[str]:
@@ -30,6 +34,33 @@ def parse_cgroup_container_ids(groups: str) -> list[str]:
         groups: Its `/proc/…/cgroup`.
     """
     return list(dict.fromkeys(reversed(_CONTAINER_ID.findall(groups))))
+
+
+def _read_peer_cgroups(connection: socket.socket) -> str:
+    """Return the cgroups of the process that opened a connection. Blocks.
+
+    Raises:
+        OSError: It has exited. It could then pass for a process of the host: cgroup v1 reports it
+            in the root cgroup, and its id can be reused.
+    """
+    credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
+    process = Path(f"/proc/{_UCRED.unpack(credentials)[0]}")
+    groups = (process / "cgroup").read_text()
+    flags = (process / "stat").read_bytes().rpartition(b")")[2].split()[6]
+    if int(flags) & _PF_EXITING:
+        raise ProcessLookupError
+    try:
+        descriptor = connection.getsockopt(socket.SOL_SOCKET, _SO_PEERPIDFD)
+    except OSError as error:
+        if error.errno != errno.ENOPROTOOPT:
+            raise
+        return groups
+    try:
+        if "Pid:\t-1\n" in Path(f"/proc/self/fdinfo/{descriptor}").read_text():
+            raise ProcessLookupError
+    finally:
+        os.close(descriptor)
+    return groups
 
 
 class PeerResolver:
@@ -51,10 +82,8 @@ class PeerResolver:
             PermissionDenied: The process has exited, so it cannot be identified.
             Unavailable: The engine does not respond.
         """
-        credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
-        process_id = _UCRED.unpack(credentials)[0]
         try:
-            groups = await asyncio.to_thread(Path(f"/proc/{process_id}/cgroup").read_text)
+            groups = await asyncio.to_thread(_read_peer_cgroups, connection)
         except OSError as error:
             raise PermissionDenied("cannot identify the connecting process") from error
         for container in parse_cgroup_container_ids(groups):

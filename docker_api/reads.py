@@ -27,7 +27,7 @@ from dray.docker_api.core.rollbacks import is_rolled_back
 from dray.docker_api.core.routes import Route
 from dray.docker_api.core.task_history import get_api_task_id, split_into_swarm_tasks
 from dray.docker_api.core.values import Json
-from dray.docker_api.engine import EngineProxy
+from dray.docker_api.guarded_engine import GuardedEngine
 from dray.docker_api.replies import HandlerResult, Reply, json_reply
 from dray.errors import DrayError, NotFound, PermissionDenied, Unavailable, Unimplemented
 from dray.model import ServiceKey
@@ -53,7 +53,7 @@ _FORWARDED_PING_HEADERS: Final = (
 class ReadHandlers:
     """The handlers of the read-only endpoints."""
 
-    def __init__(self, cluster: CachedCluster, engine: EngineProxy, clock: Clock) -> None:
+    def __init__(self, cluster: CachedCluster, engine: GuardedEngine, clock: Clock) -> None:
         """Serve from the cluster and the local engine."""
         self._cluster = cluster
         self._engine = engine
@@ -387,10 +387,16 @@ class ReadHandlers:
         return json_reply(network | {"Scope": "swarm"})
 
     async def find_network(self, term: str) -> Entry | None:
-        """Return a network of the cluster by its id or name; None: it has none."""
+        """Return a network of the cluster by its id or name; None: it may be the engine's.
+
+        Raises:
+            NotFound: The cluster has none, and the caller has no access to the engine.
+        """
         try:
             return find_entry("network", await self._fetch_network_entries(), term)
         except NotFound:
+            if self._engine.is_hidden:
+                raise
             return None
 
     async def _fetch_network_entries(self) -> list[Entry]:

@@ -17,12 +17,15 @@ from dray.docker_api.core.http_status import get_http_status
 from dray.docker_api.core.routes import ClusterEndpoint, Route, route_request
 from dray.docker_api.engine import EngineProxy
 from dray.docker_api.events import EventsHandler
+from dray.docker_api.gate import AccessGate
+from dray.docker_api.guarded_engine import GuardedEngine
 from dray.docker_api.incoming import CHUNK_BYTES, IncomingRequest
 from dray.docker_api.logs import LogHandlers
 from dray.docker_api.reads import ReadHandlers
 from dray.docker_api.replies import HandlerResult, Reply, StreamReply, error_reply
 from dray.docker_api.writes import WriteHandlers
 from dray.errors import DrayError, PermissionDenied
+from dray.views import EngineAccess
 
 __all__ = ["CONNECTIONS_MAX", "DockerApi", "reject_connection"]
 
@@ -41,12 +44,22 @@ class DockerApi:
         engine: EngineProxy,
         clock: Clock,
         *,
+        gate: AccessGate | None,
         is_read_only: bool = False,
     ) -> None:
-        """Serve the cluster and the engine; with `is_read_only`, reject all writes."""
-        reads = ReadHandlers(cluster, engine, clock)
+        """Serve the cluster and the engine to one caller.
+
+        Args:
+            cluster: The cluster, with the caller's credentials.
+            engine: The local engine.
+            clock: The time source.
+            gate: Limits the caller's access to the engine; None: only `is_read_only` does.
+            is_read_only: Reject all writes, and all reads of the engine's files.
+        """
+        self._gate = gate
+        self._engine = GuardedEngine(engine, self._get_engine_access)
+        reads = ReadHandlers(cluster, self._engine, clock)
         logs = LogHandlers(cluster, reads, clock)
-        self._engine = engine
         self._is_read_only = is_read_only
         writes = WriteHandlers(cluster, reads, clock)
         self._write_handlers: Mapping[ClusterEndpoint, _WriteHandler] = {
@@ -69,7 +82,7 @@ class DockerApi:
             ClusterEndpoint.PING: reads.ping,
             ClusterEndpoint.VERSION: reads.version,
             ClusterEndpoint.INFO: reads.info,
-            ClusterEndpoint.EVENTS: EventsHandler(cluster, engine, clock).stream,
+            ClusterEndpoint.EVENTS: EventsHandler(cluster, self._engine, clock).stream,
             ClusterEndpoint.SWARM: reads.inspect_swarm,
             ClusterEndpoint.NODES: reads.list_nodes,
             ClusterEndpoint.NODE: reads.inspect_node,
@@ -110,6 +123,12 @@ class DockerApi:
             task.cancel()
         if self._connection_tasks:
             await asyncio.wait(self._connection_tasks)
+        if self._gate is not None:
+            await self._gate.close()
+
+    def _get_engine_access(self) -> EngineAccess:
+        access = (self._gate.access or EngineAccess.NONE) if self._gate else EngineAccess.FULL
+        return EngineAccess.READ if self._is_read_only and access is EngineAccess.FULL else access
 
     async def handle_connection(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
@@ -142,11 +161,30 @@ class DockerApi:
                 return
             if request is None:
                 return
-            if not await self._serve_request(request, reader, writer):
+            if not await self._admit_and_serve(request, reader, writer):
                 if not request.is_complete:
                     await _drain_client(reader, writer)
                 return
             leftover = request.trailing_data
+
+    async def _admit_and_serve(
+        self, request: IncomingRequest, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> bool:
+        """Serve a request for as long as its caller keeps its access."""
+        task = asyncio.current_task()
+        assert task is not None
+
+        def abort() -> None:
+            writer.transport.abort()  # closing would wait for a client that does not read
+            task.cancel()
+
+        async with contextlib.AsyncExitStack() as stack:
+            if self._gate is not None:
+                try:
+                    await stack.enter_async_context(self._gate.admit(abort))
+                except DrayError as error:
+                    return await _send_response(_error_response(error), request, reader, writer)
+            return await self._serve_request(request, reader, writer)
 
     async def _serve_request(
         self, request: IncomingRequest, reader: asyncio.StreamReader, writer: asyncio.StreamWriter

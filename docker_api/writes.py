@@ -259,8 +259,8 @@ class WriteHandlers:
     async def remove_network(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Remove a network of the cluster; another one is the engine's."""
         is_ours = (
-            await self._read_handlers.find_network(target.object_name)
-            or target.object_name in self._removed_resource_ids
+            target.object_name in self._removed_resource_ids
+            or await self._read_handlers.find_network(target.object_name)
         )
         return await self._remove_resource(target.object_name, NetworkSpec) if is_ours else None
 

@@ -85,13 +85,20 @@ async def _serve_socket(
     from dray.clock import SystemClock
     from dray.docker_api.cluster import CachedCluster
     from dray.docker_api.engine import EngineProxy
+    from dray.docker_api.gate import AccessGate
     from dray.docker_api.serving import DockerApi
     from dray.errors import DrayError
+    from dray.views import EngineAccess
 
     _cancel_on_signals()
     clock = SystemClock()
-    cluster = CachedCluster(ContextConnector(context), clock)
-    api = DockerApi(cluster, EngineProxy(engine), clock, is_read_only=is_read_only)
+    connector = ContextConnector(context)
+    cluster = CachedCluster(connector, clock)
+    # Until a scheduler responds, the role that was saved with the login decides.
+    saved = context.settings.context
+    initial = EngineAccess.FULL if saved and saved.role in ("admin", "deployer") else None
+    gate = AccessGate(cluster, clock, initial) if connector.has_certificate else None
+    api = DockerApi(cluster, EngineProxy(engine), clock, gate=gate, is_read_only=is_read_only)
     try:
         try:
             async with cluster.client() as client:
@@ -128,6 +135,7 @@ async def _serve_node_sockets(
             connectors.connector_for_caller,
             EngineProxy(str(connectors.engine_socket_path)),
             SystemClock(),
+            settings.data_dir / "docker-api",
         ).serve(listeners)
     except asyncio.CancelledError:
         return ExitCode.CONVERGED

@@ -15,7 +15,9 @@ from dray.cli.settings import CliSettings
 from dray.clock import SystemClock
 from dray.docker_api.cluster import CachedCluster
 from dray.docker_api.engine import EngineProxy
+from dray.docker_api.gate import AccessGate
 from dray.docker_api.serving import DockerApi
+from dray.names import TaskId
 from tests.engine_double import EngineDouble
 
 __all__ = ["serving"]
@@ -29,6 +31,7 @@ async def serving(
     *,
     settings: CliSettings | None = None,
     is_read_only: bool = False,
+    for_task: TaskId | None = None,
 ) -> AsyncIterator[str]:
     """Serve the engine, and the cluster with schedulers there; give the socket's path.
 
@@ -36,10 +39,12 @@ async def serving(
     """
     settings = settings or CliSettings(hosts=tuple(hosts))
     clock = SystemClock()
-    cluster = CachedCluster(
-        ContextConnector(Context(settings, io.StringIO(), io.StringIO())), clock
+    connector = ContextConnector(Context(settings, io.StringIO(), io.StringIO()), for_task)
+    cluster = CachedCluster(connector, clock)
+    gate = AccessGate(cluster, clock) if connector.has_certificate else None
+    api = DockerApi(
+        cluster, EngineProxy(str(engine.path)), clock, gate=gate, is_read_only=is_read_only
     )
-    api = DockerApi(cluster, EngineProxy(str(engine.path)), clock, is_read_only=is_read_only)
     async with engine.serving():
         running = asyncio.create_task(api.serve(listener))
         try:

@@ -172,6 +172,50 @@ async def test_a_read_only_socket_changes_nothing(
     assert len(engine.heads) == 1
 
 
+async def test_a_read_only_socket_returns_no_files(
+    listener: socket.socket, engine: EngineDouble
+) -> None:
+    """However the path is spelled."""
+    refused = (
+        "/containers/c1/archive?path=/run/secrets/key",
+        "/v1.41.0/containers/c1/%61rchive?path=/json",
+        "/containers/c1%2Fexport",
+        "/containers/c1/export#/json",
+        "/containers/c1/json/../export",
+        "//containers/c1/export",
+        "http://x/containers/c1/export",
+        "/images/../containers/c1/export/json",
+        "/images/a/json/get",
+        "/volumes/..",
+        "/networks/..%2Fcontainers%2Fc1%2Fexport?scope=local",
+        "/info#/../containers/c1/export",
+        "/containers/c1/attach/ws?logs=1",
+        "/containers/c1/top?a=1;ps%5Fargs=auxe",
+    )
+    allowed = (
+        "/v1.24/containers/json?limit=0",
+        "/containers/dray-shop-web-1.x_y/stats?stream=0",
+        "/containers/c1/top?ps_args=aux",
+        "/images/registry.test:5000/a/b%40sha256:00/json",
+    )
+    async with serving(listener, engine, is_read_only=True) as path:
+        for uri in (*refused, *allowed):
+            response = await exchange(path, f"GET {uri} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
+            assert response.startswith(b"HTTP/1.1 403") is (uri in refused), uri
+    assert tuple(head.split()[1].decode() for head in engine.heads) == allowed
+
+
+async def test_a_read_only_socket_passes_on_no_body(
+    listener: socket.socket, engine: EngineDouble
+) -> None:
+    """An engine that frames it differently would take it for another request."""
+    head = b"GET /containers/json HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n"
+    async with serving(listener, engine, is_read_only=True) as path:
+        assert (await exchange(path, head, b"3\r\nGET\r\n0\r\n\r\n")).endswith(b"[]")
+    assert engine.heads == [b"GET /containers/json HTTP/1.0\r\nhost: docker\r\n\r\n"]
+    assert engine.received == {"/containers/json": b""}
+
+
 async def test_a_refusal_reaches_a_client_that_still_sends(
     listener: socket.socket, engine: EngineDouble
 ) -> None:
