@@ -31,7 +31,7 @@ ReplyT = TypeVar("ReplyT", bound=Message)
 
 _RPC_PATH_PREFIX: Final = "/dray.api.v1.ClusterService/"
 _REPLACED_CERTIFICATES_MAX: Final = 100  # at one renewal a day, older ones have expired
-_EXTRA_TIMEOUT_S_BY_RPC: Final = {"ApplyCompose": 80.0}  # to load files and query registries
+_EXTRA_TIMEOUT_S_BY_RPC: Final = {"ApplyCompose": 390.0}  # to load files and pull images
 _RETRY_BACKOFF: Final = Backoff(first_s=0.05, max_s=1.0)
 
 
@@ -118,7 +118,7 @@ class Channels:
         """
         last_error: DrayError | None = None
         extra_s = _EXTRA_TIMEOUT_S_BY_RPC.get(method, 0.0)
-        attempt_s, duration_s = self._limits.attempt_s + extra_s, self._limits.call_s + extra_s
+        attempt_s, duration_s = self._limits.attempt_s, self._limits.call_s
         started_s = self._clock.monotonic_s()
         tried: set[int] = set()
 
@@ -127,7 +127,7 @@ class Channels:
             tried.add(self._current_index)
             timeout_s = min(left_s, attempt_s)
             try:
-                return await self._call_once(method, request, reply_type, timeout_s)
+                return await self._call_once(method, request, reply_type, timeout_s + extra_s)
             except DrayError as error:
                 if isinstance(error, DeadlineExceeded):
                     if last_error is not None and timeout_s < attempt_s:

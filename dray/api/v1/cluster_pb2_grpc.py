@@ -418,7 +418,7 @@ class ClusterServiceServicer(object):
 
     def ApplyCompose(self, request, context):
         """Loads Compose files from the request and applies their project, without waiting for its tasks.
-        Allow 90 s: registries are queried. Older schedulers respond with UNIMPLEMENTED.
+        Allow 400 s: new images are pulled first. Older schedulers respond with UNIMPLEMENTED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

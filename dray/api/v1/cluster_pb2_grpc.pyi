@@ -61,7 +61,7 @@ class ClusterServiceStub:
     """Does what ApplyProject does, for a project that is too large for one message."""
     ApplyCompose: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ApplyComposeRequest, _cluster_pb2.ApplyComposeResponse]
     """Loads Compose files from the request and applies their project, without waiting for its tasks.
-    Allow 90 s: registries are queried. Older schedulers respond with UNIMPLEMENTED.
+    Allow 400 s: new images are pulled first. Older schedulers respond with UNIMPLEMENTED.
     """
     GetProject: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetProjectRequest, _cluster_pb2.GetProjectResponse]
     """Returns one project with what was asked for it."""
@@ -219,7 +219,7 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Does what ApplyProject does, for a project that is too large for one message."""
     ApplyCompose: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ApplyComposeRequest, _cluster_pb2.ApplyComposeResponse]  # type: ignore[assignment]
     """Loads Compose files from the request and applies their project, without waiting for its tasks.
-    Allow 90 s: registries are queried. Older schedulers respond with UNIMPLEMENTED.
+    Allow 400 s: new images are pulled first. Older schedulers respond with UNIMPLEMENTED.
     """
     GetProject: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetProjectRequest, _cluster_pb2.GetProjectResponse]  # type: ignore[assignment]
     """Returns one project with what was asked for it."""
@@ -410,7 +410,7 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.ApplyComposeResponse, _abc.Awaitable[_cluster_pb2.ApplyComposeResponse]]:
         """Loads Compose files from the request and applies their project, without waiting for its tasks.
-        Allow 90 s: registries are queried. Older schedulers respond with UNIMPLEMENTED.
+        Allow 400 s: new images are pulled first. Older schedulers respond with UNIMPLEMENTED.
         """
 
     @_abc_1.abstractmethod

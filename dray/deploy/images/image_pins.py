@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import dataclasses
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from dray.clock import Clock, SystemClock
 from dray.deploy.images.pin_rules import (
@@ -29,12 +29,12 @@ from dray.model import NodeCondition
 from dray.views import ImageInfo, ImageLookup, ImageQuery, SlotState
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable
+    from collections.abc import Callable
 
+    from dray.deploy.images.calls import ImageCalls
     from dray.model import ImagePin, ProjectSpec, ServiceSpec
-    from dray.views import GetProjectResponse, ListNodesResponse, ListTasksResponse
 
-__all__ = ["ImagePinReader", "pin_images"]
+__all__ = ["pin_images"]
 
 QUERIED_NODES_MAX: Final = 8  # that are asked for their local images
 REGISTRY_LOOKUP_NODES_MAX: Final = 3  # that try a registry, one after the other
@@ -47,30 +47,8 @@ REGISTRY_TIMEOUT_S: Final = 20.0  # without a result; after half of it no furthe
 _STATES_WITH_IMAGE: Final = (SlotState.RUNNING, SlotState.UNHEALTHY, SlotState.UNKNOWN)
 
 
-class ImagePinReader(Protocol):
-    """The calls of `Client` that pinning needs; a scheduler serves them to itself."""
-
-    async def get_project(self, project: str, /, *, with_environment: bool) -> GetProjectResponse:
-        """Return a project's spec, or raise NotFound."""
-        ...
-
-    async def list_nodes(self) -> ListNodesResponse:
-        """Return all nodes."""
-        ...
-
-    async def list_tasks(self, project: str, services: Sequence[str], /) -> ListTasksResponse:
-        """Return the tasks of a project's services."""
-        ...
-
-    def inspect_images(
-        self, node: str, query: ImageQuery, *, project: str
-    ) -> AsyncGenerator[ImageInfo, None]:
-        """Have a node look images up."""
-        ...
-
-
 async def pin_images(
-    client: ImagePinReader,
+    client: ImageCalls,
     project: ProjectSpec,
     credentials: Mapping[str, bytes],
     warn: Callable[[str], None],
@@ -144,7 +122,7 @@ def _with_pins(project: ProjectSpec, pins: Mapping[str, ImagePin | None]) -> Pro
     return dataclasses.replace(project, services=services)
 
 
-async def _fetch_stored_services(client: ImagePinReader, project: str) -> dict[str, ServiceSpec]:
+async def _fetch_stored_services(client: ImageCalls, project: str) -> dict[str, ServiceSpec]:
     try:
         spec = (await client.get_project(project, with_environment=False)).spec
     except NotFound:
@@ -155,9 +133,7 @@ async def _fetch_stored_services(client: ImagePinReader, project: str) -> dict[s
 class _ImageLookupCollector:
     """Collects what nodes and registries know of images."""
 
-    def __init__(
-        self, client: ImagePinReader, project: str, credentials: Mapping[str, bytes]
-    ) -> None:
+    def __init__(self, client: ImageCalls, project: str, credentials: Mapping[str, bytes]) -> None:
         self._client = client
         self._project = project
         self._credentials = credentials

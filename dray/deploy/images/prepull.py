@@ -20,7 +20,7 @@ from dray.model import GLOBAL_KINDS, PullPolicy
 from dray.views import ImageFetch, SlotState
 
 if TYPE_CHECKING:
-    from dray.client import Client
+    from dray.deploy.images.calls import ImageCalls
     from dray.deploy.output import DeployOutput
     from dray.model import ProjectSpec, ServiceSpec
 
@@ -52,10 +52,11 @@ class _PendingPull:
 
 
 async def prepull_images(
-    client: Client,
+    client: ImageCalls,
     output: DeployOutput,
     project: ProjectSpec,
     credentials: Mapping[str, bytes],
+    timeout_s: float | None = None,
 ) -> None:
     """Have nodes fetch the images that services which run there are about to get.
 
@@ -64,6 +65,7 @@ async def prepull_images(
         output: Receives messages about what is pulled, and what could not be.
         project: What is about to be applied.
         credentials: Entries of Docker's `auths` as JSON, by registry.
+        timeout_s: How long to wait for the images; None: `PREPULL_TIMEOUT_S`.
 
     Raises:
         FailedPrecondition: No node could get an image.
@@ -71,6 +73,7 @@ async def prepull_images(
     pending_pulls = await _find_pending_pulls(client, project, credentials)
     if not pending_pulls:
         return
+    timeout_s = timeout_s or PREPULL_TIMEOUT_S
     semaphore = asyncio.Semaphore(CONCURRENT_PULLS_MAX)
 
     async def fetch(pull: _PendingPull) -> None:
@@ -84,15 +87,15 @@ async def prepull_images(
 
     with TransferDisplay(output.err, is_color=output.is_color) as progress:
         try:
-            async with asyncio.timeout(PREPULL_TIMEOUT_S):
+            async with asyncio.timeout(timeout_s):
                 await _gather_or_cancel(fetch(pull) for pull in pending_pulls)
         except TimeoutError:
-            text = f"new images are still being pulled after {PREPULL_TIMEOUT_S:g} s; continuing"
+            text = f"new images are still being pulled after {timeout_s:g} s; continuing"
             progress.print_line(f"dray: warning: {text}")
 
 
 async def _find_pending_pulls(
-    client: Client, project: ProjectSpec, credentials: Mapping[str, bytes]
+    client: ImageCalls, project: ProjectSpec, credentials: Mapping[str, bytes]
 ) -> list[_PendingPull]:
     """Return the images that are new to services that run."""
     try:
@@ -143,7 +146,7 @@ class _PullBatch:
 
     def __init__(
         self,
-        client: Client,
+        client: ImageCalls,
         progress: TransferDisplay,
         project: str,
         pending_pull: _PendingPull,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import io
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -11,11 +12,12 @@ from typing import Final
 from dray.api.v1 import cluster_pb2, spec_pb2
 from dray.convert import from_proto, to_proto
 from dray.deploy.images.image_pins import pin_images
+from dray.deploy.images.prepull import prepull_images
 from dray.errors import DrayError
 from dray.model import ProjectSpec
 from dray.scheduler.api.calls import RpcMiddleware
 from dray.scheduler.api.compose.bundle import ComposeBundle, LoadedBundle
-from dray.scheduler.api.compose.cluster_reader import ClusterReader
+from dray.scheduler.api.compose.image_calls import SchedulerImageCalls
 from dray.scheduler.api.compose.loader import BundleLoader
 from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.api.core.lookup import project_spec
@@ -28,6 +30,22 @@ from dray.views import ApplyProjectResponse
 __all__ = ["ComposeDeployer"]
 
 _DRY_RUN_TIMEOUT_S: Final = 15.0
+_PULL_TIMEOUT_S: Final = 300.0  # then the rollout starts anyway; clients allow 400 s for the call
+
+
+class _WarningCollector:
+    """A `DeployOutput` that keeps warnings for the response, and drops progress lines."""
+
+    def __init__(self) -> None:
+        self.err = io.StringIO()
+        self.is_color = False
+
+    def warn(self, text: str) -> None:
+        self.err.write(f"{text}\n")
+
+    def list_warnings(self) -> list[str]:
+        lines = self.err.getvalue().splitlines()
+        return [text for line in lines if (text := line.partition("warning: ")[2])]
 
 
 class ComposeDeployer:
@@ -52,7 +70,7 @@ class ComposeDeployer:
         self._middleware = middleware
         self._writes = writes
         self._loader = BundleLoader()
-        self._make_reader = partial(ClusterReader, environment, middleware, reads, streams)
+        self._make_calls = partial(SchedulerImageCalls, environment, middleware, reads, streams)
 
     async def load(
         self, bundle: ComposeBundle, caller: str, authorize: Callable[[str], None]
@@ -77,7 +95,7 @@ class ComposeDeployer:
         intent: WriteIntent,
         authorize: Callable[[str], None],
     ) -> HandlerResult:
-        """Pin a project's images and apply it; the reply is an `ApplyProjectResponse`.
+        """Pin and pull a project's images and apply it; the reply is an `ApplyProjectResponse`.
 
         Args:
             loaded: The project.
@@ -92,25 +110,35 @@ class ComposeDeployer:
         request.project.name = loaded.project.name
         if not request.HasField("source"):
             request.source.CopyFrom(to_proto(loaded.source, spec_pb2.ProjectSource))
-        warnings = list(loaded.warnings)
+        output = _WarningCollector()
         try:
             # A retry must get the first result, even if the registry is down by now.
             result = None if request.write.dry_run else await self._writes.find_result(intent)
             if result is None:
-                project = await pin_images(
-                    self._make_reader(request.header),
-                    loaded.project,
-                    {login.registry: login.auth for login in request.registry_credentials},
-                    lambda text: warnings.append(text.removeprefix("warning: ")),
-                    pull=loaded.pull,
-                    clock=self._environment.clock,
-                )
+                project = await self._prepare_images(loaded, request, output)
                 authorize(project.name)
                 result = await self._apply_project(request, project, intent)
         except DrayError as error:
             _add_position(error, loaded)
             raise
-        return dataclasses.replace(result, warnings=(*result.warnings, *warnings))
+        warnings = (*result.warnings, *loaded.warnings, *output.list_warnings())
+        return dataclasses.replace(result, warnings=warnings)
+
+    async def _prepare_images(
+        self,
+        loaded: LoadedBundle,
+        request: cluster_pb2.ApplyProjectRequest,
+        output: _WarningCollector,
+    ) -> ProjectSpec:
+        """Pin the images, and pull the new ones: a misspelt tag must not stop a container."""
+        calls, clock = self._make_calls(request.header), self._environment.clock
+        logins = {login.registry: login.auth for login in request.registry_credentials}
+        project = await pin_images(
+            calls, loaded.project, logins, output.warn, pull=loaded.pull, clock=clock
+        )
+        if not request.write.dry_run:
+            await prepull_images(calls, output, project, logins, _PULL_TIMEOUT_S)
+        return project
 
     async def _apply_project(
         self, request: cluster_pb2.ApplyProjectRequest, project: ProjectSpec, intent: WriteIntent

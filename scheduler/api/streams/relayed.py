@@ -122,7 +122,7 @@ class StreamHandlers:
     async def fetch_image(self, request: Any, context: Any) -> AsyncIterator[Any]:
         """Have a node pull an image, and stream its progress."""
         async for reply in self._serve_server_stream(
-            "FetchImage", request, context, self._fetch_image_replies
+            "FetchImage", request, context, self.fetch_image_as_leader
         ):
             yield reply
 
@@ -183,7 +183,8 @@ class StreamHandlers:
                     raise PeerMisbehaved("the node sent no archive")
                 yield cluster_pb2.CopyFromTaskResponse(archive=piece)
 
-    async def _fetch_image_replies(self, request: Any) -> AsyncIterator[Any]:
+    async def fetch_image_as_leader(self, request: Any) -> AsyncIterator[Any]:
+        """Yield the responses to a `FetchImage` request that is already authorized."""
         image = from_proto(request.image, ImageFetch, name="image")
         if not image.reference:
             raise InvalidRequest("the image needs a reference", context={"field": "image"})

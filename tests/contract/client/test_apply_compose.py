@@ -11,8 +11,10 @@ from dray.access.identity import IdentityKind
 from dray.client import Write
 from dray.clock import SystemClock
 from dray.errors import (
+    FailedPrecondition,
     InvalidCompose,
     InvalidRequest,
+    NotFound,
     PermissionDenied,
     ResourceExhausted,
     Unavailable,
@@ -21,8 +23,8 @@ from dray.model import ProjectSpec
 from dray.scheduler.api.compose import loader
 from dray.scheduler.api.compose.bundle import ComposeBundle
 from dray.views import ChangeKind, ImageInfo, ProjectFile, Role, User
-from tests.builders import an_id, node_id
-from tests.contract.client.rig import PATIENT, cluster, with_nodes
+from tests.builders import a_slot, a_task, an_id, node_id
+from tests.contract.client.rig import PATIENT, cluster, running, with_nodes
 from tests.contract.client.test_for_tasks import shown_by
 from tests.contract.client.test_up_and_down import NEW_DIGEST, OLD_DIGEST, up
 
@@ -116,3 +118,18 @@ async def test_a_load_is_killed_at_its_timeout_and_the_queue_is_bounded(monkeypa
     loads = (bundles.load(ComposeBundle(()), caller, ProjectSpec) for caller in "aab")
     errors = await asyncio.gather(*loads, return_exceptions=True)
     assert list(map(type, errors)) == [ResourceExhausted, Unavailable, ResourceExhausted]
+
+
+async def test_an_image_that_cannot_be_pulled_changes_nothing(tmp_path):
+    """A rollout could stop the running container first."""
+    async with cluster(2) as made, made.client(made.schedulers[1]) as client:
+        await with_nodes(made, 1)
+        deployed = await up(made, tmp_path, "{image: 'web:1'}")
+        task = a_task(1, a_slot())
+        await made.assign({1: [task]})
+        made.report(running(task))
+        made.lead()
+        made.first.relays.scripts[node_id(1)] = [NotFound("no tag", context={"image": "web:typo"})]
+        with pytest.raises(FailedPrecondition, match=r"^compose.yaml:3:16: n1 cannot pull"):
+            await client.apply_compose(build_files("{image: 'web:typo'}"))
+        assert (await client.get_project("shop")).spec == deployed

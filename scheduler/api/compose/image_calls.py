@@ -1,9 +1,9 @@
-"""Serves the reads of `pin_images` inside a scheduler, from the leader's state."""
+"""Serves `ImageCalls` inside a scheduler, through the leader."""
 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -16,14 +16,14 @@ from dray.scheduler.api.core.lookup import find_project, project_spec
 from dray.scheduler.api.reads.handlers import ReadHandlers
 from dray.scheduler.api.streams.relayed import StreamHandlers
 
-__all__ = ["ClusterReader"]
+__all__ = ["SchedulerImageCalls"]
 
 _V = TypeVar("_V", views.ListNodesResponse, views.ListTasksResponse)
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterReader:
-    """An `ImagePinReader` for the already authorized caller in `header`."""
+class SchedulerImageCalls:
+    """The calls, for the already authorized caller in `header`."""
 
     environment: ApiEnvironment
     middleware: RpcMiddleware
@@ -59,14 +59,29 @@ class ClusterReader:
             query=to_proto(query, stream_pb2.ImageQuery),
             project=project,
         )
-        leader = self.environment.remote_leader()
-        responses = (
-            self.streams.inspect_images_as_leader(request)
-            if leader is None
-            else self.middleware.stream_from_leader("InspectImages", request, leader)
-        )
-        async for response in responses:
+        async for response in self._stream(request, self.streams.inspect_images_as_leader):
             yield from_proto(response, views.InspectImagesResponse).image
+
+    async def fetch_image(
+        self, node: str, image: views.ImageFetch, *, project: str
+    ) -> AsyncGenerator[views.FetchImageResponse, None]:
+        """Have a node pull an image."""
+        request = cluster_pb2.FetchImageRequest(
+            header=self.header,
+            node=node,
+            image=to_proto(image, stream_pb2.ImageFetch),
+            project=project,
+        )
+        async for response in self._stream(request, self.streams.fetch_image_as_leader):
+            yield from_proto(response, views.FetchImageResponse)
+
+    def _stream(
+        self, request: Any, handler: Callable[[Any], AsyncIterator[Any]]
+    ) -> AsyncIterator[Any]:
+        if (leader := self.environment.remote_leader()) is None:
+            return handler(request)
+        method = request.DESCRIPTOR.name.removesuffix("Request")
+        return self.middleware.stream_from_leader(method, request, leader)
 
     async def _list(
         self,
