@@ -104,6 +104,7 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "whoami": "show your user name and role",
         "token": "create, list and revoke join and login tokens",
         "user": "add, change and remove users",
+        "deploy-key": "create, list and revoke keys for CI jobs",
         "authority": "rotate the cluster's certificate authority (CA)",
         "secrets": "list secrets, or rotate the key that encrypts them",
         "secure": "add certificates to a cluster that has none",

@@ -40,6 +40,19 @@ class Context:
         environment = dict(self.settings.environment)
         write_view(view, chosen, self.out, is_color=self.settings.is_color, environment=environment)
 
+    def print_text(self, text: str, fields: object, format_flag: str | None) -> None:
+        """Write text that contains a token, or `fields` if `--format` asks for JSON or YAML.
+
+        `DRAY_FORMAT` does not apply, so that `$(dray token)` is always the token.
+        """
+        from dray.cli.console.render import write_json_or_yaml
+
+        chosen = OutputFormat(format_flag or OutputFormat.TABLE)
+        if chosen is OutputFormat.TABLE:
+            print(text, file=self.out, flush=True)
+        else:
+            write_json_or_yaml(fields, chosen, self.out)
+
     def warn(self, text: str) -> None:
         """Print a message to standard error."""
         print_message(text, self.err)

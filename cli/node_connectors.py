@@ -47,6 +47,7 @@ class NodeConnectorFactory:
             tls_key=files.key if files else None,
             tls_ca=files.ca if files else None,
             context=None,
+            key_login=None,
             problem=None,
         )
         self.engine_socket_path = Path(found.docker_host.removeprefix("unix://"))

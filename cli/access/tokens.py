@@ -11,6 +11,7 @@ from dray.access.authority import PublicKey
 from dray.access.identity import LOGIN_HINT
 from dray.access.token import Token
 from dray.addresses import HostPort, is_loopback
+from dray.cli.views.access import token_to_json
 from dray.clock import SystemClock
 from dray.cluster.ports import API_PORT
 from dray.errors import FailedPrecondition
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import JoinToken
 
-__all__ = ["CreatedToken", "create_token", "read_ca_public_key"]
+__all__ = ["CreatedToken", "create_token", "pin_ca", "read_ca_public_key"]
 
 _COMMAND_TEMPLATE_BY_KIND: Final = {
     TokenKind.WORKER: "dray join {address} --token {token}",
@@ -40,11 +41,18 @@ class CreatedToken:
         secret_text: The secret token string; the cluster does not store it.
         token: The cluster's record of the token.
         command: The command to run on the other host.
+        address: The manager in that command.
     """
 
     secret_text: str
     token: JoinToken
     command: str
+    address: str
+
+    def to_json(self) -> dict[str, object]:
+        """Return the token with its metadata; the names are stable across versions."""
+        secret = {"token": self.secret_text, "address": self.address, "command": self.command}
+        return secret | token_to_json(self.token)
 
     def __repr__(self) -> str:
         """Return a representation without the secret."""
@@ -59,6 +67,8 @@ def read_ca_public_key(context: Context) -> PublicKey:
     """
     if context.settings.problem is not None:
         raise context.settings.problem
+    if context.settings.key_login is not None:
+        return context.settings.key_login.credential.token.ca_public_key
     files = context.settings.tls_files
     if files is not None:
         key = _first_public_key(files.read().ca)
@@ -102,14 +112,19 @@ async def create_token(
         certificate, kind, user=user, node=node, ttl_s=ttl_s, uses_max=uses_max
     )
     assert reply.token is not None, "a token without what is kept of it"
-    # The CA may have been rotated since this host got its certificate.
-    text = dataclasses.replace(
-        token, ca_public_key=_first_public_key(reply.authority) or authority
-    ).text
+    text = pin_ca(token, reply.authority).text
     address = await _find_reachable_scheduler_address(client, hosts)
     return CreatedToken(
-        text, reply.token, _COMMAND_TEMPLATE_BY_KIND[kind].format(address=address, token=text)
+        text,
+        reply.token,
+        _COMMAND_TEMPLATE_BY_KIND[kind].format(address=address, token=text),
+        address,
     )
+
+
+def pin_ca(token: Token, ca: bytes) -> Token:
+    """Return the token with the signing CA (PEM), which may be newer than this host's login."""
+    return dataclasses.replace(token, ca_public_key=_first_public_key(ca) or token.ca_public_key)
 
 
 async def _find_reachable_scheduler_address(client: Client, hosts: Sequence[HostPort]) -> str:

@@ -93,15 +93,18 @@ def parse_scale_argument(text: str) -> tuple[str, int]:
     return name, int(number)
 
 
-def add_format_flag(parser: argparse.ArgumentParser, *formats: OutputFormat) -> None:
+def add_format_flag(
+    parser: argparse.ArgumentParser, *formats: OutputFormat, default: str | None = None
+) -> None:
     """Add `--format`.
 
     Args:
         parser: The command's parser.
         formats: The formats that the command supports; all if none is given.
+        default: `argparse.SUPPRESS` if both a command and its action have the flag.
     """
     names = [output_format.value for output_format in formats or OutputFormat]
-    parser.add_argument("--format", choices=names, help="output format")
+    parser.add_argument("--format", choices=names, default=default, help="output format")
 
 
 def add_compose_load_flags(

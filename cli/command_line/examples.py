@@ -167,6 +167,12 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "token ls": {"dray token ls": "list the valid tokens"},
     "token rm": {"dray token rm ID": "revoke a token by its id in that list"},
+    "deploy-key add": {
+        "dray deploy-key add ci": "create a secret key that logs in as ci",
+        "dray deploy-key add ci --github acme/shop --branch main": "let these jobs log in by OIDC",
+    },
+    "deploy-key ls": {"dray deploy-key ls": "list the keys with their last use"},
+    "deploy-key rm": {"dray deploy-key rm ID": "revoke a key by its id in that list"},
     "user add": {
         "dray user add eve --role deployer --project 'shop*'": "let eve deploy matching projects"
     },

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from dray.contexts.store import ContextStore
     from dray.host.setup import CreatedCluster, HostOptions
 
-__all__ = ["add_arguments", "run", "save_admin_context"]
+__all__ = ["add_arguments", "cluster_to_json", "run", "save_admin_context"]
 
 ETCD_PASSWORD_VARIABLE = "DRAY_SCHEDULER_ETCD_PASSWORD"  # noqa: S105  (a name; the scheduler's own)
 
@@ -113,8 +113,18 @@ def _bootstrap_host(args: argparse.Namespace, context: Context) -> ExitCode:
         "to add another manager:",
         f"  dray join {created.address} --manager --token {manager}",
     )
-    print("\n".join(lines), file=context.out)
+    context.print_text("\n".join(lines), cluster_to_json(created, worker, manager), args.format)
     return ExitCode.CONVERGED
+
+
+def cluster_to_json(created: CreatedCluster, worker: str, manager: str) -> dict[str, object]:
+    """Return a new cluster with its join tokens; the names are stable across versions."""
+    return {
+        "cluster_id": created.cluster_id,
+        "address": created.address,
+        "worker_token": worker,
+        "manager_token": manager,
+    }
 
 
 def save_admin_context(contexts: ContextStore, made: CreatedCluster, name: str) -> None:

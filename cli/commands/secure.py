@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import argparse
 
+from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -16,19 +17,20 @@ __all__ = ["add_arguments", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add no arguments: the host's settings have everything that is needed."""
+    """Add only `--format`: the host's settings have everything that is needed."""
+    add_format_flag(parser)
 
 
-def run(_args: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Migrate the cluster, and list the nodes that did not follow."""
     import asyncio
 
-    from dray.cli.commands.init import save_admin_context
+    from dray.cli.commands.init import cluster_to_json, save_admin_context
     from dray.contexts.store import ContextStore, config_directory
     from dray.errors import FailedPrecondition
     from dray.host.layout import HostLayout
     from dray.host.legacy_membership import read_legacy_node
-    from dray.host.setup import ADMIN_USER_NAME, HostOptions, HostSetup
+    from dray.host.setup import ADMIN_USER_NAME, CreatedCluster, HostOptions, HostSetup
     from dray.host.supervision.services import detect_service_manager
 
     layout = HostLayout()
@@ -41,16 +43,16 @@ def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     contexts = ContextStore(config_directory(dict(context.settings.environment)))
     contexts.check_writable()
 
-    async def secure() -> tuple[str, str, str, tuple[str, ...]]:
+    async def secure() -> tuple[CreatedCluster, str, str, tuple[str, ...]]:
         setup = HostSetup(layout, detect_service_manager(layout), context.warn)
         options = HostOptions(legacy.name, legacy.advertise_address, legacy.docker_host)
         created = await setup.migrate_to_managed_etcd(legacy, options)
         await asyncio.to_thread(save_admin_context, contexts, created, options.name)
         missing = await setup.wait_for_rejoined_nodes(created)
         tokens = await setup.create_join_tokens(created, is_for_migration=True)
-        return created.address, *tokens, missing
+        return created, *tokens, missing
 
-    address, worker, manager, missing = asyncio.run(secure())
+    created, worker, manager, missing = asyncio.run(secure())
     lines = [
         "all connections use certificates now, and secrets are encrypted in etcd",
         f"you are {ADMIN_USER_NAME} here; to add others: dray user add NAME --role admin",
@@ -59,9 +61,10 @@ def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     if missing:
         lines += [
             f"still missing: {', '.join(missing)}. Run on each of them, within a day:",
-            f"  dray join {address} --token {worker}",
+            f"  dray join {created.address} --token {worker}",
             "or, if it had a scheduler:",
-            f"  dray join {address} --manager --token {manager}",
+            f"  dray join {created.address} --manager --token {manager}",
         ]
-    print("\n".join(lines), file=context.out)
+    fields = {**cluster_to_json(created, worker, manager), "missing_nodes": list(missing)}
+    context.print_text("\n".join(lines), fields, args.format)
     return ExitCode.TIMED_OUT if missing else ExitCode.CONVERGED

@@ -27,7 +27,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     _add_create_options(
         actions.add_parser("create", help="create a token; the same as `dray token` alone")
     )
-    add_format_flag(actions.add_parser("ls", help="list the tokens that are still valid"))
+    add_format_flag(
+        actions.add_parser("ls", help="list the tokens that are still valid"),
+        default=argparse.SUPPRESS,
+    )
     remove = actions.add_parser(
         "rm", help="revoke tokens; nodes and users that have used them are not affected"
     )
@@ -69,6 +72,7 @@ def _add_create_options(parser: argparse.ArgumentParser) -> None:
         default=argparse.SUPPRESS,
         help=("how often it can be used (default: once for a user, unlimited for nodes)"),
     )
+    add_format_flag(parser, default=argparse.SUPPRESS)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -97,7 +101,7 @@ def _create_token(args: argparse.Namespace, context: Context) -> ExitCode:
             hosts=context.settings.hosts,
         ),
     )
-    print(created.secret_text, file=context.out, flush=True)
+    context.print_text(created.secret_text, created.to_json(), getattr(args, "format", None))
     if context.err.isatty():
         print_join_command(created, context)
     return ExitCode.CONVERGED

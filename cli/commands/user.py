@@ -71,6 +71,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             metavar="N",
             help="quota: replicas, whatever they reserve",
         )
+    add_format_flag(add)
     add_format_flag(actions.add_parser("ls", help="list the users; only admins see others"))
     remove = actions.add_parser("rm", help="remove users; they lose access at once")
     remove.add_argument("names", nargs="+", metavar="NAME")
@@ -137,7 +138,7 @@ def _add_user(args: argparse.Namespace, context: Context) -> ExitCode:
     validity = format_age(created.token.created_unix_s, created.token.expires_unix_s)
     permissions = describe_permissions(stored)
     context.warn(f"{user.name} may {permissions}. To log in, once, within {validity}:")
-    print(created.command, file=context.out)
+    context.print_text(created.command, created.to_json(), args.format)
     return ExitCode.CONVERGED
 
 

@@ -32,6 +32,8 @@ def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     authorities = re.findall(rb"-----BEGIN.*?-----END[^\n]*", tls.ca if tls else b"", re.S)
     verified = verify_issuer(tls.cert, authorities) if tls else None
     name = verified.identity.name if verified and verified.identity else ""
+    if settings.key_login and (session := settings.key_login.session):
+        name, tls = session.user, session.tls
     user = next((user for user in reply.users if user.name == name), None)
     if user is None or tls is None:
         raise FailedPrecondition(

@@ -16,7 +16,14 @@ if TYPE_CHECKING:
     from dray.contexts.saved_context import SavedContext
     from dray.views import JoinToken, Quota, User
 
-__all__ = ["ContextsView", "TokensView", "UsersView", "WhoamiView", "describe_permissions"]
+__all__ = [
+    "ContextsView",
+    "TokensView",
+    "UsersView",
+    "WhoamiView",
+    "describe_permissions",
+    "token_to_json",
+]
 
 
 def describe_permissions(user: User) -> str:
@@ -50,6 +57,19 @@ def _format_quota_limits(quota: Quota | None) -> list[str]:
     return [text(amount) for amount, text in texts if amount is not None]
 
 
+def token_to_json(token: JoinToken) -> dict[str, object]:
+    """Return a token's metadata."""
+    return {
+        "id": token.token_id,
+        "kind": enum_name(token.kind),
+        "user": token.user,
+        "uses_left": token.uses_left,
+        "created": format_timestamp(token.created_unix_s),
+        "expires": format_timestamp(token.expires_unix_s),
+        "created_by": token.created_by,
+    }
+
+
 def _quota_to_json(quota: Quota | None) -> dict[str, int | None] | None:
     """Return a quota as JSON values; None: there is none."""
     return None if quota is None else dataclasses.asdict(quota)
@@ -80,18 +100,7 @@ class TokensView:
 
     def to_json(self) -> object:
         """Return one object per token; its keys are stable across versions."""
-        return [
-            {
-                "id": token.token_id,
-                "kind": enum_name(token.kind),
-                "user": token.user,
-                "uses_left": token.uses_left,
-                "created": format_timestamp(token.created_unix_s),
-                "expires": format_timestamp(token.expires_unix_s),
-                "created_by": token.created_by,
-            }
-            for token in self.tokens
-        ]
+        return [token_to_json(token) for token in self.tokens]
 
 
 def _describe_token_holder(token: JoinToken) -> str:

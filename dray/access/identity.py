@@ -19,6 +19,7 @@ __all__ = [
     "SCHEDULER_TLS_SERVER_NAME",
     "Identity",
     "IdentityKind",
+    "format_audience",
     "parse_user_name",
 ]
 
@@ -47,7 +48,9 @@ class IdentityKind(enum.Enum):
     USER = "user"
     """A person or program; the name is the user's."""
     TOKEN = "token"  # noqa: S105  (a part of a URI)
-    """The holder of a join token; the name is the token's id."""
+    """The holder of a join token or deploy key before the login; the name is its id."""
+    DEPLOY_KEY = "deploy-key"
+    """A login with a deploy key; the name is a query string with the key's id and the CI job."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +72,14 @@ class Identity:
         if not uri.startswith(_URI_SCHEME) or kind not in known or not name:
             return None
         return cls(known[kind], unquote(name))
+
+
+def format_audience(authority_id: str, key_id: str) -> str:
+    """Return a deploy key's OIDC audience.
+
+    It names the pinned CA, so a cluster that receives a job's token cannot replay it to another.
+    """
+    return f"dray:{authority_id}:{key_id}"
 
 
 def parse_user_name(uri: str) -> str:

@@ -13,7 +13,7 @@ import binascii
 import hashlib
 import secrets
 from dataclasses import dataclass, field
-from typing import Final
+from typing import ClassVar, Final
 
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -51,6 +51,8 @@ class Token:
         secret: 16 random bytes.
     """
 
+    SIZE_BYTES: ClassVar[int] = _PUBLIC_KEY_BYTES + _SECRET_BYTES
+
     ca_public_key: PublicKey
     secret: bytes = field(repr=False)
 
@@ -75,7 +77,14 @@ class Token:
         except binascii.Error as error:
             raise _make_corrupt_token_error() from error
         body, check = raw[:-_CHECKSUM_BYTES], raw[-_CHECKSUM_BYTES:]
-        if len(body) != _PUBLIC_KEY_BYTES + _SECRET_BYTES or _checksum(body) != check:
+        if _checksum(body) != check:
+            raise _make_corrupt_token_error()
+        return cls.from_bytes(body)
+
+    @classmethod
+    def from_bytes(cls, body: bytes) -> Token:
+        """Parse the result of `to_bytes`, or raise InvalidRequest."""
+        if len(body) != cls.SIZE_BYTES:
             raise _make_corrupt_token_error()
         try:
             key = ec.EllipticCurvePublicKey.from_encoded_point(
@@ -85,20 +94,30 @@ class Token:
             raise _make_corrupt_token_error() from error
         return cls(key, body[_PUBLIC_KEY_BYTES:])
 
+    def to_bytes(self) -> bytes:
+        """Return the CA's key and the secret."""
+        return encode_compressed_public_key(self.ca_public_key) + self.secret
+
+    @property
+    def token_id(self) -> str:
+        """The id under which the cluster lists it."""
+        return compute_token_id(self._derive_key().public_key())
+
     @property
     def text(self) -> str:
         """The form that users copy."""
-        body = encode_compressed_public_key(self.ca_public_key) + self.secret
+        body = self.to_bytes()
         encoded = base64.b32encode(body + _checksum(body)).decode().rstrip("=")
         return _TEXT_PREFIX + encoded
 
     def derive_ca(self, now_unix_s: float) -> CertificateAuthority:
         """Derive the per-token CA, whose certificate the cluster stores."""
+        return CertificateAuthority.new(now_unix_s, key=self._derive_key())
+
+    def _derive_key(self) -> ec.EllipticCurvePrivateKey:
         digest = hashlib.sha512(b"dray token" + self.secret).digest()
         number = int.from_bytes(digest, "big") % (_CURVE_ORDER - 1) + 1
-        return CertificateAuthority.new(
-            now_unix_s, key=ec.derive_private_key(number, ec.SECP256R1())
-        )
+        return ec.derive_private_key(number, ec.SECP256R1())
 
     def create_tls_credentials(self, now_unix_s: float) -> Tls:
         """Return the client certificate and trust anchor for joining with this token."""

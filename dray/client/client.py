@@ -199,6 +199,53 @@ class Client(StreamCalls, ChunkedProjectCalls):
         request = cluster_pb2.RemoveTokenRequest(token_id=token_id)
         return await self._call_write(request, write, views.RemoveTokenResponse)
 
+    async def create_deploy_key(
+        self,
+        certificate: bytes,
+        user: str,
+        write: Write = _DEFAULT_WRITE,
+        *,
+        description: str = "",
+        oidc: views.OidcRule | None = None,
+    ) -> views.CreateDeployKeyResponse:
+        """Register a deploy key; `dray.access.deploy_key` formats its text.
+
+        Args:
+            certificate: Certificate (PEM) of the key's own CA, from `dray.access.token`.
+            user: The existing user that it logs in as.
+            write: Write options.
+            description: What it is for.
+            oidc: The CI jobs that may use it; None: anyone who has it.
+        """
+        request = cluster_pb2.CreateDeployKeyRequest(
+            certificate=certificate,
+            user=user,
+            description=description,
+            oidc=to_proto(oidc, cluster_pb2.OidcRule) if oidc else None,
+        )
+        return await self._call_write(request, write, views.CreateDeployKeyResponse)
+
+    async def list_deploy_keys(self) -> views.ListDeployKeysResponse:
+        """Return the deploy keys, with their last use."""
+        request = cluster_pb2.ListDeployKeysRequest()
+        return await self._call_and_decode(request, views.ListDeployKeysResponse)
+
+    async def remove_deploy_key(
+        self, key_id: str, write: Write = _DEFAULT_WRITE
+    ) -> views.RemoveDeployKeyResponse:
+        """Revoke a deploy key, and the certificates that were obtained with it."""
+        request = cluster_pb2.RemoveDeployKeyRequest(key_id=key_id)
+        return await self._call_write(request, write, views.RemoveDeployKeyResponse)
+
+    async def exchange_deploy_key(
+        self, certificate_request: bytes, oidc_token: str = ""
+    ) -> views.ExchangeDeployKeyResponse:
+        """Return a certificate for the deploy key that authenticates this client."""
+        request = cluster_pb2.ExchangeDeployKeyRequest(
+            certificate_request=certificate_request, oidc_token=oidc_token
+        )
+        return await self._call_and_decode(request, views.ExchangeDeployKeyResponse)
+
     async def set_user(
         self, user: views.User, write: Write = _DEFAULT_WRITE
     ) -> views.SetUserResponse:

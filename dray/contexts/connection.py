@@ -46,11 +46,12 @@ async def open_connection(
         saved = await asyncio.to_thread(contexts.restore_previous_certificate, saved, now_unix_s)
     if saved is not None and saved.cert_expires_unix_s <= now_unix_s:
         raise _expired_login_error(saved)
-    files = settings.tls_files
-    tls = None if files is None else await asyncio.to_thread(files.read)
-    async with client_type(
-        settings.hosts, tls=tls, insecure=settings.insecure, for_task=for_task
-    ) as client:
+    hosts, tls = settings.hosts, None
+    if settings.key_login is not None:
+        hosts, tls = await settings.key_login.log_in(hosts)
+    elif files := settings.tls_files:
+        tls = await asyncio.to_thread(files.read)
+    async with client_type(hosts, tls=tls, insecure=settings.insecure, for_task=for_task) as client:
         try:
             yield client
         except Unavailable as error:

@@ -3,7 +3,8 @@
     defaults < ~/.config/dray/cli.toml < the context < DRAY_… variables < flags
 
 A context (`dray.contexts.store`) holds both a cluster's address and the user's credentials, so
-it applies entirely or not at all: naming another cluster or certificate disables it.
+it applies entirely or not at all: naming another cluster or certificate disables it. A deploy key
+in `DRAY_DEPLOY_KEY` takes the place of the context, unless `--context` names one.
 
 The settings are a frozen dataclass read with the standard library, because pydantic, which the
 daemons use, is too slow to import.
@@ -24,6 +25,7 @@ from dray.contexts.store import ContextStore, config_directory
 from dray.errors import DrayError, UsageError
 
 if TYPE_CHECKING:
+    from dray.contexts.key_login import KeyLogin
     from dray.tls import TlsFiles
 
 __all__ = ["DEFAULT_HOSTS", "ConnectionSettings", "read_process_environment"]
@@ -60,6 +62,7 @@ class ConnectionSettings:
         tls_key: Its private key (PEM).
         tls_ca: The CA of the schedulers' certificates (PEM).
         context: The saved context in use, from `dray login`.
+        key_login: The deploy key in use; it replaces the context and the TLS files.
         problem: Why the context cannot be used. Only commands that connect raise it, so that the
             others can be used to fix it.
         environment: The whole environment, for the interpolation of Compose files.
@@ -71,6 +74,7 @@ class ConnectionSettings:
     tls_key: Path | None = None
     tls_ca: Path | None = None
     context: SavedContext | None = None
+    key_login: KeyLogin | None = None
     problem: UsageError | None = None
     environment: tuple[tuple[str, str], ...] = ()
 
@@ -111,9 +115,15 @@ class ConnectionSettings:
             for name in _ENV_VARIABLE_BY_SETTING
             if flags.get(name) is not None
         }
-        saved, problem = _select_saved_context(
-            from_flags, from_environment, ContextStore(config_directory(environ))
-        )
+        saved = key_login = None
+        if environ.get("DRAY_DEPLOY_KEY") and "context" not in from_flags:
+            key_login, problem = _load_deploy_key(environ)
+        else:
+            contexts = ContextStore(config_directory(environ))
+            saved, problem = _select_saved_context(from_flags, from_environment, contexts)
+        if key_login is not None:
+            hosts = ",".join(map(str, key_login.credential.hosts))
+            from_environment.setdefault("host", (hosts, "DRAY_DEPLOY_KEY"))
         if saved is not None:
             from_context = _settings_from_context(saved)
             from_environment = (
@@ -126,6 +136,7 @@ class ConnectionSettings:
             **_parse_connection_fields(values),
             **cls._parse_extra_fields(values, flags, environ),
             context=saved,
+            key_login=key_login,
             problem=problem,
             environment=tuple(sorted(environ.items())),
         )
@@ -144,6 +155,20 @@ class ConnectionSettings:
 def read_process_environment() -> dict[str, str]:
     """Return the current environment, for the interpolation of Compose files."""
     return dict(os.environ)
+
+
+def _load_deploy_key(environ: Mapping[str, str]) -> tuple[KeyLogin | None, UsageError | None]:
+    """Return the environment's deploy key, or why it cannot be used."""
+    from dray.access.deploy_key import DeployCredential
+    from dray.contexts.key_login import KeyLogin
+
+    for other in ("DRAY_CONTEXT", "DRAY_TLS_CERT"):  # guessing could deploy to the wrong cluster
+        if environ.get(other):
+            return None, UsageError(f"both DRAY_DEPLOY_KEY and {other} are set", hint="unset one")
+    try:
+        return KeyLogin(DeployCredential.parse(environ["DRAY_DEPLOY_KEY"]), environ), None
+    except DrayError as error:
+        return None, UsageError(f"DRAY_DEPLOY_KEY: {error.message}", hint=error.hint)
 
 
 def _select_saved_context(

@@ -25,6 +25,13 @@ from .access import TokenKind as TokenKind
 from .access import User as User
 from .compose import ApplyComposeResponse as ApplyComposeResponse
 from .compose import ProjectFile as ProjectFile
+from .deploy_keys import CreateDeployKeyResponse as CreateDeployKeyResponse
+from .deploy_keys import DeployKey as DeployKey
+from .deploy_keys import ExchangeDeployKeyResponse as ExchangeDeployKeyResponse
+from .deploy_keys import ListDeployKeysResponse as ListDeployKeysResponse
+from .deploy_keys import OidcProvider as OidcProvider
+from .deploy_keys import OidcRule as OidcRule
+from .deploy_keys import RemoveDeployKeyResponse as RemoveDeployKeyResponse
 from .explanations import ExplainServiceResponse as ExplainServiceResponse
 from .explanations import RestartExplanation as RestartExplanation
 from .header import NO_HEADER as NO_HEADER

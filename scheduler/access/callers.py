@@ -20,6 +20,7 @@ from dray.cluster.docker_sockets import access_of
 from dray.errors import PermissionDenied
 from dray.names import NodeId, id_text
 from dray.scheduler.access.core.ca_rotation import ca_id_of
+from dray.scheduler.access.core.deploy_keys import authenticate_session
 from dray.scheduler.access.core.permissions import Caller
 from dray.scheduler.access.core.task_rights import resolve_task_caller
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -75,13 +76,14 @@ class Authenticator:
             return Caller()
         snapshot = self._get_snapshot()
         signed, signer = self._verify_certificate(context, snapshot)
-        for token_id, token in snapshot.tokens.items():
-            if token.certificate == signer:
-                return Caller(Identity(IdentityKind.TOKEN, token_id))
+        if token_id := _map_token_cas(snapshot).get(signer):  # its holder chose the names
+            return Caller(Identity(IdentityKind.TOKEN, token_id))
         if signed.identity is None or signed.identity.kind is IdentityKind.TOKEN:
             raise PermissionDenied("this scheduler does not support this kind of certificate")
         # TLS checks the dates only during the handshake, and a connection can stay open for ever.
         has_expired = self._clock.unix_s() > signed.expires_unix_s
+        if signed.identity.kind is IdentityKind.DEPLOY_KEY:
+            return authenticate_session(snapshot, signed.identity, has_expired=has_expired)
         if (
             has_expired
             and signed.identity.kind not in _DAEMON_KINDS
@@ -211,9 +213,7 @@ class Authenticator:
     ) -> tuple[VerifiedCertificate, bytes]:
         """Verify a caller's certificate; return its contents and the signer's certificate."""
         presented: bytes = context.auth_context()["x509_pem_cert"][0]
-        authority = snapshot.authority
-        cluster_cas = [ca.certificate for ca in authority.cluster] if authority else []
-        trusted = [*cluster_cas, *(token.certificate for token in snapshot.tokens.values())]
+        trusted = [*_list_cluster_cas(snapshot), *_map_token_cas(snapshot)]
         known = self._verified_certificates.get(presented)
         if known is not None and (
             known[1] in trusted or self._is_renewed(context, known[0], snapshot)
@@ -229,3 +229,13 @@ class Authenticator:
             self._verified_certificates.clear()
         verified = self._verified_certificates[presented] = (signed, trusted[signed.issuer_index])
         return verified
+
+
+def _list_cluster_cas(snapshot: Snapshot) -> list[bytes]:
+    return [ca.certificate for ca in snapshot.authority.cluster] if snapshot.authority else []
+
+
+def _map_token_cas(snapshot: Snapshot) -> dict[bytes, str]:
+    """Return the ids of deploy keys and join tokens, by the certificate of their own CA."""
+    keys = {record.certificate: key_id for key_id, record in snapshot.deploy_keys.items()}
+    return keys | {record.certificate: token_id for token_id, record in snapshot.tokens.items()}

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+import itertools
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.access.authority import (
@@ -21,11 +22,16 @@ from dray.errors import FailedPrecondition, Unavailable
 from dray.names import SchedulerId
 from dray.scheduler.access.core.ca_rotation import active_cas
 from dray.scheduler.api.core.sealing import Sealer
-from dray.scheduler.store.core.records import AuthorityRecord, SigningKey, TokenRecord
+from dray.scheduler.store.core.records import (
+    AuthorityRecord,
+    DeployKeyRecord,
+    SigningKey,
+    TokenRecord,
+)
 from dray.scheduler.store.mirror import StoreCache
 from dray.tls import Tls
 
-__all__ = ["CertificateIssuer", "decrypt_ca", "encrypt_ca", "reencrypt_cas"]
+__all__ = ["CertificateIssuer", "cross_sign_cas", "decrypt_ca", "encrypt_ca", "reencrypt_cas"]
 
 _POLL_INTERVAL_S: Final = 0.25  # delay until a new token is accepted
 _IDLE_POLL_INTERVAL_S: Final = 1.0  # delay until an expiry is noticed
@@ -51,6 +57,13 @@ def decrypt_ca(key: SigningKey, sealer: Sealer) -> CertificateAuthority:
     return CertificateAuthority.from_pem(key.certificate, private)
 
 
+def cross_sign_cas(record: AuthorityRecord, sealer: Sealer, now_unix_s: float) -> list[bytes]:
+    """Return the certificates in which each cluster CA signs its successor, newest first."""
+    cas = [decrypt_ca(key, sealer) for key in record.cluster]
+    links = (cross_sign_successors(pair, now_unix_s) for pair in itertools.pairwise(cas))
+    return [*links, *record.retired_cross_signatures]
+
+
 def reencrypt_cas(record: AuthorityRecord, sealer: Sealer) -> AuthorityRecord:
     """Re-encrypt the private keys of all CAs with the current secrets key.
 
@@ -61,7 +74,9 @@ def reencrypt_cas(record: AuthorityRecord, sealer: Sealer) -> AuthorityRecord:
     def anew(key: SigningKey) -> SigningKey:
         return encrypt_ca(decrypt_ca(key, sealer), sealer, key.created_unix_s)
 
-    return AuthorityRecord(tuple(map(anew, record.cluster)), tuple(map(anew, record.store)))
+    return replace(
+        record, cluster=tuple(map(anew, record.cluster)), store=tuple(map(anew, record.store))
+    )
 
 
 @dataclass(slots=True)
@@ -125,11 +140,16 @@ class CertificateIssuer:
             seen = mirror.revision
             with contextlib.suppress(Unavailable):  # the store is being listed
                 snapshot = mirror.snapshot
-                self.apply_changes(snapshot.authority, snapshot.tokens)
+                self.apply_changes(
+                    snapshot.authority, snapshot.tokens, snapshot.deploy_keys.values()
+                )
             await mirror.sleep_until_next_poll(seen, clock, _POLL_INTERVAL_S, _IDLE_POLL_INTERVAL_S)
 
     def apply_changes(
-        self, record: AuthorityRecord | None, tokens: Mapping[str, TokenRecord]
+        self,
+        record: AuthorityRecord | None,
+        tokens: Mapping[str, TokenRecord],
+        deploy_keys: Iterable[DeployKeyRecord] = (),
     ) -> None:
         """Apply changed CAs and tokens, and renew the scheduler's certificate when it is due."""
         now_unix_s, current = self._now_unix_s(), self._own_certificate
@@ -145,7 +165,7 @@ class CertificateIssuer:
             self._own_certificate = self._issue_own_certificate(record)
         self._token_certificates = tuple(
             entry.certificate for entry in tokens.values() if entry.token.admits(now_unix_s)
-        )
+        ) + tuple(entry.certificate for entry in deploy_keys)
 
     @property
     def signing_ca(self) -> CertificateAuthority:
@@ -174,7 +194,7 @@ class CertificateIssuer:
             SCHEDULER_TLS_SERVER_NAME,
         )
 
-    def sign(self, request: bytes, identity: Identity) -> bytes:
+    def sign(self, request: bytes, identity: Identity, *, valid_s: float | None = None) -> bytes:
         """Sign a certificate request for an identity; return the certificate as PEM.
 
         Raises:
@@ -182,7 +202,7 @@ class CertificateIssuer:
         """
         now_unix_s = self._now_unix_s()
         return self._own_certificate.signing_ca.sign_csr(
-            request, identity, now_unix_s, valid_s=self._validity_s
+            request, identity, now_unix_s, valid_s=valid_s or self._validity_s
         )
 
     @property
@@ -218,7 +238,8 @@ class CertificateIssuer:
             active_keys,
             authorities[0],
             certificate,
-            cross_sign_successors(authorities, now_unix_s),
+            cross_sign_successors(authorities, now_unix_s)
+            + b"".join(record.retired_cross_signatures),
             private_key_to_pem(key),
             now_unix_s,
             now_unix_s + min(SERVER_RENEWAL_INTERVAL_S, self._validity_s * _RENEWAL_FRACTION),

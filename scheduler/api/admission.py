@@ -48,7 +48,7 @@ from dray.views import (
     User,
 )
 
-__all__ = ["MembershipHandlers"]
+__all__ = ["MembershipHandlers", "parse_token_certificate"]
 
 _PEM_BYTES_MAX = 4_096
 _RECORD_RENEWAL_TIMEOUT_S = 2.0
@@ -143,7 +143,7 @@ class MembershipHandlers:
         if kind is not TokenKind.WORKER or request.node or request.is_for_migration:
             self._check_is_admin(caller, snapshot)
         by = caller.name if caller else ""
-        token_id, certificate = _parse_token_certificate(request.certificate, snapshot)
+        token_id, certificate = parse_token_certificate(request.certificate, snapshot)
         token = JoinToken(
             token_id,
             kind,
@@ -276,7 +276,7 @@ def _parse_token_kind(value: int) -> TokenKind:
         ) from error
 
 
-def _parse_token_certificate(certificate: bytes, snapshot: Snapshot) -> tuple[str, bytes]:
+def parse_token_certificate(certificate: bytes, snapshot: Snapshot) -> tuple[str, bytes]:
     """Return a token's id, and its certificate without anything that follows it.
 
     Every scheduler trusts it in TLS, so one that can be mistaken for a CA would lock everyone out.

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Mapping
 
 from dray.access.authority import CertificateAuthority
 from dray.access.identity import Identity
 from dray.api.v1 import cluster_pb2
 from dray.names import NodeId
-from dray.scheduler.access.certificates import encrypt_ca
+from dray.scheduler.access.certificates import cross_sign_cas, encrypt_ca
 from dray.scheduler.access.core.ca_rotation import describe_cas, find_old_ca_dependents
 from dray.scheduler.access.core.etcd_ca_rotation import managers_on_old_ca
 from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
+from dray.scheduler.api.deploy_keys import warn_of_retired_pins
 from dray.scheduler.api.writes.core.cluster import ca_rotation
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.api.writes.handlers import WriteHandlers
@@ -79,11 +81,21 @@ class CaHandlers:
         unhealthy = tuple(member.address for member in members if not member.healthy)
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            assert snapshot.authority is not None, "certificates without a CA"
+            chain = cross_sign_cas(snapshot.authority, self._environment.sealer, call.now_unix_s)
             return ca_rotation.retire_old_cas(
-                snapshot, observed, call, caller=name, away=unhealthy, force=request.force
+                snapshot,
+                observed,
+                call,
+                caller=name,
+                away=unhealthy,
+                cross_signatures=chain,
+                force=request.force,
             )
 
-        return await self._writes.commit_or_dry_run(request, draft)
+        result = await self._writes.commit_or_dry_run(request, draft)
+        warnings = (*result.warnings, *warn_of_retired_pins(result.state.snapshot))
+        return dataclasses.replace(result, warnings=warnings)
 
     def _node_observations(self) -> Mapping[NodeId, NodeObservation]:
         """Return the leader's view of nodes; these RPCs are always served by the leader."""

@@ -245,7 +245,7 @@ class RpcMiddleware:
             caller = self._authenticate(request, context, line)
             # A scheduler that forwards a call has already logged its user.
             if (identity := caller.identity) and identity.kind is not IdentityKind.SCHEDULER:
-                line.add(user=identity.name)
+                line.add(user=identity.name, **(caller.key_login or {}))
             is_from_task = caller.task_access is not None
             line.is_routine = is_from_task and method == "GetClusterInfo"  # polled by its socket
             line.add(**extract_task_fields(request, self._find_slot, is_from_task=is_from_task))

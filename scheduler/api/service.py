@@ -19,6 +19,7 @@ from dray.scheduler.api.certificate_renewal import renew_ingress_certificates
 from dray.scheduler.api.compose.deployer import ComposeDeployer
 from dray.scheduler.api.compose.handler import apply_compose
 from dray.scheduler.api.context import ApiEnvironment, StateProvider
+from dray.scheduler.api.deploy_keys import DeployKeyHandlers
 from dray.scheduler.api.large_projects import LargeProjectHandlers
 from dray.scheduler.api.reads.explain import ExplainHandler
 from dray.scheduler.api.reads.handlers import ReadHandlers
@@ -73,6 +74,7 @@ class ClusterService:
             *_state_rpcs(reads, writes),
             *_diagnostic_rpcs(environment, states, previews),
             *_membership_rpcs(admission),
+            *DeployKeyHandlers(environment, states, writes).list_rpcs(),
             *_rebalancing_rpcs(RebalancingHandlers(states, writes, previews)),
             *_key_rotation_rpcs(
                 CaHandlers(environment, states, writes),

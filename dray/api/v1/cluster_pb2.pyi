@@ -280,6 +280,30 @@ WATCH_KIND_EVENT: WatchKind.ValueType  # 5
 """Events."""
 Global___WatchKind: _TypeAlias = WatchKind  # noqa: Y015
 
+class _OidcProvider:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _OidcProviderEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_OidcProvider.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    OIDC_PROVIDER_UNSPECIFIED: _OidcProvider.ValueType  # 0
+    """Refused."""
+    OIDC_PROVIDER_GITHUB: _OidcProvider.ValueType  # 1
+    """GitHub Actions."""
+    OIDC_PROVIDER_GITLAB: _OidcProvider.ValueType  # 2
+    """GitLab CI."""
+
+class OidcProvider(_OidcProvider, metaclass=_OidcProviderEnumTypeWrapper):
+    """The CI system that issues an OIDC token."""
+
+OIDC_PROVIDER_UNSPECIFIED: OidcProvider.ValueType  # 0
+"""Refused."""
+OIDC_PROVIDER_GITHUB: OidcProvider.ValueType  # 1
+"""GitHub Actions."""
+OIDC_PROVIDER_GITLAB: OidcProvider.ValueType  # 2
+"""GitLab CI."""
+Global___OidcProvider: _TypeAlias = OidcProvider  # noqa: Y015
+
 class _TokenKind:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -5884,6 +5908,376 @@ class RemoveStorageResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RemoveStorageResponse: _TypeAlias = RemoveStorageResponse  # noqa: Y015
+
+@_typing.final
+class OidcRule(_message.Message):
+    """The CI jobs that may use a deploy key. Each list has at most 16 items of 255 bytes."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROVIDER_FIELD_NUMBER: _builtins.int
+    REPOSITORY_FIELD_NUMBER: _builtins.int
+    REFS_FIELD_NUMBER: _builtins.int
+    ALLOWS_PULL_REQUESTS_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    CLAIMS_FIELD_NUMBER: _builtins.int
+    ISSUER_FIELD_NUMBER: _builtins.int
+    ISSUER_CA_FIELD_NUMBER: _builtins.int
+    provider: Global___OidcProvider.ValueType
+    """The CI system."""
+    repository: _builtins.str
+    """Its full path, such as "acme/shop"."""
+    allows_pull_requests: _builtins.bool
+    """Also allow the jobs of any pull or merge request."""
+    issuer: _builtins.str
+    """HTTPS URL of the issuer. Empty: that of github.com or gitlab.com."""
+    issuer_ca: _builtins.bytes
+    """CAs of the issuer's TLS certificate, PEM, at most 8 KiB. Empty: the system's."""
+    @_builtins.property
+    def refs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Allowed branches ("refs/heads/main") and tags ("refs/tags/v*")."""
+
+    @_builtins.property
+    def events(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Events that may have started a job for `refs`. Empty: those that need write access."""
+
+    @_builtins.property
+    def claims(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Other required claims, each as NAME=VALUE."""
+
+    def __init__(
+        self,
+        *,
+        provider: Global___OidcProvider.ValueType = ...,
+        repository: _builtins.str = ...,
+        refs: _abc.Iterable[_builtins.str] | None = ...,
+        allows_pull_requests: _builtins.bool = ...,
+        events: _abc.Iterable[_builtins.str] | None = ...,
+        claims: _abc.Iterable[_builtins.str] | None = ...,
+        issuer: _builtins.str = ...,
+        issuer_ca: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_pull_requests", b"allows_pull_requests", "claims", b"claims", "events", b"events", "issuer", b"issuer", "issuer_ca", b"issuer_ca", "provider", b"provider", "refs", b"refs", "repository", b"repository"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OidcRule: _TypeAlias = OidcRule  # noqa: Y015
+
+@_typing.final
+class DeployKey(_message.Message):
+    """The metadata of a deploy key."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_ID_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    DESCRIPTION_FIELD_NUMBER: _builtins.int
+    OIDC_FIELD_NUMBER: _builtins.int
+    AUTHORITY_ID_FIELD_NUMBER: _builtins.int
+    CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
+    CREATED_BY_FIELD_NUMBER: _builtins.int
+    USED_UNIX_S_FIELD_NUMBER: _builtins.int
+    key_id: _builtins.str
+    """16 hexadecimal digits."""
+    user: _builtins.str
+    """The user that it logs in as."""
+    description: _builtins.str
+    """What it is for."""
+    authority_id: _builtins.str
+    """The CA by which its holder verifies the cluster."""
+    created_unix_s: _builtins.float
+    """When it was created."""
+    created_by: _builtins.str
+    """The user who created it."""
+    used_unix_s: _builtins.float
+    """Its last login, to within a minute; 0: never."""
+    @_builtins.property
+    def oidc(self) -> Global___OidcRule:
+        """If present, the key works only together with a matching OIDC token."""
+
+    def __init__(
+        self,
+        *,
+        key_id: _builtins.str = ...,
+        user: _builtins.str = ...,
+        description: _builtins.str = ...,
+        oidc: Global___OidcRule | None = ...,
+        authority_id: _builtins.str = ...,
+        created_unix_s: _builtins.float = ...,
+        created_by: _builtins.str = ...,
+        used_unix_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["oidc", b"oidc"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["authority_id", b"authority_id", "created_by", b"created_by", "created_unix_s", b"created_unix_s", "description", b"description", "key_id", b"key_id", "oidc", b"oidc", "used_unix_s", b"used_unix_s", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeployKey: _TypeAlias = DeployKey  # noqa: Y015
+
+@_typing.final
+class CreateDeployKeyRequest(_message.Message):
+    """Registers a deploy key. The caller generates its secret, as for a token."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    CERTIFICATE_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    DESCRIPTION_FIELD_NUMBER: _builtins.int
+    OIDC_FIELD_NUMBER: _builtins.int
+    certificate: _builtins.bytes
+    """Certificate of the key's own CA, PEM."""
+    user: _builtins.str
+    """The existing user that it logs in as."""
+    description: _builtins.str
+    """What it is for; at most 100 characters."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """Write options."""
+
+    @_builtins.property
+    def oidc(self) -> Global___OidcRule:
+        """The jobs that may use it. Absent: anyone who has the key."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        certificate: _builtins.bytes = ...,
+        user: _builtins.str = ...,
+        description: _builtins.str = ...,
+        oidc: Global___OidcRule | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "oidc", b"oidc", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "description", b"description", "header", b"header", "oidc", b"oidc", "user", b"user", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CreateDeployKeyRequest: _TypeAlias = CreateDeployKeyRequest  # noqa: Y015
+
+@_typing.final
+class CreateDeployKeyResponse(_message.Message):
+    """The registered key."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    AUTHORITY_FIELD_NUMBER: _builtins.int
+    authority: _builtins.bytes
+    """The CA whose public key goes into the key's text, PEM."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def key(self) -> Global___DeployKey:
+        """The key as stored."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        key: Global___DeployKey | None = ...,
+        authority: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "key", b"key"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["authority", b"authority", "header", b"header", "key", b"key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CreateDeployKeyResponse: _TypeAlias = CreateDeployKeyResponse  # noqa: Y015
+
+@_typing.final
+class ListDeployKeysRequest(_message.Message):
+    """Requests the deploy keys."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListDeployKeysRequest: _TypeAlias = ListDeployKeysRequest  # noqa: Y015
+
+@_typing.final
+class ListDeployKeysResponse(_message.Message):
+    """The deploy keys."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeployKey]:
+        """By user and age. At most 200."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        keys: _abc.Iterable[Global___DeployKey] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "keys", b"keys"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListDeployKeysResponse: _TypeAlias = ListDeployKeysResponse  # noqa: Y015
+
+@_typing.final
+class RemoveDeployKeyRequest(_message.Message):
+    """Revokes a deploy key."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    KEY_ID_FIELD_NUMBER: _builtins.int
+    key_id: _builtins.str
+    """Its id."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """Write options."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        key_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "key_id", b"key_id", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RemoveDeployKeyRequest: _TypeAlias = RemoveDeployKeyRequest  # noqa: Y015
+
+@_typing.final
+class RemoveDeployKeyResponse(_message.Message):
+    """The key was revoked."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RemoveDeployKeyResponse: _TypeAlias = RemoveDeployKeyResponse  # noqa: Y015
+
+@_typing.final
+class ExchangeDeployKeyRequest(_message.Message):
+    """Logs in with a deploy key."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    CERTIFICATE_REQUEST_FIELD_NUMBER: _builtins.int
+    OIDC_TOKEN_FIELD_NUMBER: _builtins.int
+    certificate_request: _builtins.bytes
+    """PKCS #10 request in DER; only its key is used."""
+    oidc_token: _builtins.str
+    """The CI job's JWT, if the key has an OIDC rule. At most 32 KiB."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        certificate_request: _builtins.bytes = ...,
+        oidc_token: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_request", b"certificate_request", "header", b"header", "oidc_token", b"oidc_token"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ExchangeDeployKeyRequest: _TypeAlias = ExchangeDeployKeyRequest  # noqa: Y015
+
+@_typing.final
+class ExchangeDeployKeyResponse(_message.Message):
+    """A certificate that cannot be renewed, and is refused once its deploy key is revoked."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    CERTIFICATE_FIELD_NUMBER: _builtins.int
+    AUTHORITIES_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    certificate: _builtins.bytes
+    """The certificate, PEM."""
+    authorities: _builtins.bytes
+    """The CAs that the cluster trusts, PEM."""
+    user: _builtins.str
+    """The user that it acts as."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        certificate: _builtins.bytes = ...,
+        authorities: _builtins.bytes = ...,
+        user: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["authorities", b"authorities", "certificate", b"certificate", "header", b"header", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ExchangeDeployKeyResponse: _TypeAlias = ExchangeDeployKeyResponse  # noqa: Y015
 
 @_typing.final
 class JoinToken(_message.Message):

@@ -320,6 +320,26 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveTokenRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveTokenResponse.FromString,
                 _registered_method=True)
+        self.CreateDeployKey = channel.unary_unary(
+                '/dray.api.v1.ClusterService/CreateDeployKey',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.CreateDeployKeyRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.CreateDeployKeyResponse.FromString,
+                _registered_method=True)
+        self.ListDeployKeys = channel.unary_unary(
+                '/dray.api.v1.ClusterService/ListDeployKeys',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListDeployKeysRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListDeployKeysResponse.FromString,
+                _registered_method=True)
+        self.RemoveDeployKey = channel.unary_unary(
+                '/dray.api.v1.ClusterService/RemoveDeployKey',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveDeployKeyRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveDeployKeyResponse.FromString,
+                _registered_method=True)
+        self.ExchangeDeployKey = channel.unary_unary(
+                '/dray.api.v1.ClusterService/ExchangeDeployKey',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ExchangeDeployKeyRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ExchangeDeployKeyResponse.FromString,
+                _registered_method=True)
         self.SetUser = channel.unary_unary(
                 '/dray.api.v1.ClusterService/SetUser',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetUserRequest.SerializeToString,
@@ -788,6 +808,34 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CreateDeployKey(self, request, context):
+        """Registers a deploy key, with which a program logs in as a user.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListDeployKeys(self, request, context):
+        """Lists the deploy keys.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveDeployKey(self, request, context):
+        """Revokes a deploy key, and the certificates that were obtained with it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ExchangeDeployKey(self, request, context):
+        """Issues a certificate to a caller whose TLS certificate is signed by a deploy key.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def SetUser(self, request, context):
         """Adds a user, or changes what one may do.
         """
@@ -1152,6 +1200,26 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.RemoveToken,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveTokenRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveTokenResponse.SerializeToString,
+            ),
+            'CreateDeployKey': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateDeployKey,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.CreateDeployKeyRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.CreateDeployKeyResponse.SerializeToString,
+            ),
+            'ListDeployKeys': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListDeployKeys,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListDeployKeysRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListDeployKeysResponse.SerializeToString,
+            ),
+            'RemoveDeployKey': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveDeployKey,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveDeployKeyRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveDeployKeyResponse.SerializeToString,
+            ),
+            'ExchangeDeployKey': grpc.unary_unary_rpc_method_handler(
+                    servicer.ExchangeDeployKey,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ExchangeDeployKeyRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ExchangeDeployKeyResponse.SerializeToString,
             ),
             'SetUser': grpc.unary_unary_rpc_method_handler(
                     servicer.SetUser,
@@ -2749,6 +2817,114 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/RemoveToken',
             dray_dot_api_dot_v1_dot_cluster__pb2.RemoveTokenRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.RemoveTokenResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CreateDeployKey(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/CreateDeployKey',
+            dray_dot_api_dot_v1_dot_cluster__pb2.CreateDeployKeyRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.CreateDeployKeyResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListDeployKeys(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/ListDeployKeys',
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListDeployKeysRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListDeployKeysResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveDeployKey(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/RemoveDeployKey',
+            dray_dot_api_dot_v1_dot_cluster__pb2.RemoveDeployKeyRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.RemoveDeployKeyResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ExchangeDeployKey(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/ExchangeDeployKey',
+            dray_dot_api_dot_v1_dot_cluster__pb2.ExchangeDeployKeyRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.ExchangeDeployKeyResponse.FromString,
             options,
             channel_credentials,
             insecure,

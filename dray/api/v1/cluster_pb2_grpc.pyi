@@ -179,6 +179,14 @@ class ClusterServiceStub:
     """Lists the tokens that still admit somebody."""
     RemoveToken: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveTokenRequest, _cluster_pb2.RemoveTokenResponse]
     """Ends a token at once."""
+    CreateDeployKey: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.CreateDeployKeyRequest, _cluster_pb2.CreateDeployKeyResponse]
+    """Registers a deploy key, with which a program logs in as a user."""
+    ListDeployKeys: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListDeployKeysRequest, _cluster_pb2.ListDeployKeysResponse]
+    """Lists the deploy keys."""
+    RemoveDeployKey: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveDeployKeyRequest, _cluster_pb2.RemoveDeployKeyResponse]
+    """Revokes a deploy key, and the certificates that were obtained with it."""
+    ExchangeDeployKey: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ExchangeDeployKeyRequest, _cluster_pb2.ExchangeDeployKeyResponse]
+    """Issues a certificate to a caller whose TLS certificate is signed by a deploy key."""
     SetUser: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetUserRequest, _cluster_pb2.SetUserResponse]
     """Adds a user, or changes what one may do."""
     ListUsers: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListUsersRequest, _cluster_pb2.ListUsersResponse]
@@ -337,6 +345,14 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Lists the tokens that still admit somebody."""
     RemoveToken: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveTokenRequest, _cluster_pb2.RemoveTokenResponse]  # type: ignore[assignment]
     """Ends a token at once."""
+    CreateDeployKey: _aio.UnaryUnaryMultiCallable[_cluster_pb2.CreateDeployKeyRequest, _cluster_pb2.CreateDeployKeyResponse]  # type: ignore[assignment]
+    """Registers a deploy key, with which a program logs in as a user."""
+    ListDeployKeys: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListDeployKeysRequest, _cluster_pb2.ListDeployKeysResponse]  # type: ignore[assignment]
+    """Lists the deploy keys."""
+    RemoveDeployKey: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveDeployKeyRequest, _cluster_pb2.RemoveDeployKeyResponse]  # type: ignore[assignment]
+    """Revokes a deploy key, and the certificates that were obtained with it."""
+    ExchangeDeployKey: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ExchangeDeployKeyRequest, _cluster_pb2.ExchangeDeployKeyResponse]  # type: ignore[assignment]
+    """Issues a certificate to a caller whose TLS certificate is signed by a deploy key."""
     SetUser: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetUserRequest, _cluster_pb2.SetUserResponse]  # type: ignore[assignment]
     """Adds a user, or changes what one may do."""
     ListUsers: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListUsersRequest, _cluster_pb2.ListUsersResponse]  # type: ignore[assignment]
@@ -834,6 +850,38 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.RemoveTokenResponse, _abc.Awaitable[_cluster_pb2.RemoveTokenResponse]]:
         """Ends a token at once."""
+
+    @_abc_1.abstractmethod
+    def CreateDeployKey(
+        self,
+        request: _cluster_pb2.CreateDeployKeyRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.CreateDeployKeyResponse, _abc.Awaitable[_cluster_pb2.CreateDeployKeyResponse]]:
+        """Registers a deploy key, with which a program logs in as a user."""
+
+    @_abc_1.abstractmethod
+    def ListDeployKeys(
+        self,
+        request: _cluster_pb2.ListDeployKeysRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ListDeployKeysResponse, _abc.Awaitable[_cluster_pb2.ListDeployKeysResponse]]:
+        """Lists the deploy keys."""
+
+    @_abc_1.abstractmethod
+    def RemoveDeployKey(
+        self,
+        request: _cluster_pb2.RemoveDeployKeyRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.RemoveDeployKeyResponse, _abc.Awaitable[_cluster_pb2.RemoveDeployKeyResponse]]:
+        """Revokes a deploy key, and the certificates that were obtained with it."""
+
+    @_abc_1.abstractmethod
+    def ExchangeDeployKey(
+        self,
+        request: _cluster_pb2.ExchangeDeployKeyRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ExchangeDeployKeyResponse, _abc.Awaitable[_cluster_pb2.ExchangeDeployKeyResponse]]:
+        """Issues a certificate to a caller whose TLS certificate is signed by a deploy key."""
 
     @_abc_1.abstractmethod
     def SetUser(

@@ -45,7 +45,7 @@ class Right(enum.Enum):
     MEMBER = "own"
     """Granted to every member of the cluster, including nodes."""
     JOIN = "join"
-    """Granted to holders of a join token."""
+    """Granted to holders of a join token or a deploy key, before they log in."""
 
 
 RIGHT_BY_RPC: Final[Mapping[str, Right]] = {
@@ -122,6 +122,9 @@ RIGHT_BY_RPC: Final[Mapping[str, Right]] = {
         (
             "SetUser",
             "RemoveUser",
+            "CreateDeployKey",
+            "ListDeployKeys",
+            "RemoveDeployKey",
             "GetAuthority",
             "ReplaceAuthority",
             "RetireAuthorities",
@@ -135,6 +138,7 @@ RIGHT_BY_RPC: Final[Mapping[str, Right]] = {
     "GetClusterInfo": Right.MEMBER,
     "RenewCertificate": Right.MEMBER,
     "Join": Right.JOIN,
+    "ExchangeDeployKey": Right.JOIN,
 }
 """The right that each `ClusterService` RPC requires."""
 
@@ -164,6 +168,8 @@ _RPCS_ALLOWED_TO_TASKS: Final = frozenset(
         "RemoveNode",
     }
 )
+# Refused to deploy keys, like all of `ADMINISTER`: their results would outlive the key.
+_RPCS_GRANTING_ACCESS: Final = frozenset({"RenewCertificate", "CreateToken"})
 # RPCs that a node may call on itself, by id: `dray leave` drains and removes it.
 _OWN_NODE_RPCS: Final = frozenset({"GetNode", "ListTasks", "RemoveNode", "UpdateNode"})
 
@@ -177,11 +183,14 @@ class Caller:
         user: The user's record, if the caller is a user.
         task_access: Set if a task calls on behalf of the user who deployed it: the access that its
             Compose file grants.
+        key_login: Set if the user logged in with a deploy key: the key and the CI job, as fields
+            for the audit log.
     """
 
     identity: Identity | None = None
     user: User | None = None
     task_access: Access | None = None
+    key_login: Mapping[str, str] | None = None
 
 
 def authorize(caller: Caller, method: str, project: str, node: str = "") -> None:
@@ -235,6 +244,10 @@ def authorize(caller: Caller, method: str, project: str, node: str = "") -> None
         raise PermissionDenied(
             f"{user.name} is {_role_with_article(user.role)} and may not do this",
             hint=f"it requires one of these roles: {allowed_roles}",
+        )
+    if caller.key_login and (needed is Right.ADMINISTER or method in _RPCS_GRANTING_ACCESS):
+        raise PermissionDenied(
+            "a deploy key may not grant or manage access", hint="use a login from `dray login`"
         )
     if user.role.is_project_scoped:
         _authorize_project(user, method, needed, project)

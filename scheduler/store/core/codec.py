@@ -48,6 +48,7 @@ StoredValue: TypeAlias = (
     | records.ContentRecord
     | records.CronVerdict
     | records.EnvironmentRecord
+    | records.DeployKeyRecord
     | records.EventBatch
     | records.IngressKey
     | records.JobVerdict
@@ -98,6 +99,7 @@ RECORD_CLASSES: Final[dict[KeyKind, type]] = {
     KeyKind.RUN: records.RunVerdict,
     KeyKind.EVENT: records.EventBatch,
     KeyKind.AUTHORITY: records.AuthorityRecord,
+    KeyKind.DEPLOY_KEY: records.DeployKeyRecord,
     KeyKind.TOKEN: records.TokenRecord,
     KeyKind.USER: User,
     KeyKind.SEALING_KEYS: records.SealingRecord,

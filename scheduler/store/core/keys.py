@@ -34,6 +34,7 @@ __all__ = [
     "assignment_key",
     "content_key",
     "cron_key",
+    "deploy_key_key",
     "environment_key",
     "event_key",
     "ingress_key",
@@ -113,6 +114,7 @@ class KeyKind(enum.Enum):
     RUN = "status/runs"
     EVENT = "events"
     AUTHORITY = "authority"
+    DEPLOY_KEY = "deploy-keys"
     TOKEN = "tokens"  # noqa: S105  (a part of a key)
     USER = "users"
     SEALING_KEYS = "sealing"
@@ -151,6 +153,7 @@ _PART_COUNTS: Final[dict[KeyKind, int]] = {
     KeyKind.RUN: 3,
     KeyKind.EVENT: 1,
     KeyKind.AUTHORITY: 0,
+    KeyKind.DEPLOY_KEY: 1,
     KeyKind.TOKEN: 1,
     KeyKind.USER: 1,
     KeyKind.SEALING_KEYS: 0,
@@ -315,6 +318,11 @@ def event_key(slot: int) -> str:
     """Return the key of an `EventBatch`, one slot of the event ring buffer."""
     assert 0 <= slot <= EVENT_SLOT_MAX, slot
     return _build_key(KeyKind.EVENT, (f"{slot:0{_EVENT_DIGITS}d}",))
+
+
+def deploy_key_key(key_id: str) -> str:
+    """Return the store key of a `DeployKeyRecord`."""
+    return _build_key(KeyKind.DEPLOY_KEY, (key_id,))
 
 
 def token_key(token_id: str) -> str:

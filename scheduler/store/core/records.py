@@ -24,7 +24,7 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId
-from dray.views import JoinToken, RebalanceGoal, RebalanceSettings, RolloutState
+from dray.views import DeployKey, JoinToken, RebalanceGoal, RebalanceSettings, RolloutState
 
 __all__ = [
     "ApplyUndo",
@@ -33,6 +33,7 @@ __all__ = [
     "CanaryVerdict",
     "ContentRecord",
     "CronVerdict",
+    "DeployKeyRecord",
     "EnvironmentRecord",
     "EventBatch",
     "IngressKey",
@@ -598,10 +599,28 @@ class AuthorityRecord:
     Attributes:
         cluster: For nodes and users. The first signs; all are trusted. At most 8.
         store: For etcd's members and the schedulers' etcd clients. The first signs.
+        retired_cross_signatures: Certificates (PEM) in which retired CAs sign their successors,
+            newest first. Deploy keys that pin such a CA verify the cluster through them.
     """
 
     cluster: tuple[SigningKey, ...] = ()
     store: tuple[SigningKey, ...] = ()
+    retired_cross_signatures: tuple[bytes, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class DeployKeyRecord:
+    """A deploy key.
+
+    Attributes:
+        key: Its metadata.
+        certificate: Its own CA (PEM), which verifies its holders' certificates.
+        user_created_unix_s: Distinguishes its user from a later one of the same name.
+    """
+
+    key: DeployKey
+    certificate: bytes = b""
+    user_created_unix_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,6 +29,7 @@ from dray.names import NodeId, SchedulerId
 from dray.scheduler.store.core.records import (
     AuthorityRecord,
     CronVerdict,
+    DeployKeyRecord,
     IngressKey,
     JobVerdict,
     LeaderRecord,
@@ -110,6 +111,7 @@ class Snapshot:
         moves: The leader's rebalancing state, or None.
         sealed_by: Number of the key that encrypted each content and each key of the proxies, by key
             of the store; 0: none did.
+        deploy_keys: Deploy keys by id.
         tokens: Join tokens by id.
         users: The users by name.
         ingress_keys: The keys of the cluster's proxies by name, with their certificates.
@@ -152,6 +154,7 @@ class Snapshot:
     rebalancing: RebalancingRecord | None = None
     moves: MovesRecord | None = None
     sealed_by: Mapping[str, int] = field(default_factory=dict)
+    deploy_keys: Mapping[str, DeployKeyRecord] = field(default_factory=dict)
     tokens: Mapping[str, TokenRecord] = field(default_factory=dict)
     users: Mapping[str, User] = field(default_factory=dict)
     ingress_keys: Mapping[str, IngressKey] = field(default_factory=dict)

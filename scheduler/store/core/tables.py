@@ -120,6 +120,7 @@ _TABLE_MAPPINGS: Final[dict[KeyKind, _TableMapping]] = {
     ),
     KeyKind.EVENT: _TableMapping("events", lambda parts: int(parts[0]), lambda batch: batch.events),
     KeyKind.PENDING_CHANGE: _TableMapping("pending", lambda parts: parts[0]),
+    KeyKind.DEPLOY_KEY: _TableMapping("deploy_keys", lambda parts: parts[0]),
     KeyKind.TOKEN: _TableMapping("tokens", lambda parts: parts[0]),
     KeyKind.USER: _TableMapping("users", lambda parts: parts[0]),
     KeyKind.INGRESS_KEY: _TableMapping("ingress_keys", lambda parts: parts[0]),

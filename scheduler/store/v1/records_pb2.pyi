@@ -1139,6 +1139,7 @@ class AuthorityRecord(_message.Message):
 
     CLUSTER_FIELD_NUMBER: _builtins.int
     STORE_FIELD_NUMBER: _builtins.int
+    RETIRED_CROSS_SIGNATURES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def cluster(self) -> _containers.RepeatedCompositeFieldContainer[Global___SigningKey]:
         """For machines and people. The first signs; all are trusted. At most 8."""
@@ -1147,19 +1148,56 @@ class AuthorityRecord(_message.Message):
     def store(self) -> _containers.RepeatedCompositeFieldContainer[Global___SigningKey]:
         """For the members of the store, and for schedulers at the store. The first signs."""
 
+    @_builtins.property
+    def retired_cross_signatures(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """Certificates in which retired CAs sign their successors, PEM, newest first. At most 32."""
+
     def __init__(
         self,
         *,
         cluster: _abc.Iterable[Global___SigningKey] | None = ...,
         store: _abc.Iterable[Global___SigningKey] | None = ...,
+        retired_cross_signatures: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "store", b"store"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "retired_cross_signatures", b"retired_cross_signatures", "store", b"store"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AuthorityRecord: _TypeAlias = AuthorityRecord  # noqa: Y015
+
+@_typing.final
+class DeployKeyRecord(_message.Message):
+    """A deploy key."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: _builtins.int
+    CERTIFICATE_FIELD_NUMBER: _builtins.int
+    USER_CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
+    certificate: _builtins.bytes
+    """Certificate of its own CA, PEM."""
+    user_created_unix_s: _builtins.float
+    """Distinguishes its user from a later one of the same name."""
+    @_builtins.property
+    def key(self) -> _cluster_pb2.DeployKey:
+        """Its metadata."""
+
+    def __init__(
+        self,
+        *,
+        key: _cluster_pb2.DeployKey | None = ...,
+        certificate: _builtins.bytes = ...,
+        user_created_unix_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["key", b"key"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "key", b"key", "user_created_unix_s", b"user_created_unix_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeployKeyRecord: _TypeAlias = DeployKeyRecord  # noqa: Y015
 
 @_typing.final
 class TokenRecord(_message.Message):

@@ -16,6 +16,7 @@ from dray.errors import (
 from dray.model import StoreRevision
 from dray.names import NodeId
 from dray.scheduler.access.core.permissions import RIGHTS_BY_ROLE, Right
+from dray.scheduler.api.writes.core.cluster.deploy_keys import delete_keys_of_user
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import token_key, user_key
@@ -239,7 +240,7 @@ def set_user(snapshot: Snapshot, wanted: User, call: WriteContext) -> Draft:
 
 
 def remove_user(snapshot: Snapshot, name: str) -> Draft:
-    """Remove a user, and that user's join tokens.
+    """Remove a user, and that user's join tokens and deploy keys.
 
     Raises:
         NotFound: There is none of this name.
@@ -255,7 +256,11 @@ def remove_user(snapshot: Snapshot, name: str) -> Draft:
     users = {user_name: user for user_name, user in snapshot.users.items() if user_name != name}
     return Draft(
         (Compare(key, CompareField.MOD_REVISION, snapshot.mod_revisions[key]),),
-        (Delete(key), *(Delete(token_key(token_id)) for token_id in tokens[:_TOKENS_MAX])),
+        (
+            Delete(key),
+            *delete_keys_of_user(snapshot, name),
+            *(Delete(token_key(token_id)) for token_id in tokens[:_TOKENS_MAX]),
+        ),
         dataclasses.replace(snapshot, users=users),
         RemoveUserResponse(),
     )

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from dray.errors import FailedPrecondition
 from dray.names import NodeId
 from dray.scheduler.access.core.ca_rotation import active_cas, describe_cas, find_old_ca_dependents
+from dray.scheduler.access.core.deploy_keys import select_needed_cross_signatures
 from dray.scheduler.access.core.etcd_ca_rotation import (
     managers_not_ready_for_rotation,
     managers_on_old_ca,
@@ -65,6 +66,7 @@ def retire_old_cas(
     *,
     caller: str,
     away: tuple[str, ...] = (),
+    cross_signatures: Sequence[bytes] = (),
     force: bool,
 ) -> Draft:
     """Trust only the signing CA, and delete the tokens that were created before it.
@@ -75,6 +77,7 @@ def retire_old_cas(
         call: The write's context.
         caller: Name of the calling user.
         away: Addresses of etcd servers that do not respond.
+        cross_signatures: Of all CAs, newest first; those that deploy keys need are kept.
         force: Proceed even if nodes or managers still depend on an older CA.
 
     Raises:
@@ -109,7 +112,8 @@ def retire_old_cas(
             hint="running managers get one within seconds; with `--force` those that are offline "
             "have to join again",
         )
-    changed = dataclasses.replace(record, cluster=active[:1], store=record.store[:1])
+    kept = select_needed_cross_signatures(snapshot, cross_signatures)
+    changed = AuthorityRecord(active[:1], record.store[:1], kept)
     reply = RetireAuthoritiesResponse(
         authorities=describe_cas(changed, call.now_unix_s),
         nodes=dependents.nodes,

@@ -1,0 +1,177 @@
+"""Create, list and revoke deploy keys, with which CI jobs and other programs log in.
+
+With a key in DRAY_DEPLOY_KEY, commands need no `dray login` and store nothing. A key created with
+`--github` or `--gitlab` is no secret: it works only together with the OIDC token of a matching job.
+"""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from dray.cli.command_line.arguments import add_format_flag
+from dray.cli.context import Context
+from dray.cli.exit_status import ExitCode
+from dray.errors import InvalidRequest, UsageError
+
+if TYPE_CHECKING:
+    from dray.addresses import HostPort
+    from dray.views import OidcRule
+
+__all__ = ["add_arguments", "run"]
+
+_RULE_FLAGS: Final = (
+    "branch", "tag", "pull_requests", "environment", "event", "claim", "issuer", "issuer_ca",
+)  # fmt: skip
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the actions and their arguments."""
+    actions: Any = parser.add_subparsers(
+        title="actions", metavar="ACTION", dest="action", required=True
+    )
+    add = actions.add_parser("add", help="create a key for a user, and print it once")
+    add.add_argument("user", metavar="USER", help="user that it logs in as; see `dray user add`")
+    add.add_argument("--description", default="", metavar="TEXT", help="what it is for")
+    add.add_argument(
+        "--address",
+        type=_parse_addresses,
+        metavar="HOST[,HOST…]",
+        help="where jobs reach the managers (default: the addresses of all current managers)",
+    )
+    _add_rule_flags(add)
+    add_format_flag(add)
+    add_format_flag(actions.add_parser("ls", help="list the keys, and when each was last used"))
+    remove = actions.add_parser("rm", help="revoke keys; running jobs lose access at once")
+    remove.add_argument("ids", nargs="+", metavar="ID", help="id, as shown by `dray deploy-key ls`")
+
+
+def _add_rule_flags(parser: argparse.ArgumentParser) -> None:
+    providers = parser.add_mutually_exclusive_group()
+    for flag, system in (("--github", "GitHub Actions"), ("--gitlab", "GitLab CI")):
+        text = f"require the OIDC token of a {system} job of this repository, such as acme/shop"
+        providers.add_argument(flag, metavar="REPOSITORY", help=text)
+    for flag, metavar, text in (
+        ("--branch", "PATTERN", "allow jobs of this branch, such as main or 'release/*'"),
+        ("--tag", "PATTERN", "allow jobs of this tag, such as 'v*'"),
+        ("--event", "NAME", "allow only this trigger (default: those that need write access)"),
+        ("--claim", "NAME=VALUE", "require this claim, such as repository_id=74"),
+    ):
+        parser.add_argument(flag, action="append", metavar=metavar, help=f"{text}; repeat for more")
+    parser.add_argument(
+        "--pull-requests",
+        action="store_const",
+        const=True,
+        help="allow jobs of pull or merge requests, which run unreviewed code",
+    )
+    parser.add_argument("--environment", metavar="NAME", help="require this CI environment")
+    parser.add_argument("--issuer", metavar="URL", help="OIDC issuer of a self-hosted CI system")
+    parser.add_argument("--issuer-ca", metavar="PATH", help="private CA of that issuer (PEM)")
+
+
+def _parse_addresses(text: str) -> tuple[HostPort, ...]:
+    from dray.addresses import parse_host_ports
+    from dray.cluster.ports import API_PORT
+
+    try:
+        return parse_host_ports(text, API_PORT)
+    except InvalidRequest as error:
+        raise argparse.ArgumentTypeError(str(error)) from error
+
+
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
+    """Run the chosen action."""
+    _HANDLERS_BY_ACTION[args.action](args, context)
+    return ExitCode.CONVERGED
+
+
+def _add_key(args: argparse.Namespace, context: Context) -> None:
+    from dray.access.deploy_key import DeployCredential
+    from dray.access.token import Token
+    from dray.cli.access.tokens import pin_ca, read_ca_public_key
+    from dray.cli.connection import call_cluster
+    from dray.cli.views.deploy_keys import describe_next_step, key_to_json
+    from dray.clock import SystemClock
+
+    rule = _build_rule(args)
+    token = Token.new(read_ca_public_key(context))
+    certificate = token.derive_ca(SystemClock().unix_s()).pem
+    reply = call_cluster(
+        context,
+        lambda client: client.create_deploy_key(
+            certificate, args.user, description=args.description, oidc=rule
+        ),
+    )
+    assert reply.key is not None
+    hosts = args.address or _choose_addresses(context, reply.header.scheduler_addresses)
+    credential = DeployCredential(pin_ca(token, reply.authority), hosts, rule is not None)
+    addresses = [str(host) for host in hosts]
+    context.warn(describe_next_step(reply.key, addresses))
+    fields = {"key": credential.text, "addresses": addresses, **key_to_json(reply.key)}
+    context.print_text(credential.text, fields, args.format)
+
+
+def _choose_addresses(context: Context, running: tuple[str, ...]) -> tuple[HostPort, ...]:
+    """Return this user's addresses, which may be public ones, and those of all schedulers."""
+    from dray.addresses import ADDRESSES_MAX, is_loopback, parse_host_port
+
+    hosts = tuple(dict.fromkeys((*context.settings.hosts, *map(parse_host_port, running))))
+    return (tuple(host for host in hosts if not is_loopback(host.host)) or hosts)[:ADDRESSES_MAX]
+
+
+def _build_rule(args: argparse.Namespace) -> OidcRule | None:
+    from pathlib import Path
+
+    from dray.tls import read_authority
+    from dray.views import OidcProvider, OidcRule
+
+    for name in ("github", "gitlab", *_RULE_FLAGS):
+        flag, value = f"--{name.replace('_', '-')}", getattr(args, name)
+        if value == "":  # an unset shell variable must not drop a restriction
+            raise UsageError(f"{flag} is empty")
+        if value is not None and not (args.github or args.gitlab):
+            raise UsageError(f"{flag} needs --github or --gitlab")
+    if not (args.github or args.gitlab):
+        return None
+    environment = [f"environment={args.environment}"] if args.environment else []
+    return OidcRule(
+        OidcProvider.GITHUB if args.github else OidcProvider.GITLAB,
+        args.github or args.gitlab,
+        refs=(
+            *(f"refs/heads/{branch}" for branch in args.branch or ()),
+            *(f"refs/tags/{tag}" for tag in args.tag or ()),
+        ),
+        allows_pull_requests=bool(args.pull_requests),
+        events=tuple(args.event or ()),
+        claims=(*environment, *(args.claim or ())),
+        issuer=args.issuer or "",
+        issuer_ca=read_authority(Path(args.issuer_ca)).ca if args.issuer_ca else b"",
+    )
+
+
+def _list_keys(_args: argparse.Namespace, context: Context) -> None:
+    from dray.cli.connection import call_cluster
+    from dray.cli.views.deploy_keys import DeployKeysView
+    from dray.clock import SystemClock
+
+    reply = call_cluster(context, lambda client: client.list_deploy_keys())
+    context.print_result(DeployKeysView(reply.keys, SystemClock().unix_s()))
+
+
+def _revoke_keys(args: argparse.Namespace, context: Context) -> None:
+    from functools import partial
+
+    from dray.cli.connection import call_cluster
+    from dray.client import Client
+
+    for key_id in args.ids:
+        call_cluster(context, partial(Client.remove_deploy_key, key_id=key_id))
+        print(f"deploy key {key_id}: revoked", file=context.out)
+
+
+_HANDLERS_BY_ACTION: Final[Mapping[str, Callable[[argparse.Namespace, Context], None]]] = {
+    "add": _add_key,
+    "ls": _list_keys,
+    "rm": _revoke_keys,
+}

@@ -1,0 +1,71 @@
+"""Downloads a small JSON object, with limits on time and size and without following redirects."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import ssl
+import urllib.request
+from collections.abc import Mapping
+from typing import Any, Final
+
+from dray import __version__
+from dray.clock import SystemClock
+from dray.errors import Unavailable
+
+__all__ = ["download_json"]
+
+_BODY_BYTES_MAX: Final = 262_144
+
+
+def download_json(
+    url: str, *, timeout_s: float, headers: Mapping[str, str] | None = None, ca: bytes = b""
+) -> dict[str, Any]:
+    """Return the JSON object at a URL, through the environment's proxy if it has one. Blocks.
+
+    Args:
+        url: An HTTP or HTTPS URL.
+        timeout_s: The timeout of each socket operation, and the deadline for the body.
+        headers: Additional request headers.
+        ca: The only CAs to trust, PEM. Empty: those of the system.
+
+    Raises:
+        Unavailable: The download failed, or is not a JSON object.
+    """
+    try:
+        document = json.loads(_download(url, timeout_s, headers or {}, ca))
+    except (json.JSONDecodeError, UnicodeDecodeError, RecursionError):
+        document = None
+    except (OSError, ValueError, http.client.HTTPException) as error:
+        reason = getattr(error, "reason", None) or error
+        raise Unavailable(f"cannot read {url.partition('?')[0]}: {reason}") from error
+    if not isinstance(document, dict):
+        raise Unavailable(f"{url.partition('?')[0]} did not return a JSON object")
+    return document
+
+
+def _download(url: str, timeout_s: float, headers: Mapping[str, str], ca: bytes) -> bytes:
+    clock = SystemClock()
+    deadline_s = clock.monotonic_s() + timeout_s
+    tls = ssl.create_default_context(cadata=ca.decode("ascii", "ignore") or None)
+    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13's default refuses many private CAs
+    opener = urllib.request.OpenerDirector()  # `build_opener` would add redirects and `file:`
+    opener.addheaders = [("User-Agent", f"dray/{__version__}"), *headers.items()]
+    for handler in (
+        urllib.request.ProxyHandler(),
+        urllib.request.HTTPHandler(),
+        urllib.request.HTTPSHandler(context=tls),
+        urllib.request.UnknownHandler(),
+    ):
+        opener.add_handler(handler)
+    with opener.open(url, timeout=timeout_s) as response:
+        if response.status != http.client.OK:
+            raise ValueError(f"HTTP status {response.status}")
+        body = bytearray()
+        while chunk := response.read1(_BODY_BYTES_MAX):
+            body += chunk
+            if len(body) > _BODY_BYTES_MAX:
+                raise ValueError(f"it is larger than {_BODY_BYTES_MAX} bytes")
+            if clock.monotonic_s() > deadline_s:
+                raise TimeoutError("timed out")
+        return bytes(body)
