@@ -50,6 +50,7 @@ SOURCES: Final = ("dray", "proto")  # dray has links to the programs
 SCRIPTS: Final = (
     *("dev.sh", ".ci/run", ".ci/fresh"),
     *(f"packaging/deb/{name}" for name in ("build", "postinst", "prerm")),
+    *(f"packaging/github-action/{name}.sh" for name in ("install", "deploy")),
 )
 LAB_VARIABLES: Final = "DRAY_LAB_CACHE,DRAY_LAB_ENGINE,DRAY_LAB_RELEASE"
 PYTHON_VARIABLES: Final = ("PYTHONPYCACHEPREFIX", "PYTHONPATH")

@@ -169,7 +169,7 @@ _RPCS_ALLOWED_TO_TASKS: Final = frozenset(
     }
 )
 # Refused to deploy keys, like all of `ADMINISTER`: their results would outlive the key.
-_RPCS_GRANTING_ACCESS: Final = frozenset({"RenewCertificate", "CreateToken"})
+_RPCS_GRANTING_ACCESS: Final = frozenset({"RenewCertificate", "CreateToken", "SetSync"})
 # RPCs that a node may call on itself, by id: `dray leave` drains and removes it.
 _OWN_NODE_RPCS: Final = frozenset({"GetNode", "ListTasks", "RemoveNode", "UpdateNode"})
 
