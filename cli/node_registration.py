@@ -62,7 +62,7 @@ class RegisteredNode:
 
     async def describe_unmovable_tasks(self) -> str:
         """Return which tasks could not move away, as a sentence; empty: all can."""
-        with _suppress_if_removed():
+        with _SuppressIfRemoved():
             return (
                 await predict_drain_problems(self._client, self._node_id)
             ).unmovable_tasks_warning
@@ -70,12 +70,12 @@ class RegisteredNode:
 
     async def drain(self) -> None:
         """Let the cluster move the tasks away."""
-        with _suppress_if_removed():
+        with _SuppressIfRemoved():
             await self._client.update_node(self._node_id, availability=Availability.DRAIN)
 
     async def list_task_service_names(self) -> Sequence[str]:
         """Return the services that still have tasks here, one for each task."""
-        with _suppress_if_removed():
+        with _SuppressIfRemoved():
             tasks = (await self._client.list_tasks(node=self._node_id)).tasks
             return [
                 f"{task.slot.project}/{task.slot.service}"
@@ -86,7 +86,7 @@ class RegisteredNode:
 
     async def remove(self) -> None:
         """Remove the node for good; its daemon may still run."""
-        with _suppress_if_removed():
+        with _SuppressIfRemoved():
             await self._client.remove_node(self._node_id, force=True)
 
 
@@ -138,7 +138,7 @@ async def _is_permitted_to_drain(client: Client, node: LocalNodeIdentity) -> boo
     """
     from dray.client import Write
 
-    with _suppress_if_removed():
+    with _SuppressIfRemoved():
         cluster = (await client.get_cluster_info()).cluster
         if cluster is None or cluster.cluster_id != node.cluster_id:
             return False
@@ -146,13 +146,13 @@ async def _is_permitted_to_drain(client: Client, node: LocalNodeIdentity) -> boo
     return True
 
 
-@contextlib.contextmanager
-def _suppress_if_removed() -> Iterator[None]:
-    """Ignore that the node is gone already: a user does not find it, and its daemon is refused."""
-    try:
-        yield
-    except NotFound:
+class _SuppressIfRemoved:
+    """Ignores that the node is gone: a user does not find it, and its daemon is refused."""
+
+    def __enter__(self) -> None:
         pass
-    except PermissionDenied as error:
-        if REMOVED_NODE_ERROR_KEY not in error.context:
-            raise
+
+    def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> bool:
+        if isinstance(error, PermissionDenied):
+            return REMOVED_NODE_ERROR_KEY in error.context
+        return isinstance(error, NotFound)

@@ -26,6 +26,7 @@ async def guard_stream(check: Callable[[], object]) -> AsyncIterator[None]:
         DrayError: The error of `check`. A retryable one is ignored, since it is no refusal.
     """
     failure: DrayError | None = None
+    timer: asyncio.TimerHandle
     loop = asyncio.get_running_loop()
 
     def schedule() -> asyncio.TimerHandle:

@@ -311,8 +311,7 @@ class RpcMiddleware:
         # A running manager keeps its connections during a CA rotation, with the old certificate.
         if read_peer_host(context) not in scheduler_hosts(snapshot):
             self._authenticate(request, context, line)
-        user = snapshot.users.get(opener.user.name) if opener.user else None
-        return dataclasses.replace(opener, user=user)
+        return self._find_forwarded_user(request) or opener
 
     def _find_forwarded_user(self, request: Any) -> Caller | None:
         """Return the user for whom another scheduler calls.
@@ -322,8 +321,7 @@ class RpcMiddleware:
         identity = Identity.parse(request.header.caller)
         if identity is None or identity.kind is not IdentityKind.USER:
             return None
-        user = self._environment.mirror.snapshot.users.get(identity.name)
-        return Caller(identity, user) if user else None
+        return Caller(identity, self._environment.mirror.snapshot.users.get(identity.name))
 
     def _find_slot(self, task_id: TaskId) -> SlotKey | None:
         return self._states.current().task_index.slot_of(task_id)

@@ -16,13 +16,14 @@ from dray.access.identity import IdentityKind
 from dray.access.key_proof import load_private_key
 from dray.cli.commands import port_forward
 from dray.cli.context import Context
+from dray.cli.node_registration import RegisteredNode
 from dray.cli.settings import CliSettings
 from dray.clock import SystemClock
 from dray.errors import PermissionDenied
 from dray.scheduler.access.certificates import encrypt_ca
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.records import AuthorityRecord
+from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord
 from dray.scheduler.store.interface import Delete, Put, Txn
 from dray.views import (
     CopyOptions,
@@ -235,15 +236,33 @@ async def test_a_renewal_extends_the_connections_of_that_login_only():
                 await eve.list_nodes()
 
 
-async def test_retiring_a_ca_ends_the_streams_of_its_certificates():
-    """The connection itself stays open."""
-    async with connect_eve() as (made, eve, _):
-        watch = eve.watch([WatchKind.SERVICE])
-        await anext(watch)
-        cas = (encrypt_ca(CertificateAuthority.new(made.clock.unix_s()), made.first.sealer, 0.0),)
-        await made.write(Put(keys.CA_KEY, encode(AuthorityRecord(cas, cas))))
-        with pytest.raises(PermissionDenied, match="no longer trusted"):
-            await read_all(watch)
+@by_scheduler
+async def test_retiring_a_ca_ends_the_streams_of_logins_that_were_not_renewed(scheduler):
+    """The others continue, also over a follower's connection with its old certificate."""
+    async with connect_eve(scheduler) as (made, stale, _):
+        first, follower = made.schedulers
+        tls = shown_by(first.certificates.signing_ca, IdentityKind.USER, "eve")
+        async with (
+            made.client(made.schedulers[scheduler], tls=tls) as eve,
+            aclosing(eve.watch([WatchKind.NODE])) as kept,
+        ):
+            lost = stale.watch([WatchKind.NODE])
+            await asyncio.gather(anext(kept), anext(lost))
+            new = encrypt_ca(CertificateAuthority.new(made.clock.unix_s()), first.sealer, 0.0)
+            both = AuthorityRecord((new, *first.mirror.snapshot.authority.cluster), ())
+            running = SchedulerRecord(follower.scheduler_id, str(follower.address))
+            await made.write(
+                Put(keys.CA_KEY, encode(both)),
+                Put(keys.scheduler_key(follower.scheduler_id), encode(running)),
+            )
+            made.schedulers[scheduler].certificates.apply_changes(both, {})
+            await eve.renew_certificate(create_csr(load_private_key(tls.key)))
+            await made.write(Put(keys.CA_KEY, encode(AuthorityRecord((new,), ()))))
+            with pytest.raises(PermissionDenied, match="no longer trusted"):
+                await read_all(lost)
+            await made.write(Delete(keys.node_key(node_id(2))))
+            while not any(change.is_deleted for change in (await anext(kept)).changes):
+                pass
 
 
 async def test_the_leader_ends_a_stream_whose_follower_is_behind(monkeypatch):
@@ -257,6 +276,8 @@ async def test_the_leader_ends_a_stream_whose_follower_is_behind(monkeypatch):
         with pytest.raises(PermissionDenied, match="eve was removed"):
             await read_all(watch)
         assert "eve" in mirror.snapshot.users
+        with pytest.raises(PermissionDenied, match="eve was removed"):
+            await read_all(eve.watch([WatchKind.SERVICE]))
 
 
 async def test_a_removed_node_no_longer_acts_for_its_tasks():
@@ -274,6 +295,10 @@ async def test_a_removed_node_no_longer_acts_for_its_tasks():
         for call in (task.list_nodes, daemon.get_cluster_info, lambda: read_all(watch)):
             with pytest.raises(PermissionDenied, match="node was removed"):
                 await call()
+        leaving = RegisteredNode(daemon, node_id(1))  # `dray leave` has nothing left to do
+        await leaving.drain()
+        await leaving.remove()
+        assert await leaving.list_task_service_names() == ()
 
 
 @pytest.mark.parametrize("target", [WEB, TaskTarget(task_id(1))], ids=["name", "id"])

@@ -324,6 +324,18 @@ async def test_a_removed_node_is_out(monkeypatch: pytest.MonkeyPatch) -> None:
                 await client.renew_certificate(create_csr(generate_private_key()))
 
 
+async def accept_relay(node: Node, channel: grpc.aio.Channel) -> grpc.aio.StreamStreamCall:
+    """Open the next relay that the leader requests from n1."""
+    while not (message := await node.read()).HasField("open_relay"):
+        pass
+    call = node_pb2_grpc.NodeServiceStub(channel).Relay()
+    hello = node_pb2.RelayHello(
+        node_id=id_bytes(node_id(1)), life=1, relay_id=message.open_relay.relay_id
+    )
+    await call.write(node_pb2.RelayRequest(hello=hello))
+    return call
+
+
 async def test_the_relays_of_a_removed_node_end() -> None:
     """Even if the node keeps them open."""
     async with secure() as made:
@@ -343,16 +355,45 @@ async def test_the_relays_of_a_removed_node_end() -> None:
                     await anext(relay.output())
 
             fetching = asyncio.create_task(fetch())
-            while not (message := await node.read()).HasField("open_relay"):
-                pass
-            call = node_pb2_grpc.NodeServiceStub(channel).Relay()
-            hello = node_pb2.RelayHello(
-                node_id=id_bytes(node_id(1)), life=1, relay_id=message.open_relay.relay_id
-            )
-            await call.write(node_pb2.RelayRequest(hello=hello))
+            call = await accept_relay(node, channel)
             with pytest.raises(Unavailable, match="was lost"):
                 await fetching
             assert await call.read() is grpc.aio.EOF
+
+
+async def test_a_relay_outlives_its_ca_if_its_node_has_a_newer_certificate(monkeypatch) -> None:
+    """A CA rotation does not interrupt `exec` or `logs`. The session of n2 shows the recheck."""
+    monkeypatch.setattr("dray.scheduler.access.stream_guard.RECHECK_INTERVAL_S", 0.02)
+    async with secure() as made:
+        tls, service = await made.join(node_id(1), "n1"), made.cluster.service
+        async with (
+            made.node(tls, 1) as node,
+            made.node(await made.join(node_id(2), "n2"), 2) as stale,
+            client_channel(made.address, tls, has_own_connection=True) as channel,
+        ):
+            await asyncio.gather(node.hello(), stale.hello())
+
+            async def read_relay() -> object:
+                request = OpenRelay(fetch_image=ImageFetch("web:1"))
+                async with service.relays.open(node_id(1), request) as relay:
+                    return [piece async for piece in relay.output()]
+
+            reading = asyncio.create_task(read_relay())
+            call = await accept_relay(node, channel)
+            made.authority = CertificateAuthority.new(made.clock.unix_s())
+            new = encrypt_ca(made.authority, Sealer(b"s" * KEY_BYTES, secrets.token_bytes), 0.0)
+            both = AuthorityRecord((new, *made.cluster.mirror.snapshot.authority.cluster), ())
+            await made.cluster.store.commit(Txn((), (Put(keys.CA_KEY, encode(both)),)))
+            async with made.root() as root:
+                await root.get_cluster_info()  # retries until the new CA is served
+            async with made.node(made.shown_by(IdentityKind.NODE, node_id(1)), 1) as renewed:
+                assert (await renewed.hello()).HasField("welcome")
+                retirement = Put(keys.CA_KEY, encode(AuthorityRecord((new,), ())))
+                await made.cluster.store.commit(Txn((), (retirement,)))
+                await until(lambda: made.cluster.streams.connected_nodes() == [node_id(1)])
+                await call.write(node_pb2.RelayRequest(archive=b"more"))
+                await call.write(node_pb2.RelayRequest(end=node_pb2.RelayEnd()))
+                assert await reading == [b"more"]
 
 
 async def test_a_session_ends_when_its_ca_is_retired() -> None:
