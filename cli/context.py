@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, TextIO
 
 from dray.cli.settings import CliSettings, OutputFormat
+from dray.utils.terminal_text import escape_controls, escape_stream
 
 if TYPE_CHECKING:
     from dray.cli.views.tables import View
@@ -26,6 +27,11 @@ class Context:
     settings: CliSettings
     out: TextIO
     err: TextIO
+
+    def __post_init__(self) -> None:
+        """Escape control characters in everything that the command prints."""
+        object.__setattr__(self, "out", escape_stream(self.out))
+        object.__setattr__(self, "err", escape_stream(self.err))
 
     @property
     def is_color(self) -> bool:
@@ -60,7 +66,7 @@ class Context:
 
 def print_message(text: str, stream: TextIO) -> None:
     """Print a message with the `dray:` prefix, word-wrapped on a terminal."""
-    line = f"dray: {text}"
+    line = f"dray: {escape_controls(text)}"
     if stream.isatty():
         import os
         import textwrap

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.console.status_line import StatusLine
 from dray.cli.views.log_lines import LogLineFormatter
 from dray.errors import DrayError, FailedPrecondition
+from dray.utils.terminal_text import get_raw_stream
 from dray.views import LogLine, LogPositions, LogQuery, LogStream, SlotState, WatchKind
 
 if TYPE_CHECKING:
@@ -132,7 +133,7 @@ class JobRunFollower:
             self._line_printed.set()
             self.has_no_output = False
             file = self._context.err if line.stream is LogStream.STDERR else self._context.out
-            file.write(
+            get_raw_stream(file).write(
                 self._formatters_by_stream[line.stream or LogStream.STDOUT].format_line(line)
             )
         self._context.out.flush()

@@ -11,6 +11,7 @@ from dray.cli.command_line.arguments import add_format_flag, parse_past_time
 from dray.cli.command_line.targets import add_project_flags, parse_target, project_from_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.utils.terminal_text import escape_line
 
 if TYPE_CHECKING:
     from dray.model import Event
@@ -117,7 +118,7 @@ async def follow(args: argparse.Namespace, context: Context, project: str, last:
                     line = (
                         f"{at}  {enum_name(event.level):<7}  {event.subject}  {event.message}{by}"
                     )
-                    print(line, file=context.out)
+                    print(escape_line(line), file=context.out)
             context.out.flush()
             is_caught_up |= reply.is_complete  # skip the initial backlog
     return ExitCode.CONVERGED

@@ -10,6 +10,7 @@ from dray.cli.command_line.arguments import parse_past_time
 from dray.cli.command_line.targets import add_project_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.utils.terminal_text import get_raw_stream
 
 if TYPE_CHECKING:
     from dray.addresses import HostPort
@@ -84,7 +85,7 @@ async def _print_logs(args: argparse.Namespace, context: Context) -> ExitCode:
         has_prefix=not args.no_log_prefix, has_time=args.timestamps, is_color=is_color
     )
     async for lines in _stream_log_lines(_build_log_query(args, context), context):
-        context.out.writelines(printer.format_line(line) for line in lines)
+        get_raw_stream(context.out).writelines(printer.format_line(line) for line in lines)
         context.out.flush()
     return ExitCode.CONVERGED
 

@@ -46,11 +46,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _print_usage_snapshot(client: Client, context: Context, project: str) -> None:
-    from rich.console import Console
-
     from dray.cli.console.top import render_top_screen
     from dray.cli.views.top import TopState
     from dray.clock import SystemClock
+    from dray.utils.rich_console import EscapingConsole
     from dray.views import WatchKind
 
     state = TopState()
@@ -58,7 +57,5 @@ async def _print_usage_snapshot(client: Client, context: Context, project: str) 
         state.apply_changes(reply.changes, is_reset=reply.is_reset)
         if reply.is_complete:
             break
-    console = Console(
-        file=context.out, no_color=not context.settings.is_color, highlight=False, markup=False
-    )
+    console = EscapingConsole(context.out, no_color=not context.settings.is_color)
     console.print(render_top_screen(state, SNAPSHOT_LINES_MAX, SystemClock().unix_s()))

@@ -8,6 +8,8 @@ import textwrap
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
+from dray.utils.terminal_text import escape_controls, escape_line
+
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
@@ -36,15 +38,13 @@ def progress_display(
     if not context.err.isatty():
         yield lambda lines: context.err.writelines(f"{line}\n" for line in lines)
         return
-    from rich.console import Console
     from rich.live import Live
     from rich.spinner import Spinner
 
     from dray.clock import SystemClock
+    from dray.utils.rich_console import EscapingConsole
 
-    console = Console(
-        file=context.err, no_color=not context.settings.is_color, highlight=False, markup=False
-    )
+    console = EscapingConsole(context.err, no_color=not context.settings.is_color)
     clock, spinner = SystemClock(), Spinner("dots")
     started_s, is_final = clock.monotonic_s(), False
 
@@ -67,7 +67,7 @@ def format_progress_cells(status: ServiceProgress, now_unix_s: float) -> tuple[s
     share = status.ready_slots / status.desired_slots if status.desired_slots else 0.0
     filled = int(share * PROGRESS_BAR_WIDTH)  # full only when all are
     bar = "█" * filled + "░" * (PROGRESS_BAR_WIDTH - filled)
-    text = status.status_text
+    text = escape_line(status.status_text)
     left_s = math.ceil(status.monitored_until_unix_s - now_unix_s)
     if left_s > 0:
         text += f": {left_s} s left"
@@ -106,7 +106,10 @@ def _wrap_problems(status: ServiceProgress, columns: int) -> list[str]:
         line
         for problem in status.problems
         for line in textwrap.wrap(
-            problem, width, initial_indent=_INDENT, subsequent_indent=_INDENT + "  "
+            escape_controls(problem),
+            width,
+            initial_indent=_INDENT,
+            subsequent_indent=_INDENT + "  ",
         )
     ]
 

@@ -5,13 +5,15 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Mapping
+from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Final, TextIO
 
 from dray.cli.settings import OutputFormat
 from dray.cli.views.tables import Table, View
+from dray.utils.terminal_text import escape_controls, get_raw_stream, has_controls
 
 if TYPE_CHECKING:
-    from rich.console import Console
     from rich.table import Table as RichTable
 
 __all__ = ["PIPED_OUTPUT_WIDTH", "to_rich_table", "write_json_or_yaml", "write_table", "write_view"]
@@ -22,8 +24,6 @@ _DEFAULT_TERMINAL_WIDTH: Final = 80  # for a terminal that reports no size
 _UNSTYLED_TERM_NAMES: Final = ("dumb", "unknown")
 _EMPTY_ENVIRONMENT: Final[Mapping[str, str]] = {}
 _INDENT: Final = "    "
-# Bell, backspace and vertical movements, which rich takes out of what it prints as well.
-_STRIPPED_CONTROL_CHARACTERS: Final = dict.fromkeys((7, 8, 11, 12, 13))
 
 
 def write_view(
@@ -62,9 +62,10 @@ def write_json_or_yaml(value: object, output_format: OutputFormat, stream: TextI
     import yaml
 
     dumper = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
-    yaml.dump(
-        value, stream, Dumper=dumper, sort_keys=False, allow_unicode=True, width=PIPED_OUTPUT_WIDTH
-    )
+    # YAML reads escapes only in double quotes, which the dumper omits for some control characters.
+    dump = partial(yaml.dump, value, Dumper=dumper, sort_keys=False, width=PIPED_OUTPUT_WIDTH)
+    text = dump(allow_unicode=True)
+    stream.write(dump(allow_unicode=False) if has_controls(text) else text)
 
 
 def write_table(table: Table, stream: TextIO, width: int | None, *, is_bold: bool = False) -> None:
@@ -78,15 +79,19 @@ def write_table(table: Table, stream: TextIO, width: int | None, *, is_bold: boo
         width: The terminal's width; None for a pipe, where each row keeps all its cells.
         is_bold: Whether the headings are bold.
     """
+    columns, *rows = (tuple(map(escape_controls, row)) for row in (table.columns, *table.rows))
+    table = replace(table, columns=columns, rows=tuple(rows))  # first, since escapes take space
     lines = _format_table_lines(table) if width is None else _fit_table_to_width(table, width)
     if lines is None or _line_width(lines) > PIPED_OUTPUT_WIDTH:
-        _make_rich_console(stream, width or PIPED_OUTPUT_WIDTH, is_color=is_bold).print(
-            to_rich_table(table)
-        )
+        from dray.utils.rich_console import EscapingConsole
+
+        colors = "auto" if is_bold else None
+        console = EscapingConsole(stream, width=width or PIPED_OUTPUT_WIDTH, color_system=colors)
+        console.print(to_rich_table(table))
         return
     if is_bold:
         lines[0] = f"\x1b[1m{lines[0]}\x1b[0m"
-    stream.write("".join(f"{line}\n" for line in lines).translate(_STRIPPED_CONTROL_CHARACTERS))
+    get_raw_stream(stream).write("".join(f"{line}\n" for line in lines))
 
 
 def _terminal_width(terminal: TextIO, override: str) -> int:
@@ -179,23 +184,3 @@ def to_rich_table(table: Table) -> RichTable:
     for row in table.rows:
         drawn.add_row(*(Text(cell) for cell in row))
     return drawn
-
-
-def _make_rich_console(stream: TextIO, width: int, *, is_color: bool) -> Console:
-    from rich.console import Console
-
-    class OurConsole(Console):
-        """A console that lets a broken pipe propagate, so that dray chooses the exit status."""
-
-        def on_broken_pipe(self) -> None:
-            """Raise the `BrokenPipeError` that is being handled again."""
-            raise
-
-    return OurConsole(
-        file=stream,
-        width=width,
-        color_system="auto" if is_color else None,
-        highlight=False,
-        markup=False,
-        emoji=False,
-    )

@@ -6,6 +6,8 @@ import os
 from types import TracebackType
 from typing import Final, TextIO
 
+from dray.utils.terminal_text import escape_line, get_raw_stream
+
 __all__ = ["StatusLine"]
 
 _CLEAR_LINE: Final = "\r\x1b[K"  # carriage return, then erase the line
@@ -16,7 +18,7 @@ class StatusLine:
 
     def __init__(self, stream: TextIO) -> None:
         """Write to a stream; nothing yet."""
-        self._stream = stream
+        self._stream = get_raw_stream(stream)
         self._is_terminal = stream.isatty()
         self._current_text = ""
 
@@ -37,6 +39,7 @@ class StatusLine:
 
     def show(self, text: str) -> None:
         """Show a text, unless it is there already."""
+        text = escape_line(text)
         if text == self._current_text:
             return
         self._current_text = text

@@ -9,6 +9,8 @@ import signal
 import sys
 from collections.abc import Sequence
 
+from dray.utils.terminal_text import escape_line
+
 __all__ = ["run_in_terminal"]
 
 
@@ -19,7 +21,7 @@ async def run_in_terminal(arguments: Sequence[str], access: Sequence[str]) -> No
         arguments: The command line after `dray`.
         access: The flags that select the cluster; they are not displayed.
     """
-    print(f"$ dray {shlex.join(arguments)}", flush=True)
+    print(f"$ dray {escape_line(shlex.join(arguments))}", flush=True)
     command = (sys.executable, "-P", "-m", "dray.cli", *access, *arguments)
     old_handler = signal.signal(signal.SIGINT, lambda *_: None)  # Ctrl-C stops only the child
     try:

@@ -20,6 +20,7 @@ from dray.cli.ui.core.spans import (
     display_width,
     pad_or_truncate,
     single_span_line,
+    strip_control_characters,
     truncate,
     wrap_words,
 )
@@ -75,7 +76,13 @@ def render_frame(session: Session, width: int, height: int, now_s: float) -> lis
     else:
         body = _page_with_details(session, width, body_height, now_s)
     around = [line.fit_to_width(width) for line in (*header, *footer)]
-    return [*around[: len(header)], *body, *around[len(header) :]][:height]
+    lines = [*around[: len(header)], *body, *around[len(header) :]][:height]
+    return [line if line.text.isprintable() else _strip_line(line, width) for line in lines]
+
+
+def _strip_line(line: Line, width: int) -> Line:
+    spans = (span._replace(text=strip_control_characters(span.text)) for span in line.spans)
+    return line._replace(spans=tuple(spans)).fit_to_width(width)
 
 
 # --- header ---

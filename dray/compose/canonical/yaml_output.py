@@ -9,6 +9,7 @@ import yaml
 
 from dray.compose.canonical.shape import yaml_view
 from dray.compose.parse.scalars import parse_plain_scalar
+from dray.utils.terminal_text import has_controls
 
 __all__ = ["dump_config_yaml", "escape_dollars"]
 
@@ -26,6 +27,8 @@ class _ComposeDumper(_BaseDumper):  # type: ignore[misc]
 
 def _represent_string(dumper: Any, value: str) -> Any:
     style = None if isinstance(parse_plain_scalar(value), str) else "'"
+    if has_controls(value):
+        style = '"'  # the only style in which they can be printed as escapes
     return dumper.represent_scalar("tag:yaml.org,2002:str", value, style=style)
 
 

@@ -6,6 +6,8 @@ from dataclasses import dataclass, field
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self, TextIO
 
+from dray.utils.terminal_text import escape_line
+
 if TYPE_CHECKING:
     from rich.console import RenderableType
     from rich.live import Live
@@ -106,13 +108,12 @@ class TransferDisplay:
     def _start_live_display(self) -> None:
         if self._live_display is not None:
             return
-        from rich.console import Console
         from rich.live import Live
         from rich.spinner import Spinner
 
-        console = Console(
-            file=self._stream, no_color=not self._is_color, highlight=False, markup=False
-        )
+        from dray.utils.rich_console import EscapingConsole
+
+        console = EscapingConsole(self._stream, no_color=not self._is_color)
         spinner = Spinner("dots")
         self._live_display = Live(
             console=console,
@@ -131,7 +132,7 @@ class TransferDisplay:
         for image, transfer in self._transfers_by_image.items():
             mark = Text("✔", "green") if transfer.is_finished else spinner
             line = Text.assemble(
-                f"{transfer.verb} ", (image, "bold"), f" {transfer.format_progress()}"
+                f"{transfer.verb} ", (escape_line(image), "bold"), f" {transfer.format_progress()}"
             )
             table.add_row(mark, line)
         return table

@@ -71,6 +71,23 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
+async def test_a_containers_error_cannot_control_the_terminal() -> None:
+    """It is shown with escapes."""
+    text = "no such file: \x1b]0;title\x9b\u202e"
+    event = Event(1, 60.0, EventKind.SERVICE, EventLevel.INFO, "shop/web", text, text)
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await client.apply_project(project_of(a_service("web")))
+        await made.assign({1: [a_task(1)]})
+        await made.write(events(event))
+        made.report(replace(running(a_task(1)), state=AttemptState.REJECTED, reason=text))
+        made.lead()
+        for words in (("ps", "-p", "shop"), ("events", "-p", "shop"), ("explain", "shop/web")):
+            _, out, _ = await typed(made, *words)
+            assert r"\u001b]0;title\u009b\u202e" in out, words
+            assert out.replace("\n", "").isprintable()
+
+
 async def test_stopped_services_come_back_with_their_replicas() -> None:
     """What runs on every node cannot be stopped, and is told."""
     async with cluster() as made, made.client() as client:

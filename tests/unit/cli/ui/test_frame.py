@@ -67,6 +67,13 @@ def test_texts_of_users_do_not_reach_the_terminal() -> None:
     assert shown.isprintable()
 
 
+def test_no_line_of_a_frame_has_control_characters() -> None:
+    """Not even the header, which shows pasted text."""
+    session = a_session(PageKind.TASKS)
+    session.page.filter_text = "\x1b]0;title\x07\x9b\u202e"
+    assert "".join(picture(session, 200)).isprintable()
+
+
 def test_a_lost_connection_is_a_note_at_the_foot() -> None:
     """What was known stays on the screen."""
     session = a_session()

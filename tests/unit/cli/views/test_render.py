@@ -93,7 +93,7 @@ def test_a_pipe_gets_whole_lines() -> None:
 
 
 @pytest.mark.parametrize(
-    "cells", [("web", ""), ("schlüssel: 店", "x"), ("[bold]\x1b", "bell\x07"), ("two\nlines", "\t")]
+    "cells", [("web", ""), ("schlüssel: 店", "x"), ("[bold]", ":bell:"), ("two\nlines", "\t")]
 )
 def test_a_pipe_gets_what_rich_would_draw(cells: tuple[str, str]) -> None:
     """Without rich, the same characters come out as with it."""
@@ -102,9 +102,7 @@ def test_a_pipe_gets_what_rich_would_draw(cells: tuple[str, str]) -> None:
     write_view(_Shown(table), OutputFormat.TABLE, stream)
     drawn = io.StringIO()
     Console(file=drawn, width=PIPED_OUTPUT_WIDTH, color_system=None).print(to_rich_table(table))
-    # Rich gives no width to control characters, which shifts its columns.
-    plain = str.split if "\x1b" in cells[0] else str.rstrip
-    ours, its = (list(map(plain, each.getvalue().splitlines())) for each in (stream, drawn))
+    ours, its = (list(map(str.rstrip, each.getvalue().splitlines())) for each in (stream, drawn))
     assert ours == its
 
 
