@@ -75,6 +75,10 @@ def test_a_task_that_mounts_the_socket(lab_factory: LabFactory) -> None:
             "false",
         ]
 
+        for read in ("cp $(hostname):/etc/hosts -", "export $(hostname)", "save dray-test/web:1"):
+            script = f"docker {read} >/dev/null"
+            assert "read-only" in said(second, "ask", "sh", "-c", script, fails=True)
+
         scale = ("docker", "service", "scale", "-d", "shop_ask=0")
         assert "this socket is read-only" in said(second, "ask", *scale, fails=True)
         (served,) = pids_of(second, "docker-api")
