@@ -51,6 +51,7 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "stop": "stop services without removing them",
         "start": "start stopped services again",
         "restart": "replace all containers of services with new ones",
+        "sync": "deploy a project from a git branch on every push",
         "history": "list the revisions of a service",
         "diff": "show the differences between two revisions",
         "revert": "roll back a service, or a project's last deployment",

@@ -50,6 +50,7 @@ from dray.scheduler.store.core.records import (
     SchedulerRecord,
     StagedRecord,
     StagedWrite,
+    SyncRecord,
     TokenRecord,
 )
 from dray.scheduler.store.etcd import EtcdCredentials, EtcdStore
@@ -350,6 +351,9 @@ def _convert_value(item: Item, stores: MigrationStores, generation: int) -> byte
         if kind is KeyKind.INGRESS_KEY:
             key = stores.old_sealer.unseal_ingress_key(decode_as(item, IngressKey))
             return encode(stores.new_sealer.seal_ingress_key(key))
+        if kind is KeyKind.SYNC:
+            sync = stores.old_sealer.unseal_sync(decode_as(item, SyncRecord))
+            return encode(stores.new_sealer.seal_sync(sync))
         if kind is KeyKind.ASSIGNMENT:
             assignment = decode_as(item, Assignment)
             return encode(dataclasses.replace(assignment, epoch=Epoch(generation, 0)))

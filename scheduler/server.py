@@ -44,6 +44,7 @@ from dray.scheduler.api.context import ApiEnvironment
 from dray.scheduler.api.core.sealing import NO_SEALER, Sealer, read_keys
 from dray.scheduler.api.managers import ManagerService, compare_generations
 from dray.scheduler.api.service import SERVICE_NAME, ClusterService
+from dray.scheduler.api.syncs import SyncHandlers
 from dray.scheduler.backups.daily import BackupConfig, DailyBackups
 from dray.scheduler.gc_tuning import unfreeze_all
 from dray.scheduler.ingress.certificates import CertificateIssuer as IngressCertificates
@@ -82,6 +83,8 @@ from dray.scheduler.store.etcd.members import EtcdMembershipClient
 from dray.scheduler.store.etcd.space_recovery import run_space_recovery
 from dray.scheduler.store.interface import Store
 from dray.scheduler.store.mirror import StoreCache
+from dray.scheduler.sync.loop import run_syncs
+from dray.scheduler.sync.worker import SyncContext
 from dray.tls import (
     Tls,
     TlsFiles,
@@ -137,6 +140,7 @@ class Server:
         self._started_unix_s = self._clock.unix_s()
         self._etcd_clients: weakref.WeakSet[EtcdStore] = weakref.WeakSet()
         self._etcd_tls: Tls | None = None  # the current client certificate for etcd
+        self._syncs: SyncHandlers | None = None  # once the API is served
         self._generation_checker: GenerationChecker | None = None  # only with a managed etcd
 
     async def run(self) -> None:
@@ -394,6 +398,7 @@ class Server:
         )
         api = ClusterService(environment, channel_to)
         api.add_to(bound.server)
+        self._syncs = api.syncs
         parts.nodes.add_to(bound.server, callers)
         if self._generation_checker is not None:
             ManagerService(
@@ -443,6 +448,7 @@ class Server:
         )
         supervisor.add("news", lambda: self._refresh_status(parts))
         supervisor.add("etcd space", lambda: self._recover_etcd_space(parts, state_file))
+        self._add_webhooks(supervisor)
         secrets_keys = parts.secrets_keys
         if secrets_keys is not None:
             supervisor.add("secrets keys", lambda: secrets_keys.run(parts.mirror, self._clock))
@@ -541,6 +547,7 @@ class Server:
         supervisor.add("scaling", lambda: self._new_scaling_loop(parts, term).run())
         self._add_rebalancing(supervisor, parts, term)
         self._add_ingress(supervisor, parts, term, streams)
+        self._add_syncs(supervisor, term)
         self._add_store_maintenance(supervisor, parts, term)
         loading = asyncio.create_task(asyncio.to_thread(_import_numpy), name="load arrays")
         try:
@@ -551,6 +558,21 @@ class Server:
             parts.leadership.end_term()
             parts.nodes.end_term()
             unfreeze_all()
+
+    def _add_syncs(self, supervisor: LoopSupervisor, term: LeaderTerm) -> None:
+        """Add the leader's loop that deploys from git."""
+        assert self._syncs is not None
+        directory, hosts = self._settings.data_dir / "sync-repositories", self._settings.sync_hosts
+        context = SyncContext(self._syncs, term.fence, directory, hosts.split())
+        supervisor.add("syncs", lambda: run_syncs(context))
+
+    def _add_webhooks(self, supervisor: LoopSupervisor) -> None:
+        """Add the server for the webhooks of syncs, if it has an address."""
+        if (address := self._settings.sync_webhook_listen) is not None:
+            from dray.scheduler.sync.webhooks import WebhookServer
+
+            assert self._syncs is not None
+            supervisor.add("webhooks", partial(WebhookServer(self._syncs.environment).run, address))
 
     def _add_store_maintenance(
         self, supervisor: LoopSupervisor, parts: _Components, term: LeaderTerm

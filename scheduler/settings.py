@@ -144,6 +144,18 @@ class SchedulerSettings(DaemonSettings):
         "it has the rights of the scheduler.",
     )
 
+    sync_hosts: str = Field(
+        "",
+        max_length=4_096,
+        description="Git servers with private addresses that the syncs of non-admins may use, the "
+        'same for all schedulers: "git.internal 192.0.2.0/24 *.example.com". Danger: any user who '
+        "may deploy can make the leader connect to these.",
+    )
+    sync_webhook_listen: AddressAndPort | None = Field(
+        None,
+        description="Address on which to receive the push webhooks of syncs, over plain HTTP. "
+        "Without it, syncs only poll.",
+    )
     prometheus_hosts: str = Field(
         "",
         max_length=4_096,

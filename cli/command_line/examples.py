@@ -43,6 +43,11 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
         "dray diff shop/web": "show what the newest revision changed",
         "dray diff shop/web 2 5": "compare revision 2 with revision 5",
     },
+    "sync": {
+        "dray sync add https://example.com/shop.git": "deploy shop from the branch main",
+        "dray sync ls": "show commits, errors and drift",
+        "dray sync run --force shop": "overwrite manual changes",
+    },
     "revert": {
         "dray revert shop/web": "roll back to the last revision that worked",
         "dray revert shop/web 3": "roll back to revision 3",

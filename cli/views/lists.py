@@ -301,6 +301,8 @@ class HistoryView:
             record, self.revisions
         ):
             notes.append("never served")
+        if record.git_commit:
+            notes.append(f"commit {record.git_commit[:8]}")
         if record.reverted_from:
             notes.append(f"reverted to {record.reverted_from}")
         return notes
@@ -337,6 +339,7 @@ class HistoryView:
                 "revision": int(revision.revision),
                 "created": format_timestamp(revision.created_unix_s),
                 "by": revision.by,
+                "git_commit": revision.git_commit,
                 "image": revision.spec.task.container.image.reference,
                 "image_digest": revision.spec.image_pin.digest if revision.spec.image_pin else None,
                 "mode": enum_name(revision.spec.mode.kind),

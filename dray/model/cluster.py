@@ -143,6 +143,7 @@ class ServiceRecord:
         outcome: Whether it served, recorded when the next revision replaced it.
         socket_users: Its tasks use Docker's socket with the rights that all of these have;
             empty: those of `by`.
+        git_commit: The commit that a sync deployed it from; empty: no sync created it.
     """
 
     project: str
@@ -156,6 +157,7 @@ class ServiceRecord:
     is_restart: bool = False
     outcome: RevisionOutcome = RevisionOutcome.UNKNOWN
     socket_users: tuple[SocketUser, ...] = ()
+    git_commit: str = ""
 
     @property
     def spec_entry(self) -> TaskSpecEntry:

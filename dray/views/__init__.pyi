@@ -144,6 +144,15 @@ from .streams import StreamLogsResponse as StreamLogsResponse
 from .streams import TaskTarget as TaskTarget
 from .streams import TerminalSize as TerminalSize
 from .streams import VolumeTarget as VolumeTarget
+from .syncs import ListSyncsResponse as ListSyncsResponse
+from .syncs import PauseSyncResponse as PauseSyncResponse
+from .syncs import RemoveSyncResponse as RemoveSyncResponse
+from .syncs import RunSyncResponse as RunSyncResponse
+from .syncs import SetSyncResponse as SetSyncResponse
+from .syncs import Sync as Sync
+from .syncs import SyncCredentials as SyncCredentials
+from .syncs import SyncSpec as SyncSpec
+from .syncs import SyncState as SyncState
 from .tasks import GetTaskResponse as GetTaskResponse
 from .tasks import JobResult as JobResult
 from .tasks import ListTasksResponse as ListTasksResponse

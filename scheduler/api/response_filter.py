@@ -32,6 +32,7 @@ _PROJECT_BY_TYPE: Final[Mapping[str, Callable[[Any], str]]] = {
     "Service": lambda service: service.record.project,
     "Task": lambda task: task.slot.project,
     "Job": lambda job: job.project,
+    "Sync": lambda sync: sync.project,
     "Orphan": lambda orphan: orphan.slot.project,
     "PlannedAction": lambda action: action.slot.project,
     "PendingExplanation": lambda pending: pending.slots[0].project if pending.slots else "",

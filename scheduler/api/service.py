@@ -31,6 +31,7 @@ from dray.scheduler.api.rebalancing import RebalancingHandlers
 from dray.scheduler.api.secrets_keys import SecretsKeyHandlers
 from dray.scheduler.api.streams.relayed import StreamHandlers
 from dray.scheduler.api.streams.watch import WatchHandler
+from dray.scheduler.api.syncs import SyncHandlers
 from dray.scheduler.api.writes.commit import Committer
 from dray.scheduler.api.writes.handlers import WriteHandlers
 
@@ -67,11 +68,13 @@ class ClusterService:
         deployer = ComposeDeployer(
             environment, states, self._middleware, reads, writes, self._stream_handlers
         )
+        self.syncs = SyncHandlers(environment, states, writes, deployer)
         self._unary_rpcs = (
             UnaryRpc("ApplyCompose", partial(apply_compose, deployer), authorizes_project=True),
             UnaryRpc("GetProject", self._large_projects.get_project, prefers_leader=True),
             UnaryRpc("GetIngress", IngressHandler(states).get_ingress, prefers_leader=True),
             *_state_rpcs(reads, writes),
+            *_sync_rpcs(self.syncs),
             *_diagnostic_rpcs(environment, states, previews),
             *_membership_rpcs(admission),
             *DeployKeyHandlers(environment, states, writes).list_rpcs(),
@@ -197,6 +200,17 @@ def _membership_rpcs(admission: MembershipHandlers) -> tuple[UnaryRpc, ...]:
         UnaryRpc("SetUser", admission.set_user),
         UnaryRpc("ListUsers", admission.list_users),
         UnaryRpc("RemoveUser", admission.remove_user),
+    )
+
+
+def _sync_rpcs(syncs: SyncHandlers) -> tuple[UnaryRpc, ...]:
+    """Return the RPCs of syncs. The leader accepts a new one, since it must be able to run it."""
+    return (
+        UnaryRpc("SetSync", syncs.set_sync, needs_leader=True),
+        UnaryRpc("ListSyncs", syncs.list_syncs, prefers_leader=True),
+        UnaryRpc("PauseSync", syncs.pause_sync),
+        UnaryRpc("RunSync", syncs.run_sync),
+        UnaryRpc("RemoveSync", syncs.remove_sync),
     )
 
 

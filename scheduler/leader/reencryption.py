@@ -16,7 +16,7 @@ from dray.scheduler.access.core.secrets_keys import (
 from dray.scheduler.api.core.sealing import Sealer
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import CA_KEY, SEALING_KEYS_KEY, KeyKind, prefix_of
-from dray.scheduler.store.core.records import AuthorityRecord, ContentRecord, IngressKey
+from dray.scheduler.store.core.records import AuthorityRecord, ContentRecord, IngressKey, SyncRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Put, Store, Txn
 from dray.scheduler.store.mirror import StoreCache
@@ -82,6 +82,8 @@ async def _reencrypt_value(store: Store, name: str, sealer: Sealer, fence: Compa
         value = encode(
             sealer.seal_ingress_key(sealer.unseal_ingress_key(decode_as(item, IngressKey)))
         )
+    elif name.startswith(prefix_of(KeyKind.SYNC)):
+        value = encode(sealer.seal_sync(sealer.unseal_sync(decode_as(item, SyncRecord))))
     else:
         value = encode(sealer.seal(sealer.unseal(decode_as(item, ContentRecord))))
     compare = Compare(name, CompareField.MOD_REVISION, item.mod_revision)

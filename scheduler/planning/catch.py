@@ -1,4 +1,4 @@
-"""Catches any exception from a call and returns it; the only catch-all in the scheduler.
+"""Catches any exception from a call and returns it; the only catch-all in planning.
 
 A bug triggered by one project, node or report must not stop the others. The caller skips that one,
 logs the error with its traceback, and continues.

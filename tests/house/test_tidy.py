@@ -14,7 +14,9 @@ MODULE_LINES_MAX: Final = (
     1_000  # an alarm: a file has one job, and is split when it grows a second one
 )
 # Functions that may catch everything: who calls them goes on without what failed, and says so.
-SUPERVISORS: Final = frozenset({("scheduler/planning/catch.py", "call_catching_errors")})
+SUPERVISORS: Final = frozenset(
+    {("scheduler/planning/catch.py", "call_catching_errors"), ("scheduler/sync/worker.py", "run")}
+)
 BROAD: Final = frozenset({"Exception", "BaseException"})
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef

@@ -220,6 +220,58 @@ ROLLOUT_STATE_ROLLED_BACK: RolloutState.ValueType  # 5
 """The old revision is back."""
 Global___RolloutState: _TypeAlias = RolloutState  # noqa: Y015
 
+class _SyncState:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _SyncStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_SyncState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    SYNC_STATE_UNSPECIFIED: _SyncState.ValueType  # 0
+    """Never sent."""
+    SYNC_STATE_UNKNOWN: _SyncState.ValueType  # 1
+    """There is no leader, so nothing is polled or observed."""
+    SYNC_STATE_PENDING: _SyncState.ValueType  # 2
+    """A requested run has not finished."""
+    SYNC_STATE_PROGRESSING: _SyncState.ValueType  # 3
+    """The commit is applied, and its services have not converged."""
+    SYNC_STATE_SYNCED: _SyncState.ValueType  # 4
+    """The branch's newest commit runs, and all services have converged."""
+    SYNC_STATE_DRIFTED: _SyncState.ValueType  # 5
+    """The project differs from the commit."""
+    SYNC_STATE_ROLLED_BACK: _SyncState.ValueType  # 6
+    """The commit was rolled back, and is not retried."""
+    SYNC_STATE_FAILED: _SyncState.ValueType  # 7
+    """A rollout, service or job of the commit has failed."""
+    SYNC_STATE_ERROR: _SyncState.ValueType  # 8
+    """The branch cannot be fetched, or its commit was refused."""
+    SYNC_STATE_PAUSED: _SyncState.ValueType  # 9
+    """A user has paused it."""
+
+class SyncState(_SyncState, metaclass=_SyncStateEnumTypeWrapper):
+    """The state of a sync."""
+
+SYNC_STATE_UNSPECIFIED: SyncState.ValueType  # 0
+"""Never sent."""
+SYNC_STATE_UNKNOWN: SyncState.ValueType  # 1
+"""There is no leader, so nothing is polled or observed."""
+SYNC_STATE_PENDING: SyncState.ValueType  # 2
+"""A requested run has not finished."""
+SYNC_STATE_PROGRESSING: SyncState.ValueType  # 3
+"""The commit is applied, and its services have not converged."""
+SYNC_STATE_SYNCED: SyncState.ValueType  # 4
+"""The branch's newest commit runs, and all services have converged."""
+SYNC_STATE_DRIFTED: SyncState.ValueType  # 5
+"""The project differs from the commit."""
+SYNC_STATE_ROLLED_BACK: SyncState.ValueType  # 6
+"""The commit was rolled back, and is not retried."""
+SYNC_STATE_FAILED: SyncState.ValueType  # 7
+"""A rollout, service or job of the commit has failed."""
+SYNC_STATE_ERROR: SyncState.ValueType  # 8
+"""The branch cannot be fetched, or its commit was refused."""
+SYNC_STATE_PAUSED: SyncState.ValueType  # 9
+"""A user has paused it."""
+Global___SyncState: _TypeAlias = SyncState  # noqa: Y015
+
 class _RebalanceGoal:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -2698,6 +2750,517 @@ class RestartServicesResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RestartServicesResponse: _TypeAlias = RestartServicesResponse  # noqa: Y015
+
+@_typing.final
+class SyncSpec(_message.Message):
+    """The git branch and the files that a project is deployed from."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    URL_FIELD_NUMBER: _builtins.int
+    BRANCH_FIELD_NUMBER: _builtins.int
+    FILES_FIELD_NUMBER: _builtins.int
+    ENV_FILES_FIELD_NUMBER: _builtins.int
+    PROFILES_FIELD_NUMBER: _builtins.int
+    INTERVAL_S_FIELD_NUMBER: _builtins.int
+    REMOVE_ORPHANS_FIELD_NUMBER: _builtins.int
+    ALLOW_IGNORED_FIELD_NUMBER: _builtins.int
+    url: _builtins.str
+    """The repository, without a password."""
+    branch: _builtins.str
+    """The branch; by default "main"."""
+    interval_s: _builtins.float
+    """Time between two polls, from 1 s to a day; by default 5 s."""
+    remove_orphans: _builtins.bool
+    """Remove the services that a fast-forward commit deletes from the files."""
+    allow_ignored: _builtins.bool
+    """Deploy although some keys have no effect."""
+    @_builtins.property
+    def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Compose files, relative to the repository's root; empty: the usual names there."""
+
+    @_builtins.property
+    def env_files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Files with variables instead of `.env`, relative to the repository's root."""
+
+    @_builtins.property
+    def profiles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Active profiles."""
+
+    def __init__(
+        self,
+        *,
+        url: _builtins.str = ...,
+        branch: _builtins.str | None = ...,
+        files: _abc.Iterable[_builtins.str] | None = ...,
+        env_files: _abc.Iterable[_builtins.str] | None = ...,
+        profiles: _abc.Iterable[_builtins.str] | None = ...,
+        interval_s: _builtins.float | None = ...,
+        remove_orphans: _builtins.bool = ...,
+        allow_ignored: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_branch", b"_branch", "_interval_s", b"_interval_s", "branch", b"branch", "interval_s", b"interval_s"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_branch", b"_branch", "_interval_s", b"_interval_s", "allow_ignored", b"allow_ignored", "branch", b"branch", "env_files", b"env_files", "files", b"files", "interval_s", b"interval_s", "profiles", b"profiles", "remove_orphans", b"remove_orphans", "url", b"url"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__branch: _TypeAlias = _typing.Literal["branch"]  # noqa: Y015
+    _WhichOneofArgType__branch: _TypeAlias = _typing.Literal["_branch", b"_branch"]  # noqa: Y015
+    _WhichOneofReturnType__interval_s: _TypeAlias = _typing.Literal["interval_s"]  # noqa: Y015
+    _WhichOneofArgType__interval_s: _TypeAlias = _typing.Literal["_interval_s", b"_interval_s"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__branch) -> _WhichOneofReturnType__branch | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__interval_s) -> _WhichOneofReturnType__interval_s | None: ...
+
+Global___SyncSpec: _TypeAlias = SyncSpec  # noqa: Y015
+
+@_typing.final
+class SyncCredentials(_message.Message):
+    """The secrets of a sync: encrypted at rest, never returned, at most 64 KiB together."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    USERNAME_FIELD_NUMBER: _builtins.int
+    PASSWORD_FIELD_NUMBER: _builtins.int
+    CA_CERTIFICATES_FIELD_NUMBER: _builtins.int
+    SSH_KEY_FIELD_NUMBER: _builtins.int
+    KNOWN_HOSTS_FIELD_NUMBER: _builtins.int
+    AGE_KEY_FIELD_NUMBER: _builtins.int
+    WEBHOOK_SECRET_FIELD_NUMBER: _builtins.int
+    REGISTRY_LOGINS_FIELD_NUMBER: _builtins.int
+    username: _builtins.str
+    """The user for https; empty: "git"."""
+    password: _builtins.str
+    """The password or access token for https."""
+    ca_certificates: _builtins.str
+    """CAs of the https server, PEM; empty: the system's."""
+    ssh_key: _builtins.str
+    """A private key without a passphrase."""
+    known_hosts: _builtins.str
+    """The ssh server's host keys, in OpenSSH's format."""
+    age_key: _builtins.str
+    """The age identities that decrypt SOPS files."""
+    webhook_secret: _builtins.str
+    """Authenticates webhooks; empty: they are refused."""
+    @_builtins.property
+    def registry_logins(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
+        """Entries of Docker's `auths` as JSON, by registry."""
+
+    def __init__(
+        self,
+        *,
+        username: _builtins.str = ...,
+        password: _builtins.str = ...,
+        ca_certificates: _builtins.str = ...,
+        ssh_key: _builtins.str = ...,
+        known_hosts: _builtins.str = ...,
+        age_key: _builtins.str = ...,
+        webhook_secret: _builtins.str = ...,
+        registry_logins: _abc.Iterable[_types_pb2.StringPair] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_key", b"age_key", "ca_certificates", b"ca_certificates", "known_hosts", b"known_hosts", "password", b"password", "registry_logins", b"registry_logins", "ssh_key", b"ssh_key", "username", b"username", "webhook_secret", b"webhook_secret"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SyncCredentials: _TypeAlias = SyncCredentials  # noqa: Y015
+
+@_typing.final
+class Sync(_message.Message):
+    """A project that follows a git branch, and its status."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROJECT_FIELD_NUMBER: _builtins.int
+    SPEC_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    COMMIT_FIELD_NUMBER: _builtins.int
+    HEAD_COMMIT_FIELD_NUMBER: _builtins.int
+    DEPLOYED_UNIX_S_FIELD_NUMBER: _builtins.int
+    PROBLEMS_FIELD_NUMBER: _builtins.int
+    DRIFT_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The project."""
+    state: Global___SyncState.ValueType
+    """Its state."""
+    user: _builtins.str
+    """The user whose rights it has; empty in a cluster without users."""
+    commit: _builtins.str
+    """The last commit that was applied, or needed no change; empty: none."""
+    head_commit: _builtins.str
+    """The newest commit that was seen on the branch; empty: none."""
+    deployed_unix_s: _builtins.float
+    """When the sync last applied the project; 0: never."""
+    revision: _builtins.int
+    """Store revision of the sync."""
+    @_builtins.property
+    def spec(self) -> Global___SyncSpec:
+        """What it follows."""
+
+    @_builtins.property
+    def problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Errors, and why services have not converged; at most 20."""
+
+    @_builtins.property
+    def drift(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """How the project differs from `commit`; at most 20."""
+
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Warnings about the files of `commit`; at most 20."""
+
+    def __init__(
+        self,
+        *,
+        project: _builtins.str = ...,
+        spec: Global___SyncSpec | None = ...,
+        state: Global___SyncState.ValueType = ...,
+        user: _builtins.str = ...,
+        commit: _builtins.str = ...,
+        head_commit: _builtins.str = ...,
+        deployed_unix_s: _builtins.float = ...,
+        problems: _abc.Iterable[_builtins.str] | None = ...,
+        drift: _abc.Iterable[_builtins.str] | None = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "deployed_unix_s", b"deployed_unix_s", "drift", b"drift", "head_commit", b"head_commit", "problems", b"problems", "project", b"project", "revision", b"revision", "spec", b"spec", "state", b"state", "user", b"user", "warnings", b"warnings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Sync: _TypeAlias = Sync  # noqa: Y015
+
+@_typing.final
+class SetSyncRequest(_message.Message):
+    """Adds a sync, or replaces one with all its credentials."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    SPEC_FIELD_NUMBER: _builtins.int
+    CREDENTIALS_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    REPLACE_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The project."""
+    user: _builtins.str
+    """The user whose rights it has; empty: the caller. Only an admin may name another."""
+    replace: _builtins.bool
+    """Proceed although the project, or a sync of it, exists."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written. `if_revision` is the sync's."""
+
+    @_builtins.property
+    def spec(self) -> Global___SyncSpec:
+        """What it follows."""
+
+    @_builtins.property
+    def credentials(self) -> Global___SyncCredentials:
+        """Its secrets."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        project: _builtins.str = ...,
+        spec: Global___SyncSpec | None = ...,
+        credentials: Global___SyncCredentials | None = ...,
+        user: _builtins.str = ...,
+        replace: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["credentials", b"credentials", "header", b"header", "spec", b"spec", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["credentials", b"credentials", "header", b"header", "project", b"project", "replace", b"replace", "spec", b"spec", "user", b"user", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetSyncRequest: _TypeAlias = SetSyncRequest  # noqa: Y015
+
+@_typing.final
+class SetSyncResponse(_message.Message):
+    """Confirms that a sync is stored."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    """Store revision of the write."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetSyncResponse: _TypeAlias = SetSyncResponse  # noqa: Y015
+
+@_typing.final
+class ListSyncsRequest(_message.Message):
+    """Asks for syncs."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Only this project's; empty: all."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        project: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListSyncsRequest: _TypeAlias = ListSyncsRequest  # noqa: Y015
+
+@_typing.final
+class ListSyncsResponse(_message.Message):
+    """The syncs that the caller may see."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    SYNCS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def syncs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Sync]:
+        """Sorted by project; at most 100."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        syncs: _abc.Iterable[Global___Sync] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "syncs", b"syncs"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListSyncsResponse: _TypeAlias = ListSyncsResponse  # noqa: Y015
+
+@_typing.final
+class PauseSyncRequest(_message.Message):
+    """Pauses or resumes a sync."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    IS_PAUSED_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Its project."""
+    is_paused: _builtins.bool
+    """False: resume it."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written. `if_revision` is the sync's."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        project: _builtins.str = ...,
+        is_paused: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_paused", b"is_paused", "project", b"project", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PauseSyncRequest: _TypeAlias = PauseSyncRequest  # noqa: Y015
+
+@_typing.final
+class PauseSyncResponse(_message.Message):
+    """Confirms that a sync is paused or resumed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PauseSyncResponse: _TypeAlias = PauseSyncResponse  # noqa: Y015
+
+@_typing.final
+class RunSyncRequest(_message.Message):
+    """Makes a sync fetch its branch now."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Its project."""
+    force: _builtins.bool
+    """Apply the commit even if it is unchanged or was rolled back; this overwrites drift."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written. `if_revision` is the sync's."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        project: _builtins.str = ...,
+        force: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "header", b"header", "project", b"project", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RunSyncRequest: _TypeAlias = RunSyncRequest  # noqa: Y015
+
+@_typing.final
+class RunSyncResponse(_message.Message):
+    """Confirms the request; the sync is pending until it has run."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    """Store revision of the write."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RunSyncResponse: _TypeAlias = RunSyncResponse  # noqa: Y015
+
+@_typing.final
+class RemoveSyncRequest(_message.Message):
+    """Removes a sync."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Its project, which keeps running."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written. `if_revision` is the sync's."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        project: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RemoveSyncRequest: _TypeAlias = RemoveSyncRequest  # noqa: Y015
+
+@_typing.final
+class RemoveSyncResponse(_message.Message):
+    """Confirms that a sync is removed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RemoveSyncResponse: _TypeAlias = RemoveSyncResponse  # noqa: Y015
 
 @_typing.final
 class ListRevisionsRequest(_message.Message):

@@ -125,6 +125,31 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListJobsRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListJobsResponse.FromString,
                 _registered_method=True)
+        self.SetSync = channel.unary_unary(
+                '/dray.api.v1.ClusterService/SetSync',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSyncRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSyncResponse.FromString,
+                _registered_method=True)
+        self.ListSyncs = channel.unary_unary(
+                '/dray.api.v1.ClusterService/ListSyncs',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListSyncsRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListSyncsResponse.FromString,
+                _registered_method=True)
+        self.PauseSync = channel.unary_unary(
+                '/dray.api.v1.ClusterService/PauseSync',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.PauseSyncRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.PauseSyncResponse.FromString,
+                _registered_method=True)
+        self.RunSync = channel.unary_unary(
+                '/dray.api.v1.ClusterService/RunSync',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RunSyncRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RunSyncResponse.FromString,
+                _registered_method=True)
+        self.RemoveSync = channel.unary_unary(
+                '/dray.api.v1.ClusterService/RemoveSync',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveSyncRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveSyncResponse.FromString,
+                _registered_method=True)
         self.ListRevisions = channel.unary_unary(
                 '/dray.api.v1.ClusterService/ListRevisions',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListRevisionsRequest.SerializeToString,
@@ -525,6 +550,41 @@ class ClusterServiceServicer(object):
 
     def ListJobs(self, request, context):
         """Lists jobs with their next and last runs.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetSync(self, request, context):
+        """Keeps a project at what a git branch says.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListSyncs(self, request, context):
+        """Lists the syncs, with their states and drift.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PauseSync(self, request, context):
+        """Pauses or resumes a sync.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RunSync(self, request, context):
+        """Makes a sync fetch its branch now.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveSync(self, request, context):
+        """Removes a sync; its project keeps running.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1005,6 +1065,31 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.ListJobs,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListJobsRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListJobsResponse.SerializeToString,
+            ),
+            'SetSync': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetSync,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSyncRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSyncResponse.SerializeToString,
+            ),
+            'ListSyncs': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListSyncs,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListSyncsRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListSyncsResponse.SerializeToString,
+            ),
+            'PauseSync': grpc.unary_unary_rpc_method_handler(
+                    servicer.PauseSync,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.PauseSyncRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.PauseSyncResponse.SerializeToString,
+            ),
+            'RunSync': grpc.unary_unary_rpc_method_handler(
+                    servicer.RunSync,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RunSyncRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RunSyncResponse.SerializeToString,
+            ),
+            'RemoveSync': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveSync,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveSyncRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveSyncResponse.SerializeToString,
             ),
             'ListRevisions': grpc.unary_unary_rpc_method_handler(
                     servicer.ListRevisions,
@@ -1764,6 +1849,141 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/ListJobs',
             dray_dot_api_dot_v1_dot_cluster__pb2.ListJobsRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.ListJobsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetSync(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/SetSync',
+            dray_dot_api_dot_v1_dot_cluster__pb2.SetSyncRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.SetSyncResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListSyncs(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/ListSyncs',
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListSyncsRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListSyncsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PauseSync(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/PauseSync',
+            dray_dot_api_dot_v1_dot_cluster__pb2.PauseSyncRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.PauseSyncResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RunSync(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/RunSync',
+            dray_dot_api_dot_v1_dot_cluster__pb2.RunSyncRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.RunSyncResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveSync(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/RemoveSync',
+            dray_dot_api_dot_v1_dot_cluster__pb2.RemoveSyncRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.RemoveSyncResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -91,6 +91,16 @@ class ClusterServiceStub:
     """Ends a run early."""
     ListJobs: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListJobsRequest, _cluster_pb2.ListJobsResponse]
     """Lists jobs with their next and last runs."""
+    SetSync: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetSyncRequest, _cluster_pb2.SetSyncResponse]
+    """Keeps a project at what a git branch says."""
+    ListSyncs: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListSyncsRequest, _cluster_pb2.ListSyncsResponse]
+    """Lists the syncs, with their states and drift."""
+    PauseSync: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.PauseSyncRequest, _cluster_pb2.PauseSyncResponse]
+    """Pauses or resumes a sync."""
+    RunSync: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RunSyncRequest, _cluster_pb2.RunSyncResponse]
+    """Makes a sync fetch its branch now."""
+    RemoveSync: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveSyncRequest, _cluster_pb2.RemoveSyncResponse]
+    """Removes a sync; its project keeps running."""
     ListRevisions: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListRevisionsRequest, _cluster_pb2.ListRevisionsResponse]
     """Lists the kept revisions of a service, newest first."""
     DiffRevisions: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.DiffRevisionsRequest, _cluster_pb2.DiffRevisionsResponse]
@@ -257,6 +267,16 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Ends a run early."""
     ListJobs: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListJobsRequest, _cluster_pb2.ListJobsResponse]  # type: ignore[assignment]
     """Lists jobs with their next and last runs."""
+    SetSync: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetSyncRequest, _cluster_pb2.SetSyncResponse]  # type: ignore[assignment]
+    """Keeps a project at what a git branch says."""
+    ListSyncs: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListSyncsRequest, _cluster_pb2.ListSyncsResponse]  # type: ignore[assignment]
+    """Lists the syncs, with their states and drift."""
+    PauseSync: _aio.UnaryUnaryMultiCallable[_cluster_pb2.PauseSyncRequest, _cluster_pb2.PauseSyncResponse]  # type: ignore[assignment]
+    """Pauses or resumes a sync."""
+    RunSync: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RunSyncRequest, _cluster_pb2.RunSyncResponse]  # type: ignore[assignment]
+    """Makes a sync fetch its branch now."""
+    RemoveSync: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveSyncRequest, _cluster_pb2.RemoveSyncResponse]  # type: ignore[assignment]
+    """Removes a sync; its project keeps running."""
     ListRevisions: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListRevisionsRequest, _cluster_pb2.ListRevisionsResponse]  # type: ignore[assignment]
     """Lists the kept revisions of a service, newest first."""
     DiffRevisions: _aio.UnaryUnaryMultiCallable[_cluster_pb2.DiffRevisionsRequest, _cluster_pb2.DiffRevisionsResponse]  # type: ignore[assignment]
@@ -528,6 +548,46 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.ListJobsResponse, _abc.Awaitable[_cluster_pb2.ListJobsResponse]]:
         """Lists jobs with their next and last runs."""
+
+    @_abc_1.abstractmethod
+    def SetSync(
+        self,
+        request: _cluster_pb2.SetSyncRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.SetSyncResponse, _abc.Awaitable[_cluster_pb2.SetSyncResponse]]:
+        """Keeps a project at what a git branch says."""
+
+    @_abc_1.abstractmethod
+    def ListSyncs(
+        self,
+        request: _cluster_pb2.ListSyncsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ListSyncsResponse, _abc.Awaitable[_cluster_pb2.ListSyncsResponse]]:
+        """Lists the syncs, with their states and drift."""
+
+    @_abc_1.abstractmethod
+    def PauseSync(
+        self,
+        request: _cluster_pb2.PauseSyncRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.PauseSyncResponse, _abc.Awaitable[_cluster_pb2.PauseSyncResponse]]:
+        """Pauses or resumes a sync."""
+
+    @_abc_1.abstractmethod
+    def RunSync(
+        self,
+        request: _cluster_pb2.RunSyncRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.RunSyncResponse, _abc.Awaitable[_cluster_pb2.RunSyncResponse]]:
+        """Makes a sync fetch its branch now."""
+
+    @_abc_1.abstractmethod
+    def RemoveSync(
+        self,
+        request: _cluster_pb2.RemoveSyncRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.RemoveSyncResponse, _abc.Awaitable[_cluster_pb2.RemoveSyncResponse]]:
+        """Removes a sync; its project keeps running."""
 
     @_abc_1.abstractmethod
     def ListRevisions(

@@ -1741,6 +1741,7 @@ class ServiceRecord(_message.Message):
     IS_RESTART_FIELD_NUMBER: _builtins.int
     OUTCOME_FIELD_NUMBER: _builtins.int
     SOCKET_USERS_FIELD_NUMBER: _builtins.int
+    GIT_COMMIT_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     revision: _builtins.int
@@ -1759,6 +1760,8 @@ class ServiceRecord(_message.Message):
     """It has the content of the one before, and replaces its tasks."""
     outcome: Global___RevisionOutcome.ValueType
     """Whether it served, recorded when the next revision replaced it. Absent: not known."""
+    git_commit: _builtins.str
+    """The commit that a sync deployed it from; empty: no sync created it."""
     @_builtins.property
     def spec(self) -> _spec_pb2.ServiceSpec:
         """What was asked."""
@@ -1781,10 +1784,11 @@ class ServiceRecord(_message.Message):
         is_restart: _builtins.bool = ...,
         outcome: Global___RevisionOutcome.ValueType = ...,
         socket_users: _abc.Iterable[Global___SocketUser] | None = ...,
+        git_commit: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "created_unix_s", b"created_unix_s", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "reverted_from", b"reverted_from", "revision", b"revision", "socket_users", b"socket_users", "spec", b"spec", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "created_unix_s", b"created_unix_s", "git_commit", b"git_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "reverted_from", b"reverted_from", "revision", b"revision", "socket_users", b"socket_users", "spec", b"spec", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

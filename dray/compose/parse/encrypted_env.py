@@ -76,6 +76,6 @@ def require_resolver(resolver: SecretResolver | None, path: str) -> SecretResolv
     if resolver is None:
         raise FailedPrecondition(
             f"{path} is encrypted with SOPS, and no key is available here",
-            hint="decrypt it first, or deploy with `dray up`",
+            hint="use `dray up`, or `dray sync add --age-key`",
         )
     return resolver

@@ -24,7 +24,7 @@ from dray.scheduler.api.core.lookup import project_spec
 from dray.scheduler.api.reads.handlers import ReadHandlers
 from dray.scheduler.api.streams.relayed import StreamHandlers
 from dray.scheduler.api.writes.commit import WriteIntent
-from dray.scheduler.api.writes.handlers import WriteHandlers
+from dray.scheduler.api.writes.handlers import ApplyDrafter, WriteHandlers
 from dray.views import ApplyProjectResponse
 
 __all__ = ["ComposeDeployer"]
@@ -94,6 +94,7 @@ class ComposeDeployer:
         request: cluster_pb2.ApplyProjectRequest,
         intent: WriteIntent,
         authorize: Callable[[str], None],
+        draft_apply: ApplyDrafter | None = None,
     ) -> HandlerResult:
         """Pin and pull a project's images and apply it; the reply is an `ApplyProjectResponse`.
 
@@ -103,6 +104,7 @@ class ComposeDeployer:
                 `source`.
             intent: Makes it idempotent; its method is "ApplyProject".
             authorize: See the class.
+            draft_apply: As in `WriteHandlers.apply_spec`.
 
         Raises:
             DrayError: It was refused; with file and line if a Compose field is the cause.
@@ -117,7 +119,7 @@ class ComposeDeployer:
             if result is None:
                 project = await self._prepare_images(loaded, request, output)
                 authorize(project.name)
-                result = await self._apply_project(request, project, intent)
+                result = await self._apply_project(request, project, intent, draft_apply)
         except DrayError as error:
             _add_position(error, loaded)
             raise
@@ -141,11 +143,15 @@ class ComposeDeployer:
         return project
 
     async def _apply_project(
-        self, request: cluster_pb2.ApplyProjectRequest, project: ProjectSpec, intent: WriteIntent
+        self,
+        request: cluster_pb2.ApplyProjectRequest,
+        project: ProjectSpec,
+        intent: WriteIntent,
+        draft_apply: ApplyDrafter | None,
     ) -> HandlerResult:
         if not request.write.dry_run or self._environment.remote_leader() is None:
             await self._states.update_index()
-            return await self._writes.apply_spec(request, project, intent)
+            return await self._writes.apply_spec(request, project, intent, draft_apply)
         request.project.CopyFrom(await asyncio.to_thread(to_proto, project, spec_pb2.ProjectSpec))
         message = await self._middleware.call_leader("ApplyProject", request, _DRY_RUN_TIMEOUT_S)
         response = await asyncio.to_thread(from_proto, message, ApplyProjectResponse)

@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from dray.errors import FailedPrecondition
 from dray.model import ContentKind
-from dray.scheduler.store.core.records import ContentRecord, IngressKey
+from dray.scheduler.store.core.records import ContentRecord, IngressKey, SyncRecord
 
 __all__ = ["KEYS_MAX", "KEY_BYTES", "NO_SEALER", "Sealer", "key_number", "read_keys", "split_keys"]
 
@@ -145,6 +145,21 @@ class Sealer:
         private_key = self.unseal_bytes(record.private_key, bound_to, record.sealed_by, name)
         return dataclasses.replace(record, private_key=private_key, sealed_by=0)
 
+    def seal_sync(self, record: SyncRecord) -> SyncRecord:
+        """Encrypt the credentials of a sync for storage."""
+        credentials, number = self.seal_bytes(record.credentials, _sync_associated_data(record))
+        return dataclasses.replace(record, credentials=credentials, sealed_by=number)
+
+    def unseal_sync(self, record: SyncRecord) -> SyncRecord:
+        """Decrypt the credentials of a stored sync.
+
+        Raises:
+            FailedPrecondition: This scheduler lacks its key, or the value was tampered with.
+        """
+        name, bound_to = f"the sync of {record.project}", _sync_associated_data(record)
+        credentials = self.unseal_bytes(record.credentials, bound_to, record.sealed_by, name)
+        return dataclasses.replace(record, credentials=credentials, sealed_by=0)
+
 
 NO_SEALER: Final = Sealer()
 
@@ -166,6 +181,11 @@ def read_keys(path: Path) -> bytes:
             hint=f"create one with `head -c {KEY_BYTES} /dev/urandom`",
         )
     return keys
+
+
+def _sync_associated_data(record: SyncRecord) -> bytes:
+    # With the URL, so that editing the store cannot send the credentials to another server.
+    return f"sync {record.project} {record.spec.url}".encode()
 
 
 def _key_associated_data(record: IngressKey) -> bytes:

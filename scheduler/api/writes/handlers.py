@@ -56,7 +56,7 @@ from dray.scheduler.api.writes.leader_reports import with_leader_reports
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Orphan, RemoveOrphansResponse, RunOptions
 
-__all__ = ["WriteHandlers", "request_id_of"]
+__all__ = ["ApplyDrafter", "WriteHandlers", "request_id_of"]
 
 _CONTENT_CONFLICT_ATTEMPTS_MAX: Final = 5
 _INLINE_SERVICES_MAX: Final = 100  # drafted on the event loop, in about 20 ms
@@ -64,6 +64,7 @@ _INLINE_QUOTA_SERVICES_MAX: Final = 10_000  # summed on the event loop, in about
 _DRY_RUN_ACTIONS_MAX: Final = 10_000  # of a reply to a dry run
 _READ_YOUR_WRITE_TIMEOUT_S: Final = 2.0  # wait for the mirror to show a write
 _DraftMaker: TypeAlias = Callable[[Snapshot, WriteContext], Draft]
+ApplyDrafter: TypeAlias = Callable[[Snapshot, projects.ApplyRequest, WriteContext], Draft]
 
 
 class _ContentsChangedError(RevisionConflict):
@@ -102,7 +103,11 @@ class WriteHandlers:
         )
 
     async def apply_spec(
-        self, request: cluster_pb2.ApplyProjectRequest, spec: ProjectSpec, intent: WriteIntent
+        self,
+        request: cluster_pb2.ApplyProjectRequest,
+        spec: ProjectSpec,
+        intent: WriteIntent,
+        draft_apply: ApplyDrafter | None = None,
     ) -> HandlerResult:
         """Apply the project `spec`, or preview the result.
 
@@ -110,10 +115,12 @@ class WriteHandlers:
             request: How it is applied; its own `project` is not looked at.
             spec: The project.
             intent: What makes the call one that may be repeated.
+            draft_apply: Wraps `projects.apply_project`, and runs in a thread.
         """
         has_templates = any(config.template_driver for config in spec.configs)
         has_templates |= any(secret.template_driver for secret in spec.secrets)
         is_large = has_templates or self._needs_thread(spec.name, spec.services)
+        is_large |= draft_apply is not None
         if is_large and not request.is_partial:
             await asyncio.to_thread(check_project, spec)
         elif not request.is_partial:  # else it is checked with the rest of the project
@@ -121,7 +128,7 @@ class WriteHandlers:
         for _ in range(_CONTENT_CONFLICT_ATTEMPTS_MAX):
             try:
                 return await self._store_contents_and_apply(
-                    request, spec, intent, is_large=is_large
+                    request, spec, intent, draft_apply or projects.apply_project, is_large=is_large
                 )
             except _ContentsChangedError:
                 continue  # compare with what is there now
@@ -135,6 +142,7 @@ class WriteHandlers:
         request: cluster_pb2.ApplyProjectRequest,
         spec: ProjectSpec,
         intent: WriteIntent,
+        draft_apply: ApplyDrafter,
         *,
         is_large: bool,
     ) -> HandlerResult:
@@ -170,7 +178,7 @@ class WriteHandlers:
             )
             if _content_refs_of(snapshot, spec.name) != before or not is_kept:
                 raise _ContentsChangedError("the project's contents have changed")
-            return projects.apply_project(snapshot, wanted, call)
+            return draft_apply(snapshot, wanted, call)
 
         return await self.commit_or_dry_run(request, draft, intent=intent, is_large=is_large)
 

@@ -67,6 +67,7 @@ StoredValue: TypeAlias = (
     | records.MovesRecord
     | records.RebalancingRecord
     | records.StagedRecord
+    | records.SyncRecord
     | records.TokenRecord
     | records.VolumePin
     | str
@@ -81,6 +82,7 @@ RECORD_CLASSES: Final[dict[KeyKind, type]] = {
     KeyKind.LEADER: records.LeaderRecord,
     KeyKind.SCHEDULER: records.SchedulerRecord,
     KeyKind.PROJECT: records.ProjectRecord,
+    KeyKind.SYNC: records.SyncRecord,
     KeyKind.SERVICE: ServiceRecord,
     KeyKind.REVISION: ServiceRecord,
     KeyKind.CONTENT: records.ContentRecord,

@@ -56,6 +56,7 @@ __all__ = [
     "service_key",
     "staged_change_key",
     "subnet_key",
+    "sync_key",
     "token_key",
     "user_key",
     "vip_key",
@@ -92,6 +93,7 @@ class KeyKind(enum.Enum):
     LEADER = "leader"
     SCHEDULER = "schedulers"
     PROJECT = "projects"
+    SYNC = "syncs"
     SERVICE = "services"
     REVISION = "revisions"
     CONTENT = "contents"
@@ -131,6 +133,7 @@ _PART_COUNTS: Final[dict[KeyKind, int]] = {
     KeyKind.LEADER: 0,
     KeyKind.SCHEDULER: 1,
     KeyKind.PROJECT: 1,
+    KeyKind.SYNC: 1,
     KeyKind.SERVICE: 2,
     KeyKind.REVISION: 3,
     KeyKind.CONTENT: 4,
@@ -191,6 +194,11 @@ def scheduler_key(scheduler_id: SchedulerId) -> str:
 def project_key(project: str) -> str:
     """Return the key of a project's `ProjectRecord`."""
     return _build_key(KeyKind.PROJECT, (project,))
+
+
+def sync_key(project: str) -> str:
+    """Return the key of a project's `SyncRecord`."""
+    return _build_key(KeyKind.SYNC, (project,))
 
 
 def service_key(service: ServiceKey) -> str:

@@ -24,7 +24,14 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId
-from dray.views import DeployKey, JoinToken, RebalanceGoal, RebalanceSettings, RolloutState
+from dray.views import (
+    DeployKey,
+    JoinToken,
+    RebalanceGoal,
+    RebalanceSettings,
+    RolloutState,
+    SyncSpec,
+)
 
 __all__ = [
     "ApplyUndo",
@@ -62,6 +69,9 @@ __all__ = [
     "SigningKey",
     "StagedRecord",
     "StagedWrite",
+    "SyncDeployment",
+    "SyncRecord",
+    "SyncedService",
     "TaskMove",
     "TokenRecord",
     "VolumeCopy",
@@ -661,6 +671,87 @@ class SealingRecord:
     keys: tuple[SealedKey, ...] = ()
     sealing: int = 0
     holders: tuple[SchedulerId, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class SyncedService:
+    """A service as a sync applied it.
+
+    Attributes:
+        name: Its name.
+        service_revision: Its revision after the apply.
+        request_id: The call that created that revision; numbers start again after `dray down`.
+        fingerprint: Digest of what counts as drift; the revision itself may be pruned.
+    """
+
+    name: str
+    service_revision: int
+    request_id: RequestId
+    fingerprint: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class SyncDeployment:
+    """The last apply of a sync, stored in the same transaction as the project.
+
+    Attributes:
+        commit: The newest commit with this content.
+        digest: Salted digest of the loaded project.
+        deployed_unix_s: When it was applied.
+        services: The services of the commit; at most 1,000.
+        warnings: The loader's warnings; at most 20.
+        request_id: The `SyncRecord.request_id` with whose settings it was loaded.
+        files: Paths of the Compose files and of their variables in the repository.
+    """
+
+    commit: str
+    digest: bytes
+    deployed_unix_s: float = 0.0
+    services: tuple[SyncedService, ...] = ()
+    warnings: tuple[str, ...] = ()
+    request_id: RequestId | None = None
+    files: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class SyncRecord:
+    """A project that follows a git branch.
+
+    Attributes:
+        project: The project.
+        spec: What it follows.
+        request_id: The call that set `spec`, `user` and `credentials`.
+        user: The user whose rights it has; empty in a cluster without users.
+        user_created_unix_s: Distinguishes that user from a later one of the same name.
+        credentials: A `SyncCredentials`, encrypted.
+        sealed_by: Number of the key that encrypted them; 0: they are not encrypted.
+        salt: Salt of `SyncDeployment.digest`.
+        is_paused: Nothing is fetched or applied.
+        requested_run: Number of the last run that a user or a webhook requested.
+        finished_run: Number of the last requested run that has finished.
+        forced_run: Number of the last run that was requested with `force`.
+        head_commit: The newest commit that was seen on the branch; empty: none.
+        problem: Why the last run failed; empty: it did not.
+        deployment: The last apply, if there was one.
+        rolled_back_commits: Commits that are not retried, oldest first; at most 100.
+    """
+
+    project: str
+    spec: SyncSpec
+    request_id: RequestId
+    user: str = ""
+    user_created_unix_s: float = 0.0
+    credentials: bytes = field(default=b"", repr=False)
+    sealed_by: int = 0
+    salt: bytes = b""
+    is_paused: bool = False
+    requested_run: int = 0
+    finished_run: int = 0
+    forced_run: int = 0
+    head_commit: str = ""
+    problem: str = ""
+    deployment: SyncDeployment | None = None
+    rolled_back_commits: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

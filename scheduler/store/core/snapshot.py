@@ -44,6 +44,7 @@ from dray.scheduler.store.core.records import (
     ScalingVerdict,
     SchedulerRecord,
     SealingRecord,
+    SyncRecord,
     TokenRecord,
     VolumePin,
 )
@@ -109,12 +110,13 @@ class Snapshot:
         moving: The target of a migration to mTLS; None: there is none.
         rebalancing: Users' rebalancing settings and requests, or None.
         moves: The leader's rebalancing state, or None.
-        sealed_by: Number of the key that encrypted each content and each key of the proxies, by key
+        sealed_by: Number of the key that encrypted each content, sync and ingress key, by key
             of the store; 0: none did.
         deploy_keys: Deploy keys by id.
         tokens: Join tokens by id.
         users: The users by name.
         ingress_keys: The keys of the cluster's proxies by name, with their certificates.
+        syncs: The git branches that projects follow, by project.
         mod_revisions: Mod revision of every existing key, for compare-and-set.
         damaged: Keys whose values cannot be read, and why. Of the other mappings only
             `mod_revisions` has them. For a damaged node `nodes` has a paused entry with its name
@@ -158,6 +160,7 @@ class Snapshot:
     tokens: Mapping[str, TokenRecord] = field(default_factory=dict)
     users: Mapping[str, User] = field(default_factory=dict)
     ingress_keys: Mapping[str, IngressKey] = field(default_factory=dict)
+    syncs: Mapping[str, SyncRecord] = field(default_factory=dict)
     mod_revisions: Mapping[str, StoreRevision] = field(default_factory=dict)
     damaged: Mapping[str, str] = field(default_factory=dict)
 

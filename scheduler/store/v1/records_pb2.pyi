@@ -1296,6 +1296,182 @@ class SealingRecord(_message.Message):
 Global___SealingRecord: _TypeAlias = SealingRecord  # noqa: Y015
 
 @_typing.final
+class SyncedService(_message.Message):
+    """A service as a sync applied it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    SERVICE_REVISION_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    FINGERPRINT_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """Its name."""
+    service_revision: _builtins.int
+    """Its revision after the apply."""
+    request_id: _builtins.bytes
+    """The call that created that revision; numbers start again after `dray down`."""
+    fingerprint: _builtins.bytes
+    """Digest of what counts as drift; the revision itself may be pruned."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        service_revision: _builtins.int = ...,
+        request_id: _builtins.bytes = ...,
+        fingerprint: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fingerprint", b"fingerprint", "name", b"name", "request_id", b"request_id", "service_revision", b"service_revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SyncedService: _TypeAlias = SyncedService  # noqa: Y015
+
+@_typing.final
+class SyncDeployment(_message.Message):
+    """The last apply of a sync, stored in the same transaction as the project."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    COMMIT_FIELD_NUMBER: _builtins.int
+    DIGEST_FIELD_NUMBER: _builtins.int
+    DEPLOYED_UNIX_S_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    FILES_FIELD_NUMBER: _builtins.int
+    commit: _builtins.str
+    """The newest commit with this content."""
+    digest: _builtins.bytes
+    """Salted digest of the loaded project."""
+    deployed_unix_s: _builtins.float
+    """When it was applied."""
+    request_id: _builtins.bytes
+    """The `SyncRecord.request_id` with whose settings it was loaded."""
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___SyncedService]:
+        """The services of the commit; at most 1,000."""
+
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The loader's warnings; at most 20."""
+
+    @_builtins.property
+    def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Paths of the Compose files and of their variables in the repository."""
+
+    def __init__(
+        self,
+        *,
+        commit: _builtins.str = ...,
+        digest: _builtins.bytes = ...,
+        deployed_unix_s: _builtins.float = ...,
+        services: _abc.Iterable[Global___SyncedService] | None = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
+        request_id: _builtins.bytes | None = ...,
+        files: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "request_id", b"request_id"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "commit", b"commit", "deployed_unix_s", b"deployed_unix_s", "digest", b"digest", "files", b"files", "request_id", b"request_id", "services", b"services", "warnings", b"warnings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__request_id: _TypeAlias = _typing.Literal["request_id"]  # noqa: Y015
+    _WhichOneofArgType__request_id: _TypeAlias = _typing.Literal["_request_id", b"_request_id"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__request_id) -> _WhichOneofReturnType__request_id | None: ...
+
+Global___SyncDeployment: _TypeAlias = SyncDeployment  # noqa: Y015
+
+@_typing.final
+class SyncRecord(_message.Message):
+    """A project that follows a git branch."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROJECT_FIELD_NUMBER: _builtins.int
+    SPEC_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    USER_CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
+    CREDENTIALS_FIELD_NUMBER: _builtins.int
+    SEALED_BY_FIELD_NUMBER: _builtins.int
+    SALT_FIELD_NUMBER: _builtins.int
+    IS_PAUSED_FIELD_NUMBER: _builtins.int
+    REQUESTED_RUN_FIELD_NUMBER: _builtins.int
+    FINISHED_RUN_FIELD_NUMBER: _builtins.int
+    FORCED_RUN_FIELD_NUMBER: _builtins.int
+    HEAD_COMMIT_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    DEPLOYMENT_FIELD_NUMBER: _builtins.int
+    ROLLED_BACK_COMMITS_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The project."""
+    request_id: _builtins.bytes
+    """The call that set `spec`, `user` and `credentials`."""
+    user: _builtins.str
+    """The user whose rights it has; empty in a cluster without users."""
+    user_created_unix_s: _builtins.float
+    """Distinguishes that user from a later one of the same name."""
+    credentials: _builtins.bytes
+    """A `SyncCredentials`, encrypted."""
+    sealed_by: _builtins.int
+    """Number of the key that encrypted them; 0: they are not encrypted."""
+    salt: _builtins.bytes
+    """Salt of `SyncDeployment.digest`."""
+    is_paused: _builtins.bool
+    """Nothing is fetched or applied."""
+    requested_run: _builtins.int
+    """Number of the last run that a user or a webhook requested."""
+    finished_run: _builtins.int
+    """Number of the last requested run that has finished."""
+    forced_run: _builtins.int
+    """Number of the last run that was requested with `force`."""
+    head_commit: _builtins.str
+    """The newest commit that was seen on the branch; empty: none."""
+    problem: _builtins.str
+    """Why the last run failed; empty: it did not."""
+    @_builtins.property
+    def spec(self) -> _cluster_pb2.SyncSpec:
+        """What it follows."""
+
+    @_builtins.property
+    def deployment(self) -> Global___SyncDeployment:
+        """The last apply, if there was one."""
+
+    @_builtins.property
+    def rolled_back_commits(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Commits that are not retried, oldest first; at most 100."""
+
+    def __init__(
+        self,
+        *,
+        project: _builtins.str = ...,
+        spec: _cluster_pb2.SyncSpec | None = ...,
+        request_id: _builtins.bytes = ...,
+        user: _builtins.str = ...,
+        user_created_unix_s: _builtins.float = ...,
+        credentials: _builtins.bytes = ...,
+        sealed_by: _builtins.int = ...,
+        salt: _builtins.bytes = ...,
+        is_paused: _builtins.bool = ...,
+        requested_run: _builtins.int = ...,
+        finished_run: _builtins.int = ...,
+        forced_run: _builtins.int = ...,
+        head_commit: _builtins.str = ...,
+        problem: _builtins.str = ...,
+        deployment: Global___SyncDeployment | None = ...,
+        rolled_back_commits: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["deployment", b"deployment", "spec", b"spec"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["credentials", b"credentials", "deployment", b"deployment", "finished_run", b"finished_run", "forced_run", b"forced_run", "head_commit", b"head_commit", "is_paused", b"is_paused", "problem", b"problem", "project", b"project", "request_id", b"request_id", "requested_run", b"requested_run", "rolled_back_commits", b"rolled_back_commits", "salt", b"salt", "sealed_by", b"sealed_by", "spec", b"spec", "user", b"user", "user_created_unix_s", b"user_created_unix_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SyncRecord: _TypeAlias = SyncRecord  # noqa: Y015
+
+@_typing.final
 class IngressKey(_message.Message):
     """A private key of the cluster's proxies, and what belongs to it."""
 

@@ -32,6 +32,8 @@ class WriteContext:
             has failed. None: unknown.
         observed_outcome: Returns a revision's outcome, judged by its tasks. None: unknown.
         task_id: The task that calls through Docker's socket; None: the user calls directly.
+        git_commit: The commit that a sync deploys; empty: the write is not a sync's.
+        extra_put: Returns a value to commit with a project's write, from the resulting snapshot.
     """
 
     request_id: RequestId
@@ -42,6 +44,8 @@ class WriteContext:
     has_service_failed: Callable[[ServiceKey], bool] | None = None
     observed_outcome: Callable[[ServiceRecord], RevisionOutcome] | None = None
     task_id: TaskId | None = None
+    git_commit: str = ""
+    extra_put: Callable[[Snapshot], Put] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -195,6 +195,7 @@ class _ProjectWrite:
             edit.reverted_from,
             self._write_context.user,
             edit.is_restart,
+            git_commit=self._write_context.git_commit,
         )
         restored = self._snapshot.service_revision(key, ServiceRevision(edit.reverted_from))
         record = assign_socket_users(
@@ -228,7 +229,8 @@ class _ProjectWrite:
         )
         if not self._changed_services and record == self._stored_project:
             reply = reply_of(self._project_revision, changes)
-            return Draft((unchanged,), (), self._snapshot, reply, self._project)
+            puts = self._build_extra_puts(self._snapshot)
+            return Draft((unchanged,), puts, self._snapshot, reply, self._project)
         in_use = self._write_context.revisions_in_use or self._kept_revisions
         # An address that was just chosen may be one that was taken for the service before.
         static = static_address_claims(
@@ -262,6 +264,7 @@ class _ProjectWrite:
         )
         if user is not None and self._increases_quota_usage:
             guards.append(Put(user_key(user.name), encode(user)))
+        guards += self._build_extra_puts(after)
         operations = (put, *guards, *services, *self._address_writes(self._changed_address_owners))
         draft = Draft(
             (unchanged, *self._guard_compares(self._changed_address_owners)),
@@ -302,6 +305,10 @@ class _ProjectWrite:
             request_id=self._write_context.request_id,
             by=self._write_context.user,
         )
+
+    def _build_extra_puts(self, after: Snapshot) -> tuple[Put, ...]:
+        extra_put = self._write_context.extra_put
+        return () if extra_put is None else (extra_put(after),)
 
     def _split_into_staged(
         self, draft: Draft, first: tuple[Operation, ...], others: tuple[Operation, ...]

@@ -1,0 +1,73 @@
+"""Formats the syncs of projects: their branches, commits, states and drift."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from dray.cli.views.tables import Table
+from dray.cli.views.text import enum_name, format_age, format_timestamp
+
+if TYPE_CHECKING:
+    from dray.views import Sync
+
+__all__ = ["SyncsView", "format_state"]
+
+
+def format_state(sync: Sync) -> str:
+    """Return the state of a sync in words."""
+    return sync.state.name.lower().replace("_", " ")
+
+
+@dataclass(frozen=True, slots=True)
+class SyncsView:
+    """Syncs by project; `now_s` is the wall clock."""
+
+    syncs: Sequence[Sync]
+    now_s: float
+
+    def table(self) -> Table:
+        """Return one row per sync."""
+        return Table(
+            ("PROJECT", "REPOSITORY", "BRANCH", "USER", "COMMIT", "DEPLOYED", "STATE", "NOTE"),
+            tuple(
+                (
+                    sync.project,
+                    sync.spec.url,
+                    sync.spec.branch,
+                    sync.user,
+                    sync.commit[:8],
+                    format_age(sync.deployed_unix_s, self.now_s),
+                    format_state(sync),
+                    "; ".join((*sync.problems, *sync.drift)),
+                )
+                for sync in self.syncs
+            ),
+            has_notes_column=True,
+            optional_columns=("USER", "REPOSITORY"),
+        )
+
+    def to_json(self) -> object:
+        """Return one object per sync."""
+        return [
+            {
+                "project": sync.project,
+                "url": sync.spec.url,
+                "branch": sync.spec.branch,
+                "files": list(sync.spec.files),
+                "env_files": list(sync.spec.env_files),
+                "profiles": list(sync.spec.profiles),
+                "interval_s": sync.spec.interval_s,
+                "remove_orphans": sync.spec.remove_orphans,
+                "user": sync.user,
+                "state": enum_name(sync.state),
+                "commit": sync.commit,
+                "head_commit": sync.head_commit,
+                "deployed": format_timestamp(sync.deployed_unix_s),
+                "problems": list(sync.problems),
+                "drift": list(sync.drift),
+                "warnings": list(sync.warnings),
+            }
+            for sync in self.syncs
+        ]

@@ -1,0 +1,1 @@
+"""Deploys projects from git branches (`dray sync`)."""

@@ -1,0 +1,1 @@
+"""The pure decisions of syncs: valid input, rights, what to apply, and status."""

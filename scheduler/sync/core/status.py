@@ -1,0 +1,108 @@
+"""Derives the state of a sync from the cluster's; it is never stored, so it cannot be stale."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from dray.errors import DrayError
+from dray.model import ServiceKey
+from dray.scheduler.api.core.state import ClusterState
+from dray.scheduler.api.writes.core.projects import has_failed_rollout_or_job
+from dray.scheduler.store.core.keys import KeyKind, parse_key, sync_key
+from dray.scheduler.store.core.records import SyncRecord
+from dray.scheduler.sync.core.drift import find_drift, find_rollbacks
+from dray.scheduler.sync.core.rights import authorize_sync
+from dray.views import Sync, SyncSpec, SyncState
+
+__all__ = ["describe_syncs", "limit_lines", "limit_text"]
+
+_LINES_MAX: Final = 20
+_TEXT_BYTES_MAX: Final = 1_000
+_LINES_BYTES_MAX: Final = 6_000  # so that the list of all syncs fits in one message
+
+
+def describe_syncs(state: ClusterState, project: str = "") -> tuple[Sync, ...]:
+    """Return all syncs, or one project's, including those whose record is unreadable."""
+    records = state.snapshot.syncs
+    syncs = [_describe_sync(state, records[name]) for name in records if project in ("", name)]
+    damage = ("its record cannot be read; add it again with `dray sync add --replace`",)
+    syncs += (
+        Sync(key.parts[0], SyncSpec("", ""), SyncState.ERROR, problems=damage)
+        for key in map(parse_key, state.snapshot.damaged)
+        if key is not None and key.kind is KeyKind.SYNC and project in ("", key.parts[0])
+    )
+    return tuple(sorted(syncs, key=lambda sync: sync.project))
+
+
+def limit_text(text: str) -> str:
+    """Return text from a repository or its server as one short, printable line."""
+    line = "".join(c if c.isprintable() else " " for c in text[:_TEXT_BYTES_MAX])
+    return " ".join(line.split()).encode()[:_TEXT_BYTES_MAX].decode(errors="ignore")
+
+
+def limit_lines(lines: Sequence[str]) -> tuple[str, ...]:
+    """Return the first lines, and the number of the others."""
+    kept = [limit_text(line) for line in lines[: _LINES_MAX - 1]]
+    while len("".join(kept).encode()) > _LINES_BYTES_MAX:
+        kept.pop()
+    more = len(lines) - len(kept)
+    return (*kept, f"and {more} more") if more else tuple(kept)
+
+
+def _describe_sync(state: ClusterState, sync: SyncRecord) -> Sync:
+    snapshot, deployment = state.snapshot, sync.deployment
+    commit = deployment.commit if deployment else ""
+    errors = [sync.problem] if sync.problem else []
+    try:
+        authorize_sync(snapshot, sync)
+    except DrayError as error:
+        errors = [str(error)]
+    drift, rollbacks = find_drift(snapshot, sync), find_rollbacks(snapshot, sync)
+    if sync.head_commit != commit and sync.head_commit in sync.rolled_back_commits:
+        rollbacks.append(f"commit {sync.head_commit[:8]} was rolled back earlier")
+    failures, waits = _check_services(state, sync)
+    conditions = (  # the first that holds
+        (SyncState.PAUSED, sync.is_paused),
+        (SyncState.UNKNOWN, state.leader_state is None),
+        (SyncState.PENDING, sync.finished_run < sync.requested_run),
+        (SyncState.ERROR, errors),
+        (SyncState.ROLLED_BACK, rollbacks),
+        (SyncState.FAILED, failures),
+        (SyncState.PROGRESSING, waits),
+        (SyncState.DRIFTED, drift),
+    )
+    return Sync(
+        sync.project,
+        sync.spec,
+        next((name for name, holds in conditions if holds), SyncState.SYNCED),
+        sync.user,
+        commit,
+        sync.head_commit,
+        deployment.deployed_unix_s if deployment else 0.0,
+        limit_lines([*errors, *(rollbacks or [*failures, *waits])]),
+        limit_lines(drift),
+        deployment.warnings if deployment else (),
+        snapshot.mod_revisions.get(sync_key(sync.project), 0),
+    )
+
+
+def _check_services(state: ClusterState, sync: SyncRecord) -> tuple[list[str], list[str]]:
+    """Describe the services that have failed, and those that have yet to converge."""
+    failures, waits = [], []
+    for synced in sync.deployment.services if sync.deployment else ():
+        key = ServiceKey(sync.project, synced.name)
+        if (record := state.snapshot.services.get(key)) is None:
+            continue
+        service = state.service_view(record)
+        reason = f": {service.problems[0]}" if service.problems else ""
+        if service.failed or has_failed_rollout_or_job(state.snapshot, key):
+            failures.append(f"{synced.name} has failed{reason}")
+        elif any(
+            task.is_crash_looping and task.service_revision == record.revision
+            for task in state.tasks_of(key)
+        ):
+            failures.append(f"{synced.name} is in a crash loop{reason}")
+        elif not service.is_converged:
+            waits.append(f"{synced.name} has not converged{reason}")
+    return failures, waits

@@ -1,0 +1,209 @@
+"""What a sync applies, what it leaves alone, and the state that it reports."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from dray.client import Write
+from dray.errors import AlreadyExists, FailedPrecondition, RevisionConflict
+from dray.model import ContentKind, EnvVar
+from dray.scheduler.api.contents import ProjectContentStore
+from dray.scheduler.store.core import keys
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.records import RolloutVerdict, ScalingVerdict
+from dray.scheduler.store.interface import Put
+from dray.views import RolloutState, SyncCredentials, SyncSpec, SyncState
+from tests.builders import a_key, a_service, an_id
+from tests.contract.client.rig import project_of
+from tests.contract.client.test_commands import typed
+from tests.contract.sync.rig import compose, sync_rig
+from tests.fakes.sops import encrypt, install_fake_sops
+
+pytestmark = pytest.mark.usefixtures("loader_in_thread")
+WEB = a_key("web")
+ONE_REPLICA = {"replicas": 1}
+
+
+async def end_rollout(rig, state):
+    """Store the verdict about web's update to revision 2."""
+    await rig.made.write(Put(keys.rollout_key(WEB), encode(RolloutVerdict(WEB, state, 1, 2))))
+
+
+async def test_polling_deploys_a_commit_while_another_remote_hangs(remote, hanging_url):
+    """The revision has the commit and the user; an unrelated commit writes no project."""
+    async with sync_rig(remote) as rig:
+        await rig.client.set_sync("stuck", SyncSpec(hanging_url))
+        assert (await rig.add(compose(1), interval_s=1.0)).state is SyncState.SYNCED
+        commit = await rig.commit(compose(2))
+        await rig.wait(lambda sync: sync.commit == commit)
+        record, project = rig.snapshot.services[WEB], rig.snapshot.projects["shop"]
+        assert (record.revision, record.git_commit, record.by) == (2, commit, "root")
+        assert project.source.git_url == str(remote.directory)
+        sync = await rig.push({"README": "text"})
+        assert (sync.state, sync.commit != commit) == (SyncState.SYNCED, True)
+        assert rig.snapshot.projects["shop"] is project
+        assert (await rig.client.list_syncs("stuck")).syncs[0].state is SyncState.PENDING
+
+
+async def test_bad_commits_change_nothing(remote, tmp_path, monkeypatch):
+    """Nor can they read the manager's files or variables, or run a command."""
+    outside, marker = tmp_path / "outside", tmp_path / "ran"
+    await asyncio.to_thread(outside.write_text, "A=private")
+    monkeypatch.setenv("OF_MANAGER", "private")
+    command = {"secrets": {"s": {"x-dray": {"command": ["touch", str(marker)]}}}}
+    good = compose(1, "db") | {".env": "A=1", "compose.override.yaml": "services: {}"}
+    cases = (
+        ({"compose.yaml": "services: ["}, "compose.yaml:"),
+        ({"compose.yaml": ""}, ""),
+        ({"compose.yaml": "services: {}"}, "no service"),
+        *(({name: None}, f"{name} was deleted") for name in good),
+        ({".env": outside}, "symbolic link"),
+        (compose(2, env_file=str(outside)), "outside"),
+        (compose("${OF_MANAGER:?}"), "OF_MANAGER"),
+        (compose(2, secrets=["s"], top=command), "command"),
+    )
+    async with sync_rig(remote) as rig:
+        first = await rig.add(good, remove_orphans=True)
+        services = rig.snapshot.services
+        for files, problem in cases:
+            sync = await rig.push(good | files)
+            assert (sync.state, sync.commit) == (SyncState.ERROR, first.commit), files
+            assert problem in sync.problems[0]
+        assert (await rig.push(good)).state is SyncState.SYNCED
+        await asyncio.to_thread(remote.git, "branch", "-m", "x/refs/heads/main")
+        assert (await rig.run()).problems == ("the repository has no branch main",)
+        assert rig.snapshot.services is services
+    assert not await asyncio.to_thread(marker.exists)
+
+
+async def test_only_a_fast_forward_removes_services(remote):
+    """And only with `remove_orphans`; what stays is drift until a forced run."""
+    async with sync_rig(remote) as rig:
+        await rig.add(compose(1, "a", "b", "c"))
+        assert (await rig.push(compose(1, "b", "c"))).drift == ("a is not in the repository",)
+        await rig.add({}, remove_orphans=True)
+        await rig.push(compose(1, "c"), "--amend")
+        assert rig.images.keys() == {"web", "a", "b", "c"}
+        await rig.push(compose(1))
+        assert rig.images.keys() == {"web", "a", "b"}
+        assert (await rig.run(force=True)).state is SyncState.SYNCED
+        assert rig.images.keys() == {"web"}
+
+
+@pytest.mark.parametrize("how", ["automatic", "service", "project"])
+async def test_a_rolled_back_commit_is_not_retried(remote, how):
+    """Not by a new leader, an unrelated commit, or a reset of the branch; only by `force`."""
+    async with sync_rig(remote) as rig:
+        await rig.add(compose(1))
+        bad = (await rig.push(compose(2))).commit
+        if how == "automatic":
+            await end_rollout(rig, RolloutState.ROLLED_BACK)
+        elif how == "service":
+            await rig.client.revert_service("shop", "web", to_revision=1)
+        else:
+            await rig.client.revert_project("shop")
+        record = rig.snapshot.services[WEB]
+        await rig.begin_term()
+        assert (await rig.run()).state is SyncState.ROLLED_BACK
+        assert (await rig.push({"README": "text"})).state is SyncState.ROLLED_BACK
+        assert rig.snapshot.services[WEB] is record
+        assert (await rig.push(compose(1))).state is SyncState.SYNCED
+        await asyncio.to_thread(remote.git, "reset", "--hard", bad)
+        assert ((await rig.run()).state, rig.images) == (SyncState.ROLLED_BACK, {"web": "app:1"})
+        await rig.run(force=True)
+        assert rig.images == {"web": "app:2"}
+
+
+async def test_an_unfinished_or_failed_rollout_is_not_synced(remote):
+    """Nor is anything without a leader."""
+    async with sync_rig(remote) as rig:
+        await rig.add(compose(1))
+        assert (await rig.push(compose(2, deploy=ONE_REPLICA))).state is SyncState.PROGRESSING
+        await end_rollout(rig, RolloutState.PAUSED)
+        assert (await rig.push({"README": "text"})).state is SyncState.FAILED
+        rig.made.lead_nobody()
+        assert (await rig.wait()).state is SyncState.UNKNOWN
+
+
+async def test_manual_changes_are_drift(remote):
+    """Autoscaling and restarts are not."""
+    scaled = {"x-dray": {"autoscale": {"min": 1, "max": 5, "cpu_percent": 60}}}
+    deploy = {"resources": {"reservations": {"cpus": "0.1"}}}
+    async with sync_rig(remote) as rig:
+        sync = await rig.add(compose(1, "db", deploy=deploy, **scaled))
+        assert sync.commit, sync.problems
+        await rig.made.write(Put(keys.scaling_key(WEB), encode(ScalingVerdict(WEB, 1, 4))))
+        await rig.client.restart_services("shop")
+        assert not (await rig.run()).drift
+        await rig.client.scale_services("shop", {"db": 2})
+        sync = await rig.push({"README": "text"})
+        assert sync.drift == ("db was changed by root (`dray diff shop/db 1 3`)",)
+        assert not (await rig.run(force=True)).drift
+        assert rig.snapshot.services[WEB].spec.mode.replicas == 4
+        await rig.client.apply_project(
+            project_of(a_service("web", replicas=0)), remove_absent_services=True
+        )
+        sync = await rig.run()
+        assert (sync.state, len(sync.drift)) == (SyncState.DRIFTED, 2)
+
+
+async def test_a_large_project_is_recorded_with_its_commit(remote):
+    """Its write is staged."""
+    async with sync_rig(remote) as rig:
+        sync = await rig.add(compose(1, *(f"s{number}" for number in range(70))))
+        assert (sync.state, len(rig.images)) == (SyncState.SYNCED, 71)
+
+
+async def test_sops_files_are_decrypted(remote, tmp_path, monkeypatch):
+    """As a secret and as an env file, in a subdirectory."""
+    monkeypatch.setenv("PATH", (await asyncio.to_thread(install_fake_sops, tmp_path))["PATH"])
+    top = {"secrets": {"pw": {"file": "pw.enc"}}}
+    files = compose(1, env_file="web.env", secrets=["pw"], top=top)
+    files |= {"pw.enc": encrypt("plain"), "web.env": encrypt("A=b", "dotenv")}
+    files, paths = {f"ops/{name}": text for name, text in files.items()}, ("ops/compose.yaml",)
+    async with sync_rig(remote) as rig:
+        assert "--age-key" in (await rig.add(files, files=paths)).problems[0]
+        assert not (await rig.add({}, "", SyncCredentials(age_key="right"), files=paths)).problems
+        assert rig.snapshot.services[WEB].spec.task.container.environment == (EnvVar("A", "b"),)
+        contents = ProjectContentStore(rig.made.first.syncs.environment)
+        assert await contents.read_content("shop", ContentKind.SECRET, "pw") == b"plain"
+
+
+async def test_writes_are_idempotent_and_conditional(remote):
+    """An existing project or sync is replaced only on request; a damaged one can be removed."""
+    async with sync_rig(remote) as rig:
+        spec, write = SyncSpec(str(remote.directory)), Write(an_id(1))
+        first = await rig.client.set_sync("shop", spec, write=write)
+        assert (await rig.client.set_sync("shop", spec, write=write)).revision == first.revision
+        await rig.client.apply_project(project_of(a_service("web"), name="bank"))
+        for project in ("shop", "bank"):
+            with pytest.raises(AlreadyExists):
+                await rig.client.set_sync(project, replace(spec, branch="other"))
+        with pytest.raises(RevisionConflict):
+            await rig.client.remove_sync("shop", Write(if_revision=1))
+        await rig.made.write(Put(keys.sync_key("shop"), b"\xff"))
+        assert "cannot be read" in (await rig.wait()).problems[0]
+        await rig.client.remove_sync("shop")
+        assert not (await rig.client.list_syncs()).syncs
+
+
+async def test_commands(remote):
+    """Add, pause, resume, run, list and remove, with the commit in the history."""
+    async with sync_rig(remote, has_users=False) as rig:
+        commit = (await rig.commit(compose(1)))[:8]
+        status, out, _ = await typed(rig.made, "sync", "add", str(remote.directory))
+        assert (status, out.splitlines()[-1]) == (0, f"shop: synced (commit {commit})")
+        assert f"commit {commit}" in (await typed(rig.made, "history", "shop/web"))[1]
+        await typed(rig.made, "sync", "pause", "shop")
+        await rig.commit(compose(2))
+        with pytest.raises(FailedPrecondition):
+            await rig.run()
+        assert "paused" in (await typed(rig.made, "sync", "ls"))[1]
+        await typed(rig.made, "sync", "resume", "shop")
+        await rig.wait()
+        await rig.commit({"compose.yaml": None})
+        status, _, err = await typed(rig.made, "sync", "run", "shop")
+        assert (status, "compose.yaml was deleted" in err) == (1, True)
+        await typed(rig.made, "sync", "rm", "shop")
+        assert (rig.snapshot.syncs, rig.images) == ({}, {"web": "app:2"})

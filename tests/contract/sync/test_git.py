@@ -1,0 +1,95 @@
+"""What reaches git, and the limits that it runs with."""
+
+import random
+import threading
+from dataclasses import replace
+
+import pytest
+
+from dray.errors import FailedPrecondition, InvalidRequest, ResourceExhausted, Unavailable
+from dray.scheduler.sync.core.remote import check_sync
+from dray.scheduler.sync.git import GitLimits, open_repository
+from dray.views import SyncCredentials, SyncSpec
+
+
+def fetch(tmp_path, url, credentials=None, allowed_hosts=None, **limits):
+    """Return the files of `main`, and check that nothing stays on the disk."""
+    parent = tmp_path / "fetched"
+    try:
+        with open_repository(
+            SyncSpec(str(url)),
+            credentials or SyncCredentials(),
+            allowed_hosts=allowed_hosts,
+            parent=parent,
+            limits=GitLimits(**limits),
+            cancelled=threading.Event(),
+        ) as repository:
+            return repository.fetch_files(repository.read_head())
+    finally:
+        assert not list(parent.glob("*"))
+
+
+def test_unusable_files_are_omitted(remote, tmp_path):
+    """Links, LFS pointers and large files; the others arrive unchanged."""
+    usable = {"a b/ü\n": "1\n\n2", "empty": ""}
+    unusable = {
+        "link": tmp_path,
+        "lfs": "version https://git-lfs.github.com/spec/v1",
+        "large": "x" * 2_000_001,
+    }
+    remote.commit(usable | unusable)
+    tree = fetch(tmp_path, remote.directory)
+    assert {file.path: file.content.decode() for file in tree.files} == usable
+    assert tree.omitted.keys() == unusable.keys()
+
+
+def test_size_and_time_are_limited(remote, tmp_path, hanging_url):
+    """Each with its own error."""
+    remote.commit({"noise": random.Random(1).randbytes(100_000).hex()})
+    with pytest.raises(ResourceExhausted):
+        fetch(tmp_path, remote.directory, pack_bytes_max=50_000)
+    with pytest.raises(Unavailable, match="timed out"):
+        fetch(tmp_path, hanging_url, timeout_s=0.2)
+
+
+def test_https_uses_only_the_syncs_credentials(remote, tmp_path, https, monkeypatch):
+    """It verifies the server, follows no redirect, and hides a password that the server echoes."""
+    url, credentials = https
+    commit = remote.commit({"a": "b"})
+    monkeypatch.setenv("GIT_SSL_NO_VERIFY", "1")
+    monkeypatch.setenv("HOME", str(tmp_path))
+    (tmp_path / ".gitconfig").write_text("[http]\nsslVerify = false\n")
+    assert fetch(tmp_path, url, credentials).commit == commit
+    with pytest.raises(Unavailable, match="certificate"):
+        fetch(tmp_path, url, replace(credentials, ca_certificates=""))
+    with pytest.raises(Unavailable, match="redirects"):
+        fetch(tmp_path, url.replace("/shop", "/moved"), credentials)
+    with pytest.raises(Unavailable, match=r"bad login git:\*\*\*"):
+        fetch(tmp_path, url, replace(credentials, password="mistyped"))
+
+
+def test_missing_git_is_named(remote, tmp_path, monkeypatch):
+    """With the command that installs it."""
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(FailedPrecondition, match="apt install git"):
+        fetch(tmp_path, remote.directory)
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        *({"url": url} for url in ("", "--help", "ext::true", "ssh://git@-v/x", "relative/path")),
+        {"url": "https://user:hunter2@git.test/shop"},
+        {"url": "https://git.test/shop?token=hunter2"},
+        {"url": "git@git.test:shop"},  # without host keys
+        *({"branch": branch} for branch in ("", "-x", "a:b", "*", "a..b")),
+        *({"files": (path,)} for path in ("/compose.yaml", "a/../../b", "a\0")),
+        *({"interval_s": interval_s} for interval_s in (0.0, float("nan"))),
+    ],
+    ids=repr,
+)
+def test_invalid_syncs_are_refused(changes):
+    """The error never repeats a password."""
+    with pytest.raises(InvalidRequest) as caught:
+        check_sync(replace(SyncSpec("https://git.test/shop"), **changes), SyncCredentials())
+    assert "hunter2" not in str(caught.value)
