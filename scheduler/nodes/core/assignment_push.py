@@ -18,6 +18,7 @@ from dray.model import (
     ContentKind,
     ContentRef,
     MountKind,
+    NetworkSpec,
     ProjectParts,
     ServiceAddress,
     ServiceKey,
@@ -88,6 +89,9 @@ def _project_parts(
     networks = {
         attachment.network for record in records for attachment in record.spec.task.networks
     }
+    # A node would take an undefined network's key as its name, which may be another project's.
+    undefined = sorted(networks - {network.key for network in project.spec.networks})
+    specs = (*project.spec.networks, *(NetworkSpec(key, f"{name}_{key}") for key in undefined))
     sources = _volume_sources(records)
     volumes = tuple(spec for spec in project.spec.volumes if spec.key in sources)
     global_sources = _volume_sources(
@@ -112,7 +116,7 @@ def _project_parts(
             }
     return ProjectParts(
         name,
-        tuple(network for network in project.spec.networks if network.key in networks),
+        tuple(network for network in specs if network.key in networks),
         volumes,
         tuple(sorted(creatable)),
         _content_refs(project, records),

@@ -198,3 +198,10 @@ def test_what_was_changed_in_place_holds_for_older_tasks() -> None:
         assert (entry.service_revision, entry.client_ip_affinity) == (1, True)
         addresses = (ServiceAddress("web", vip),) if vip else ()
         assert share.projects == (ProjectParts("shop", service_addresses=addresses),)
+
+
+def test_the_key_of_an_undefined_network_is_not_its_name() -> None:
+    """A task that outlives its network's entry must not join another project's network."""
+    snapshot = with_task(a_record(with_everything()))
+    snapshot = replace(snapshot, projects={"shop": ProjectRecord(ProjectSpec("shop"))})
+    assert parts(snapshot).networks == (NetworkSpec("front", "shop_front"),)
