@@ -110,7 +110,7 @@ def _build_tls_policies(certificates: Sequence[IngressCertificate]) -> list[Json
 
     Caddy alone would choose any that lists the name, and a project's own can list any name.
     """
-    policies = [
+    policies: list[Json] = [
         {
             "match": {"sni": [certificate.host]},
             "certificate_selection": {"any_tag": [_compute_tag(certificate)]},

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dray.cluster.ingress import Acme, proxy_project
-from dray.errors import AlreadyExists, InvalidRequest, PermissionDenied
+from dray.errors import AlreadyExists, InvalidRequest, PermissionDenied, ResourceExhausted
 from dray.model import (
     ConfigSpec,
     IngressRoute,
@@ -324,6 +324,16 @@ def test_consent_covers_only_the_paths_below_its_route(cluster, wanted):
     cluster.up("root", "crm", route("/apps/crm"))
     cluster.refuse("tenant", "shop", wanted, SecretSpec("pem", "shop_pem"))
     cluster.up("tenant", "shop", route("/apps/shop"))
+
+
+def test_the_comparison_of_routes_is_bounded(cluster):
+    """Only new routes on a shared host count."""
+    owned = [route(f"/a{number}", shared_with=SHOP) for number in range(250)]
+    cluster.up("banker", "bank", *owned)
+    wanted = [route(f"/b{number}") for number in range(250)]
+    assert "fewer" in cluster.refuse("tenant", "shop", *wanted, error=ResourceExhausted)
+    cluster.up("tenant", "shop", *wanted[:2])
+    cluster.up("banker", "bank", *owned)
 
 
 def test_a_wildcard_can_be_shared(cluster):

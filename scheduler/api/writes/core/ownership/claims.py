@@ -11,9 +11,11 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from functools import cache
 from typing import Final, NamedTuple
 
 from dray.compose.schema.xdray_keys import LIST_LENGTH_MAX
+from dray.errors import ResourceExhausted
 from dray.model import IngressRoute, ProjectSpec, ServiceSpec
 from dray.scheduler.access.core.permissions import matches_project_patterns
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
@@ -31,6 +33,7 @@ __all__ = [
 
 # For Docker's clients, which cannot send `x-dray`.
 _SHARED_WITH_LABEL: Final = "dray.shared_with"
+_COMPARISONS_MAX: Final = 1_000_000  # of names in one write, about a second
 _LEADING_SERVICE_NAME: Final = re.compile(r"{{\s*\.(Service|Task)\.Name\s*}}")
 
 
@@ -132,6 +135,9 @@ class ClaimIndex:
         self._claims: defaultdict[tuple[ClaimKind, str], list[Claim]] = defaultdict(list)
         self._names_by_group: defaultdict[str, set[str]] = defaultdict(set)
         self._patterns_by_group: defaultdict[str, set[str]] = defaultdict(set)
+        self._declared: dict[tuple[str, ClaimKind, str, bool], list[Claim]] = {}
+        self._find_owner = cache(self._choose_owner)
+        self._comparisons = 0
         self._lenders = {
             (project, borrowed.kind, borrowed.name): borrowed.owner
             for project, record in snapshot.projects.items()
@@ -139,7 +145,11 @@ class ClaimIndex:
         }
         for claim in _list_stored_claims(snapshot):
             self._claims[claim.kind, claim.name].append(claim)
-            self._names_by_group[_get_group(claim)].add(claim.name)
+            if claim.key:
+                key = (claim.project, claim.kind, claim.name, claim.is_external)
+                self._declared.setdefault(key, []).append(claim)
+            for group in (_get_group(claim), claim.kind):
+                self._names_by_group[group].add(claim.name)
             # A template such as `{{.Node.ID}}` must not make a project the owner of all volumes.
             if claim.is_pattern and (claim.route or not claim.name.startswith("*")):
                 self._patterns_by_group[_get_group(claim)].add(claim.name)
@@ -155,18 +165,11 @@ class ClaimIndex:
 
     def find_definitions(self, kind: ClaimKind, owner: Owner) -> list[Claim]:
         """Return the entries or routes by which a project defines a name now."""
-        return [
-            claim
-            for claim in self._claims.get((kind, owner.name), ())
-            if claim.project == owner.project and claim.key and not claim.is_external
-        ]
+        return self._declared.get((owner.project, kind, owner.name, False), [])
 
     def is_stored(self, claim: Claim) -> bool:
         """Return whether the project already declares this name, in the same way."""
-        return any(
-            other.key and (other.project, other.is_external) == (claim.project, claim.is_external)
-            for other in self._claims.get((claim.kind, claim.name), ())
-        )
+        return (claim.project, claim.kind, claim.name, claim.is_external) in self._declared
 
     def get_lender(self, claim: Claim) -> str:
         """Return the owner that the project has stored for a name; empty: none."""
@@ -180,7 +183,21 @@ class ClaimIndex:
         owners = (Owner(self._find_owner(claim.kind, name), name) for name in names)
         return [owner for owner in owners if owner.project]
 
-    def _find_owner(self, kind: ClaimKind, name: str) -> str:
+    def count_comparisons(self, claim: Claim, count: int) -> None:
+        """Bound the work of comparing every new claim with every one that it may overlap.
+
+        Raises:
+            ResourceExhausted: The write needs too much.
+        """
+        self._comparisons += count
+        if self._comparisons > _COMPARISONS_MAX:
+            raise ResourceExhausted(
+                f"{claim.field}: too many {claim.kind} names overlap to check their owners",
+                hint="add fewer at a time",
+                context={"field": claim.field},
+            )
+
+    def _choose_owner(self, kind: ClaimKind, name: str) -> str:
         claims = self._claims.get((kind, name), ())
         lenders = {self.get_lender(claim) for claim in claims} - {""}
         candidates = [
@@ -206,7 +223,8 @@ class ClaimIndex:
     def _find_overlapping_names(self, claim: Claim) -> list[str]:
         """Return the claim's own name, then the others that overlap with it."""
         by_group = self._names_by_group if claim.is_pattern else self._patterns_by_group
-        names = by_group.get(_get_group(claim), ())
+        names = {*by_group.get(_get_group(claim), ()), *self._patterns_by_group.get(claim.kind, ())}
+        self.count_comparisons(claim, len(names))
         others = (name for name in names if name != claim.name and overlaps(name, claim.name))
         return [claim.name, *sorted(others)]
 
@@ -223,8 +241,11 @@ def _list_stored_claims(snapshot: Snapshot) -> Iterator[Claim]:
 
 
 def _get_group(claim: Claim) -> str:
-    """Return a key that all overlapping claims have: a wildcard matches only one label."""
-    return f".{claim.name.partition('.')[2]}" if claim.route else claim.kind
+    """Return a key that overlapping claims share; just the kind, if it can overlap with any."""
+    if claim.route:
+        return f".{claim.name.partition('.')[2]}"  # a wildcard matches only one label
+    first_word = claim.name.partition("_")[0]
+    return claim.kind if claim.is_pattern and "*" in first_word else f"{claim.kind} {first_word}"
 
 
 def overlaps(one: str, other: str) -> bool:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from functools import cached_property
+from itertools import groupby
+from typing import Final
 
 from dray.errors import AlreadyExists, PermissionDenied
 from dray.model import ContentKind, ContentRef, ProjectSpec
@@ -28,6 +30,8 @@ from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["NameOwnership"]
 
+_ROUTE_COST: Final = 25  # comparing two routes takes as long as this many pairs of names
+
 
 class NameOwnership:
     """Decides about the names in one user's write to one project."""
@@ -41,30 +45,46 @@ class NameOwnership:
     def _index(self) -> ClaimIndex:
         return ClaimIndex(self._snapshot)
 
-    def check_claim(self, claim: Claim) -> None:
-        """Refuse a name that the project may not use.
+    def check_claims(self, claims: Iterable[Claim]) -> None:
+        """Refuse names that the project may not use.
 
         Raises:
-            PermissionDenied: It is another project's, or a tenant names what no project owns.
-            AlreadyExists: Another project uses it, and would get this project's data or requests.
+            PermissionDenied: One is another project's, or a tenant names what no project owns.
+            AlreadyExists: Another project uses one, and would get this project's data or requests.
         """
+        by_name: dict[tuple[object, ...], list[Claim]] = {}
+        for claim in claims:
+            by_name.setdefault((claim.kind, claim.name, claim.is_external), []).append(claim)
+        for same_name in by_name.values():
+            self._check_name(same_name)
+
+    def _check_name(self, claims: Sequence[Claim]) -> None:
+        claim = claims[0]
         is_stored, owners = self._index.is_stored(claim), self._index.find_owners(claim)
-        for project in dict.fromkeys(owner.project for owner in owners):
-            names = [owner for owner in owners if owner.project == project]
-            if not self._rights.may_use(project) and not self._has_consent(claim, names):
+        own = self._index.find_definitions(claim.kind, Owner(self._project, claim.name))
+        stored = {identify_route(old) for old in own if old.route}
+        new_routes = [new for new in claims if new.route and identify_route(new) not in stored]
+        is_unchanged = is_stored and not new_routes
+        for project, names in groupby(sorted(owners), key=lambda owner: owner.project):
+            if not self._rights.may_use(project) and not self._has_consent(
+                claim.kind, names, is_unchanged=is_unchanged
+            ):
                 raise self._build_refusal(claim, project)
+        if is_unchanged:
+            return
         is_owner = bool(owners) and all(owner.project == self._project for owner in owners)
-        if claim.route:
-            others = self._index.find_overlapping(claim)
-            stored = self._list_own_definitions(claim)
-            check_new_route(claim, stored, others, self._rights, is_owner=is_owner)
-            if not (is_owner or is_stored):
-                check_not_shadowed(claim, others, self._rights)
-        elif not is_stored:
+        if not claim.route:
             if all(owner.name != claim.name for owner in owners):
                 self._check_prefix(claim, owners)
             if not claim.is_external and not is_owner:
-                self._check_earlier_users(claim, is_unowned=not owners)
+                self._check_earlier_users(claims, is_unowned=not owners)
+        elif self._rights.scoped_users:  # else every writer has rights to every project
+            others = self._index.find_overlapping(claim)
+            self._index.count_comparisons(claim, _ROUTE_COST * len(new_routes) * len(others))
+            for route in new_routes:
+                check_new_route(route, stored, others, self._rights, is_owner=is_owner)
+                if not (is_owner or is_stored):
+                    check_not_shadowed(route, others, self._rights)
 
     def check_volume_write(self, volume: str) -> None:
         """Refuse to move or replace another project's volume; its consent covers only mounts.
@@ -81,7 +101,8 @@ class NameOwnership:
 
     def list_borrowed(self, claims: Iterable[Claim]) -> tuple[BorrowedName, ...]:
         """Return the owners to store with a project that has these claims."""
-        lenders = {(claim.kind.value, claim.name): self._find_lender(claim) for claim in claims}
+        by_name = {(claim.kind.value, claim.name): claim for claim in claims}
+        lenders = {key: self._find_lender(claim) for key, claim in by_name.items()}
         return tuple(BorrowedName(*key, owner) for key, owner in sorted(lenders.items()) if owner)
 
     def can_race(self, claim: Claim) -> bool:
@@ -103,7 +124,7 @@ class NameOwnership:
             if not claim.is_external or claim.kind not in (ClaimKind.CONFIG, ClaimKind.SECRET):
                 continue
             if not self._index.is_stored(claim):
-                self.check_claim(claim)
+                self._check_name([claim])
             if source := self._choose_source(claim):
                 wanted = (ContentKind[claim.kind.name], source.key)
                 refs = self._snapshot.projects[source.project].contents
@@ -127,18 +148,12 @@ class NameOwnership:
         )
         return min(usable, key=lambda other: (other.is_external, other.project), default=None)
 
-    def _has_consent(self, claim: Claim, names: Collection[Owner]) -> bool:
+    def _has_consent(self, kind: ClaimKind, names: Iterable[Owner], *, is_unchanged: bool) -> bool:
         """Return whether a project shares all of its names that a claim overlaps with."""
-        definitions = {
-            owner.name: self._index.find_definitions(claim.kind, owner) for owner in names
-        }
+        definitions = {owner.name: self._index.find_definitions(kind, owner) for owner in names}
         if not any(definitions.values()):
             # A removed owner consents to nothing new, but has not withdrawn its consent either.
-            if claim.route:
-                return identify_route(claim) in map(
-                    identify_route, self._list_own_definitions(claim)
-                )
-            return self._index.is_stored(claim)
+            return is_unchanged
         shared = [
             name
             for name, entries in definitions.items()
@@ -149,9 +164,6 @@ class NameOwnership:
             name in shared if entries else any(overlaps(pattern, name) for pattern in patterns)
             for name, entries in definitions.items()
         )
-
-    def _list_own_definitions(self, claim: Claim) -> list[Claim]:
-        return self._index.find_definitions(claim.kind, Owner(self._project, claim.name))
 
     def _find_lender(self, claim: Claim) -> str:
         owners = [
@@ -198,8 +210,9 @@ class NameOwnership:
             prefix += "_"
         return reserved
 
-    def _check_earlier_users(self, claim: Claim, *, is_unowned: bool) -> None:
+    def _check_earlier_users(self, claims: Sequence[Claim], *, is_unowned: bool) -> None:
         """Refuse, even to an admin, to share by accident with a project that had the name first."""
+        claim = min(claims, key=lambda entry: entry.name != f"{entry.project}_{entry.key}")
         if not is_unowned and not claim.name.startswith(f"{self._project}_"):
             return  # it names another project's object on purpose
         for other in self._index.find_overlapping(claim):

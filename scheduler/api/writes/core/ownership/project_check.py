@@ -63,8 +63,8 @@ def check_ownership(
     added = [claim for claim in claims if _identify_claim(claim) not in declared]
     added += [c for c in _select_used(claims, services) if _identify_claim(c) not in used]
     ownership = NameOwnership(snapshot, project, user)
-    for claim in dict.fromkeys(added + (_list_claims(whole, whole.services) if whole else [])):
-        ownership.check_claim(claim)
+    requested = _list_claims(whole, whole.services) if whole else []
+    ownership.check_claims(dict.fromkeys([*added, *requested]))
     old_ports = {port for spec in before for port in spec.ports}
     ports = [(spec.name, port) for spec in services for port in spec.ports if port not in old_ports]
     rights = WriterRights(snapshot, project, user)

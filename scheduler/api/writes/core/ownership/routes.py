@@ -6,8 +6,9 @@ names before wildcards, then longer paths, which match in any case.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from posixpath import normpath
+from typing import NamedTuple
 from urllib.parse import unquote
 
 from dray.errors import AlreadyExists, PermissionDenied
@@ -18,16 +19,26 @@ from dray.scheduler.api.writes.core.ownership.rights import WriterRights
 __all__ = ["check_new_route", "check_not_shadowed", "identify_route"]
 
 
-def identify_route(claim: Claim) -> tuple[object, ...]:
+class _RouteIdentity(NamedTuple):
+    host: str
+    is_redirect: bool
+    path: str
+    scheme: IngressScheme
+    has_certificate: bool
+
+
+def identify_route(claim: Claim) -> _RouteIdentity:
     """Return the settings of a route that decide which requests and handshakes it gets."""
     route = claim.route
     assert route is not None
-    return claim.name, _is_redirect(claim), route.path, route.scheme, bool(route.certificate)
+    return _RouteIdentity(
+        claim.name, _is_redirect(claim), route.path, route.scheme, bool(route.certificate)
+    )
 
 
 def check_new_route(
     claim: Claim,
-    stored: Sequence[Claim],
+    stored: Collection[_RouteIdentity],
     others: Sequence[Claim],
     rights: WriterRights,
     *,
@@ -47,7 +58,7 @@ def check_new_route(
     """
     assert claim.route is not None
     foreign = [other for other in others if not rights.may_use(other.project)]
-    if not foreign or identify_route(claim) in map(identify_route, stored):
+    if not foreign:
         return
 
     def refuse(problem: str, hint: str) -> PermissionDenied:
@@ -60,8 +71,8 @@ def check_new_route(
     is_guest = not is_owner and any(other.name == claim.name for other in foreign)
     if claim.route.certificate and is_guest:
         raise refuse(f"only the owner of {claim.name} sets its certificate", "remove `certificate`")
-    if identify_route(claim)[:-1] in (identify_route(old)[:-1] for old in stored):
-        return  # only its certificate is new
+    if identify_route(claim)._replace(has_certificate=not claim.route.certificate) in stored:
+        return  # only its certificate changes
     parents = [other for other in others if _get_path(claim).startswith(_get_path(other))]
     for other in foreign:
         if not _takes_requests(claim, other):
