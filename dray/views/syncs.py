@@ -27,7 +27,7 @@ class SyncState(enum.Enum):
     UNKNOWN = 1
     """There is no leader, so nothing is polled or observed."""
     PENDING = 2
-    """A requested run has not finished."""
+    """A requested run has not finished, or a new commit is being prepared."""
     PROGRESSING = 3
     """The commit is applied, and its services have not converged."""
     SYNCED = 4

@@ -113,6 +113,8 @@ class SyncWorker:
         if not needs_fetch(sync, head):
             await self._finish(sync, head)
             return
+        if head != sync.head_commit:  # pulling its images can take minutes
+            await self._update(sync, lambda current: replace(current, head_commit=head, problem=""))
         if refused and (refused.commit != head or sync.requested_run > sync.finished_run):
             refused = None
         if refused is None or clock.monotonic_s() >= refused.retry_at_s:

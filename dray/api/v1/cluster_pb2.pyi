@@ -231,7 +231,7 @@ class _SyncStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_SyncState.V
     SYNC_STATE_UNKNOWN: _SyncState.ValueType  # 1
     """There is no leader, so nothing is polled or observed."""
     SYNC_STATE_PENDING: _SyncState.ValueType  # 2
-    """A requested run has not finished."""
+    """A requested run has not finished, or a new commit is being prepared."""
     SYNC_STATE_PROGRESSING: _SyncState.ValueType  # 3
     """The commit is applied, and its services have not converged."""
     SYNC_STATE_SYNCED: _SyncState.ValueType  # 4
@@ -255,7 +255,7 @@ SYNC_STATE_UNSPECIFIED: SyncState.ValueType  # 0
 SYNC_STATE_UNKNOWN: SyncState.ValueType  # 1
 """There is no leader, so nothing is polled or observed."""
 SYNC_STATE_PENDING: SyncState.ValueType  # 2
-"""A requested run has not finished."""
+"""A requested run has not finished, or a new commit is being prepared."""
 SYNC_STATE_PROGRESSING: SyncState.ValueType  # 3
 """The commit is applied, and its services have not converged."""
 SYNC_STATE_SYNCED: SyncState.ValueType  # 4

@@ -59,14 +59,17 @@ def _describe_sync(state: ClusterState, sync: SyncRecord) -> Sync:
     except DrayError as error:
         errors = [str(error)]
     drift, rollbacks = find_drift(snapshot, sync), find_rollbacks(snapshot, sync)
-    if sync.head_commit != commit and sync.head_commit in sync.rolled_back_commits:
+    is_behind = sync.head_commit != commit
+    if is_behind and sync.head_commit in sync.rolled_back_commits:
         rollbacks.append(f"commit {sync.head_commit[:8]} was rolled back earlier")
+        is_behind = False
     failures, waits = _check_services(state, sync)
     conditions = (  # the first that holds
         (SyncState.PAUSED, sync.is_paused),
         (SyncState.UNKNOWN, state.leader_state is None),
         (SyncState.PENDING, sync.finished_run < sync.requested_run),
         (SyncState.ERROR, errors),
+        (SyncState.PENDING, is_behind),
         (SyncState.ROLLED_BACK, rollbacks),
         (SyncState.FAILED, failures),
         (SyncState.PROGRESSING, waits),

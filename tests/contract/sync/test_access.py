@@ -85,8 +85,9 @@ async def test_a_loss_just_before_the_transaction_stops_it(remote, https, monkey
         commit = store.commit
 
         async def lose_then_commit(txn):
+            if keys.project_key("shop") not in {operation.key for operation in txn.operations}:
+                return await commit(txn)
             monkeypatch.setattr(store, "commit", commit)
-            assert keys.project_key("shop") in {operation.key for operation in txn.operations}
             is_user = lost == "user"
             await (
                 rig.client.remove_user("team") if is_user else rig.made.write(Put(fence.key, b""))

@@ -126,6 +126,26 @@ async def test_an_unfinished_or_failed_rollout_is_not_synced(remote):
         assert (await rig.wait()).state is SyncState.UNKNOWN
 
 
+async def test_a_new_leader_finishes_an_interrupted_commit(remote, monkeypatch):
+    """While its images are pulled, which can take minutes, the sync is not synced."""
+    async with sync_rig(remote) as rig:
+        await rig.add(compose(1))
+        began = asyncio.Event()
+
+        async def hang(*_):
+            began.set()
+            await asyncio.Future()
+
+        with monkeypatch.context() as patch:
+            patch.setattr(rig.made.first.syncs, "apply_commit", hang)
+            await rig.commit(compose(2))
+            await rig.begin_term()
+            await began.wait()
+            assert (await rig.client.list_syncs()).syncs[0].state is SyncState.PENDING
+        await rig.begin_term()
+        assert ((await rig.wait()).state, rig.images) == (SyncState.SYNCED, {"web": "app:2"})
+
+
 async def test_manual_changes_are_drift(remote):
     """Autoscaling and restarts are not."""
     scaled = {"x-dray": {"autoscale": {"min": 1, "max": 5, "cpu_percent": 60}}}
