@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import re
+from hashlib import sha256
 from typing import Final
+
+from dray.names import dns_label
 
 __all__ = [
     "DOCKER_HUB",
@@ -15,6 +18,7 @@ __all__ = [
     "is_reference",
     "is_sent",
     "names_registry",
+    "project_image_name",
     "reference_for_copied_image",
     "registry_of",
     "repository_of",
@@ -113,6 +117,16 @@ def is_digest(text: str) -> bool:
 def abbreviate_digests(text: str) -> str:
     """Return a string with its digests cut to 12 digits, as Docker shows ids."""
     return _DIGEST_ABBREVIATION_PATTERN.sub(r"\1", text)
+
+
+def project_image_name(project: str, reference: str) -> str:
+    """Return the name under which nodes keep an image that a tenant's project may use.
+
+    The tag makes it unique; the rest is for readers of `docker ps`. No registry has this host.
+    """
+    tag = sha256(f"{project} {full_name(reference)}".encode()).hexdigest()[:32]
+    name = dns_label(repository_of(reference).rpartition("/")[2]) or "image"
+    return f"dray.invalid/{dns_label(project)}/{name}:{tag}"
 
 
 def reference_for_copied_image(reference: str) -> str:

@@ -71,6 +71,19 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             metavar="N",
             help="quota: replicas, whatever they reserve",
         )
+        action.add_argument(
+            "--allow",
+            action="append",
+            metavar="ITEM",
+            help="let a tenant use one thing that reaches the node, for example "
+            "cap_add=NET_ADMIN, host_path=/srv/media:ro or device=/dev/dri; repeat for more",
+        )
+    change.add_argument(
+        "--disallow",
+        action="append",
+        metavar="ITEM",
+        help="withdraw an item of --allow; running containers are not stopped",
+    )
     add_format_flag(add)
     add_format_flag(actions.add_parser("ls", help="list the users; only admins see others"))
     remove = actions.add_parser("rm", help="remove users; they lose access at once")
@@ -119,7 +132,13 @@ def _add_user(args: argparse.Namespace, context: Context) -> ExitCode:
 
     ca_key = read_ca_public_key(context)
     role, projects = Role[args.role.upper()], tuple(args.projects or ())
-    user = User(args.name, role, projects, quota=_updated_quota(args, None))
+    user = User(
+        args.name,
+        role,
+        projects,
+        quota=_updated_quota(args, None),
+        allowed=_merge_allowances((), args.allow, None),
+    )
 
     async def add(client: Client) -> tuple[CreatedToken, User]:
         try:
@@ -150,9 +169,11 @@ def _update_user(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.errors import NotFound
     from dray.views import Role
 
-    if all(value is None for value in (args.role, args.projects, _updated_quota(args, None))):
+    flags = (args.role, args.projects, args.allow, args.disallow, _updated_quota(args, None))
+    if all(value is None for value in flags):
         raise UsageError(
-            "nothing to change", hint="--role, --project, --cpus, --memory or --replicas"
+            "nothing to change",
+            hint="--role, --project, --allow, --disallow, --cpus, --memory or --replicas",
         )
 
     async def change(client: Client) -> User:
@@ -167,11 +188,29 @@ def _update_user(args: argparse.Namespace, context: Context) -> ExitCode:
         kept = current.projects if role.is_project_scoped else ()
         projects = kept if args.projects is None else tuple(args.projects)
         quota = _updated_quota(args, current.quota if role is current.role else None)
-        wanted = dataclasses.replace(current, role=role, projects=projects, quota=quota)
+        allowed = _merge_allowances(
+            current.allowed if role is current.role else (), args.allow, args.disallow
+        )
+        wanted = dataclasses.replace(
+            current, role=role, projects=projects, quota=quota, allowed=allowed
+        )
         return (await client.set_user(wanted)).user or wanted
 
     print(_describe_user(call_cluster(context, change)), file=context.out)
     return ExitCode.CONVERGED
+
+
+def _merge_allowances(
+    current: tuple[str, ...], added: list[str] | None, removed: list[str] | None
+) -> tuple[str, ...]:
+    """Return the new allowances; a misspelled withdrawal must not look like a success."""
+    for item in removed or ():
+        if item not in current:
+            raise InvalidRequest(
+                f"{item} is not among the user's allowed items",
+                hint=f"they are: {', '.join(current) or 'none'}",
+            )
+    return tuple(sorted({*current, *(added or ())} - {*(removed or ())}))
 
 
 def _describe_user(user: User) -> str:

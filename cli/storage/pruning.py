@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from dray.errors import DrayError, NotFound
-from dray.images import reference_for_copied_image
 from dray.views import StorageRemoval
 
 if TYPE_CHECKING:
@@ -30,8 +29,7 @@ async def fetch_needed_images(client: Client) -> frozenset[str]:
                 revisions = (await client.list_revisions(project, service)).revisions
             except NotFound:  # it was removed meanwhile
                 return []
-        references = [record.spec.pinned_image.reference for record in revisions]
-        return [*references, *map(reference_for_copied_image, references)]
+        return [name for record in revisions for name in record.local_image_names]
 
     names = await asyncio.gather(
         *(

@@ -192,7 +192,7 @@ async def _load_jobs(page: ListPage, sources: PageDataSources) -> str:
 async def _load_images(page: ListPage, sources: PageDataSources) -> str:
     inventory = await fetch_inventory(sources.client)
     services = sources.cluster.displayed.services.items()
-    wanted = {key: (service.record.spec.pinned_image.reference,) for key, service in services}
+    wanted = {key: service.record.local_image_names for key, service in services}
     if inventory.storage_by_node or page.is_loading:  # else it keeps what it has
         page.set_entries(image_entries(group_images_by_tag(inventory.storage_by_node, wanted)))
     return "; ".join(inventory.skipped_node_messages)

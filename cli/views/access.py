@@ -40,7 +40,8 @@ def describe_permissions(user: User) -> str:
             return f"change the projects {projects}{within} and look at the others"
         case Role.TENANT:
             projects = ", ".join(user.projects) or "(none)"
-            return f"see and change only the projects {projects}{within}"
+            allowed = f", and use {', '.join(user.allowed)}" if user.allowed else ""
+            return f"see and change only the projects {projects}{within}{allowed}"
         case Role.VIEWER:
             return "look at the cluster and its projects"
 
@@ -116,8 +117,9 @@ class UsersView:
 
     def table(self) -> Table:
         """Return one row per user."""
+        has_allowances = any(user.allowed for user in self.users)
         return Table(
-            ("USER", "ROLE", "PROJECTS", "QUOTA", "ADDED"),
+            ("USER", "ROLE", "PROJECTS", "QUOTA", "ADDED", *["ALLOWED"] * has_allowances),
             tuple(
                 (
                     user.name,
@@ -125,6 +127,7 @@ class UsersView:
                     ", ".join(user.projects),
                     ", ".join(_format_quota_limits(user.quota)),
                     format_age(user.created_unix_s, self.now_s),
+                    *[", ".join(user.allowed)] * has_allowances,
                 )
                 for user in self.users
             ),
@@ -138,6 +141,7 @@ class UsersView:
                 "role": enum_name(user.role),
                 "projects": list(user.projects),
                 "quota": _quota_to_json(user.quota),
+                "allowed": list(user.allowed),
                 "created": format_timestamp(user.created_unix_s),
             }
             for user in self.users
@@ -173,6 +177,7 @@ class WhoamiView:
             "role": enum_name(self.user.role),
             "projects": list(self.user.projects),
             "quota": _quota_to_json(self.user.quota),
+            "allowed": list(self.user.allowed),
             "cluster": self.cluster_id,
             "context": self.context,
             "certificate_ends": format_timestamp(self.cert_expires_unix_s),

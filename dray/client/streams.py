@@ -240,7 +240,12 @@ class StreamCalls(ClientCore):
         return from_proto(reply, views.CopyToTaskResponse)
 
     async def load_image(
-        self, node: str, image: views.ImageIdentity, archive: AsyncIterable[bytes]
+        self,
+        node: str,
+        image: views.ImageIdentity,
+        archive: AsyncIterable[bytes],
+        *,
+        project: str = "",
     ) -> views.LoadImageResponse:
         """Upload an image to a node, without a registry.
 
@@ -249,13 +254,15 @@ class StreamCalls(ClientCore):
             image: Which image.
             archive: The output of `docker save`, in chunks of any size. Empty: only check whether
                 the node has the image.
+            project: The project that it is for. A tenant must name one, and only that project gets
+                the image.
 
         Raises:
             NotFound: There is no such node; or it has no such image, and the archive was empty.
             DrayError: It was refused or interrupted; the node never keeps a partial image.
         """
         identity = to_proto(image, stream_pb2.ImageIdentity)
-        opened = cluster_pb2.LoadImageOpen(node=node, image=identity)
+        opened = cluster_pb2.LoadImageOpen(node=node, image=identity, project=project)
         reply = await self._send_archive("LoadImage", opened, archive)
         return from_proto(reply, views.LoadImageResponse)
 

@@ -255,10 +255,12 @@ class SyncClient:
         return self.thread.wait(self.client.copy_to_task(options, _as_async_iterator(archive)))
 
     def load_image(
-        self, node: str, image: views.ImageIdentity, archive: Iterator[bytes]
+        self, node: str, image: views.ImageIdentity, archive: Iterator[bytes], *, project: str = ""
     ) -> views.LoadImageResponse:
         """Upload an image to a node, without a registry; see `Client.load_image`."""
-        return self.thread.wait(self.client.load_image(node, image, _as_async_iterator(archive)))
+        return self.thread.wait(
+            self.client.load_image(node, image, _as_async_iterator(archive), project=project)
+        )
 
     def forward_port(self, target: views.PortTarget, data: Iterator[bytes]) -> Iterator[bytes]:
         """Connect to a port of a running container; see `Client.forward_port`."""

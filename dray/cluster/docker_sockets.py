@@ -18,6 +18,7 @@ __all__ = [
     "Access",
     "ClusterSockets",
     "access_of",
+    "is_socket_mount",
     "reaches_docker",
     "with_cluster",
 ]
@@ -88,7 +89,7 @@ def with_cluster(
     result: list[Mount] = []
     mount_targets = {_normalize_path(mount.target) for mount in mounts}
     for mount in mounts:
-        if _is_socket_mount(mount):
+        if is_socket_mount(mount):
             mount = replace(mount, source=sockets.of(mount))
         result.append(mount)
         socket_target = posixpath.join(_normalize_path(mount.target), ALL_CALLS)
@@ -103,11 +104,12 @@ def _socket_mounts(container: ContainerSpec) -> list[Mount]:
     return [
         mount
         for mount in container.mounts
-        if _is_socket_mount(mount) or _is_socket_directory_mount(mount)
+        if is_socket_mount(mount) or _is_socket_directory_mount(mount)
     ]
 
 
-def _is_socket_mount(mount: Mount) -> bool:
+def is_socket_mount(mount: Mount) -> bool:
+    """Return whether a mount is Docker's socket itself."""
     return mount.kind is MountKind.BIND and _normalize_path(mount.source) in _DOCKER_SOCKET_PATHS
 
 

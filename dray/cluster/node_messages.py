@@ -76,6 +76,7 @@ __all__ = [
     "OrphanReport",
     "Ping",
     "Pong",
+    "ProjectImageRequest",
     "PullProgress",
     "Refused",
     "RefusedReason",
@@ -378,6 +379,16 @@ class MembersQuery:
 
 
 @dataclass(frozen=True, slots=True)
+class ProjectImageRequest:
+    """A tenant's request about the images of one project; exactly one of the three is set."""
+
+    project: str
+    load: ImageIdentity | None = None
+    fetch: ImageFetch | None = None
+    query: ImageQuery | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class OpenRelay:
     """Asks the node to open a relay stream for one operation; an unknown one sets no field."""
 
@@ -396,6 +407,7 @@ class OpenRelay:
     usage: UsageQuery | None = None
     inspect_images: ImageQuery | None = None
     save_image: ImageLookup | None = None
+    project_images: ProjectImageRequest | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,8 +23,8 @@ __all__ = [
 
 ERROR_DETAIL_KEY: Final = "dray-error-bin"  # gRPC sends keys that end in -bin as bytes
 ERROR_DETAIL_BYTES_MAX: Final = 4_096  # gRPC refuses more than 8 KiB of metadata in all
-_MESSAGE_LENGTH_MAX: Final = 500  # characters, at most 4 bytes each
-_HINT_LENGTH_MAX: Final = 250
+_MESSAGE_BYTES_MAX: Final = 2_000
+_HINT_BYTES_MAX: Final = 1_000
 _ERROR_CLASSES_BY_NAME: Final[dict[str, type[DrayError]]] = {
     name: cls
     for name, cls in vars(errors).items()
@@ -42,15 +42,15 @@ def error_to_proto(error: DrayError) -> types_pb2.ErrorDetail:
     )
     detail = types_pb2.ErrorDetail(
         name=name,
-        message=_truncate(error.message, _MESSAGE_LENGTH_MAX),
-        hint=_truncate(error.hint, _HINT_LENGTH_MAX),
+        message=_truncate(error.message, _MESSAGE_BYTES_MAX),
+        hint=_truncate(error.hint, _HINT_BYTES_MAX),
         retryable=error.retryable,
     )
     for key, value in error.context.items():
         pair = detail.context.add()
         pair.key, pair.value = (
-            _truncate(key, _HINT_LENGTH_MAX),
-            _truncate(value, _MESSAGE_LENGTH_MAX),
+            _truncate(key, _HINT_BYTES_MAX),
+            _truncate(value, _MESSAGE_BYTES_MAX),
         )
         if detail.ByteSize() > ERROR_DETAIL_BYTES_MAX:
             del detail.context[-1]
@@ -86,6 +86,8 @@ def error_from_proto(code: int, message: str, detail: bytes | None) -> DrayError
 _KNOWN_CODES: Final = frozenset(code.value for code in ErrorCode)
 
 
-def _truncate(text: str, length_max: int) -> str:
-    clean = text.encode(errors="replace").decode()
-    return clean if len(clean) <= length_max else clean[: length_max - 1] + "…"
+def _truncate(text: str, bytes_max: int) -> str:
+    encoded = text.encode(errors="replace")
+    if len(encoded) <= bytes_max:
+        return encoded.decode()
+    return encoded[: bytes_max - len("…".encode())].decode(errors="ignore") + "…"

@@ -166,7 +166,13 @@ class Deployment:
         if not options.dry_run:  # these fail before anything is changed
             await check_existing_compose_volumes(client, project)
             if self._built_images:
-                await send_images(client, self._built_images, output.err, is_color=output.is_color)
+                await send_images(
+                    client,
+                    self._built_images,
+                    output.err,
+                    project=project.name,
+                    is_color=output.is_color,
+                )
             await prepull_images(client, output, project, credentials)
         return await retry_after_removal(
             client,

@@ -12,6 +12,7 @@ from dray.addresses import is_loopback
 from dray.compose.mounts.local_mounts import LocalMountSources, replace_mounts_with_copies
 from dray.compose.mounts.mount_plan import ClusterFacts, plan_mounts
 from dray.deploy.local_files import read_mount_source
+from dray.errors import FailedPrecondition, Unimplemented
 from dray.machine.local_addresses import parse_local_addresses
 
 if TYPE_CHECKING:
@@ -52,16 +53,23 @@ async def resolve_local_mounts(
         return loaded
     is_direct = all(is_loopback(address.host) for address in client.channels.hosts)
     nodes = (await client.list_nodes()).nodes
+    cluster = await asyncio.to_thread(_read_cluster_facts, nodes, deployed, is_direct=is_direct)
+    if (cluster.is_only_this_host or cluster.local_node_identifiers) and await _is_tenant(client):
+        # It may not mount this host's paths, so its files are copied as from any other computer.
+        cluster = dataclasses.replace(cluster, is_only_this_host=False, local_node_identifiers=())
     return await asyncio.to_thread(
-        lambda: _apply_mount_plan(
-            output,
-            loaded,
-            files,
-            _read_cluster_facts(nodes, deployed, is_direct=is_direct),
-            services,
-            is_recreated=is_recreated,
-        )
+        _apply_mount_plan, output, loaded, files, cluster, services, is_recreated=is_recreated
     )
+
+
+async def _is_tenant(client: Client) -> bool:
+    from dray.views import Role
+
+    try:
+        users = (await client.list_users()).users  # only an admin gets more than itself
+    except (FailedPrecondition, Unimplemented):  # the cluster has no users
+        return False
+    return [user.role for user in users] == [Role.TENANT]
 
 
 def _read_cluster_facts(

@@ -121,6 +121,7 @@ from .service import TaskTemplate as TaskTemplate
 from .service import UpdateOrder as UpdateOrder
 from .service import UpdatePolicy as UpdatePolicy
 from .state import Assignment as Assignment
+from .state import Confinement as Confinement
 from .state import ContentKind as ContentKind
 from .state import ContentRef as ContentRef
 from .state import ProjectParts as ProjectParts

@@ -5,9 +5,10 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 
+from dray.images import project_image_name, reference_for_copied_image
 from dray.model.extensions import SessionAffinity
 from dray.model.service import GLOBAL_KINDS, JOB_KINDS, ServiceSpec
-from dray.model.state import TaskSpecEntry
+from dray.model.state import Confinement, TaskSpecEntry
 from dray.model.task import ServiceKey, ServiceRevision
 from dray.model.values import StringMap
 from dray.names import ClusterId, RequestId
@@ -144,6 +145,7 @@ class ServiceRecord:
         socket_users: Its tasks use Docker's socket with the rights that all of these have;
             empty: those of `by`.
         git_commit: The commit that a sync deployed it from; empty: no sync created it.
+        confinement: None: its project was not a tenant's when it was made.
     """
 
     project: str
@@ -158,6 +160,21 @@ class ServiceRecord:
     outcome: RevisionOutcome = RevisionOutcome.UNKNOWN
     socket_users: tuple[SocketUser, ...] = ()
     git_commit: str = ""
+    confinement: Confinement | None = None
+
+    @property
+    def has_project_image(self) -> bool:
+        """Whether nodes keep its image under `dray.images.project_image_name`."""
+        return self.confinement is not None and self.confinement.has_project_image
+
+    @property
+    def local_image_names(self) -> tuple[str, ...]:
+        """The names under which nodes keep its image: as pulled, and as copied from a node."""
+        reference = self.spec.pinned_image.reference
+        names = dict.fromkeys((reference, reference_for_copied_image(reference)))
+        if self.has_project_image:
+            return tuple(project_image_name(self.project, name) for name in names)
+        return tuple(names)
 
     @property
     def spec_entry(self) -> TaskSpecEntry:
@@ -176,6 +193,7 @@ class ServiceRecord:
             is_global=spec.mode.kind in GLOBAL_KINDS,
             labels=spec.labels if may_name_labels else (),
             sleeps=spec.dray.autoscale is not None and not spec.dray.autoscale.replicas_min,
+            confinement=self.confinement,
         )
 
 

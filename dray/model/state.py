@@ -20,6 +20,7 @@ from dray.names import ClusterId, NodeId, TaskId
 
 __all__ = [
     "Assignment",
+    "Confinement",
     "ContentKind",
     "ContentRef",
     "ProjectParts",
@@ -53,6 +54,20 @@ class TaskAssignment:
 
 
 @dataclass(frozen=True, slots=True)
+class Confinement:
+    """Marks a service revision in a tenant's project; it gets raw sockets only by `cap_add`.
+
+    Attributes:
+        is_by_tenant: A tenant chose its task spec.
+        has_project_image: Its image must be one that the project has uploaded, or pulled with its
+            own credentials.
+    """
+
+    is_by_tenant: bool = False
+    has_project_image: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class TaskSpecEntry:
     """The task spec of a service revision, sent and stored once for all its tasks.
 
@@ -73,6 +88,7 @@ class TaskSpecEntry:
         labels: Labels of the service, if placeholders may name them.
         sleeps: Scale to zero: the node stops the first task's container while it has no
             connections, and starts a new one on the next connection.
+        confinement: None: its project is not a tenant's.
     """
 
     service: ServiceKey
@@ -86,6 +102,12 @@ class TaskSpecEntry:
     is_global: bool = False
     labels: StringMap = ()
     sleeps: bool = False
+    confinement: Confinement | None = None
+
+    @property
+    def has_project_image(self) -> bool:
+        """Whether nodes keep its image under `dray.images.project_image_name`."""
+        return self.confinement is not None and self.confinement.has_project_image
 
 
 @dataclass(frozen=True, slots=True)

@@ -222,6 +222,7 @@ class User:
         quota: What the projects that they may change may use together. None: any amount; in
             `Client.set_user` what the user has, unless the role changes. `Quota()` takes it away.
         renewals: The latest renewal of each login; `Client.set_user` ignores it.
+        allowed: What a tenant may use beyond the default policy, such as "cap_add=NET_ADMIN".
     """
 
     name: str
@@ -232,6 +233,7 @@ class User:
     certified_unix_s: float = 0.0
     quota: Quota | None = None
     renewals: tuple[LoginRenewal, ...] = ()
+    allowed: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

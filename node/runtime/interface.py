@@ -554,6 +554,20 @@ class Runtime(Protocol):
         """
         ...
 
+    async def pull_as(
+        self,
+        local_name: str,
+        image: ImageOptions,
+        *,
+        credentials: RegistryCredentials | None = None,
+        progress: Callable[[PullProgress], None] | None = None,
+    ) -> PullResult | Refused:
+        """Like `pull`, but use only the tag `local_name`, and never the node's login.
+
+        An image that the node has under another name is used only if its registry confirms it.
+        """
+        ...
+
     async def create(self, request: ContainerRequest) -> CreateResult | Refused:
         """Create a container without starting it.
 
@@ -715,7 +729,11 @@ class Runtime(Protocol):
         ...
 
     async def resolve_image(
-        self, reference: str, credentials: RegistryCredentials | None
+        self,
+        reference: str,
+        credentials: RegistryCredentials | None,
+        *,
+        with_node_login: bool = True,
     ) -> str | Refused:
         """Return the digest that a registry has for a reference; of its index, if it has one."""
         ...

@@ -196,6 +196,25 @@ class FakeRuntime:
         engine.images[reference] = offered
         return PullResult(image_digest(reference), was_downloaded=not fits, platform=offered)
 
+    async def pull_as(
+        self,
+        local_name: str,
+        image: ImageOptions,
+        *,
+        credentials: RegistryCredentials | None = None,
+        progress: Callable[[PullProgress], None] | None = None,
+    ) -> PullResult | Refused:
+        """Pull an image under another name, without the node's login."""
+        engine = await self._get_engine()
+        never = ImageOptions(local_name, image.platform, PullPolicy.NEVER)
+        is_kept = local_name in engine.images and image.pull_policy is PullPolicy.MISSING
+        if not is_kept and image.pull_policy is not PullPolicy.NEVER:
+            digest = await self.resolve_image(image.reference, credentials)
+            if isinstance(digest, Refused):
+                return digest
+            engine.images[local_name] = engine.registry[image.reference.partition("@")[0]]
+        return await self.pull(never, progress=progress)
+
     # ---- container lifecycle
 
     async def create(self, request: ContainerRequest) -> CreateResult | Refused:
@@ -396,7 +415,11 @@ class FakeRuntime:
         return engine.image_volumes.get(reference, ())
 
     async def resolve_image(
-        self, reference: str, credentials: RegistryCredentials | None
+        self,
+        reference: str,
+        credentials: RegistryCredentials | None,
+        *,
+        with_node_login: bool = True,
     ) -> str | Refused:
         """Return the digest that a registry has for a reference; of its index, if it has one."""
         tagged, _, digest = reference.partition("@")

@@ -5933,8 +5933,11 @@ class LoadImageOpen(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
     IMAGE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     """The node, by name or id."""
+    project: _builtins.str
+    """The project that it is for. A tenant must name one, and only that project gets the image."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -5949,10 +5952,11 @@ class LoadImageOpen(_message.Message):
         header: _types_pb2.RequestHeader | None = ...,
         node: _builtins.str = ...,
         image: _stream_pb2.ImageIdentity | None = ...,
+        project: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "image", b"image"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "image", b"image", "node", b"node"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "image", b"image", "node", b"node", "project", b"project"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -7363,6 +7367,7 @@ class User(_message.Message):
     CERTIFIED_UNIX_S_FIELD_NUMBER: _builtins.int
     QUOTA_FIELD_NUMBER: _builtins.int
     RENEWALS_FIELD_NUMBER: _builtins.int
+    ALLOWED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Lower-case letters, digits, '.', '_', '-' and '@'; at most 63."""
     role: Global___Role.ValueType
@@ -7387,6 +7392,10 @@ class User(_message.Message):
     def renewals(self) -> _containers.RepeatedCompositeFieldContainer[Global___LoginRenewal]:
         """The latest renewal of each login, at most 16. Ignored in `SetUserRequest`."""
 
+    @_builtins.property
+    def allowed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What a tenant may use beyond the default policy, such as "cap_add=NET_ADMIN". At most 100."""
+
     def __init__(
         self,
         *,
@@ -7398,10 +7407,11 @@ class User(_message.Message):
         certified_unix_s: _builtins.float = ...,
         quota: Global___Quota | None = ...,
         renewals: _abc.Iterable[Global___LoginRenewal] | None = ...,
+        allowed: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["quota", b"quota"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certified_unix_s", b"certified_unix_s", "created_unix_s", b"created_unix_s", "name", b"name", "projects", b"projects", "quota", b"quota", "renewals", b"renewals", "role", b"role", "valid_from_unix_s", b"valid_from_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allowed", b"allowed", "certified_unix_s", b"certified_unix_s", "created_unix_s", b"created_unix_s", "name", b"name", "projects", b"projects", "quota", b"quota", "renewals", b"renewals", "role", b"role", "valid_from_unix_s", b"valid_from_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1714,6 +1714,7 @@ class OpenRelay(_message.Message):
     USAGE_FIELD_NUMBER: _builtins.int
     INSPECT_IMAGES_FIELD_NUMBER: _builtins.int
     SAVE_IMAGE_FIELD_NUMBER: _builtins.int
+    PROJECT_IMAGES_FIELD_NUMBER: _builtins.int
     relay_id: _builtins.bytes
     """Random, 16 bytes; names the relay and is the proof that it was asked for. Used once."""
     @_builtins.property
@@ -1774,6 +1775,10 @@ class OpenRelay(_message.Message):
     def save_image(self) -> _stream_pb2.ImageLookup:
         """Send a local image as an archive without tags; NOT_FOUND: the engine lacks it."""
 
+    @_builtins.property
+    def project_images(self) -> Global___ProjectImageRequest:
+        """Load, fetch or look up images that only one project may use."""
+
     def __init__(
         self,
         *,
@@ -1792,16 +1797,59 @@ class OpenRelay(_message.Message):
         usage: Global___UsageQuery | None = ...,
         inspect_images: _stream_pb2.ImageQuery | None = ...,
         save_image: _stream_pb2.ImageLookup | None = ...,
+        project_images: Global___ProjectImageRequest | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "purpose", b"purpose", "remove_storage", b"remove_storage", "save_image", b"save_image", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "project_images", b"project_images", "purpose", b"purpose", "remove_storage", b"remove_storage", "save_image", b"save_image", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "purpose", b"purpose", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "save_image", b"save_image", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "project_images", b"project_images", "purpose", b"purpose", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "save_image", b"save_image", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage", "inspect_images", "save_image"]  # noqa: Y015
+    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage", "inspect_images", "save_image", "project_images"]  # noqa: Y015
     _WhichOneofArgType_purpose: _TypeAlias = _typing.Literal["purpose", b"purpose"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_purpose) -> _WhichOneofReturnType_purpose | None: ...
 
 Global___OpenRelay: _TypeAlias = OpenRelay  # noqa: Y015
+
+@_typing.final
+class ProjectImageRequest(_message.Message):
+    """A tenant's request about images. It is a separate purpose so that older nodes refuse it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROJECT_FIELD_NUMBER: _builtins.int
+    LOAD_FIELD_NUMBER: _builtins.int
+    FETCH_FIELD_NUMBER: _builtins.int
+    QUERY_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The project."""
+    @_builtins.property
+    def load(self) -> _stream_pb2.ImageIdentity:
+        """As `OpenRelay.load_image`."""
+
+    @_builtins.property
+    def fetch(self) -> _stream_pb2.ImageFetch:
+        """As `OpenRelay.fetch_image`."""
+
+    @_builtins.property
+    def query(self) -> _stream_pb2.ImageQuery:
+        """As `OpenRelay.inspect_images`."""
+
+    def __init__(
+        self,
+        *,
+        project: _builtins.str = ...,
+        load: _stream_pb2.ImageIdentity | None = ...,
+        fetch: _stream_pb2.ImageFetch | None = ...,
+        query: _stream_pb2.ImageQuery | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["fetch", b"fetch", "load", b"load", "query", b"query", "request", b"request"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fetch", b"fetch", "load", b"load", "project", b"project", "query", b"query", "request", b"request"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_request: _TypeAlias = _typing.Literal["load", "fetch", "query"]  # noqa: Y015
+    _WhichOneofArgType_request: _TypeAlias = _typing.Literal["request", b"request"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_request) -> _WhichOneofReturnType_request | None: ...
+
+Global___ProjectImageRequest: _TypeAlias = ProjectImageRequest  # noqa: Y015
 
 @_typing.final
 class RelayRequest(_message.Message):

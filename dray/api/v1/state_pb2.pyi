@@ -780,6 +780,7 @@ class TaskSpecEntry(_message.Message):
     IS_GLOBAL_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
     SLEEPS_FIELD_NUMBER: _builtins.int
+    CONFINEMENT_FIELD_NUMBER: _builtins.int
     service_revision: _builtins.int
     """Number of the revision, from 1."""
     is_job: _builtins.bool
@@ -814,6 +815,10 @@ class TaskSpecEntry(_message.Message):
     def labels(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
         """Labels of the service, if placeholders may name them."""
 
+    @_builtins.property
+    def confinement(self) -> Global___Confinement:
+        """Absent: its project is not a tenant's."""
+
     def __init__(
         self,
         *,
@@ -828,14 +833,41 @@ class TaskSpecEntry(_message.Message):
         is_global: _builtins.bool = ...,
         labels: _abc.Iterable[_types_pb2.StringPair] | None = ...,
         sleeps: _builtins.bool = ...,
+        confinement: Global___Confinement | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["service", b"service", "template", b"template"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["confinement", b"confinement", "service", b"service", "template", b"template"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_ip_affinity", b"client_ip_affinity", "depends_on", b"depends_on", "is_global", b"is_global", "is_job", b"is_job", "labels", b"labels", "ports", b"ports", "service", b"service", "service_revision", b"service_revision", "singleton", b"singleton", "sleeps", b"sleeps", "template", b"template"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_ip_affinity", b"client_ip_affinity", "confinement", b"confinement", "depends_on", b"depends_on", "is_global", b"is_global", "is_job", b"is_job", "labels", b"labels", "ports", b"ports", "service", b"service", "service_revision", b"service_revision", "singleton", b"singleton", "sleeps", b"sleeps", "template", b"template"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___TaskSpecEntry: _TypeAlias = TaskSpecEntry  # noqa: Y015
+
+@_typing.final
+class Confinement(_message.Message):
+    """Marks a service revision in a tenant's project. Its containers get raw sockets only by `cap_add`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IS_BY_TENANT_FIELD_NUMBER: _builtins.int
+    HAS_PROJECT_IMAGE_FIELD_NUMBER: _builtins.int
+    is_by_tenant: _builtins.bool
+    """A tenant chose its task spec."""
+    has_project_image: _builtins.bool
+    """Its image must be one that the project has uploaded, or pulled with its own credentials."""
+    def __init__(
+        self,
+        *,
+        is_by_tenant: _builtins.bool = ...,
+        has_project_image: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_project_image", b"has_project_image", "is_by_tenant", b"is_by_tenant"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Confinement: _TypeAlias = Confinement  # noqa: Y015
 
 @_typing.final
 class Assignment(_message.Message):
@@ -1742,6 +1774,7 @@ class ServiceRecord(_message.Message):
     OUTCOME_FIELD_NUMBER: _builtins.int
     SOCKET_USERS_FIELD_NUMBER: _builtins.int
     GIT_COMMIT_FIELD_NUMBER: _builtins.int
+    CONFINEMENT_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     revision: _builtins.int
@@ -1770,6 +1803,10 @@ class ServiceRecord(_message.Message):
     def socket_users(self) -> _containers.RepeatedCompositeFieldContainer[Global___SocketUser]:
         """Its tasks use Docker's socket with the rights that all of these have; at most 100. Empty: `by`."""
 
+    @_builtins.property
+    def confinement(self) -> Global___Confinement:
+        """Absent: its project was not a tenant's when it was made."""
+
     def __init__(
         self,
         *,
@@ -1785,10 +1822,11 @@ class ServiceRecord(_message.Message):
         outcome: Global___RevisionOutcome.ValueType = ...,
         socket_users: _abc.Iterable[Global___SocketUser] | None = ...,
         git_commit: _builtins.str = ...,
+        confinement: Global___Confinement | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["confinement", b"confinement", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "created_unix_s", b"created_unix_s", "git_commit", b"git_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "reverted_from", b"reverted_from", "revision", b"revision", "socket_users", b"socket_users", "spec", b"spec", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "confinement", b"confinement", "created_unix_s", b"created_unix_s", "git_commit", b"git_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "reverted_from", b"reverted_from", "revision", b"revision", "socket_users", b"socket_users", "spec", b"spec", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -78,7 +78,12 @@ def with_content_references(project: ProjectSpec, images: Mapping[str, LocalImag
 
 
 async def send_images(
-    client: Client, images: Mapping[str, str], err: TextIO, *, is_color: bool = True
+    client: Client,
+    images: Mapping[str, str],
+    err: TextIO,
+    *,
+    project: str = "",
+    is_color: bool = True,
 ) -> None:
     """Upload images to all reachable nodes that lack them.
 
@@ -86,6 +91,7 @@ async def send_images(
         client: The cluster.
         images: Image ids by reference.
         err: Receives progress and per-node failures.
+        project: The project that they are for.
         is_color: Whether a terminal gets colours.
 
     Raises:
@@ -98,7 +104,9 @@ async def send_images(
     async def upload(node: str, reference: str, image_id: str) -> None:
         async with semaphore:
             try:
-                copied_bytes = await _upload_image(client, node, reference, image_id, progress)
+                copied_bytes = await _upload_image(
+                    client, node, project, reference, image_id, progress
+                )
             except DrayError as error:
                 failures[reference].append(error)
                 progress.print_line(f"warning: cannot send {reference} to {node}: {error}")
@@ -149,20 +157,25 @@ async def _wait_for_reachable_nodes(client: Client) -> list[str]:
 
 
 async def _upload_image(
-    client: Client, node: str, reference: str, image_id: str, progress: TransferDisplay
+    client: Client,
+    node: str,
+    project: str,
+    reference: str,
+    image_id: str,
+    progress: TransferDisplay,
 ) -> int:
     """Upload an image to a node; return the bytes sent, 0 if the node has it already."""
     from dray.views import ImageIdentity
 
     image = ImageIdentity(reference, image_id)
     try:
-        await client.load_image(node, image, _empty_archive())
+        await client.load_image(node, image, _empty_archive(), project=project)
     except (NotFound, InvalidRequest):  # nodes of the last release try to unpack it
         async with contextlib.aclosing(save_image(reference)) as archive:
             sent = _count_bytes(
                 archive, lambda size: progress.record_progress("sending", reference, node, size)
             )
-            return (await client.load_image(node, image, sent)).copied_bytes
+            return (await client.load_image(node, image, sent, project=project)).copied_bytes
     return 0
 
 

@@ -184,6 +184,7 @@ def build_container_request(
         template.container.security,
         pid_mode=_resolve_namespace_mode(template.container.security.pid_mode, work, shared),
         ipc_mode=_resolve_namespace_mode(template.container.security.ipc_mode, work, shared),
+        cap_drop=_list_dropped_capabilities(work.spec_entry),
     )
     slot = work.task.slot
     # Docker refuses a host name if the UTS namespace is another container's or the host's.
@@ -208,6 +209,15 @@ def build_container_request(
         volumes_from=previous_id,
         has_task_scoped_volumes=work.has_task_scoped_volumes,
     )
+
+
+def _list_dropped_capabilities(entry: TaskSpecEntry) -> tuple[str, ...]:
+    """Drop NET_RAW in a tenant's project: forged ARP would divert its neighbours' traffic."""
+    security = entry.template.container.security
+    named = {name.upper().removeprefix("CAP_") for name in (*security.cap_add, *security.cap_drop)}
+    if entry.confinement is None or named & {"NET_RAW", "ALL"}:
+        return security.cap_drop
+    return (*security.cap_drop, "NET_RAW")
 
 
 def _build_swarm_labels(work: AttemptSpec) -> dict[str, str]:

@@ -16,8 +16,8 @@ from dray.node.runtime.interface import (
     RefusalKind,
     Refused,
     RegistryCredentials,
-    Runtime,
 )
+from dray.node.runtime.project_images import ImageStore
 from dray.views import ImageFetch
 
 __all__ = ["prefetch_image"]
@@ -31,7 +31,9 @@ _PERMANENT_ERRORS: Final[dict[RefusalKind, type[DrayError]]] = {
 """Permanent errors: every node gets them until the user fixes the name or credentials."""
 
 
-async def prefetch_image(runtime: Runtime, image: ImageFetch) -> AsyncGenerator[PullProgress, None]:
+async def prefetch_image(
+    runtime: ImageStore, image: ImageFetch
+) -> AsyncGenerator[PullProgress, None]:
     """Pull an image; yield the progress about once a second.
 
     Nothing is yielded when the image is on the node already.

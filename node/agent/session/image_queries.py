@@ -11,6 +11,7 @@ from dray.errors import NotFound, Unavailable
 from dray.images import reference_for_copied_image, registry_of
 from dray.node.runtime.core.logins import parse_credentials
 from dray.node.runtime.interface import Refused, Runtime
+from dray.node.runtime.project_images import ImageStore
 from dray.views import ImageInfo, ImageLookup, ImageQuery
 
 __all__ = ["export_image", "inspect_images"]
@@ -19,7 +20,7 @@ CONCURRENT_LOOKUPS_MAX: Final = 8
 LOOKUP_TIMEOUT_S: Final = 10.0  # before a copy; after it the leader asks the next node
 
 
-async def inspect_images(runtime: Runtime, query: ImageQuery) -> AsyncGenerator[ImageInfo, None]:
+async def inspect_images(runtime: ImageStore, query: ImageQuery) -> AsyncGenerator[ImageInfo, None]:
     """Yield each image's information when ready, so a slow registry delays no other."""
     slots = asyncio.Semaphore(CONCURRENT_LOOKUPS_MAX)
 
@@ -42,7 +43,7 @@ async def inspect_images(runtime: Runtime, query: ImageQuery) -> AsyncGenerator[
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def _resolve_in_registry(runtime: Runtime, lookup: ImageLookup) -> ImageInfo:
+async def _resolve_in_registry(runtime: ImageStore, lookup: ImageLookup) -> ImageInfo:
     login = parse_credentials(lookup.auth, registry_of(lookup.reference)) if lookup.auth else None
     if isinstance(login, Refused):
         return ImageInfo(problem=login.message)

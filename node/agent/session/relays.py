@@ -52,6 +52,7 @@ from dray.node.runtime.interface import (
     LogStream,
     Runtime,
 )
+from dray.node.runtime.project_images import ImageStore, ProjectImages
 from dray.node.volumes.spool import spool_chunks
 from dray.node.volumes.transfers import VolumeTransfers
 from dray.tls import client_channel
@@ -206,7 +207,8 @@ class _Relay:
                 await asyncio.wait({self._read_task})
 
     async def _dispatch(self, message: node_pb2.OpenRelay) -> None:
-        match from_proto(message, OpenRelay, name="relay"):
+        request, store = self._select_image_store(from_proto(message, OpenRelay, name="relay"))
+        match request:
             case OpenRelay(logs=LogQuery() as query):
                 await self._serve_logs(query)
             case OpenRelay(exec=ExecStart() as start):
@@ -221,16 +223,14 @@ class _Relay:
                 answer = await self._parts.dns.explain(question)
                 await self._send(dns=to_proto(answer, node_pb2.DnsAnswer))
             case OpenRelay(load_image=ImageIdentity() as image):
-                await self._parts.runtime.load_image(
-                    image.reference, image.image_id, self._receive_archive()
-                )
+                await store.load_image(image.reference, image.image_id, self._receive_archive())
             case OpenRelay(fetch_image=ImageFetch() as wanted):
                 await self._run_until_closed(
-                    self._serve_image_prefetch(wanted), self._discard_input()
+                    self._serve_image_prefetch(store, wanted), self._discard_input()
                 )
             case OpenRelay(inspect_images=ImageQuery() as images):
                 await self._run_until_closed(
-                    self._serve_image_inspection(images), self._discard_input()
+                    self._serve_image_inspection(store, images), self._discard_input()
                 )
             case OpenRelay(save_image=ImageLookup() as lookup):
                 await self._run_until_closed(
@@ -506,16 +506,25 @@ class _Relay:
 
     # ---- images ----------------------------------------------------------------------------------
 
-    async def _serve_image_prefetch(self, image: ImageFetch) -> None:
-        async with contextlib.aclosing(prefetch_image(self._parts.runtime, image)) as pull:
+    def _select_image_store(self, request: OpenRelay) -> tuple[OpenRelay, ImageStore]:
+        """Unwrap a tenant's request; return it with the images that it may use."""
+        if (inner := request.project_images) is None:
+            return request, self._parts.runtime
+        plain = OpenRelay(
+            load_image=inner.load, fetch_image=inner.fetch, inspect_images=inner.query
+        )
+        return plain, ProjectImages(self._parts.runtime, inner.project)
+
+    async def _serve_image_prefetch(self, store: ImageStore, image: ImageFetch) -> None:
+        async with contextlib.aclosing(prefetch_image(store, image)) as pull:
             async for progress in pull:
                 message = to_proto(
                     to_pull_progress_message(image.reference, progress), node_pb2.PullProgress
                 )
                 await self._send(pull=message)
 
-    async def _serve_image_inspection(self, query: ImageQuery) -> None:
-        async with contextlib.aclosing(inspect_images(self._parts.runtime, query)) as images:
+    async def _serve_image_inspection(self, store: ImageStore, query: ImageQuery) -> None:
+        async with contextlib.aclosing(inspect_images(store, query)) as images:
             async for image in images:
                 await self._send(image=to_proto(image, stream_pb2.ImageInfo))
 

@@ -86,7 +86,7 @@ class AnonymousVolumeManager:
         ):
             return known
         spec = work.spec_entry.template.container
-        declared = await self._images.list_declared_volumes(spec.image)
+        declared = await self._images.list_declared_volumes(work)
         if isinstance(declared, Refused):
             return declared
         targets = list_anonymous_mount_paths(spec, declared, files)

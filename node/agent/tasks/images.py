@@ -25,6 +25,7 @@ from dray.node.runtime.interface import (
     RegistryCredentials,
     Runtime,
 )
+from dray.node.runtime.project_images import ImageStore, ProjectImages
 
 __all__ = ["PeerImageFetcher", "TaskImageProvider", "can_use_local_image"]
 
@@ -73,7 +74,7 @@ class TaskImageProvider:
         """
         image = work.spec_entry.template.container.image
         if can_use_local_image(image):  # first: credentials come from a leader, which may be away
-            local = await self._find_local_image(image)
+            local = await self._find_local_image(work)
             if isinstance(local, PullResult):
                 return local
             if image.pull_policy is PullPolicy.NEVER:
@@ -86,36 +87,50 @@ class TaskImageProvider:
         if self._fetch_peer_image is not None and can_use_local_image(image):
             pulled = await self._pull_or_copy(work, credentials, self._fetch_peer_image, progress)
         else:
-            pulled = await self._runtime.pull(image, credentials=credentials, progress=progress)
+            pulled = await self._get_store(work).pull(
+                image, credentials=credentials, progress=progress
+            )
         return (
             pulled if isinstance(pulled, PullResult) else _add_image_name_to_refusal(image, pulled)
         )
 
-    async def create_container(self, request: ContainerRequest) -> CreateResult | Refused:
+    async def create_container(
+        self, work: AttemptSpec, request: ContainerRequest
+    ) -> CreateResult | Refused:
         """Create a container, from the copy of its image if that was not pulled."""
-        created, image = await self._runtime.create(request), request.spec.image
+        created, image = await self._get_store(work).create(request), request.spec.image
         is_missing = isinstance(created, Refused) and created.kind is RefusalKind.IMAGE_NOT_FOUND
         if not is_missing or "@" not in image.reference:
             return created
         copy = replace(image, reference=reference_for_copied_image(image.reference))
-        return await self._runtime.create(replace(request, spec=replace(request.spec, image=copy)))
+        return await self._get_store(work).create(
+            replace(request, spec=replace(request.spec, image=copy))
+        )
 
-    async def list_declared_volumes(self, image: ImageOptions) -> tuple[str, ...] | Refused:
+    async def list_declared_volumes(self, work: AttemptSpec) -> tuple[str, ...] | Refused:
         """Return the `VOLUME` paths of an image that was pulled or copied."""
-        paths = await self._runtime.list_image_volumes(image.reference)
+        image = work.spec_entry.template.container.image
+        paths = await self._get_store(work).list_image_volumes(image.reference)
         if isinstance(paths, Refused) and "@" in image.reference:
-            return await self._runtime.list_image_volumes(
+            return await self._get_store(work).list_image_volumes(
                 reference_for_copied_image(image.reference)
             )
         return paths
 
-    async def _find_local_image(self, image: ImageOptions) -> PullResult | Refused:
+    def _get_store(self, work: AttemptSpec) -> ImageStore:
+        """Return the images that an attempt may use."""
+        if work.spec_entry.has_project_image:
+            return ProjectImages(self._runtime, work.task.slot.project)
+        return self._runtime
+
+    async def _find_local_image(self, work: AttemptSpec) -> PullResult | Refused:
         """Return the image if it was pulled or copied before."""
+        image = work.spec_entry.template.container.image
         never = replace(image, pull_policy=PullPolicy.NEVER)
-        local = await self._runtime.pull(never)
+        local = await self._get_store(work).pull(never)
         if isinstance(local, PullResult) or "@" not in image.reference:
             return local
-        copy = await self._runtime.pull(
+        copy = await self._get_store(work).pull(
             replace(never, reference=reference_for_copied_image(image.reference))
         )
         return copy if isinstance(copy, PullResult) else local
@@ -136,7 +151,7 @@ class TaskImageProvider:
                 has_layers.set()
             progress(pulled)
 
-        pull = self._runtime.pull(image, credentials=credentials, progress=note)
+        pull = self._get_store(work).pull(image, credentials=credentials, progress=note)
         pulling = asyncio.create_task(pull, name="pull")
         try:
             await asyncio.wait({pulling}, timeout=self._peer_copy_delay_s)
@@ -168,15 +183,15 @@ class TaskImageProvider:
         """
         image = work.spec_entry.template.container.image
         async with self._copy_locks.setdefault(image.reference, asyncio.Lock()):
-            if isinstance(local := await self._find_local_image(image), PullResult):
+            if isinstance(local := await self._find_local_image(work), PullResult):
                 return local
             async with contextlib.aclosing(peer(work.task.task_id)) as pieces:
                 first = await anext(pieces, b"")
                 archive = _stream_with_progress(first, pieces, progress)
-                await self._runtime.import_image(
+                await self._get_store(work).import_image(
                     reference_for_copied_image(image.reference), archive
                 )
-            if isinstance(local := await self._find_local_image(image), Refused):
+            if isinstance(local := await self._find_local_image(work), Refused):
                 raise NotFound(local.message)
             return local
 

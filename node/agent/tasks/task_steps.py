@@ -295,7 +295,7 @@ class TaskStepExecutor:
             # Docker loses track of a volume's user if it is both inherited and mounted by name.
             previous_id="" if anonymous.names_by_path else previous_id,
         )
-        created = await self._images.create_container(request)
+        created = await self._images.create_container(work, request)
         if isinstance(created, Refused) and created.kind is RefusalKind.NAME_TAKEN:
             existing = await self.find_container(work)
             created = CreateResult(existing.container_id) if existing is not None else created

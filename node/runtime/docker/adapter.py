@@ -72,11 +72,10 @@ from dray.node.runtime.docker.images import (
     import_image,
     inspect_image,
     open_image_archive,
-    resolve_image,
 )
 from dray.node.runtime.docker.load import load_image
 from dray.node.runtime.docker.logins import NodeLoginReader, retry_with_node_login
-from dray.node.runtime.docker.pull import STALL_TIMEOUT_S, ImagePuller, find_image
+from dray.node.runtime.docker.pull import STALL_TIMEOUT_S, ImagePuller, find_image, resolve_image
 from dray.node.runtime.docker.storage import find_volume_directory, open_volume, read_storage
 from dray.node.runtime.docker.streams import open_archive, open_exec, open_logs, send_archive
 from dray.node.runtime.interface import (
@@ -190,6 +189,17 @@ class DockerRuntime:
     ) -> PullResult | Refused:
         """Make an image available on the node, according to its pull policy."""
         return await self._puller.pull(image, credentials, progress)
+
+    async def pull_as(
+        self,
+        local_name: str,
+        image: ImageOptions,
+        *,
+        credentials: RegistryCredentials | None = None,
+        progress: Callable[[PullProgress], None] | None = None,
+    ) -> PullResult | Refused:
+        """Pull an image under another name, without the node's login."""
+        return await self._puller.pull(image, credentials, progress, local_name)
 
     # ---- container lifecycle
 
@@ -575,11 +585,16 @@ class DockerRuntime:
         return tuple((image.get("Config") or {}).get("Volumes") or ())
 
     async def resolve_image(
-        self, reference: str, credentials: RegistryCredentials | None
+        self,
+        reference: str,
+        credentials: RegistryCredentials | None,
+        *,
+        with_node_login: bool = True,
     ) -> str | Refused:
         """Return the digest that a registry has for a reference; of its index, if it has one."""
         request = partial(resolve_image, self._client, reference)
-        return await retry_with_node_login(request, reference, credentials, self._read_node_login)
+        node_login = self._read_node_login if with_node_login else None
+        return await retry_with_node_login(request, reference, credentials, node_login)
 
     def save_image(self, image_id: str) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
         """Read an image as an archive without tags; raises `NotFound` if it is missing."""

@@ -10,11 +10,11 @@ import asyncio
 import base64
 import json
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, TypeAlias
 
 from dray.errors import DeadlineExceeded, PeerMisbehaved, Unavailable
-from dray.images import DOCKER_HUB, registry_of
+from dray.images import DOCKER_HUB, is_digest, registry_of
 from dray.model import ImageOptions, PullPolicy
 from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_path_segment
 from dray.node.runtime.docker.core.answers import EngineJson, extract_stream_error, parse_rfc3339_ns
@@ -37,12 +37,15 @@ __all__ = [
     "build_auth_header",
     "find_image",
     "matches_platform",
+    "resolve_image",
     "split_name_and_tag",
 ]
 
 CONCURRENT_PULLS_MAX: Final = 4  # at a time; the engine itself fetches three layers at a time
 STALL_TIMEOUT_S: Final = 120.0  # after which a registry is considered hanging
+RESOLVE_TIMEOUT_S: Final = 15.0
 
+_DESCRIPTOR_BYTES_MAX: Final = 1_048_576
 _NS_PER_S: Final = 1_000_000_000
 _DOCKER_HUB_ADDRESS: Final = "https://index.docker.io/v1/"  # the engine's name for Docker Hub
 _STATUSES_WITHOUT_SIZE: Final = frozenset({"Pulling fs layer", "Waiting"})  # no size yet
@@ -61,6 +64,34 @@ async def find_image(client: EngineClient, reference: str) -> EngineJson | None:
             raise
         return None
     return image
+
+
+async def resolve_image(
+    client: EngineClient, reference: str, credentials: RegistryCredentials | None
+) -> str | Refused:
+    """Return the digest that a registry has for a reference; see `Runtime.resolve_image`."""
+    name, tag = split_name_and_tag(reference)
+    target = f"{name}@{tag}" if "@" in reference else f"{name}:{tag}"
+    path, headers = (
+        f"/distribution/{quote_path_segment(target)}/json",
+        build_auth_header(credentials, reference),
+    )
+    try:
+        async with (
+            asyncio.timeout(RESOLVE_TIMEOUT_S),
+            client.stream("GET", path, headers=headers, answer_timeout_s=STALL_TIMEOUT_S) as stream,
+        ):
+            if stream.status >= 400:
+                return classify_pull_error(stream.status, await stream.read_error_message())
+            body = await stream.read_exactly(_DESCRIPTOR_BYTES_MAX)
+    except (DeadlineExceeded, TimeoutError):
+        text = f"the registry sent nothing for {RESOLVE_TIMEOUT_S:g} s"
+        return Refused(RefusalKind.REGISTRY_UNREACHABLE, text, retryable=True)
+    try:
+        digest = str(json.loads(body)["Descriptor"]["digest"])
+    except (ValueError, KeyError, TypeError) as error:
+        raise PeerMisbehaved("the Docker Engine sent no descriptor of the image") from error
+    return digest if is_digest(digest) else Refused(RefusalKind.OTHER, "its digest is not sha256")
 
 
 class LayerProgress:
@@ -129,7 +160,7 @@ class _SharedPull:
             listener(progress)
 
 
-_PullKey: TypeAlias = tuple[ImageOptions, RegistryCredentials | None]
+_PullKey: TypeAlias = tuple[ImageOptions, RegistryCredentials | None, str]
 
 
 class ImagePuller:
@@ -153,9 +184,10 @@ class ImagePuller:
         image: ImageOptions,
         credentials: RegistryCredentials | None,
         progress: ProgressCallback | None,
+        local_name: str = "",
     ) -> PullResult | Refused:
-        """Bring an image to the node as its policy says; see `Runtime.pull`."""
-        key = (image, credentials)
+        """Bring an image to the node as its policy says; see `Runtime.pull` and `pull_as`."""
+        key = (image, credentials, local_name)
         flight = self._pulls_in_flight.get(key)
         if flight is None:
             flight = self._pulls_in_flight[key] = _SharedPull()
@@ -193,8 +225,8 @@ class ImagePuller:
             await asyncio.gather(flight.task, return_exceptions=True)
 
     async def _run_shared_pull(self, key: _PullKey, flight: _SharedPull) -> PullResult | Refused:
-        image, credentials = key
-        local = await find_image(self._client, image.reference)
+        image, credentials, local_name = key
+        local = await find_image(self._client, local_name or image.reference)
         is_usable = local is not None and matches_platform(local, image.platform)
         if image.pull_policy is PullPolicy.NEVER and not is_usable:
             return _refuse_missing_image(image, local)
@@ -204,24 +236,48 @@ class ImagePuller:
             )
         flight.report(PullProgress(0, 0, 0, 0, has_sizes=False))
         async with self._pull_semaphore:
-            failure = await retry_with_node_login(
-                lambda login: self._pull_from_registry(image, login, flight.report),
-                image.reference,
-                credentials,
-                self._read_node_login,
-            )
+            if local_name:
+                failure = await self._pull_as(local_name, image, credentials, flight.report)
+            else:
+                failure = await retry_with_node_login(
+                    lambda login: self._pull_from_registry(image, login, flight.report),
+                    image.reference,
+                    credentials,
+                    self._read_node_login,
+                )
         if failure is not None:
             return failure
-        fetched = await find_image(self._client, image.reference)
+        fetched = await find_image(self._client, local_name or image.reference)
         if fetched is None:
             text = f"{image.reference} was removed while it was being pulled"
             return Refused(RefusalKind.IMAGE_NOT_FOUND, text, retryable=True)
-        await self._refresh_tag_time(image)
-        await self._tag_if_missing(image.reference)
+        if not local_name:
+            await self._refresh_tag_time(image)
+            await self._tag_if_missing(image.reference)
         is_new = local is None or local["Id"] != fetched["Id"]
         return PullResult(
             fetched["Id"], was_downloaded=is_new, platform=_get_image_platform(fetched)
         )
+
+    async def _pull_as(
+        self,
+        local_name: str,
+        image: ImageOptions,
+        credentials: RegistryCredentials | None,
+        report: ProgressCallback,
+    ) -> Refused | None:
+        """Pull by digest, which moves no tag that others use, and tag the result."""
+        # Also for a digest: a pull may find its manifest in the cache, and not ask the registry.
+        digest = await resolve_image(self._client, image.reference, credentials)
+        if isinstance(digest, Refused):
+            return digest
+        pinned = replace(image, reference=f"{split_name_and_tag(image.reference)[0]}@{digest}")
+        if failure := await self._pull_from_registry(pinned, credentials, report):
+            return failure
+        name, tag = split_name_and_tag(local_name)
+        path = f"/images/{quote_path_segment(pinned.reference)}/tag"
+        await self._client.call("POST", path, query={"repo": name, "tag": tag})
+        return None
 
     async def _needs_pull(self, image: ImageOptions, local: EngineJson) -> bool:
         """Return whether the policy wants an image pulled that is on the node."""

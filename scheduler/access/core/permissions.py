@@ -16,6 +16,7 @@ from dray.access.identity import LOGIN_HINT, Identity, IdentityKind
 from dray.cluster.docker_sockets import Access
 from dray.cluster.ingress import PROXY
 from dray.errors import PermissionDenied
+from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 from dray.views import Role, User
 
 __all__ = [
@@ -175,6 +176,9 @@ _RPCS_ALLOWED_TO_TASKS: Final = frozenset(
 )
 # Refused to deploy keys, like all of `ADMINISTER`: their results would outlive the key.
 _RPCS_GRANTING_ACCESS: Final = frozenset({"RenewCertificate", "CreateToken", "SetSync"})
+# Never a tenant's, even if a pattern matches: the proxies have every project's traffic and keys,
+# `docker service create` puts everybody's services into one project, and NAME.node names a node.
+_RESERVED_PROJECTS: Final = frozenset({PROXY.project, STANDALONE_SERVICES_PROJECT, "node"})
 # RPCs that a node may call on itself, by id: `dray leave` drains and removes it.
 _OWN_NODE_RPCS: Final = frozenset({"GetNode", "ListTasks", "RemoveNode", "UpdateNode"})
 
@@ -275,8 +279,8 @@ def _authorize_project(user: User, method: str, needed: Right, project: str) -> 
 
 def may_change(user: User, project: str) -> bool:
     """Return whether a user may deploy a project and access its containers."""
-    if user.role is Role.TENANT and project == PROXY.project:
-        return False  # it has every project's traffic and keys, and a pattern could match it
+    if user.role is Role.TENANT and project in _RESERVED_PROJECTS:
+        return False
     if user.role.is_project_scoped:
         return matches_project_patterns(project, user.projects)
     return Right.DEPLOY in RIGHTS_BY_ROLE[user.role]

@@ -7,8 +7,8 @@ from functools import cached_property
 from typing import Final
 
 from dray.access.identity import parse_user_name
-from dray.images import full_name, repository_of
-from dray.model import EventKind, ServiceSpec
+from dray.images import full_name
+from dray.model import EventKind, ServiceRecord
 from dray.scheduler.access.core.permissions import may_see
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Role, User
@@ -61,24 +61,23 @@ class TenantScope:
     @cached_property
     def hosts(self) -> frozenset[str]:
         """The host names of the tenant's routes."""
-        routes = (route for service in self._services for route in service.dray.ingress)
+        routes = (route for record in self._services for route in record.spec.dray.ingress)
         return frozenset(host for route in routes for host in route.hosts)
 
     @cached_property
     def images(self) -> frozenset[str]:
         """The normalized names of the images of the tenant's services, by tag and by digest."""
         references: set[str] = set()
-        for service in self._services:
-            reference, pin = service.task.container.image.reference, service.image_pin
-            references.add(full_name(reference))
-            if pin is not None:
-                references.add(full_name(f"{repository_of(reference)}@{pin.digest}"))
+        for record in self._services:
+            references.update(map(full_name, record.local_image_names))
+            if not record.has_project_image:  # else naming an image would reveal its id
+                references.add(full_name(record.spec.task.container.image.reference))
         return frozenset(references)
 
     @cached_property
-    def _services(self) -> list[ServiceSpec]:
+    def _services(self) -> list[ServiceRecord]:
         services = self._snapshot.services.items()
-        return [record.spec for key, record in services if self.has_project(key.project)]
+        return [record for key, record in services if self.has_project(key.project)]
 
 
 def find_tenant_scope(snapshot: Snapshot, caller_uri: str) -> TenantScope | None:

@@ -30,6 +30,7 @@ from dray.errors import (
 )
 from dray.images import IMAGES_PER_QUERY_MAX, is_reference, registry_of
 from dray.names import NodeId
+from dray.scheduler.access.core.policy.enforcement import find_tenant
 from dray.scheduler.access.core.task_rights import check_may_enter
 from dray.scheduler.api.calls import (
     RpcMiddleware,
@@ -44,6 +45,12 @@ from dray.scheduler.api.core.interfaces import LeaderInfo, Relay
 from dray.scheduler.api.core.lookup import find_node, find_service
 from dray.scheduler.api.core.state import ClusterState
 from dray.scheduler.api.streams.log_merge import LogMerger
+from dray.scheduler.api.streams.tenant_access import (
+    build_fetch_relay,
+    build_load_relay,
+    check_access,
+    split_image_query,
+)
 from dray.scheduler.api.writes.core.ownership.names import NameOwnership
 from dray.scheduler.api.writes.core.volume_moves import services_using_volume, volume_in_use_error
 from dray.scheduler.planning.reconcile import AssignedTask
@@ -76,6 +83,7 @@ from dray.views import (
     StorageRemoval,
     StorageRemoved,
     TaskTarget,
+    User,
 )
 
 __all__ = ["StreamHandlers", "drain_requests", "read_opening_message"]
@@ -175,6 +183,7 @@ class StreamHandlers:
 
     async def _copy_from_task_replies(self, request: Any) -> AsyncIterator[Any]:
         node_id, options = self._resolve_copy(request.options)
+        self._check_access(request, options)
         header = to_proto(self._response_header(), types_pb2.ResponseHeader)
         yield cluster_pb2.CopyFromTaskResponse(header=header)
         async with self._environment.relays.open(node_id, OpenRelay(copy_from=options)) as relay:
@@ -195,7 +204,10 @@ class StreamHandlers:
             )
             image = dataclasses.replace(image, auth=auth)
         header: ResponseHeader | None = self._response_header()
-        async with self._environment.relays.open(node_id, OpenRelay(fetch_image=image)) as relay:
+        relay_request = build_fetch_relay(
+            self._states.current().snapshot, self._find_tenant(request), request.project, image
+        )
+        async with self._environment.relays.open(node_id, relay_request) as relay:
             async for progress in relay.output():
                 if not isinstance(progress, PullProgress):
                     raise PeerMisbehaved("the node sent something other than pull progress")
@@ -222,9 +234,15 @@ class StreamHandlers:
                 for image in query.images
             )
             query = dataclasses.replace(query, images=images)
-        relay_request = OpenRelay(inspect_images=query)
-        async for header, image in self._query_node(request.node, relay_request, ImageInfo):
-            yield to_proto(InspectImagesResponse(header, image), cluster_pb2.InspectImagesResponse)
+        parts = split_image_query(self._find_tenant(request), request.project, query)
+        for relay_request, positions in parts:
+            async for header, image in self._query_node(request.node, relay_request, ImageInfo):
+                if not 0 <= image.index < len(positions):
+                    raise PeerMisbehaved("the node described an image that was not asked for")
+                info = dataclasses.replace(image, index=positions[image.index])
+                yield to_proto(
+                    InspectImagesResponse(header, info), cluster_pb2.InspectImagesResponse
+                )
 
     async def _list_storage_replies(self, request: Any) -> AsyncIterator[Any]:
         relay_request = OpenRelay(storage=from_proto(request.query, StorageQuery, name="query"))
@@ -342,7 +360,9 @@ class StreamHandlers:
             )
         assigned = self._resolve_running_task(start.target)
         self._check_may_enter(opened, assigned)
-        relay_request = OpenRelay(exec=_pin_exec_to_task(start, assigned))
+        start = _pin_exec_to_task(start, assigned)
+        self._check_access(opened, start)
+        relay_request = OpenRelay(exec=start)
         async with self._environment.relays.open(assigned.node_id, relay_request) as relay:
             yield cluster_pb2.ExecResponse(
                 header=to_proto(self._response_header(), types_pb2.ResponseHeader)
@@ -367,9 +387,9 @@ class StreamHandlers:
                 context={"field": "target.port"},
             )
         assigned = self._resolve_running_task(wanted.target)
-        relay_request = OpenRelay(
-            connect=PortTarget(TaskTarget(assigned.task.task_id), wanted.port)
-        )
+        target = PortTarget(TaskTarget(assigned.task.task_id), wanted.port)
+        self._check_access(opened, target)
+        relay_request = OpenRelay(connect=target)
         async with self._environment.relays.open(assigned.node_id, relay_request) as relay:
             pump = asyncio.create_task(_pump_port_data(requests, relay), name="forwarded port")
             header: Any = to_proto(self._response_header(), types_pb2.ResponseHeader)
@@ -399,6 +419,7 @@ class StreamHandlers:
             NameOwnership(snapshot, volume.project, user).check_volume_write(volume.name)
         if options.volume is None:
             self._check_may_enter(opened, self._resolve_running_task(options.target))
+        self._check_access(opened, options)
         return node_id, OpenRelay(copy_to=options)
 
     def _check_may_enter(self, opened: Any, assigned: AssignedTask) -> None:
@@ -441,9 +462,9 @@ class StreamHandlers:
             raise InvalidRequest(
                 "the image needs a reference and an id", context={"field": "image"}
             )
-        return find_node(self._states.current().snapshot, opened.node).node_id, OpenRelay(
-            load_image=image
-        )
+        snapshot = self._states.current().snapshot
+        relay_request = build_load_relay(snapshot, self._find_tenant(opened), opened.project, image)
+        return find_node(snapshot, opened.node).node_id, relay_request
 
     async def _receive_archive(
         self,
@@ -522,6 +543,12 @@ class StreamHandlers:
                 "there is no leader to reach the nodes through", hint="try again in a moment"
             )
         return leader
+
+    def _find_tenant(self, request: Any) -> User | None:
+        return find_tenant(self._states.current().snapshot, parse_user_name(request.header.caller))
+
+    def _check_access(self, request: Any, target: ExecStart | CopyOptions | PortTarget) -> None:
+        check_access(self._states.current(), self._find_tenant(request), target)
 
     def _response_header(self) -> ResponseHeader:
         snapshot = self._environment.mirror.snapshot

@@ -2,7 +2,7 @@
 
 A copy must not give a project an image that it could not pull. So a project gets only an image that
 its own tasks run, the pinned digest that the registry confirmed to it, or an image that evidently
-belongs to it.
+belongs to it. A tenant can send any pin, so it gets only what its project has on other nodes.
 """
 
 from __future__ import annotations
@@ -12,8 +12,18 @@ from itertools import chain, islice
 from typing import Final
 
 from dray.errors import PermissionDenied
-from dray.images import is_sent, registry_of, repository_of
-from dray.model import AttemptReport, ContentKind, Platform, ServiceSpec, TaskAssignment
+from dray.images import (
+    is_sent,
+    registry_of,
+    repository_of,
+)
+from dray.model import (
+    AttemptReport,
+    ContentKind,
+    Platform,
+    ServiceRecord,
+    TaskAssignment,
+)
 from dray.names import NodeId, TaskId
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ImageLookup
@@ -48,11 +58,11 @@ def image_sources(
     assignment = snapshot.assignments.get(node_id)
     tasks = assignment.tasks if assignment is not None else ()
     task = next((task for task in tasks if task.task_id == task_id), None)
-    spec = None if task is None else _effective_spec_of(snapshot, task)
-    if task is None or spec is None or node_id not in connected:
+    record = None if task is None else _find_effective_record(snapshot, task)
+    if task is None or record is None or node_id not in connected:
         node = snapshot.nodes.get(node_id)
         raise PermissionDenied(f"node {node.name if node else node_id} has no task {task_id}")
-    image, node_platform = spec.pinned_image, connected[node_id]
+    image, node_platform = record.spec.pinned_image, connected[node_id]
     platform = image.platform or f"{node_platform.os}/{node_platform.architecture}"
     peers = [
         peer
@@ -68,13 +78,17 @@ def image_sources(
                 report = attempts.get(other.task_id)
                 if other.slot.project != task.slot.project or not (report and report.image_digest):
                     continue
-                other_spec = _effective_spec_of(snapshot, other)
-                if other_spec is not None and other_spec.pinned_image.reference == image.reference:
+                peer_record = _find_effective_record(snapshot, other)
+                if peer_record and peer_record.local_image_names == record.local_image_names:
                     yield peer, ImageLookup(image.reference, report.image_digest, platform)
                     break
 
     sources = list(islice(holders(), KNOWN_SOURCES_MAX))
-    if spec.image_pin is not None or _belongs_to_project(
+    if record.has_project_image:
+        for name in record.local_image_names:
+            by_name = ImageLookup(name, platform=platform)
+            sources += [(peer, by_name) for peer in peers[:POSSIBLE_SOURCES_MAX]]
+    elif record.spec.image_pin is not None or _belongs_to_project(
         snapshot, task.slot.project, image.reference
     ):
         by_name = ImageLookup(image.reference, platform=platform)
@@ -97,11 +111,11 @@ def _belongs_to_project(snapshot: Snapshot, project: str, reference: str) -> boo
     return repository_of(reference) not in map(repository_of, others)
 
 
-def _effective_spec_of(snapshot: Snapshot, task: TaskAssignment) -> ServiceSpec | None:
+def _find_effective_record(snapshot: Snapshot, task: TaskAssignment) -> ServiceRecord | None:
     """Return a task's service as its node has it: the newest revision, if that keeps the task."""
     key = task.slot.service_key
     record = snapshot.service_revision(key, task.service_revision)
     if record is None:
         return None
     newest = snapshot.services.get(key, record)
-    return newest.spec if newest.spec.keeps_tasks_of(record.spec) else record.spec
+    return newest if newest.spec.keeps_tasks_of(record.spec) else record

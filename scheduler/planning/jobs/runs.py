@@ -93,6 +93,7 @@ def build_run_service(record: ServiceRecord, run: JobRun, now_unix_s: float) -> 
         record.request_id,
         by=record.by,
         socket_users=record.socket_users,
+        confinement=record.confinement,
     )
 
 

@@ -12,6 +12,7 @@ from dray.access.authority import CertificateAuthority
 from dray.access.identity import IdentityKind
 from dray.clock import SystemClock
 from dray.errors import PermissionDenied
+from dray.images import project_image_name
 from dray.model import (
     Event,
     EventKind,
@@ -32,6 +33,7 @@ from tests.contract.client.rig import cluster, events, project_of, running, with
 from tests.contract.client.test_for_tasks import shown_by
 
 PROJECTS = ("shop", "bank")  # each has a tenant "NAME-team", and its name in all that it owns
+IMAGES = tuple(project_image_name(name, f"{name}:1") for name in PROJECTS)
 TASK_NUMBERS = {"bank": 2, "shop": 1}
 PAIRS = [PROJECTS, PROJECTS[::-1]]
 # Their responses have something of every project for an admin.
@@ -69,7 +71,7 @@ async def report_node_state(made):
     )
     made.first.relays.scripts[node_id(1)] = [
         StorageAnswer(
-            (StoredImage("sha256:1", ("shop:1", "bank:1")), StoredImage("sha256:2", ("host:1",))),
+            (StoredImage("sha256:1", (*IMAGES, "shop:1")), StoredImage("sha256:2", ("host:1",))),
             tuple(StoredVolume(f"{name}_data", project=name) for name in (*PROJECTS, "")),
         )
     ]
@@ -187,7 +189,7 @@ async def test_a_tenant_gets_its_own_events_counts_and_storage():
         [project] = (await client.list_projects()).projects
         assert (await client.get_status()).slots == project.slots
         storage = await client.list_storage("n1")
-        assert [image.tags for image in storage.images] == [("shop:1",)]
+        assert [image.tags for image in storage.images] == [IMAGES[:1]]
         assert [volume.name for volume in storage.volumes] == ["shop_data"]
         for query in (DnsQuery("web.bank"), DnsQuery("web.bank", project="shop")):
             with pytest.raises(PermissionDenied, match="only as one of its services"):

@@ -9,6 +9,8 @@ from dray.convert.wire import SERVICE_SPEC_BYTES_MAX
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound, ResourceExhausted
 from dray.model import JobRun, ServiceKey, ServiceRecord, StoreRevision
 from dray.names import check_label
+from dray.scheduler.access.core.policy.confinement import decide_confinement
+from dray.scheduler.access.core.policy.enforcement import TenantPolicy, find_tenant
 from dray.scheduler.access.core.task_rights import assign_socket_users
 from dray.scheduler.api.core.lookup import find_project, find_service, refuse_if_unreadable
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
@@ -43,6 +45,11 @@ def run_service(
     if record.spec.dray.run is not None:
         raise InvalidRequest(f"{service} is itself a run", hint=f"run {record.spec.dray.run.job}")
     _check_options(snapshot, project, options)
+    if tenant := find_tenant(snapshot, call.user):
+        policy = TenantPolicy(snapshot, tenant, project, call.revisions_in_use)
+        policy.check_service(apply_run_options(record.spec, options), "run")
+        confinement = decide_confinement(record.spec, record, tenant, is_tenant_project=True)
+        record = dataclasses.replace(record, confinement=confinement)
     job = ServiceKey(project, service)
     _check_concurrent_runs(snapshot, job)
     run = JobRun(service, next_run_number(snapshot, job))
@@ -83,6 +90,8 @@ def stop_run(snapshot: Snapshot, project: str, name: str, call: WriteContext) ->
     run = record.spec.dray.run if record is not None else None
     if record is None or run is None:
         raise NotFound(f"run {name!r:.100} of project {project} is not running", hint="`dray jobs`")
+    if tenant := find_tenant(snapshot, call.user):
+        TenantPolicy(snapshot, tenant, project).check_removal(record)
     compares = (_compare_unchanged(snapshot, service_key(key)),)
     if run.stopped:
         return Draft(compares, (), snapshot, StopRunResponse(), project)

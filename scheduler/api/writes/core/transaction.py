@@ -27,6 +27,8 @@ from dray.model import (
     ServiceSpec,
     StoreRevision,
 )
+from dray.scheduler.access.core.policy.confinement import decide_confinement, has_tenant
+from dray.scheduler.access.core.policy.enforcement import TenantPolicy, find_tenant
 from dray.scheduler.access.core.task_rights import assign_socket_users
 from dray.scheduler.api.core.lookup import services_of
 from dray.scheduler.api.core.outcomes import RevisionOutcomes
@@ -128,6 +130,7 @@ def project_draft(
         AlreadyExists: An address that a file names is another service's.
         ResourceExhausted: The project is too large, no address is left, or the quota of the user
             who asks does not allow it.
+        PermissionDenied: A tenant asks for something that it is not allowed.
     """
     write = _ProjectWrite(snapshot, record.spec.name, call, has_new_claims=has_new_claims)
     changes = tuple(write.add_edit(name, edits[name]) for name in sorted(edits))
@@ -143,6 +146,8 @@ class _ProjectWrite:
         self._snapshot = snapshot
         self._project = project
         self._write_context = call
+        self._tenant = find_tenant(snapshot, call.user)
+        self._is_tenant_project = has_tenant(snapshot, project)
         self._stored_project = snapshot.projects.get(project)
         self._project_revision = snapshot.mod_revisions.get(project_key(project), StoreRevision(0))
         counters = self._stored_project.counters if self._stored_project else ()
@@ -185,6 +190,7 @@ class _ProjectWrite:
         check_static_addresses(self._snapshot, spec)
         last = max(self._last_revision_by_service.get(key.service, 0), old.revision if old else 0)
         number = self._last_revision_by_service[key.service] = ServiceRevision(last + 1)
+        restored = self._snapshot.service_revision(key, ServiceRevision(edit.reverted_from))
         record = ServiceRecord(
             self._project,
             spec,
@@ -196,8 +202,10 @@ class _ProjectWrite:
             self._write_context.user,
             edit.is_restart,
             git_commit=self._write_context.git_commit,
+            confinement=decide_confinement(
+                spec, restored or old, self._tenant, is_tenant_project=self._is_tenant_project
+            ),
         )
-        restored = self._snapshot.service_revision(key, ServiceRevision(edit.reverted_from))
         record = assign_socket_users(
             self._snapshot, record, (old, restored), self._write_context.task_id
         )
@@ -239,6 +247,7 @@ class _ProjectWrite:
         self._changed_address_owners = {**static, **self._changed_address_owners}
         written = self._with_metadata(record)
         after = self._resulting_snapshot(written)
+        self._check_tenant_policy(after, changes)
         user = self._snapshot.users.get(self._write_context.user)
         self._increases_quota_usage = check_quota(self._snapshot, after, self._project, user)
         put = Put(project_key(self._project), encode(written))
@@ -281,6 +290,17 @@ class _ProjectWrite:
             spare = islice(outdated, _OPERATIONS_MAX - len(operations))
             return dataclasses.replace(draft, operations=(*operations, *spare))
         return self._split_into_staged(draft, (put, *guards), (*services, *outdated))
+
+    def _check_tenant_policy(self, after: Snapshot, changes: Iterable[ServiceChange]) -> None:
+        if self._tenant is None:
+            return
+        untouched = (ChangeKind.UNCHANGED, ChangeKind.KEPT)
+        edited = {change.service for change in changes if change.kind not in untouched}
+        edited |= {key.service for key in self._changed_services}
+        in_use = self._write_context.revisions_in_use
+        TenantPolicy(self._snapshot, self._tenant, self._project, in_use).check_change(
+            after, edited
+        )
 
     def _with_metadata(self, record: ProjectRecord) -> ProjectRecord:
         """Return the project's record with its revision counters, times and call."""

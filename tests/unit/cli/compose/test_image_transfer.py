@@ -125,7 +125,7 @@ class Election:
         return ListNodesResponse(nodes=tuple(nodes))
 
     async def load_image(
-        self, node: str, image: ImageIdentity, archive: object
+        self, node: str, image: ImageIdentity, archive: object, project: str
     ) -> LoadImageResponse:
         """Have it already."""
         assert image.reference == "web:1"
@@ -160,7 +160,7 @@ class Refusing(Election):
         self._refused = refused
 
     async def load_image(
-        self, node: str, image: ImageIdentity, archive: object
+        self, node: str, image: ImageIdentity, archive: object, project: str
     ) -> LoadImageResponse:
         """Have the image already, or refuse it."""
         if (node, image.reference) in self._refused:

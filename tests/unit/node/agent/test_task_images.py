@@ -71,7 +71,7 @@ async def test_an_image_is_copied_once_and_runs_without_its_digest(tmp_path: Pat
     assert all(isinstance(result, PullResult) for result in results)
     assert len(asked) == 1
     request = build_container_request(a_work(), ContainerNetwork("none"), mounts=(), shared={})
-    assert isinstance(await images.create_container(request), CreateResult)
+    assert isinstance(await images.create_container(a_work(), request), CreateResult)
     assert [piece async for piece in export_image(runtime, ImageLookup(PINNED))]
 
 

@@ -16,6 +16,7 @@ from dray.errors import (
 from dray.model import StoreRevision
 from dray.names import NodeId
 from dray.scheduler.access.core.permissions import RIGHTS_BY_ROLE, Right
+from dray.scheduler.access.core.policy.allowances import check_allowances
 from dray.scheduler.api.writes.core.cluster.deploy_keys import delete_keys_of_user
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.store.core.codec import encode
@@ -211,6 +212,7 @@ def set_user(snapshot: Snapshot, wanted: User, call: WriteContext) -> Draft:
         FailedPrecondition: Nobody would be left to administer the cluster.
     """
     _check_user(wanted)
+    check_allowances(wanted)
     key = user_key(wanted.name)
     revision = snapshot.mod_revisions.get(key, StoreRevision(0))
     check_revision(f"the user {wanted.name}", call.if_revision, revision)

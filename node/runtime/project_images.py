@@ -1,0 +1,111 @@
+"""Gives a tenant's project its own namespace in the node's image store.
+
+An image enters it only by the project's upload, by a pull with the project's credentials, or by a
+copy from the same project on another node. Its name in the engine (`project_image_name`) is the
+record of that, so restarts need no registry. Layers are still stored once for all projects.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from dataclasses import replace
+from typing import TypeAlias
+
+from dray.errors import NotFound
+from dray.images import is_meant, is_reference, is_sent, project_image_name
+from dray.model import ImageOptions, PullPolicy
+from dray.node.runtime.interface import (
+    ContainerRequest,
+    CreateResult,
+    PullProgress,
+    PullResult,
+    RefusalKind,
+    Refused,
+    RegistryCredentials,
+    Runtime,
+)
+from dray.views import ImageInfo, ImageLookup
+
+__all__ = ["ImageStore", "ProjectImages"]
+
+
+class ProjectImages:
+    """The methods of `Runtime` that take an image name, confined to one project."""
+
+    def __init__(self, runtime: Runtime, project: str) -> None:
+        """Wrap the node's runtime."""
+        self._runtime = runtime
+        self._project = project
+
+    async def pull(
+        self,
+        image: ImageOptions,
+        *,
+        credentials: RegistryCredentials | None = None,
+        progress: Callable[[PullProgress], None] | None = None,
+    ) -> PullResult | Refused:
+        """Make an image available to the project, according to its pull policy."""
+        if not is_reference(image.reference):
+            return Refused(RefusalKind.INVALID, "it is not a valid image reference")
+        if is_sent(image.reference):
+            image = replace(image, pull_policy=PullPolicy.NEVER)
+        return await self._runtime.pull_as(
+            self._to_local_name(image.reference), image, credentials=credentials, progress=progress
+        )
+
+    async def create(self, request: ContainerRequest) -> CreateResult | Refused:
+        """Create a container from one of the project's images."""
+        image = request.spec.image
+        local = replace(image, reference=self._to_local_name(image.reference))
+        return await self._runtime.create(replace(request, spec=replace(request.spec, image=local)))
+
+    async def list_image_volumes(self, reference: str) -> tuple[str, ...] | Refused:
+        """Return the paths that one of the project's images declares with `VOLUME`."""
+        return await self._runtime.list_image_volumes(self._to_local_name(reference))
+
+    async def inspect_image(self, lookup: ImageLookup) -> ImageInfo:
+        """Return the id and digests of an image; any image but the project's counts as missing."""
+        local = ImageLookup(self._to_local_name(lookup.reference), platform=lookup.platform)
+        image_id = (await self._runtime.inspect_image(local)).image_id
+        if not image_id or lookup.image_id not in ("", image_id):
+            return ImageInfo()
+        return await self._runtime.inspect_image(replace(lookup, image_id=image_id))
+
+    async def resolve_image(
+        self, reference: str, credentials: RegistryCredentials | None
+    ) -> str | Refused:
+        """Return the digest that a registry has for a reference, without the node's login."""
+        return await self._runtime.resolve_image(reference, credentials, with_node_login=False)
+
+    async def import_image(self, reference: str, chunks: AsyncIterator[bytes]) -> None:
+        """Load an archive without tags as one of the project's images."""
+        await self._runtime.import_image(self._to_local_name(reference), chunks)
+
+    async def load_image(self, reference: str, image_id: str, chunks: AsyncIterator[bytes]) -> None:
+        """Load an uploaded archive, whatever names it contains; see `Runtime.load_image`."""
+        from dray.node.runtime.core.image_archive import ArchiveRewriter
+
+        present = await self.inspect_image(ImageLookup(reference))
+        if is_meant(reference, image_id, present.image_id):
+            return
+        first = await anext(chunks, b"")
+        if not first:
+            raise NotFound(f"there is no image {reference} on this node")
+
+        async def rewrite() -> AsyncIterator[bytes]:
+            rewriter = ArchiveRewriter()
+            chunk: bytes | None = first
+            while chunk is not None:
+                if output := rewriter.feed(chunk):
+                    yield output
+                chunk = await anext(chunks, None)
+            yield rewriter.finish()
+
+        await self.import_image(reference, rewrite())
+
+    def _to_local_name(self, reference: str) -> str:
+        return project_image_name(self._project, reference)
+
+
+ImageStore: TypeAlias = Runtime | ProjectImages
+"""All images of the node, or those of one project."""

@@ -1,0 +1,171 @@
+"""Applies the tenant policy to changes of a project, and to access to its containers and volumes.
+
+Only what a call touches is checked. So a service that an admin added, or one whose allowance was
+withdrawn, keeps running and does not block the rest of its project.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import replace
+from typing import Any, Final, TypeAlias
+
+from dray.errors import PermissionDenied
+from dray.model import (
+    ContentKind,
+    MountKind,
+    ProjectSpec,
+    ServiceKey,
+    ServiceRecord,
+    ServiceRevision,
+    ServiceSpec,
+)
+from dray.scheduler.access.core.permissions import may_change
+from dray.scheduler.access.core.policy.fields import Need, find_needs
+from dray.scheduler.access.core.policy.refusals import refuse_unmet_needs
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import Role, User
+
+__all__ = ["TenantPolicy", "find_tenant"]
+
+_SECTIONS: Final = ("networks", "volumes", "configs", "secrets")
+_CONTENT_SECTIONS: Final = {ContentKind.CONFIG: "configs", ContentKind.SECRET: "secrets"}
+
+_RevisionsInUse: TypeAlias = Callable[[ServiceKey], Collection[int]]
+
+
+def find_tenant(snapshot: Snapshot, name: str) -> User | None:
+    """Return the calling user if it is a tenant; an empty name means that no user calls.
+
+    Raises:
+        PermissionDenied: The user was removed during the call, so its role is unknown.
+    """
+    user = snapshot.users.get(name)
+    if user is None and name and snapshot.users:
+        raise PermissionDenied(f"the user {name} was removed from the cluster")
+    return user if user is not None and user.role is Role.TENANT else None
+
+
+class TenantPolicy:
+    """The checks of one tenant in one project. Each raises `PermissionDenied`."""
+
+    def __init__(
+        self, snapshot: Snapshot, tenant: User, project: str, in_use: _RevisionsInUse | None = None
+    ) -> None:
+        """Check against a snapshot; `in_use` returns the revisions that a service's tasks run."""
+        self._snapshot = snapshot
+        self._tenant = tenant
+        self._project = project
+        self._in_use = in_use or (lambda _: ())
+        record = snapshot.projects.get(project)
+        spec = record.spec if record else ProjectSpec(project)
+        self._settings = replace(spec, networks=(), volumes=(), configs=(), secrets=())
+        self._entries: dict[str, Any] = {
+            f"{section}.{entry.key}": entry
+            for section in _SECTIONS
+            for entry in getattr(spec, section)
+        }
+        self._digests = {
+            f"{_CONTENT_SECTIONS[ref.kind]}.{ref.key}": ref.digest
+            for ref in (record.contents if record else ())
+            if ref.kind in _CONTENT_SECTIONS
+        }
+        self._needs_by_volume_name: dict[str, list[Need]] = {}
+        for name, other in snapshot.projects.items():
+            for volume in other.spec.volumes if may_change(tenant, name) else ():
+                needs = find_needs(volume, name, f"volumes.{volume.key}")
+                self._needs_by_volume_name.setdefault(volume.name, []).extend(needs)
+
+    def check_service(self, spec: ServiceSpec, action: str) -> None:
+        """Refuse an action, such as "run", on a service that the tenant could not deploy."""
+        self._refuse(self._find_service_needs(spec), f"{action} {spec.name}, which uses")
+
+    def check_volume(self, name: str) -> None:
+        """Refuse access to a volume that the tenant could not create, such as a host directory."""
+        self._refuse(self._needs_by_volume_name.get(name, ()), "access this volume, which uses")
+
+    def check_removal(self, record: ServiceRecord) -> None:
+        """Refuse to stop or replace a service that got its privileges from another role."""
+        if record.confinement is None or not record.confinement.is_by_tenant:
+            self.check_service(record.spec, "change the deployed service")
+
+    def check_change(self, snapshot_after: Snapshot, edited: Collection[str]) -> None:
+        """Refuse a change of the project; `edited` names the services that it acts on."""
+        after = TenantPolicy(snapshot_after, self._tenant, self._project, self._in_use)
+        changed = {
+            path
+            for path, entry in after._entries.items()
+            if (entry, after._digests.get(path))
+            != (self._entries.get(path), self._digests.get(path))
+        }
+        needs = list(find_needs(after._settings, self._project))
+        for path in sorted(changed):
+            needs += after._find_entry_needs(path)
+            if path.startswith("volumes."):  # the nodes still have it with its old options
+                needs += self._needs_by_volume_name.get(after._entries[path].name, ())
+        stored = []
+        for name in sorted(edited):
+            key = ServiceKey(self._project, name)
+            old, new = self._snapshot.services.get(key), snapshot_after.services.get(key)
+            stored += [old] if old is not None else []
+            if new is not None and not (old and _is_scaled_down(old.spec, new.spec)):
+                needs += after._find_service_needs(new.spec)
+        self._refuse(needs, "use")
+        for record in stored:
+            self.check_removal(record)
+        # A new script in a config would run with the privileges of the service that mounts it.
+        changed |= self._entries.keys() - after._entries.keys()
+        for key in snapshot_after.services if changed else ():
+            for spec in after._list_live_specs(key) if key.project == self._project else ():
+                if used := sorted(changed.intersection(_list_used_entries(spec))):
+                    after.check_service(spec, f"change {used[0][:100]} of the deployed service")
+
+    def _refuse(self, needs: Iterable[Need], action: str) -> None:
+        refuse_unmet_needs(self._tenant, needs, action)
+
+    def _find_service_needs(self, spec: ServiceSpec) -> Iterator[Need]:
+        """Yield the needs of a service, what it mounts, and those whose namespaces it joins."""
+        pending, seen = [spec], {spec.name}
+        while pending:
+            current = pending.pop()
+            yield from find_needs(current, self._project, f"services.{current.name}")
+            for path in _list_used_entries(current):
+                yield from self._find_entry_needs(path)
+            for name in sorted(set(current.task.lenders) - seen):
+                seen.add(name)
+                pending += self._list_live_specs(ServiceKey(self._project, name))
+
+    def _find_entry_needs(self, path: str) -> Iterable[Need]:
+        entry = self._entries.get(path)
+        if entry is None:
+            return ()
+        # Entries with the same name are one volume, which has the options of any of them.
+        is_volume = path.startswith("volumes.")
+        aliased = self._needs_by_volume_name.get(entry.name, ()) if is_volume else ()
+        return (*find_needs(entry, self._project, path), *aliased)
+
+    def _list_live_specs(self, key: ServiceKey) -> list[ServiceSpec]:
+        """Return the newest spec of a service, and older ones that tasks still run."""
+        older = (
+            self._snapshot.service_revision(key, ServiceRevision(number))
+            for number in self._in_use(key)
+        )
+        return [record.spec for record in (self._snapshot.services.get(key), *older) if record]
+
+
+def _is_scaled_down(old: ServiceSpec, new: ServiceSpec) -> bool:
+    return new.mode.replicas < old.mode.replicas and old.scaled(new.mode.replicas) == new
+
+
+def _list_used_entries(spec: ServiceSpec) -> list[str]:
+    container = spec.task.container
+    return [
+        *(f"networks.{attachment.network}" for attachment in spec.task.networks),
+        *(
+            f"volumes.{mount.source}"
+            for mount in container.mounts
+            if mount.kind is MountKind.VOLUME
+        ),
+        *(f"configs.{mount.source}" for mount in container.configs),
+        *(f"secrets.{mount.source}" for mount in container.secrets),
+    ]

@@ -1,0 +1,139 @@
+"""Applies the tenant policy to the requests that the leader relays to nodes."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from dray.cluster.node_messages import OpenRelay, ProjectImageRequest
+from dray.errors import InvalidRequest, NotFound, PermissionDenied
+from dray.images import is_digest, is_reference, is_sent, project_image_name
+from dray.names import check_project_name
+from dray.scheduler.access.core.policy.allowances import may_use_node_image
+from dray.scheduler.access.core.policy.enforcement import TenantPolicy
+from dray.scheduler.access.core.policy.fields import Need
+from dray.scheduler.access.core.policy.refusals import refuse_unmet_needs
+from dray.scheduler.api.core.lookup import services_of
+from dray.scheduler.api.core.state import ClusterState
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import (
+    CopyOptions,
+    ExecStart,
+    ImageFetch,
+    ImageIdentity,
+    ImageQuery,
+    PortTarget,
+    User,
+)
+
+__all__ = ["build_fetch_relay", "build_load_relay", "check_access", "split_image_query"]
+
+
+def check_access(
+    state: ClusterState, tenant: User | None, request: ExecStart | CopyOptions | PortTarget
+) -> None:
+    """Refuse a tenant's access to a container or volume with more privileges than it is allowed.
+
+    Args:
+        state: The cluster.
+        tenant: The caller; None: it has another role.
+        request: Its target is a volume, or a task by its id.
+
+    Raises:
+        DrayError: It is refused.
+    """
+    if tenant is None:
+        return
+    snapshot, tasks = state.snapshot, state.task_index
+    if isinstance(request, CopyOptions) and request.volume is not None:
+        TenantPolicy(snapshot, tenant, request.volume.project).check_volume(request.volume.name)
+        return
+    if isinstance(request, ExecStart) and request.privileged:
+        refuse_unmet_needs(tenant, [Need("exec --privileged", "privileged")], "use")
+    assert request.target.task_id is not None
+    record = None
+    if assigned := tasks.find_task(request.target.task_id):
+        task = assigned.task
+        record = snapshot.service_revision(task.slot.service_key, task.service_revision)
+    if record is None:
+        raise NotFound("the service of this task was removed", hint="see `dray ps`")
+    newest = snapshot.services.get(record.spec_entry.service, record).spec
+    TenantPolicy(
+        snapshot,
+        tenant,
+        record.project,
+        lambda key: {other.task.service_revision for other in tasks.tasks_of_service(key)},
+    ).check_service(newest if newest.keeps_tasks_of(record.spec) else record.spec, "access")
+
+
+def build_load_relay(
+    snapshot: Snapshot, tenant: User | None, project: str, image: ImageIdentity
+) -> OpenRelay:
+    """Return the relay of an upload. No allowance lets a tenant write the nodes' shared names."""
+    if tenant is None:
+        return OpenRelay(load_image=image)
+    _check_names(project, image.reference)
+    if not is_sent(image.reference):  # it would pass for the registry's image with an admin
+        raise PermissionDenied(
+            "a tenant can only upload images whose tag ends in dray- and 12 hexadecimal digits",
+            hint="use `dray up --build`, or name it with `dray.images.sent_reference`",
+        )
+    name, policy = (
+        project_image_name(project, image.reference),
+        TenantPolicy(snapshot, tenant, project),
+    )
+    for record in services_of(snapshot, project).values():
+        if name in record.local_image_names:
+            policy.check_removal(record)
+    return OpenRelay(project_images=ProjectImageRequest(project, load=image))
+
+
+def build_fetch_relay(
+    snapshot: Snapshot, tenant: User | None, project: str, image: ImageFetch
+) -> OpenRelay:
+    """Return the relay of a pull, which gets the image the same way as the project's tasks."""
+    if tenant is None:
+        return OpenRelay(fetch_image=image)
+    _check_names(project, image.reference)
+    deployed = (
+        record.spec.pinned_image
+        for record in services_of(snapshot, project).values()
+        if not record.has_project_image
+    )
+    if may_use_node_image(tenant, image.reference) or any(
+        (other.reference, other.platform) == (image.reference, image.platform) for other in deployed
+    ):
+        return OpenRelay(fetch_image=image)
+    return OpenRelay(project_images=ProjectImageRequest(project, fetch=image))
+
+
+def split_image_query(
+    tenant: User | None, project: str, query: ImageQuery
+) -> list[tuple[OpenRelay, list[int]]]:
+    """Return the relays that answer a query, each with the positions of its images in the query."""
+    if tenant is None:
+        return [(OpenRelay(inspect_images=query), list(range(len(query.images))))]
+    _check_names(project)
+    groups: dict[bool, list[int]] = {}
+    for index, image in enumerate(query.images):
+        # The engine resolves an id as it does a name, so it could name any image.
+        is_shared = may_use_node_image(tenant, image.reference) and (
+            not image.image_id or is_digest(image.image_id)
+        )
+        groups.setdefault(is_shared, []).append(index)
+    relays = []
+    for is_shared, positions in groups.items():
+        part = replace(query, images=tuple(query.images[index] for index in positions))
+        confined = OpenRelay(project_images=ProjectImageRequest(project, query=part))
+        relays.append((OpenRelay(inspect_images=part) if is_shared else confined, positions))
+    return relays
+
+
+def _check_names(project: str, *references: str) -> None:
+    if not project:
+        raise PermissionDenied(
+            "a tenant's images belong to a project, and the request names none",
+            hint="set `project` in the request, or upgrade dray on this computer",
+        )
+    check_project_name(project)
+    if not all(map(is_reference, references)):
+        raise InvalidRequest("the image needs a valid reference", context={"field": "image"})
