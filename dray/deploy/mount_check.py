@@ -12,7 +12,7 @@ from dray.addresses import is_loopback
 from dray.compose.mounts.local_mounts import LocalMountSources, replace_mounts_with_copies
 from dray.compose.mounts.mount_plan import ClusterFacts, plan_mounts
 from dray.deploy.local_files import read_mount_source
-from dray.errors import FailedPrecondition, Unimplemented
+from dray.errors import Unimplemented
 from dray.machine.local_addresses import parse_local_addresses
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ async def _is_tenant(client: Client) -> bool:
 
     try:
         users = (await client.list_users()).users  # only an admin gets more than itself
-    except (FailedPrecondition, Unimplemented):  # the cluster has no users
+    except Unimplemented:  # a release without users
         return False
     return [user.role for user in users] == [Role.TENANT]
 

@@ -446,6 +446,8 @@ class FakeRuntime:
     async def import_image(self, reference: str, chunks: AsyncIterator[bytes]) -> None:
         """Load an archive of `save_image` under a tag; raises `InvalidRequest` if it is none."""
         data = b"".join([chunk async for chunk in chunks])
+        if b"manifest.json\0" in data:  # a tenant's upload
+            data = _IMAGE_HEADER + b"linux/amd64"
         if not data.startswith(_IMAGE_HEADER):
             raise InvalidRequest("not an archive of an image")
         (await self._get_engine()).images[reference] = data.removeprefix(_IMAGE_HEADER).decode()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dray.images import is_digest, reference_for_copied_image
 from dray.model import ImageOptions, PullPolicy
 from dray.node.runtime.interface import PullResult, RefusalKind, Refused
+from dray.node.runtime.project_images import ProjectImages
 from dray.views import ImageInfo, ImageLookup
 from tests.contract.runtime.rig import Rig, created
 
@@ -44,3 +45,19 @@ async def test_an_image_is_pinned_and_its_copy_runs(rig: Rig) -> None:
         await runtime.import_image(copy.reference, chunks())
         assert isinstance(await runtime.pull(copy), PullResult)
         await created(runtime, rig.request(image=copy))
+
+
+async def test_a_tenants_pull_sets_no_shared_tag(rig: Rig) -> None:
+    """Only its project has the image afterwards, and needs no registry for it again."""
+    async with rig.runtime() as runtime:
+        shop, bank = ProjectImages(runtime, "shop"), ProjectImages(runtime, "bank")
+        tagged = await rig.offer_image()
+        pulled = await shop.pull(ImageOptions(tagged))
+        assert isinstance(pulled, PullResult), pulled
+        cached = ImageOptions(tagged, pull_policy=PullPolicy.NEVER)
+        assert isinstance(await shop.pull(cached), PullResult)
+        assert isinstance(await bank.pull(cached), Refused)
+        assert isinstance(await runtime.pull(cached), Refused)
+        by_id = ImageLookup(tagged, pulled.image_digest)
+        assert (await shop.inspect_image(by_id)).image_id == pulled.image_digest
+        assert await bank.inspect_image(by_id) == ImageInfo()

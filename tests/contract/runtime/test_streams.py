@@ -24,6 +24,8 @@ from dray.node.runtime.interface import (
     Runtime,
     VolumeRequest,
 )
+from dray.node.runtime.project_images import ProjectImages
+from dray.views import ImageLookup
 from tests.contract.runtime import rig as rigs
 from tests.contract.runtime.rig import ERR, OUT, Rig, created, ended, running
 
@@ -314,6 +316,22 @@ async def test_an_image_comes_as_an_archive(rig: Rig) -> None:
         pulled = await runtime.pull(ImageOptions(reference))
         assert isinstance(pulled, PullResult)
         assert not pulled.was_downloaded
+
+
+async def test_a_tenants_archive_replaces_no_image(rig: Rig) -> None:
+    """Its archive and its request both name an image that the node has."""
+    lookup = ImageLookup("dray-test/bank:dray-0123456789ab")
+    async with rig.runtime() as runtime:
+        shop = ProjectImages(runtime, "shop")
+        with pytest.raises(InvalidRequest):
+            await shop.load_image(lookup.reference, "sha256:0", _chunks(b"junk" * 1000))
+        ids = []
+        for store, content in ((runtime, b"bank"), (shop, b"shop")):
+            image_id, data = _saved(lookup.reference, content)
+            await store.load_image(lookup.reference, image_id, _chunks(data))
+            ids.append((await runtime.inspect_image(lookup)).image_id)
+        assert ids[0] == ids[1]
+        assert (await shop.inspect_image(lookup)).image_id not in ("", ids[0])
 
 
 async def test_an_archive_without_the_image_is_refused(rig: Rig) -> None:

@@ -15,6 +15,7 @@ from dray.model import ImageOptions
 from dray.node.runtime.docker.adapter import DockerRuntime
 from dray.node.runtime.docker.logins import read_node_login
 from dray.node.runtime.interface import PullResult, RefusalKind, Refused, RegistryCredentials
+from dray.node.runtime.project_images import ProjectImages
 from dray.views import ImageLookup
 from tests.certificates import Authority
 from tests.contract.runtime.rig import IMAGE, DockerRig
@@ -103,6 +104,9 @@ async def test_the_nodes_own_login_serves_when_the_projects_has_expired(
         assert isinstance(digest, str), digest
         pulled = await runtime.pull(ImageOptions(f"{private_image}@{digest}"), credentials=expired)
         assert isinstance(pulled, PullResult), pulled
+        tenant = ProjectImages(runtime, "shop")  # gets neither the login nor the cached image
+        assert isinstance(await tenant.resolve_image(private_image, None), Refused)
+        assert isinstance(await tenant.pull(ImageOptions(f"{private_image}@{digest}")), Refused)
     finally:
         await runtime.close()
 

@@ -30,12 +30,12 @@ FLAG_ITEMS: Final = frozenset(
 """Items without a value."""
 
 VALUE_ITEMS: Final = frozenset(
-    {"affinity", "annotation", "cap_add", "cgroup", "cgroup_parent", "cpu_shares", "device",
-     "device_cgroup_rule", "docker_socket", "host_path", "image", "image_mount", "ip_address",
-     "ipc", "log_driver", "log_option", "mac_address", "mount_option", "network_driver",
-     "network_mode", "network_option", "oom_score_adj", "pid", "port", "priority", "prometheus",
-     "runtime", "security_opt", "storage_opt", "sysctl", "toleration", "ulimit", "userns_mode",
-     "uts", "volume_driver", "volume_option"}
+    {"affinity", "alias", "annotation", "cap_add", "cgroup", "cgroup_parent", "cpu_shares",
+     "device", "device_cgroup_rule", "docker_socket", "host_path", "image", "image_mount",
+     "ip_address", "ipc", "log_driver", "log_option", "mac_address", "mount_option",
+     "network_driver", "network_mode", "network_option", "oom_score_adj", "pid", "port",
+     "priority", "prometheus", "runtime", "security_opt", "storage_opt", "sysctl", "toleration",
+     "ulimit", "userns_mode", "uts", "volume_driver", "volume_option"}
 )  # fmt: skip
 """Items of the form NAME=VALUE; the value `*` matches any."""
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import replace
+from functools import cached_property
 from typing import Any, Final, TypeAlias
 
 from dray.errors import PermissionDenied
@@ -131,9 +132,28 @@ class TenantPolicy:
             yield from find_needs(current, self._project, f"services.{current.name}")
             for path in _list_used_entries(current):
                 yield from self._find_entry_needs(path)
+            yield from self._find_alias_needs(current)
             for name in sorted(set(current.task.lenders) - seen):
                 seen.add(name)
                 pending += self._list_live_specs(ServiceKey(self._project, name))
+
+    def _find_alias_needs(self, spec: ServiceSpec) -> Iterator[Need]:
+        """Yield names on shared networks that may shadow `db.bank`, `bank_db` or a public host."""
+        for attachment in spec.task.networks:
+            network = self._entries.get(f"networks.{attachment.network}")
+            if network and network.name in self._foreign_network_names:
+                for name in (spec.name, spec.task.container_name, *attachment.aliases):
+                    if "." in name or "_" in name.removeprefix(f"{self._project}_"):
+                        yield Need(f"services.{spec.name}.networks", f"alias={name}")
+
+    @cached_property
+    def _foreign_network_names(self) -> frozenset[str]:
+        return frozenset(
+            network.name
+            for name, other in self._snapshot.projects.items()
+            if not may_change(self._tenant, name)
+            for network in other.spec.networks
+        )
 
     def _find_entry_needs(self, path: str) -> Iterable[Need]:
         entry = self._entries.get(path)

@@ -63,6 +63,7 @@ def test_users_and_oneself() -> None:
             "role": "deployer",
             "projects": ["shop*", "bank"],
             "quota": {"cpu_millis": 7_500, "memory_bytes": 16 * GIB, "replicas": None},
+            "allowed": [],
             "created": "2023-11-14T22:12:20.000Z",
         }
     ]
@@ -75,6 +76,7 @@ def test_users_and_oneself() -> None:
         "role": "deployer",
         "projects": ["shop*", "bank"],
         "quota": {"cpu_millis": 7_500, "memory_bytes": 16 * GIB, "replicas": None},
+        "allowed": [],
         "cluster": "c1",
         "context": "prod",
         "certificate_ends": "2023-11-14T22:13:20.000Z",

@@ -14,6 +14,7 @@ from dray.clock import SystemClock
 from dray.errors import FailedPrecondition, NotFound, Unavailable
 from dray.model import (
     AttemptState,
+    Confinement,
     ContentKind,
     ContentRef,
     ImageOptions,
@@ -73,6 +74,19 @@ async def test_an_image_is_copied_once_and_runs_without_its_digest(tmp_path: Pat
     request = build_container_request(a_work(), ContainerNetwork("none"), mounts=(), shared={})
     assert isinstance(await images.create_container(a_work(), request), CreateResult)
     assert [piece async for piece in export_image(runtime, ImageLookup(PINNED))]
+
+
+@pytest.mark.parametrize("policy", [PullPolicy.MISSING, PullPolicy.NEVER])
+async def test_a_tenants_task_does_not_get_a_cached_image(tmp_path: Path, policy) -> None:
+    """Its registry does not confirm it to the project."""
+    contents = ContentFileStore(Contents(), tmp_path, tmp_path)
+    images, work = TaskImageProvider(a_runtime(PINNED), contents, None), a_work(policy)
+    assert isinstance(await images.ensure_image(work, lambda _: None), PullResult)
+    entry = replace(work.spec_entry, confinement=Confinement(has_project_image=True))
+    work = replace(work, spec_entry=entry)
+    assert isinstance(await images.ensure_image(work, lambda _: None), Refused)
+    request = build_container_request(work, ContainerNetwork("none"), mounts=(), shared={})
+    assert isinstance(await images.create_container(work, request), Refused)
 
 
 async def test_a_hung_engine_does_not_hold_up_a_copy(monkeypatch) -> None:

@@ -10,6 +10,7 @@ from dray.errors import PermissionDenied
 from dray.model import (
     AttemptReport,
     AttemptState,
+    Confinement,
     ContentKind,
     ContentRef,
     ImagePin,
@@ -65,6 +66,17 @@ def test_a_project_with_a_login_gets_an_image_that_no_other_one_names(is_shared:
     snapshot = replace(snapshot, projects={"shop": shop})
     found = image_sources(snapshot, {}, NODES, node_id(1), task_id(1))
     assert found == ([] if is_shared else [(node_id(2), ImageLookup(TAG, "", "linux/amd64"))])
+
+
+def test_a_tenants_pin_gives_it_only_its_own_images() -> None:
+    """A tenant can send any digest as a pin."""
+    record = a_record(replace(a_service(image=TAG), image_pin=ImagePin(DIGEST)))
+    record = replace(record, confinement=Confinement(has_project_image=True))
+    snapshot = a_snapshot([record], {1: [a_task(1, a_slot(1))]})
+    lookups = image_sources(snapshot, {}, NODES, node_id(1), task_id(1))
+    assert {lookup.reference.partition(":")[0] for _, lookup in lookups} == {
+        "dray.invalid/shop/app"
+    }
 
 
 def test_a_node_gets_only_images_of_its_own_tasks() -> None:

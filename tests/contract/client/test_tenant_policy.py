@@ -1,0 +1,94 @@
+"""The tenant policy holds for real calls, also when a follower forwards them to the leader."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.client import Write
+from dray.errors import PermissionDenied
+from dray.model import EnvVar, Security
+from dray.views import ImageFetch, ImageIdentity, ImageInfo, ImageLookup, ImageQuery, Role, User
+from tests.builders import a_container, a_service, a_slot, a_task, node_id
+from tests.contract.client.rig import project_of, running
+from tests.contract.client.test_tenant_visibility import call_all, two_tenants
+
+TENANT = User("shop-team", Role.TENANT, ("shop*",))
+CONTAINER = replace(a_container(), security=Security(privileged=True, cap_add=("NET_ADMIN",)))
+
+
+async def stream_nothing():
+    """Yield an empty archive."""
+    yield b""
+
+
+async def test_writes_and_streams_need_the_allowance():
+    """The command in the refusal is sufficient, and a withdrawal applies at once."""
+    project = project_of(a_service("vpn", container=CONTAINER))
+    async with (
+        two_tenants() as (made, log_in),
+        made.client(made.schedulers[1], tls=log_in("root")) as root,
+        made.client(made.schedulers[1], tls=log_in(TENANT.name)) as tenant,
+    ):
+        variables = tuple(EnvVar(f"V{number}", "x" * 50_000) for number in range(5))
+        heavy = replace(CONTAINER, environment=variables)
+        large = project_of(*(a_service(f"s{number}", container=heavy) for number in range(20)))
+        for spec, write in ((project, Write()), (project, Write(dry_run=True)), (large, Write())):
+            with pytest.raises(PermissionDenied) as refusal:
+                await tenant.apply_project(spec, write=write)
+            assert (
+                "set shop-team --allow privileged --allow cap_add=NET_ADMIN`" in refusal.value.hint
+            )
+        await root.set_user(replace(TENANT, allowed=("privileged", "cap_add=NET_ADMIN")))
+        await tenant.apply_project(project)
+        await root.set_user(TENANT)
+        await tenant.apply_project(project_of(a_service("vpn")))
+        with pytest.raises(PermissionDenied, match="privileged"):
+            await tenant.revert_project("shop")
+
+        task = a_task(5, a_slot(service="vpn"))  # still of the privileged revision
+        await made.assign({1: [a_task(1), task]})
+        made.report(running(a_task(1)), running(task))
+        results = await call_all(
+            made.schedulers[1],
+            log_in(TENANT.name),
+            ("Exec", "CopyToTask", "CopyFromTask", "ForwardPort"),
+            project="shop",
+            service="vpn",
+            command="sh",
+            path="/",
+            port=80,
+        )
+        for method, result in results.items():
+            assert "services.vpn.privileged" in result.error, method
+        values = {"project": "shop", "service": "web", "command": "sh", "privileged": True}
+        results = await call_all(made.first, log_in(TENANT.name), ["Exec"], **values)
+        assert "exec --privileged" in results["Exec"].error
+        assert not made.first.relays.opened
+
+
+async def test_image_calls_reach_the_node_with_the_project():
+    """Only an allowed repository is looked up among all images of the node."""
+    built = ImageIdentity("base:dray-0123456789ab", "sha256:1")
+    async with two_tenants() as (made, log_in):
+        relays = made.first.relays
+        async with made.client(made.first, tls=log_in("root")) as root:
+            await root.set_user(replace(TENANT, allowed=("image=base",)))
+        async with made.client(made.schedulers[1], tls=log_in(TENANT.name)) as tenant:
+            tagged = replace(built, reference="base:1")
+            for image, project in ((built, ""), (built, "bank"), (tagged, "shop")):
+                with pytest.raises(PermissionDenied):
+                    await tenant.load_image("n1", image, stream_nothing(), project=project)
+            relays.scripts[node_id(1)] = []
+            await tenant.load_image("n1", built, stream_nothing(), project="shop")
+            assert not [
+                _ async for _ in tenant.fetch_image("n1", ImageFetch("bank:1"), project="shop")
+            ]
+            relays.scripts[node_id(1)] = [ImageInfo()]
+            query = ImageQuery((ImageLookup("bank:1"), ImageLookup("base:1")))
+            images = [image async for image in tenant.inspect_images("n1", query, project="shop")]
+        assert [image.index for image in images] == [0, 1]
+        *confined, shared = (request for _, request in relays.opened)
+        assert [request.project_images.project for request in confined] == ["shop"] * 3
+        assert shared.inspect_images.images == query.images[1:]
