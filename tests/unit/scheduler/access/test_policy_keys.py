@@ -102,7 +102,8 @@ ITEM_BY_KEY = {
     "networks.*.driver_opts": "network_option",
     "use_api_socket": "docker_socket",
     "ports": "port",
-    **{f"volumes{key}": "host_path" for key in ("", "??.source", "??.target", "??.read_only")},
+    "services.*.volumes": "host_path",
+    **{f"volumes??.{key}": "host_path" for key in ("source", "target", "read_only")},
     "volumes??.bind*": "host_path",
     "volumes??.bind": "mount_option",
     "volumes??.bind.propagation": "mount_option",
@@ -154,7 +155,11 @@ def test_every_compose_key_is_free_or_needs_an_item():
             continue
         project, key = load_sample(row.path), row.path.removeprefix(SERVICE)
         needs = list(find_needs(project, project.name))
-        expected = {item for keys, item in ITEM_BY_KEY.items() if fnmatch.fnmatchcase(key, keys)}
+        expected = {
+            item
+            for keys, item in ITEM_BY_KEY.items()
+            if keys == row.path or fnmatch.fnmatchcase(key, keys)
+        }
         if {need.text.partition("=")[0] for need in needs} != expected:
             wrong[key] = [need.text for need in needs]
             continue
