@@ -50,6 +50,7 @@ async def test_writes_and_streams_need_the_allowance():
         task = a_task(5, a_slot(service="vpn"))  # still of the privileged revision
         await made.assign({1: [task, a_task(1)]})
         made.report(running(a_task(1)), running(task))
+        made.lead()
         results = await call_all(
             made.schedulers[1],
             log_in(TENANT.name),

@@ -86,7 +86,13 @@ def test_users_and_oneself() -> None:
 @pytest.mark.parametrize("role", list(Role))
 def test_every_role_is_explained(role: Role) -> None:
     """In words that end "you may …"."""
-    assert describe_permissions(User("dan", role)).split()[0] in {"do", "change", "look", "manage"}
+    assert describe_permissions(User("dan", role)).split()[0] in {
+        "do",
+        "change",
+        "look",
+        "manage",
+        "see",
+    }
 
 
 def test_authorities() -> None:
