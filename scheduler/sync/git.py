@@ -62,6 +62,7 @@ class GitLimits:
     fetch_timeout_s: float = 120.0
     pack_bytes_max: int = 100_000_000
     memory_bytes_max: int = 1_073_741_824
+    free_bytes_min: int = 500_000_000  # before a fetch: etcd may share the disk
 
 
 def check_programs(remote: Remote) -> None:
@@ -157,6 +158,8 @@ class Repository:
         return old.encode() in self._run("rev-list", new).split()
 
     def _fetch(self, head: str, depth: int) -> None:
+        if shutil.disk_usage(self._environment["HOME"]).free < self._limits.free_bytes_min:
+            raise Unavailable("the leader's disk is too full to fetch the commit")
         object_format = "sha1" if len(head) == 40 else "sha256"
         self._run("init", "--quiet", "--bare", "--template=", f"--object-format={object_format}")
         options = ("--quiet", "--no-tags", "--no-recurse-submodules", f"--depth={depth}")

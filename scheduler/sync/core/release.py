@@ -76,11 +76,9 @@ def refuse_deleted_files(sync: SyncRecord, tree: CommitFiles) -> None:
     deployment = sync.deployment
     if deployment is None or deployment.request_id != sync.request_id or is_forced(sync):
         return
-    if missing := set(deployment.files).difference(
-        (file.path for file in tree.files), tree.omitted
-    ):
+    if missing := set(deployment.files) - _list_nonempty_paths(tree) - tree.omitted.keys():
         raise FailedPrecondition(
-            f"{min(missing)} was deleted",
+            f"{min(missing)} was deleted or emptied",
             hint=f"restore it, or deploy without it: `dray sync run --force {sync.project}`",
         )
 
@@ -89,7 +87,11 @@ def list_input_files(source: ProjectSource, tree: CommitFiles) -> tuple[str, ...
     """Return the repository's paths of the Compose files, and of the variables for them."""
     names = (*source.files, *(source.env_files or (".env",)))
     paths = {posixpath.normpath(f"{source.directory}/{name}") for name in names}
-    return tuple(file.path for file in tree.files if file.path in paths)
+    return tuple(sorted(paths & _list_nonempty_paths(tree)))
+
+
+def _list_nonempty_paths(tree: CommitFiles) -> set[str]:
+    return {file.path for file in tree.files if file.content.strip()}
 
 
 def check_project_size(project: ProjectSpec) -> None:

@@ -55,7 +55,7 @@ async def test_bad_commits_change_nothing(remote, tmp_path, monkeypatch):
     good = compose(1, "db") | {".env": "A=1", "compose.override.yaml": "services: {}"}
     cases = (
         ({"compose.yaml": "services: ["}, "compose.yaml:"),
-        ({"compose.yaml": ""}, ""),
+        *(({name: "\n"}, "emptied") for name in (".env", "compose.yaml")),
         ({"compose.yaml": "services: {}"}, "no service"),
         *(({name: None}, f"{name} was deleted") for name in good),
         ({".env": outside}, "symbolic link"),

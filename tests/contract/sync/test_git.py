@@ -48,6 +48,8 @@ def test_size_and_time_are_limited(remote, tmp_path, hanging_url):
     remote.commit({"noise": random.Random(1).randbytes(100_000).hex()})
     with pytest.raises(ResourceExhausted):
         fetch(tmp_path, remote.directory, pack_bytes_max=50_000)
+    with pytest.raises(Unavailable, match="disk"):
+        fetch(tmp_path, remote.directory, free_bytes_min=2**62)
     with pytest.raises(Unavailable, match="timed out"):
         fetch(tmp_path, hanging_url, timeout_s=0.2)
 
