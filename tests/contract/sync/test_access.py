@@ -31,6 +31,9 @@ async def test_a_sync_has_the_rights_that_its_user_has_now(remote, https):
         await rig.add(compose(1, deploy={"replicas": 1}), *https, user="team")
         assert rig.snapshot.users["team"].projects == TEAM.projects
         assert "quota" in (await rig.push(compose(2, deploy={"replicas": 3}))).problems[0]
+        await rig.client.set_user(replace(TEAM, role=Role.TENANT))
+        assert "privileged" in (await rig.push(compose(2, privileged=True))).problems[0]
+        assert (await rig.push(compose(1))).state is SyncState.SYNCED
         await rig.client.set_user(replace(TEAM, projects=("other",)))
         assert "may not change" in (await rig.push(compose(2))).problems[0]
         await rig.client.remove_user("team")
