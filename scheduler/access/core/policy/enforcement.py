@@ -127,6 +127,8 @@ class TenantPolicy:
     def _find_service_needs(self, spec: ServiceSpec) -> Iterator[Need]:
         """Yield the needs of a service, what it mounts, and those whose namespaces it joins."""
         pending, seen = [spec], {spec.name}
+        if spec.dray.autoscale and spec.dray.autoscale.queue:  # it runs in a task of any revision
+            pending += self._list_live_specs(ServiceKey(self._project, spec.name))
         while pending:
             current = pending.pop()
             yield from find_needs(current, self._project, f"services.{current.name}")

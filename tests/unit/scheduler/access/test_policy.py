@@ -197,6 +197,15 @@ def test_after_a_withdrawal_a_service_can_only_stay_shrink_or_comply():
         projects.revert_service(compliant, "shop", "web", 1, BY_ANN)
 
 
+def test_a_queue_command_does_not_run_in_older_privileged_tasks():
+    """They serve until the rollout ends, which the tenant can prevent."""
+    store = allow(apply(allow(EMPTY, "privileged"), BY_ANN, build_service(security=PRIVILEGED)))
+    autoscale = model.Autoscale(1, 2, queue=model.QueueTarget("id", 1.0))
+    web = a_service(dray=model.ServiceExtensions(autoscale=autoscale))
+    with pytest.raises(PermissionDenied, match="privileged"):
+        apply(store, replace(BY_ANN, revisions_in_use=lambda _: {1}), web)
+
+
 @pytest.mark.parametrize("alias", ["db.bank", "bank_db", "api.example.com"])
 def test_qualified_aliases_are_refused_on_a_network_of_others(alias):
     """On its own network they concern only the tenant."""
