@@ -19,6 +19,7 @@ usage: ./dev.sh VERB [ARGUMENTS]
   test      run every layer of tests as CI does (--fast, --layer NAME, -- PYTEST ARGUMENTS)
   lint      format and mend what can be mended, then run the static layers
   proto     generate the code of the wire contract, then check its rules
+  clients   generate and build the Go and TypeScript clients (go, typescript); needs Go, npm
   bench     run benchmarks (NAME...), or list them
   lab       hosts with engines of their own: up N, status, exec, cut, heal, boot, down, build
   machines  three emulated machines: the README's quick start, restarts, a power cut (--keep)
@@ -276,6 +277,19 @@ verb_proto() {
   exec "$python_bin" proto/generate.py --check
 }
 
+verb_clients() {
+  local language
+  ready
+  [ $# -gt 0 ] || set -- go typescript
+  for language in "$@"; do
+    case $language in
+      go) (cd clients/go && PATH="$here/.venv/bin:$PATH" go generate client.go && go build ./...) ;;
+      typescript) (cd clients/typescript && npm ci --ignore-scripts --no-audit && npm run build) ;;
+      *) die "there is no client in $language; choose go or typescript" ;;
+    esac
+  done
+}
+
 verb_bench() {
   ready "${HOSTS[@]}"
   if [ $# -eq 0 ]; then
@@ -327,7 +341,7 @@ main() {
   local verb=${1:-help}
   [ $# -eq 0 ] || shift
   case $verb in
-    demo | test | lint | proto | bench | lab | machines | docs | package | shell)
+    demo | test | lint | proto | clients | bench | lab | machines | docs | package | shell)
       need_home
       "verb_$verb" "$@"
       ;;
