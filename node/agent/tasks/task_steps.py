@@ -279,11 +279,14 @@ class TaskStepExecutor:
         shared = self._find_namespace_providers(work)
         if isinstance(shared, Refused):
             return StepRejected(shared)
+        mounts = await self._replace_docker_socket(work, volumes.mounts)
+        if mounts is None and work.spec_entry.confinement is not None:
+            text = "this node does not serve the cluster's Docker API, which a tenant's task needs"
+            return StepRejected(Refused(RefusalKind.MOUNT_MISSING, text, retryable=True))
         attached = await self._attach_network(work, shared)
         if isinstance(attached, AttachRefused):
             refused = Refused(RefusalKind.ADDRESS_TAKEN, attached.message, attached.retryable)
             return StepRejected(refused)
-        mounts = await self._replace_docker_socket(work, volumes.mounts)
         request = build_container_request(
             work,
             attached.network,

@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from dray.clock import SystemClock
 from dray.cluster.docker_sockets import ALL_CALLS, QUESTIONS
 from dray.errors import Unavailable
-from dray.model import Mount, MountKind
+from dray.model import Confinement, Mount, MountKind
+from dray.node.agent.agent import AgentDependencies
 from dray.node.agent.tasks.docker_sockets import DockerSockets
 from tests.builders import a_container
+from tests.fakes.engine import FakeEngine
+from tests.fakes.runtime import FakeRuntime
+from tests.node_agent import Rig, a_task, an_entry
 
 SOCKET = Mount(MountKind.BIND, "/var/run/docker.sock", "/docker.sock", read_only=True)
 SPEC = replace(a_container(), mounts=(SOCKET,))
@@ -50,3 +57,21 @@ def test_without_it_the_engines_stays(served: DockerSockets) -> None:
     (served.api_socket_directory / QUESTIONS).unlink()
     assert served.rewrite_mounts(SPEC, SPEC.mounts) is None
     assert served.rewrite_mounts(a_container(), ()) == ()
+
+
+async def test_a_tenants_task_never_gets_the_engines(tmp_path: Path, monkeypatch) -> None:
+    """It waits on a node that does not serve the cluster's API."""
+    sockets = DockerSockets(tmp_path / "engine", tmp_path)
+    monkeypatch.setattr(
+        "tests.node_agent.AgentDependencies", partial(AgentDependencies, docker_sockets=sockets)
+    )
+    entry = an_entry(confinement=Confinement(), mounts=(SOCKET,))
+    engine = FakeEngine(SystemClock().unix_s, images=(entry.template.container.image.reference,))
+    node = await asyncio.to_thread(Rig, tmp_path / "n", lambda: FakeRuntime(engine))
+    async with node.daemon():
+        await node.assign(a_task(1), entries=(entry,))
+        tasks = node.agent.tasks
+        await node.until(lambda: any(state.reason for state in tasks.states.values()), "a reason")
+        (state,) = tasks.states.values()
+        assert "which a tenant's task needs" in state.reason
+        assert not state.container_id
