@@ -70,6 +70,7 @@ class AccessGate:
         if self.access is None:
             raise Unavailable(f"cannot check the caller's rights: {self._outage}")
         loop = asyncio.get_running_loop()
+        timer: asyncio.TimerHandle
 
         def recheck() -> None:
             nonlocal timer

@@ -6,8 +6,7 @@ import json
 import os
 from collections.abc import Mapping
 from dataclasses import replace
-from functools import partial
-from typing import TYPE_CHECKING, Final, TextIO
+from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from dray.cli.settings import OutputFormat
 from dray.cli.views.tables import Table, View
@@ -62,10 +61,10 @@ def write_json_or_yaml(value: object, output_format: OutputFormat, stream: TextI
     import yaml
 
     dumper = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
+    options: dict[str, Any] = {"Dumper": dumper, "sort_keys": False, "width": PIPED_OUTPUT_WIDTH}
+    text = yaml.dump(value, allow_unicode=True, **options)
     # YAML reads escapes only in double quotes, which the dumper omits for some control characters.
-    dump = partial(yaml.dump, value, Dumper=dumper, sort_keys=False, width=PIPED_OUTPUT_WIDTH)
-    text = dump(allow_unicode=True)
-    stream.write(dump(allow_unicode=False) if has_controls(text) else text)
+    stream.write(yaml.dump(value, **options) if has_controls(text) else text)
 
 
 def write_table(table: Table, stream: TextIO, width: int | None, *, is_bold: bool = False) -> None:

@@ -32,6 +32,7 @@ READABLE_PATHS: Final = (
     "/volumes",
     "/volumes/{}",
     "/plugins",
+    "/plugins/{image}/json",
 )
 """Paths that return only metadata or logs. An image's name can contain slashes."""
 

@@ -71,7 +71,8 @@ TABLE = {
         GET /containers/json, GET /containers/{}/json, GET /containers/{}/logs,
         GET /containers/{}/stats, GET /containers/{}/top, GET /containers/{}/changes,
         GET /images/json, GET /images/{}/json, GET /images/{}/history, GET /volumes,
-        GET /volumes/{}, GET /plugins, GET /system/df, GET /distribution/{}/json""",
+        GET /volumes/{}, GET /plugins, GET /plugins/{}/json, GET /system/df,
+        GET /distribution/{}/json""",
     "E-- EE -- E- E- ---": """
         GET /containers/{}/archive, HEAD /containers/{}/archive, PUT /containers/{}/archive,
         GET /containers/{}/export, GET /containers/{}/attach/ws, POST /containers/{}/attach,
@@ -85,7 +86,7 @@ TABLE = {
         POST /images/prune, POST /images/{}/push, POST /images/{}/tag, DELETE /images/{},
         POST /commit, POST /build, POST /build/prune, POST /session, POST /grpc, POST /auth,
         POST /volumes/create, POST /volumes/prune, PUT /volumes/{}, DELETE /volumes/{},
-        POST /networks/prune, GET /plugins/privileges, GET /plugins/{}/json, POST /plugins/pull,
+        POST /networks/prune, GET /plugins/privileges, POST /plugins/pull,
         POST /plugins/create, POST /plugins/{}/enable, POST /plugins/{}/disable,
         POST /plugins/{}/upgrade, POST /plugins/{}/push, POST /plugins/{}/set, DELETE /plugins/{},
         GET /debug/pprof/heap, GET /added-by-a-later-engine""",

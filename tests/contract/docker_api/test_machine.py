@@ -20,7 +20,7 @@ from dray.docker_api.listening import listen_on_unix_socket
 from dray.tls import Tls, TlsFiles
 from dray.views import Role, User
 from tests.builders import a_service, node_id
-from tests.contract.client.rig import Cluster, cluster, project_of
+from tests.contract.client.rig import Cluster, cluster, project_of, with_nodes
 from tests.contract.docker_api.test_people import logged_in
 from tests.contract.docker_api.test_with_the_docker_command import run_docker
 from tests.engine_double import EngineDouble
@@ -87,7 +87,7 @@ async def test_root_is_who_root_has_logged_in_as(
     authority = CertificateAuthority.new(SystemClock().unix_s())
     every, asking = (each.getsockname() for each in listeners)
     async with cluster(authority=authority) as made, engine.serving():
-        made.lead()
+        await with_nodes(made, 1)
         config = await asyncio.to_thread(as_a_node, made, authority, engine.path, tmp_path)
         async with served(listeners, config, tmp_path):
             code, _, err = await run_docker(every, tmp_path, *SERVICES)
