@@ -65,8 +65,6 @@ async def _refresh_periodically(client: Client, settings: ConnectionSettings) ->
 async def _refresh_certificate(client: Client, settings: ConnectionSettings) -> None:
     """Renew the certificate if that is due, and use the newest one: others may renew it too."""
     first, files = settings.context, settings.tls_files
-    if files is None:
-        return
     try:
         if first is not None:
             contexts = ContextStore(config_directory(dict(settings.environment)))
@@ -78,6 +76,10 @@ async def _refresh_certificate(client: Client, settings: ConnectionSettings) -> 
                 renewal.claim_attempt, saved, now_unix_s
             ):
                 await renewal.renew_context_certificate(client, saved, contexts)
-        await client.channels.replace_tls(await asyncio.to_thread(files.read))
+        if settings.key_login is not None:
+            _, tls = await settings.key_login.log_in(settings.hosts)
+            await client.channels.replace_tls(tls)
+        elif files is not None:
+            await client.channels.replace_tls(await asyncio.to_thread(files.read))
     except (DrayError, OSError) as error:  # the certificate in use is still valid
         logging.getLogger("dray").warning("cannot renew the client certificate: %s", error)

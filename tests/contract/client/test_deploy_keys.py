@@ -219,7 +219,12 @@ async def test_commands_and_the_library_need_only_the_variable(tmp_path, monkeyp
         return json.loads(await person.does(*command.split(), **variables))
 
     def list_users():
+        monkeypatch.setattr("dray.deploy.connecting.REFRESH_INTERVAL_S", 0.05)
+        monkeypatch.setattr("dray.contexts.key_login._REUSE_S", 0.0)
         with dray.connect() as client:
+            first = client.client.channels._tls
+            while client.client.channels._tls == first:  # an open client logs in again
+                client.get_status()
             return [listed.name for listed in client.list_users().users]
 
     async with administered(CA, admin) as made:
