@@ -18,7 +18,7 @@ READABLE_PATHS: Final = (
     "/events",
     "/system/df",
     "/containers/json",
-    "/containers/{}/json",
+    "/containers/{image}/json",  # `docker inspect IMAGE` looks for a container first
     "/containers/{}/logs",
     "/containers/{}/stats",
     "/containers/{}/top",

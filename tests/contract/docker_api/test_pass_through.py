@@ -196,6 +196,7 @@ async def test_a_read_only_socket_returns_no_files(
         "/v1.24/containers/json?limit=0",
         "/containers/dray-shop-web-1.x_y/stats?stream=0",
         "/containers/c1/top?ps_args=aux",
+        "/containers/library/web:1/json",
         "/images/registry.test:5000/a/b%40sha256:00/json",
     )
     async with serving(listener, engine, is_read_only=True) as path:

@@ -75,6 +75,7 @@ def test_a_task_that_mounts_the_socket(lab_factory: LabFactory) -> None:
             "false",
         ]
 
+        assert "RepoTags" in said(second, "ask", "docker", "inspect", "dray-test/web:1")
         for read in ("cp $(hostname):/etc/hosts -", "export $(hostname)", "save dray-test/web:1"):
             script = f"docker {read} >/dev/null"
             assert "read-only" in said(second, "ask", "sh", "-c", script, fails=True)
