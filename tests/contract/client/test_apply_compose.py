@@ -83,18 +83,19 @@ async def test_it_is_authorized_for_the_name_in_the_files():
     async with cluster(2, authority=authority) as made:
         made.limits = PATIENT
         await with_nodes(made, 1)
-        root, team = (shown_by(authority, IdentityKind.USER, name) for name in ("root", "team"))
+        root = shown_by(authority, IdentityKind.USER, "root")
         follower, dry_run = made.schedulers[1], Write(dry_run=True)
-        async with (
-            made.client(follower, tls=root) as admin,
-            made.client(follower, tls=team) as client,
-        ):
+        async with made.client(follower, tls=root) as admin:
             await admin.set_user(User("team", Role.TENANT, ("shop",)))
+        team = shown_by(authority, IdentityKind.USER, "team")  # must not predate its user
+        async with made.client(follower, tls=team) as client:
             with pytest.raises(PermissionDenied, match="may not change the project bank"):
                 await client.apply_compose(build_files(name="bank"), dry_run)
             plan = await client.apply_compose(build_files(name="bank"), dry_run, project="shop")
             assert [action.slot.project for action in plan.actions] == ["shop"]
-            assert not (await admin.list_projects()).projects
+            with pytest.raises(PermissionDenied, match=r"(?s)^compose.yaml:3:33: .*privileged"):
+                await client.apply_compose(build_files("{image: web, privileged: true}"))
+            assert not (await client.list_projects()).projects
 
 
 async def test_errors_have_positions_and_the_schedulers_variables_are_unset():

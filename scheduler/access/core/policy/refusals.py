@@ -58,6 +58,7 @@ def refuse_unmet_needs(tenant: User, needs: Iterable[Need], action: str) -> None
         hint=f"an admin can allow it: `dray user set {tenant.name}{flags}`"
         if flags
         else "remove these keys",
+        context={"field": _escape(unmet[0].path)},
     )
 
 
