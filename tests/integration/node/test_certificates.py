@@ -10,6 +10,7 @@ import secrets
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import grpc
 import pytest
@@ -43,6 +44,7 @@ from dray.scheduler.access.callers import Authenticator
 from dray.scheduler.access.certificates import CertificateIssuer, encrypt_ca
 from dray.scheduler.api.context import ApiEnvironment
 from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer
+from dray.scheduler.api.managers import ManagerService
 from dray.scheduler.api.service import ClusterService
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
@@ -164,6 +166,9 @@ async def secure() -> AsyncIterator[Secure]:
     api = ClusterService(environment, lambda address: client_channel(address, None))
     api.add_to(bound.server)
     cluster.service.add_to(bound.server, callers)
+    ManagerService(callers, lambda: cluster.mirror.snapshot.cluster, AsyncMock()).add_to(
+        bound.server
+    )
     loops = [cluster.mirror.run(), certificates.run(cluster.mirror, SystemClock())]
     tasks = [asyncio.create_task(each) for each in loops]
     await cluster.mirror.wait_revision(StoreRevision(2))

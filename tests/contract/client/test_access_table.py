@@ -1,0 +1,170 @@
+"""Every RPC of the users' API, for every kind of caller, before and after its revocation.
+
+The table is written out, and not derived from the scheduler's own. The RPCs between daemons are in
+`tests/integration/node/test_access_table.py`, and streams that are open in `test_revocation.py`.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+import grpc
+import pytest
+
+from dray.access.authority import create_csr, generate_private_key
+from dray.access.identity import IdentityKind
+from dray.access.token import Token
+from dray.model import Availability
+from dray.names import id_bytes
+from dray.tls import client_channel
+from dray.views import Role, TokenKind, User
+from tests.builders import a_slot, a_task, node_id
+from tests.contract.client.raw_calls import RPCS, build_request, send_request
+from tests.contract.client.rig import cluster, project_of, with_nodes
+from tests.contract.client.test_deploy_keys import CA, NOW_S, add_key, log_in, reload_trust
+from tests.contract.client.test_for_tasks import MOUNTS, TASKS, service, shown_by
+
+# Requests name the project shop and the node n1. "other-" callers have bank, or are n2. Tasks and
+# deploy keys have the role of the user behind them.
+TASKS_OF_USERS = "admin-task deployer-task read-only-task"
+KEYS = "admin-key deployer-key"
+READERS = f"admin operator deployer other-deployer viewer {KEYS} {TASKS_OF_USERS}"
+USERS = "admin operator deployer other-deployer tenant other-tenant viewer"
+WRITERS = f"admin deployer tenant {KEYS}"
+OPERATORS = "admin operator admin-key"
+TABLE = {
+    "GetClusterInfo": f"{READERS} tenant other-tenant node other-node",
+    "ListUsers": f"{USERS} {KEYS} node other-node",
+    "RenewCertificate": f"{USERS} node other-node",
+    "GetStatus ListProjects GetTask ListNodes ListStorage GetIngress": (
+        f"{READERS} tenant other-tenant"
+    ),
+    "GetNode": f"{READERS} tenant other-tenant node",
+    "ListTasks": f"{READERS} tenant node",
+    "GetProject GetLargeProject GetService ListServices ListRevisions DiffRevisions ListJobs "
+    "ListSyncs ExplainService ExplainDns ListEvents Watch StreamLogs GetUsageHistory": (
+        f"{READERS} tenant"
+    ),
+    "ListMembers PlanRebalance GetRebalancing": READERS,
+    "ApplyProject ApplyLargeProject RemoveProject GetConfig ScaleServices RevertService": (
+        f"{WRITERS} admin-task deployer-task"
+    ),
+    "ApplyCompose RestartServices RevertProject PromoteService RunService StopRun PauseSync "
+    "RunSync RemoveSync Exec ForwardPort CopyToTask CopyFromTask LoadImage FetchImage "
+    "InspectImages MoveVolume RecoverVolume": WRITERS,
+    "SetSync": "admin deployer tenant",
+    "UpdateNode RemoveNode": f"{OPERATORS} admin-task node",
+    "UpdateCluster RemoveOrphans UpdateRebalancing RotateGossipKey RenewIngressCertificates "
+    "RemoveStorage ListTokens RemoveToken": OPERATORS,
+    "CreateToken": "admin operator",
+    "SetUser RemoveUser CreateDeployKey ListDeployKeys RemoveDeployKey GetAuthority "
+    "ReplaceAuthority RetireAuthorities GetSecretsKeys RotateSecretsKey RetireSecretsKeys": "admin",
+    "Join": "join-token",
+    "ExchangeDeployKey": "key-before-login",
+}
+ALLOWED = {rpc: callers.split() for rpcs, callers in TABLE.items() for rpc in rpcs.split()}
+CSR = create_csr(generate_private_key())
+
+
+async def add_user(made, root, role, project="shop"):
+    """Add the user eve; return her credentials, her request fields and what revokes her."""
+    await root.set_user(User("eve", role, (project,) if role.is_project_scoped else ()))
+    return shown_by(CA, IdentityKind.USER, "eve"), {}, {"user": partial(root.remove_user, "eve")}
+
+
+async def add_node(made, root, number=1):
+    """Return the same for a node."""
+    remove = partial(root.remove_node, f"n{number}", force=True)
+    return shown_by(CA, IdentityKind.NODE, node_id(number)), {}, {"node": remove}
+
+
+async def add_task(made, root, role, name="all"):
+    """Return the same for a task on n1 that has Docker's socket."""
+    user_tls, _, by_user = await add_user(made, root, role)
+    async with made.client(tls=user_tls) as client:
+        await client.apply_project(project_of(*map(service, MOUNTS)))
+    await made.assign({1: [a_task(index, a_slot(1, key)) for index, key in enumerate(MOUNTS, 1)]})
+    tls, _, by_node = await add_node(made, root)
+    return tls, {"for_task": id_bytes(TASKS[name])}, by_user | by_node
+
+
+async def add_deploy_key(made, root, role, *, is_logged_in=True):
+    """Return the same for a CI job."""
+    _, _, by_user = await add_user(made, root, role)
+    key = await add_key(made, root, "eve")
+    tls = await log_in(key) if is_logged_in else key.token.create_tls_credentials(NOW_S)
+    [stored] = (await root.list_deploy_keys()).keys
+    return tls, {}, by_user | {"key": partial(root.remove_deploy_key, stored.key_id)}
+
+
+async def add_join_token(made, root):
+    """Return the same for a host that has a join token."""
+    token = Token.new(CA.key.public_key())
+    stored = (await root.create_token(token.derive_ca(NOW_S).pem, TokenKind.WORKER)).token
+    reload_trust(made)
+    remove = partial(root.remove_token, stored.token_id)
+    return token.create_tls_credentials(NOW_S), {}, {"token": remove}
+
+
+# How each caller is set up, and the things whose removal revokes it.
+CALLERS = {
+    **{role.name.lower(): (partial(add_user, role=role), "user") for role in Role},
+    "other-deployer": (partial(add_user, role=Role.DEPLOYER, project="bank"), "user"),
+    "other-tenant": (partial(add_user, role=Role.TENANT, project="bank"), "user"),
+    "node": (add_node, "node"),
+    "other-node": (partial(add_node, number=2), "node"),
+    "admin-task": (partial(add_task, role=Role.ADMIN), "user node"),
+    "deployer-task": (partial(add_task, role=Role.DEPLOYER), "user node"),
+    "read-only-task": (partial(add_task, role=Role.ADMIN, name="ask"), "user node"),
+    "admin-key": (partial(add_deploy_key, role=Role.ADMIN), "user key"),
+    "deployer-key": (partial(add_deploy_key, role=Role.DEPLOYER), "user key"),
+    "key-before-login": (partial(add_deploy_key, role=Role.ADMIN, is_logged_in=False), "user key"),
+    "join-token": (add_join_token, "token"),
+}
+
+
+def test_the_table_is_complete():
+    """A new RPC, role or kind of certificate fails here until it has its place."""
+    assert sorted(rpc for rpcs in TABLE for rpc in rpcs.split()) == sorted(RPCS)
+    assert {caller for callers in ALLOWED.values() for caller in callers} == set(CALLERS)
+    # Schedulers forward calls that they have authorized, and hold the CA's key themselves.
+    kinds = {"user", "node", "token", "deploy-key", "scheduler"}
+    assert {kind.value for kind in IdentityKind} == kinds
+
+
+async def find_allowed_rpcs(channel, values):
+    """Return the RPCs that get past authorization."""
+    allowed = set()
+    for method, rpc in RPCS.items():
+        request = build_request(
+            method,
+            dry_run=method != "Join",
+            project="shop",
+            service="none",
+            node=node_id(1),
+            certificate_request=CSR,
+            availability=Availability.DRAIN.value,  # all that a node may change of itself
+            **values,
+        )
+        result = await send_request(channel, rpc, request)
+        assert result.code not in (grpc.StatusCode.UNKNOWN, grpc.StatusCode.INTERNAL), method
+        if not result.is_refused:
+            allowed.add(method)
+    return allowed
+
+
+@pytest.mark.parametrize(
+    ("caller", "removed"),
+    [(caller, removed) for caller, (_, things) in CALLERS.items() for removed in things.split()],
+)
+async def test_a_caller_has_its_rpcs_until_it_is_revoked(caller, removed):
+    """The connection stays open, so that TLS does not do the refusing."""
+    root_tls = shown_by(CA, IdentityKind.USER, "root")
+    async with cluster(authority=CA) as made, made.client(tls=root_tls) as root:
+        await with_nodes(made, 2)
+        tls, values, revocations = await CALLERS[caller][0](made, root)
+        async with client_channel(made.first.address, tls, has_own_connection=True) as channel:
+            expected = {rpc for rpc, callers in ALLOWED.items() if caller in callers}
+            assert await find_allowed_rpcs(channel, values) == expected
+            await revocations[removed]()
+            assert await find_allowed_rpcs(channel, values) == set()
