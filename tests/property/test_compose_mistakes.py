@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from hypothesis import given
+from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from tests.compose_cases.files import problems_of
@@ -44,6 +44,8 @@ def _told(text: str) -> list[str]:
 def test_two_mistakes_are_both_told(first: str, second: str) -> None:
     """Two services with a mistake each: both are told as they are alone, and nothing else."""
     assert len(_MISTAKES) >= _KINDS_MIN
+    # `deploy:` makes the file a stack, in which a host without an address is only a warning.
+    assume(not ("deploy:" in first + second and "extra_hosts: [db]" in first + second))
     second = _renamed(second).removeprefix("services:\n")
     above = first.removeprefix("services:\n").count("\n")
     # Alone, the second one stands as far down as below the first.
