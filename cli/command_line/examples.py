@@ -43,11 +43,14 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
         "dray diff shop/web": "show what the newest revision changed",
         "dray diff shop/web 2 5": "compare revision 2 with revision 5",
     },
-    "sync": {
+    "sync add": {
         "dray sync add https://example.com/shop.git": "deploy shop from the branch main",
-        "dray sync ls": "show commits, errors and drift",
-        "dray sync run --force shop": "overwrite manual changes",
     },
+    "sync ls": {"dray sync ls": "show commits, errors and drift"},
+    "sync run": {"dray sync run --force shop": "overwrite manual changes"},
+    "sync pause": {"dray sync pause shop": "deploy no commits for now"},
+    "sync resume": {"dray sync resume shop": "follow the branch again"},
+    "sync rm": {"dray sync rm shop": "stop following the branch; the project keeps running"},
     "revert": {
         "dray revert shop/web": "roll back to the last revision that worked",
         "dray revert shop/web 3": "roll back to revision 3",
