@@ -18,6 +18,8 @@ def _row(right: Right) -> tuple[str, ...]:
         f"`{name}`" for name, needed in sorted(RIGHT_BY_RPC.items()) if needed is right
     )
     allowed = {Role.DEPLOYER: "their projects"} if right is Right.DEPLOY else {}
+    if right in (Right.READ, Right.DEPLOY):
+        allowed[Role.TENANT] = "their projects"
     return (
         names,
         *(allowed.get(role, "yes") if right in RIGHTS_BY_ROLE[role] else "–" for role in Role),
