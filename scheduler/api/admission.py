@@ -212,7 +212,10 @@ class MembershipHandlers:
         def draft(snapshot: Snapshot, _: WriteContext) -> Draft:
             return access.remove_user(snapshot, request.user)
 
-        return await self._writes.commit_or_dry_run(request, draft)
+        result = await self._writes.commit_or_dry_run(request, draft)
+        state = result.state
+        warnings = access.describe_remaining_access(state.snapshot, request.user, state.now_unix_s)
+        return dataclasses.replace(result, warnings=(*result.warnings, *warnings))
 
     def _check_is_admin(self, caller: Identity | None, snapshot: Snapshot) -> None:
         """Refuse a token that would grant more access than its creator has."""

@@ -244,3 +244,19 @@ async def test_commands_and_the_library_need_only_the_variable(tmp_path, monkeyp
         assert (row[0], row[-1], "never" in row) == (key["id"], "nightly", False)
         await admin.does("deploy-key", "rm", key["id"])
         assert not made.first.mirror.snapshot.deploy_keys
+
+
+async def test_removing_a_user_names_the_credentials_that_they_created():
+    """They know these secrets, which outlive their own access."""
+    async with serve_cluster(1) as (made, root):
+        await add_key(made, root)
+        await root.set_user(User("eve", Role.ADMIN))
+        async with made.client(tls=user(CA, "eve")) as eve:
+            await add_key(made, eve)
+            await add_key(made, eve, "eve")
+            token_ca = Token.new(CA.key.public_key()).derive_ca(NOW_S)
+            token = (await eve.create_token(token_ca.pem, TokenKind.MANAGER)).token
+        of_token, of_key = (await root.remove_user("eve")).header.warnings
+        [key] = [key for key in (await root.list_deploy_keys()).keys if key.created_by == "eve"]
+        assert f"dray token rm {token.token_id}" in of_token
+        assert f"dray deploy-key rm {key.key_id}" in of_key

@@ -41,6 +41,7 @@ __all__ = [
     "add_token",
     "certificate_issued_txn",
     "check_node_name",
+    "describe_remaining_access",
     "remove_token",
     "remove_user",
     "set_user",
@@ -265,6 +266,27 @@ def remove_user(snapshot: Snapshot, name: str) -> Draft:
         ),
         dataclasses.replace(snapshot, users=users),
         RemoveUserResponse(),
+    )
+
+
+def describe_remaining_access(snapshot: Snapshot, name: str, now_unix_s: float) -> tuple[str, ...]:
+    """Return a warning for each valid credential that a removed user created, and may have kept.
+
+    They are not revoked with the user, because hosts and pipelines depend on them.
+    """
+    tokens = [
+        f"`dray token rm {token_id}`"
+        for token_id, record in sorted(snapshot.tokens.items())
+        if record.token.created_by == name != record.token.user and record.token.admits(now_unix_s)
+    ]
+    keys = [
+        f"`dray deploy-key rm {key_id}`"
+        for key_id, record in sorted(snapshot.deploy_keys.items())
+        if record.key.created_by == name != record.key.user and record.key.oidc is None
+    ]
+    return tuple(
+        f"{name} created a credential that is still valid; to revoke it: {command}"
+        for command in (*tokens, *keys)
     )
 
 
