@@ -60,6 +60,8 @@ RETRY_INTERVAL_S: Final = 0.5
 # etcd's error messages, which are part of its API.
 _URL_TAKEN_MESSAGE: Final = "Peer URLs already exists"
 _TOO_MANY_LEARNERS_MESSAGE: Final = "too many learner members"
+# etcd derives a new member's id from its URL and the current second, and refuses a removed id.
+_ID_REMOVED_MESSAGE: Final = "member not found"
 _TOO_FEW_STARTED_MESSAGE: Final = "not enough started members"
 _LEARNER_BEHIND_MESSAGE: Final = "in sync with leader"
 
@@ -198,7 +200,9 @@ class EtcdMembershipClient:
             return _members(response.members)
 
         try:
-            return await _retry_on_transient_error(add, _TOO_MANY_LEARNERS_MESSAGE, wait_s)
+            return await _retry_on_transient_error(
+                add, wait_s, _TOO_MANY_LEARNERS_MESSAGE, _ID_REMOVED_MESSAGE
+            )
         except Unavailable as error:
             raise _members_down_error(
                 error, "a member can only join while all others are running"
@@ -231,7 +235,7 @@ class EtcdMembershipClient:
                 )
 
         try:
-            await _retry_on_transient_error(promote, _LEARNER_BEHIND_MESSAGE, wait_s)
+            await _retry_on_transient_error(promote, wait_s, _LEARNER_BEHIND_MESSAGE)
         except DeadlineExceeded as error:
             raise DeadlineExceeded(
                 f"the etcd at {peer_url} has not caught up with the others within {wait_s:.0f} s",
@@ -302,9 +306,9 @@ class EtcdMembershipClient:
 
 
 async def _retry_on_transient_error(
-    attempt: Callable[[], Awaitable[_T]], transient_error: str, wait_s: float
+    attempt: Callable[[], Awaitable[_T]], wait_s: float, *messages: str
 ) -> _T:
-    """Retry while etcd rejects an attempt with a given transient error.
+    """Retry while etcd rejects an attempt with one of these messages.
 
     Raises:
         DeadlineExceeded: The error persisted for `wait_s`.
@@ -314,8 +318,8 @@ async def _retry_on_transient_error(
     while True:
         try:
             return await attempt()
-        except FailedPrecondition as error:
-            if transient_error not in error.message:
+        except (FailedPrecondition, NotFound) as error:
+            if not any(message in error.message for message in messages):
                 raise
             if clock() >= deadline_s:
                 raise DeadlineExceeded(error.message) from error

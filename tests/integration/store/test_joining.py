@@ -10,7 +10,7 @@ import pytest
 from dray.errors import FailedPrecondition
 from dray.host.steps import SetupSteps
 from dray.host.store.joining import check_etcd_version, join_etcd
-from dray.host.store.members import has_etcd_data
+from dray.host.store.members import add_etcd_learner, has_etcd_data, remove_learner
 from dray.host.store.settings import LOOPBACK, client_url
 from tests.integration.store.machine import StoreMachine, machines
 from tests.integration.store.test_members import found, members_of
@@ -74,3 +74,13 @@ def test_an_etcd_that_is_too_old_leaves_no_learner(
         second.etcd_directory = first.etcd_directory
         asyncio.run(join_etcd(steps, first.url, tls, second.name, second.address))
         assert [member.is_learner for member in members_of(first).values()] == [False, False]
+
+
+def test_a_removed_learner_can_join_again_at_once(tmp_path: Path) -> None:
+    """Of three attempts, two fall into one second, in which etcd would reuse the removed id."""
+    with machines(tmp_path, 2) as (first, second):
+        found(first)
+        for _ in range(3):
+            add_etcd_learner(first.url, second.tls, second.name, second.address, has_data=False)
+            assert len(members_of(first)) == 2
+            assert remove_learner(first.url, second.tls, second.address)
