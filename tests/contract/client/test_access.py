@@ -288,4 +288,6 @@ async def check_calls(authority, role):
         if role.is_project_scoped:
             expected |= {each for each, right in RIGHT_BY_RPC.items() if right is Right.DEPLOY}
             expected -= {"ApplyCompose", "LoadImage", "FetchImage", "InspectImages"}
+        if role is Role.TENANT:  # it must name a project; the other image calls fail as empty first
+            expected.add("InspectImages")
         assert found == expected
