@@ -98,13 +98,9 @@ def _infrastructure(root: Path) -> list[Image]:
 def _application(root: Path) -> Image:
     trees = ("usr/lib/python3.11", "usr/lib/python3/dist-packages")
     # Without bytecode every container would compile its imports, for seconds of CPU time.
-    compiled = root / "compiled"
-    if not compiled.exists():
-        paths = [f"/{tree}" for tree in trees]
-        debian.run_here(
-            ["chroot", str(root), "python3.11", "-m", "compileall", "-q", *paths], check=False
-        )
-        compiled.touch()
+    # -I: the test runner's PYTHONPYCACHEPREFIX would put it elsewhere.
+    compile_all = ["chroot", str(root), "python3.11", "-I", "-m", "compileall", "-q"]
+    debian.run_here([*compile_all, *(f"/{tree}" for tree in trees)], check=False)
     modules = [
         str(path.relative_to(root)) for tree in trees for path in (root / tree).rglob("*.so")
     ]
