@@ -15,7 +15,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Self
 
-from dray.compose.parse.sops import detect_format, is_encrypted, restrict_key_types
+from dray.compose.parse.sops import (
+    detect_format,
+    is_encrypted,
+    restore_encoding,
+    restrict_key_types,
+)
 from dray.errors import DrayError, FailedPrecondition
 from dray.utils.programs import ProgramResult, run_program
 
@@ -98,6 +103,7 @@ class SecretSources:
             FailedPrecondition: sops or the key is missing, or the file is damaged.
         """
         file_format = detect_format(content, path)
+        content = restore_encoding(content)
         restricted: bytes | None = content
         if file_format is not None and self.key_types is not None:
             restricted = restrict_key_types(content, file_format, self.key_types)

@@ -9,6 +9,7 @@ import subprocess
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final
 
 from dray.errors import FailedPrecondition, NotFound
@@ -51,6 +52,11 @@ def run_program(
         )
     except (OSError, ValueError) as error:
         if isinstance(error, FileNotFoundError) and error.filename == argv[0]:
+            if "/" in argv[0] and Path(directory or ".", argv[0]).is_file():
+                raise FailedPrecondition(
+                    f"cannot run {argv[0]}: its interpreter was not found",
+                    hint="check its `#!` line, and save it with LF instead of CRLF line endings",
+                ) from None
             raise NotFound(f"the program {argv[0]} is not installed") from None
         raise FailedPrecondition(f"cannot run {argv[0]}: {error}") from None
     deadline_s = time.monotonic() + timeout_s

@@ -8,7 +8,7 @@ from typing import Any, TypeAlias
 
 from dray.compose.parse.dotenv import EnvParseReport, parse_env
 from dray.compose.parse.interpolate import VariableLookup
-from dray.compose.parse.sops import SopsFormat, detect_format, is_encrypted
+from dray.compose.parse.sops import SopsFormat, detect_format, is_encrypted, restore_encoding
 from dray.compose.types import SecretResolver
 from dray.errors import FailedPrecondition
 
@@ -40,7 +40,7 @@ def parse_env_file(
     file_format = detect_format(content, path)
     if file_format in (SopsFormat.DOTENV, SopsFormat.BINARY):
         return parse(resolver.decrypt(content, path), variables, lookup)
-    if content.count(b"\nsops:") > 1:  # as JSON, sops would print only the first
+    if restore_encoding(content).count(b"\nsops:") > 1:  # as JSON, sops would print only the first
         raise FailedPrecondition(f"{path} has several YAML documents", hint="keep only one")
     plaintext = resolver.decrypt(content, path, as_json=True)
     try:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import codecs
 import enum
 import json
 import re
 from collections.abc import Collection
 from typing import Final
 
-__all__ = ["SopsFormat", "detect_format", "is_encrypted", "restrict_key_types"]
+__all__ = ["SopsFormat", "detect_format", "is_encrypted", "restore_encoding", "restrict_key_types"]
 
 
 class SopsFormat(enum.Enum):
@@ -30,6 +31,7 @@ _METADATA_PATTERNS: Final = {
     SopsFormat.INI: re.compile(rb"^\[sops\]\r?$", re.MULTILINE),
     SopsFormat.YAML: re.compile(rb"^sops:", re.MULTILINE),
 }
+_CRLF_DOTENV_PATTERN: Final = re.compile(rb"^sops_mac=[^\r\n]*+\r\n", re.MULTILINE)
 # The metadata that names no key.
 _NEUTRAL_FIELDS: Final = frozenset(
     {
@@ -45,9 +47,21 @@ _YAML_METADATA_PATTERN: Final = re.compile(r"^sops:\r?\n((?:(?: [^\n]*+|\r)?\n)+
 _YAML_DEPTH_MAX: Final = 100
 
 
+def restore_encoding(content: bytes) -> bytes:
+    """Undo what PowerShell, git or an editor did to an encrypted file, and sops cannot read.
+
+    A dotenv file keeps a UTF-8 byte-order mark: sops makes the plaintext's part of the first name.
+    """
+    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        content = content.decode("utf-16", "replace").encode()
+    if content.startswith(codecs.BOM_UTF8 + b"{"):
+        return content.removeprefix(codecs.BOM_UTF8)
+    return content.replace(b"\r\n", b"\n") if _CRLF_DOTENV_PATTERN.search(content) else content
+
+
 def is_encrypted(content: bytes) -> bool:
     """Return whether a file has SOPS ciphertext, even if it is too damaged to decrypt."""
-    return _ENCRYPTED_VALUE_PATTERN.search(content) is not None
+    return _ENCRYPTED_VALUE_PATTERN.search(restore_encoding(content)) is not None
 
 
 def detect_format(content: bytes, path: str = "") -> SopsFormat | None:
@@ -55,6 +69,7 @@ def detect_format(content: bytes, path: str = "") -> SopsFormat | None:
 
     A binary file is stored as JSON with the one key `data`. Only the name tells the two apart.
     """
+    content = restore_encoding(content)
     if content.lstrip().startswith(b"{"):
         try:
             keys = json.loads(content).keys()

@@ -71,6 +71,42 @@ def test_a_secret_is_decrypted_whatever_its_name(checkout, file_format):
 
 
 @pytest.mark.parametrize(
+    ("file_format", "encoding"),
+    [("dotenv", "utf-8"), ("dotenv", "utf-16"), ("binary", "utf-16"), ("binary", "utf-8-sig")],
+)
+def test_a_file_saved_on_windows_is_decrypted(checkout, file_format, encoding):
+    """The program gets the bytes that it wrote, since it cannot read these."""
+    original = encrypt("A=1", file_format)
+    (checkout.directory / "saved").write_text(original, encoding, newline="\r\n")
+    compose = WITH_SECRET.replace("image:", "env_file: saved, image:") + "{file: saved}"
+    loaded = checkout.load(compose)
+    assert loaded.project.secrets[0].content == b"A=1"
+    assert loaded.config["services"]["web"]["environment"] == {"A": "1"}
+    assert (checkout.directory / "sops.input").read_bytes() == original.encode()
+
+
+def test_a_file_encrypted_from_windows_text_is_not_converted(checkout):
+    """The plaintext's byte-order mark and CR are in names and values, which sops authenticates."""
+    content = "\ufeffB_unencrypted=1\r\n" + encrypt("A=1", "dotenv")
+    checkout.load(WITH_ENV_FILE, content)
+    assert (checkout.directory / "sops.input").read_bytes() == content.encode()
+
+
+def test_an_env_file_with_several_documents_is_refused_in_utf16(checkout):
+    """The variables of the second one would be lost."""
+    content = "---\n".join([encrypt('{"A": "1"}', "yaml")] * 2)
+    (checkout.directory / ".env").write_text(content, "utf-16")
+    assert "several YAML documents" in checkout.reject("services: {web: {image: web}}")
+
+
+def test_a_script_without_its_interpreter_is_not_called_missing(checkout):
+    """The kernel reports both in the same way."""
+    (checkout.directory / "file").touch(0o755)
+    compose = WITH_SECRET + "{x-dray: {command: [./file]}}"
+    assert "CRLF" in checkout.reject(compose, "#!/bin/sh\r\necho x\r\n")
+
+
+@pytest.mark.parametrize(
     ("file_format", "plaintext"),
     [
         ("dotenv", "A='a$b'\nB=1\nC=true"),
