@@ -38,8 +38,8 @@ async def create_admin_token(layout: HostLayout) -> tuple[HostPort, str]:
         )
     except (Unavailable, DeadlineExceeded, AmbiguousWrite) as error:
         error.hint = (
-            "etcd must run on this host and on most managers; if those are permanently lost, "
-            "run `dray recover-quorum` first"
+            "etcd must run on this host and on most managers: try another manager; if most are "
+            "permanently lost, run `dray recover-quorum` first"
         )
         raise
     finally:

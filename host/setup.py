@@ -267,9 +267,7 @@ class HostSetup:
             admitted = await self._redeem_token(host, text, options, own_cluster_id)
             is_rejoining = is_manager and await self._reset_etcd_if_not_member(options, admitted)
             if not is_rejoining:
-                await asyncio.to_thread(steps.write_node_certificate, admitted.tls)
-                await steps.service_manager.restart("node")
-                return JoinedNode(admitted.reply.name, is_certificate_renewal=True)
+                return await self._renew_certificate(admitted, has_scheduler=has_scheduler)
         steps.is_existing_member = former is not None or is_promoted or is_rejoining
         address = await steps.resolve_advertise_address(options, [host])
         await steps.check_preflight(options, address, is_manager=is_manager, ranges=())
@@ -302,6 +300,18 @@ class HostSetup:
             await verify_link(steps, address, others, admitted.tls, is_manager=is_manager)
         await steps.finish_setup()
         return JoinedNode(admitted.reply.name, is_manager=is_manager)
+
+    async def _renew_certificate(self, admitted: JoinResult, *, has_scheduler: bool) -> JoinedNode:
+        """Restart the node daemon with its new certificate."""
+        steps = self._steps
+        if has_scheduler and await asyncio.to_thread(steps.was_node_removed):
+            steps.report_progress(
+                "warning: this manager was removed, and only its node daemon rejoins; to add its "
+                "etcd again, join with --manager and a token from `dray token --manager`"
+            )
+        await asyncio.to_thread(steps.write_node_certificate, admitted.tls)
+        await steps.service_manager.restart("node")
+        return JoinedNode(admitted.reply.name, is_certificate_renewal=True)
 
     def _find_cluster(self, token: Token, former: LegacyNode | None) -> tuple[bool, str]:
         """Return whether this host is in a cluster, and its id unless the token's CA shows it."""

@@ -45,7 +45,7 @@ from dray.host.store.members import has_etcd_data
 from dray.host.store.settings import render_etcd_settings
 from dray.host.supervision.services import ForegroundServiceManager, ServiceManager
 from dray.model import NodeCondition
-from dray.node.agent.disk.data_directory import load_or_create_node_id
+from dray.node.agent.disk.data_directory import has_unadmitted_node_id, load_or_create_node_id
 from dray.tls import Tls
 from dray.utils.atomic_files import write_file
 from dray.views import TokenKind
@@ -334,13 +334,25 @@ class SetupSteps:
         except FailedPrecondition as error:  # they get the engine's own socket
             self.report_progress(f"warning: {error}")
             is_served = False
-        if await self._start_dray_daemon("node", command_name, settings) and is_served:
+        was_removed = await asyncio.to_thread(self.was_node_removed)
+        has_restarted = await self._start_dray_daemon("node", command_name, settings)
+        if was_removed and not has_restarted:
+            await self.service_manager.restart("node")  # it reads its new id only at its start
+        if (has_restarted or was_removed) and is_served:
             await self.service_manager.restart("docker-api")  # it has read the same settings
 
     async def wait_until_joined(self) -> None:
         """Wait until the leader has admitted the node."""
         config = self.layout.node_data_directory / "config.json"
-        await self.wait_for_daemon("node", lambda: asyncio.to_thread(config.exists))
+
+        def is_admitted() -> bool:
+            return config.exists() and not self.was_node_removed()
+
+        await self.wait_for_daemon("node", lambda: asyncio.to_thread(is_admitted))
+
+    def was_node_removed(self) -> bool:
+        """Return whether this host's node was removed, and has not been admitted again."""
+        return has_unadmitted_node_id(self.layout.node_data_directory)
 
     async def _start_dray_daemon(
         self, name: str, command_name: str, settings: Mapping[str, Any]

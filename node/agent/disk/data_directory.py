@@ -30,7 +30,7 @@ from dray.node.agent.disk.disk_format import (
 )
 from dray.node.interfaces import NetworkConfig
 
-__all__ = ["DataDirectory", "load_or_create_node_id"]
+__all__ = ["DataDirectory", "has_unadmitted_node_id", "load_or_create_node_id"]
 
 _BOOT_ID_PATH: Final = Path("/proc/sys/kernel/random/boot_id")
 _Value = TypeVar("_Value")
@@ -163,6 +163,20 @@ class DataDirectory:
         with contextlib.suppress(OSError):  # the next write replaces it in any case
             os.replace(path, quarantined)
         self._decode_errors.append(f"{path}: {error.message}; renamed to {quarantined.name}")
+
+
+def has_unadmitted_node_id(directory: Path) -> bool:
+    """Return whether the node was removed, and has not yet been admitted under its new id.
+
+    The daemon may be running, so a broken file is left for it to handle.
+    """
+    identity, config = read_file(directory / "identity.json"), read_file(directory / "config.json")
+    if identity is None or config is None:
+        return False
+    try:
+        return unpack_identity(identity).node_id != unpack_config(config).record.node_id
+    except FailedPrecondition:
+        return False
 
 
 def load_or_create_node_id(directory: Path, unix_s: float) -> NodeId:

@@ -23,10 +23,11 @@ from dray.errors import FailedPrecondition
 from dray.host import setup
 from dray.host.layout import HostLayout
 from dray.host.setup import HostOptions, HostSetup
+from dray.host.steps import SetupSteps
 from dray.host.store import certificate
 from dray.host.store.members import has_etcd_data
 from dray.model import ClusterRecord
-from dray.node.agent.core.identity import NodeConfig
+from dray.node.agent.core.identity import Identity, NodeConfig
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.tls import Tls
 from dray.views import JoinResponse, ManagerKeys
@@ -103,6 +104,7 @@ def member(tmp_path: Path) -> HostLayout:
     )
     layout.node_data_directory.mkdir()
     record = replace(a_node(1), name=name)
+    DataDirectory(layout.node_data_directory).write_identity(Identity(record.node_id, 1))
     DataDirectory(layout.node_data_directory).write_config(
         NodeConfig(ClusterRecord(CLUSTER_ID), record)
     )
@@ -186,3 +188,58 @@ def test_a_machine_of_another_cluster_keeps_its_containers(
     with pytest.raises(FailedPrecondition, match=r"belongs to a cluster already.*used up") as told:
         asyncio.run(made.join_cluster(HostPort("192.0.2.1", 7400), token, PLACE, is_manager=False))
     assert "of its own cluster" in told.value.hint
+
+
+def reset_node_id(layout: HostLayout) -> DataDirectory:
+    """Give the host a new node id, as its daemon does after `dray node rm`."""
+    disk = DataDirectory(layout.node_data_directory)
+    disk.write_identity(Identity(a_node(2).node_id, 0))
+    return disk
+
+
+async def test_a_removed_node_restarts_although_its_settings_are_the_same(
+    member: HostLayout,
+) -> None:
+    """A running daemon keeps its old id, which the leader refuses."""
+    daemons = Daemons()
+    steps = SetupSteps(member, daemons, pytest.fail)
+
+    async def restarts() -> bool:
+        daemons.calls.clear()
+        await steps.start_node("join", PLACE, PLACE.address, ["192.0.2.1:7400"])
+        return "restart node" in daemons.calls
+
+    assert await restarts()
+    assert not await restarts()
+    await asyncio.to_thread(reset_node_id, member)
+    assert await restarts()
+
+
+async def test_a_removed_node_has_joined_only_when_its_new_id_is_admitted(
+    member: HostLayout,
+) -> None:
+    """The configuration of its old id is still on disk."""
+    disk = await asyncio.to_thread(reset_node_id, member)
+    config = NodeConfig(ClusterRecord(CLUSTER_ID), a_node(2))
+
+    class AdmittedAfterOnePoll(Daemons):
+        async def describe_failure(self, _: str) -> str:
+            await asyncio.to_thread(disk.write_config, config)
+            return ""
+
+    await SetupSteps(member, AdmittedAfterOnePoll(), lambda _: None).wait_until_joined()
+    assert await asyncio.to_thread(disk.read_config) == config
+
+
+async def test_a_removed_manager_that_joins_as_a_worker_is_warned(
+    member: HostLayout, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its etcd is no member any more, and only `--manager` adds it again."""
+    await asyncio.to_thread(reset_node_id, member)
+    monkeypatch.setattr(setup, "join_with_token", Entered().enter)
+    token = Token.new(generate_private_key().public_key()).text
+    messages: list[str] = []
+    await HostSetup(member, Daemons(), messages.append).join_cluster(
+        HostPort("192.0.2.1", 7400), token, PLACE, is_manager=False
+    )
+    assert any("--manager" in message for message in messages)
