@@ -185,10 +185,13 @@ async def stop_and_remove_containers(
         return assigned.get_spec_entry(task)
 
     containers = await runtime.list_containers(cluster_id)
+    failure: Exception | None = None
     try:
         await stop_without_agent(runtime, SystemClock(), containers, entry_of)
     except* DrayError as group:
-        raise group.exceptions[0] from None
+        failure = group.exceptions[0]
+    if failure is not None:
+        raise failure  # Python 3.11.2 wraps an error raised inside `except*` in a new group
     for container in containers:
         await runtime.remove(container.container_id)
     return len(containers)

@@ -158,7 +158,8 @@ class LogMerger:
                     # The tasks of later nodes are new: all of their lines are read.
                     current = replace(query, tail=None)
         except* NotLeader as errors:
-            raise errors.exceptions[0] from None
+            failure = errors.exceptions[0]
+        raise failure  # Python 3.11.2 wraps an error raised inside `except*` in a new group
 
     async def _follow_node(
         self, node_id: NodeId, query: LogQuery, shared: asyncio.Queue[LogLines | LogNotice]

@@ -180,6 +180,16 @@ async def test_followed_logs_go_on_after_a_node_was_away() -> None:
         assert asked_again == [rest] * len(asked_again)
 
 
+async def test_followed_logs_report_a_leader_change_as_such() -> None:
+    """Clients resume after that error, but not after an internal one."""
+    async with cluster() as made, made.client() as client:
+        relays = await two_running(made, client)
+        relays.scripts = {node_id(1): [NotLeader("another scheduler leads")]}
+        with pytest.raises(NotLeader):
+            async with asyncio.timeout(DEADLINE_S):
+                await anext(_followed(client))
+
+
 async def test_followed_logs_of_a_node_that_comes_late_begin_with_its_last_lines() -> None:
     """Not with all that it has: after an election no node has connected yet."""
     async with cluster() as made, made.client() as client:
