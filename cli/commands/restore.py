@@ -79,6 +79,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     )
     made = format_timestamp(restored.backup_created_unix_s)
     print(f"the cluster is restored as it was at {made}", file=context.out)
+    context.warn(
+        "warning: users, nodes, tokens and keys that were revoked since then are valid again; "
+        "revoke them once the cluster runs"
+    )
     if restored.previous_data_directory is not None:
         context.warn(f"the previous data of this host is in {restored.previous_data_directory}")
     return ExitCode.CONVERGED

@@ -217,6 +217,7 @@ def test_the_commands_save_and_restore(
     said = capsys.readouterr()
     assert said.out.startswith("the cluster is restored as it was at 20")
     assert "manager.before-restore" in said.err
+    assert "are valid again" in said.err
     assert f"https://{manager.address}:7405" in settings.read_text()
     settings.unlink()
     assert main(["restore", str(file), *flags]) == 2
