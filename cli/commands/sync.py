@@ -178,7 +178,10 @@ async def _wait_unless_detached(
 
     if args.detach:
         return ExitCode.CONVERGED
-    return await wait_for_sync(client, context, project, revision, args.timeout)
+    is_forced = args.action == "run" and args.force
+    return await wait_for_sync(
+        client, context, project, revision, args.timeout, is_forced=is_forced
+    )
 
 
 async def _pause_or_resume(client: Client, args: argparse.Namespace, context: Context) -> ExitCode:

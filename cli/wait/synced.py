@@ -26,11 +26,21 @@ _OUTCOME_BY_STATE: Final = {
     SyncState.FAILED: (ExitCode.REFUSED, "see `dray ps -p {}`"),
     SyncState.ROLLED_BACK: (ExitCode.ROLLED_BACK, "push a fix, or run `dray sync run --force {}`"),
 }
+_FORCE_ERROR_OUTCOME: Final = (
+    ExitCode.REFUSED,
+    "--force is not retried; fix the cause, then run `dray sync run --force {}`",
+)
 _TIMEOUT_OUTCOME: Final = (ExitCode.TIMED_OUT, "stopped waiting; see `dray sync ls {}`")
 
 
 async def wait_for_sync(
-    client: Client, context: Context, project: str, store_revision: int, timeout_s: float
+    client: Client,
+    context: Context,
+    project: str,
+    store_revision: int,
+    timeout_s: float,
+    *,
+    is_forced: bool = False,
 ) -> ExitCode:
     """Print the states of a sync from `store_revision` on, until one is final."""
     deadline_s, last_line = client.clock.monotonic_s() + timeout_s, ""
@@ -51,6 +61,8 @@ async def wait_for_sync(
             print(last_line := line, file=context.out, flush=True)
         notes = (*(f"warning: {text}" for text in sync.warnings), *sync.problems, *sync.drift)
         outcome = _OUTCOME_BY_STATE.get(sync.state)
+        if is_forced and sync.state is SyncState.ERROR:
+            outcome = _FORCE_ERROR_OUTCOME
     status, next_step = outcome or _TIMEOUT_OUTCOME
     for note in filter(None, (*notes, next_step.format(project))):
         context.warn(note)

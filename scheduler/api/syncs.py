@@ -10,7 +10,8 @@ from typing import Final
 from dray.access.identity import Identity, IdentityKind
 from dray.api.v1 import cluster_pb2
 from dray.convert import from_proto, refuse_unknown_fields, to_bytes
-from dray.errors import InvalidRequest, Unavailable
+from dray.deploy.images.prepull import PULL_FAILURE_HINT
+from dray.errors import FailedPrecondition, InvalidRequest, Unavailable
 from dray.names import RequestId, check_project_name, id_bytes
 from dray.scheduler.api.compose.bundle import ComposeBundle, LoadedBundle
 from dray.scheduler.api.compose.deployer import ComposeDeployer
@@ -21,6 +22,7 @@ from dray.scheduler.api.writes.handlers import WriteHandlers
 from dray.scheduler.store.core.records import SyncRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.sync.core import changes
+from dray.scheduler.sync.core.migrations import MigrationRunning, describe_migration_wait
 from dray.scheduler.sync.core.release import Release, draft_release
 from dray.scheduler.sync.core.remote import check_sync, parse_remote
 from dray.scheduler.sync.core.rights import authorize_sync, is_admin
@@ -111,6 +113,11 @@ class SyncHandlers:
 
     # --- for the leader's loop ---
 
+    async def check_migrations(self, sync: SyncRecord, commit: str) -> None:
+        """Raise `MigrationRunning` if a commit has to wait."""
+        await self._states.update_index()
+        self._refuse_during_migration(sync, commit)
+
     async def load_commit(
         self, sync: SyncRecord, credentials: SyncCredentials, tree: CommitFiles
     ) -> LoadedBundle:
@@ -147,10 +154,25 @@ class SyncHandlers:
         intent = WriteIntent.from_request(request_id, request)
         for registry, login in credentials.registry_logins:
             request.registry_credentials.add(registry=registry, auth=login.encode())
-        authorize = partial(self._authorize, release.sync)
-        await self._deployer.apply(
-            loaded, request, intent, authorize, draft_apply=partial(draft_release, release)
-        )
+
+        def check_after_pull(project: str) -> None:
+            self._authorize(release.sync, project)
+            self._refuse_during_migration(release.sync, release.deployment.commit)
+
+        draft = partial(draft_release, release)
+        try:
+            await self._deployer.apply(loaded, request, intent, check_after_pull, draft)
+        except FailedPrecondition as error:
+            if error.hint == PULL_FAILURE_HINT:
+                error.hint = (
+                    "push the image or correct its name; for a new login, add the sync again "
+                    "with --replace and --registry-auth"
+                )
+            raise
+
+    def _refuse_during_migration(self, sync: SyncRecord, commit: str) -> None:
+        if reason := describe_migration_wait(self._states.current(), sync, commit):
+            raise MigrationRunning(reason)
 
     def _authorize(self, sync: SyncRecord, project: str) -> None:
         assert project == sync.project

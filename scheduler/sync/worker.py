@@ -17,6 +17,7 @@ from dray.scheduler.api.syncs import SyncHandlers
 from dray.scheduler.store.core.records import SyncDeployment, SyncRecord
 from dray.scheduler.store.interface import Compare
 from dray.scheduler.sync.core.drift import record_rollback
+from dray.scheduler.sync.core.migrations import MigrationRunning
 from dray.scheduler.sync.core.release import (
     Release,
     accept_unchanged,
@@ -66,7 +67,7 @@ class SyncContext:
 
 @dataclass(frozen=True, slots=True)
 class _RefusedCommit:
-    """A commit that was not applied. It is retried: a quota or a registry may be the cause."""
+    """A commit that was not applied. It is retried: the cause may be a quota, registry or job."""
 
     commit: str
     problem: str
@@ -121,8 +122,10 @@ class SyncWorker:
             try:
                 await self._deploy(sync, head)
                 return
+            except MigrationRunning:
+                refused = _RefusedCommit(head, "", 0.0, clock.monotonic_s() + _RETRY_INTERVAL_S)
             except DrayError as error:
-                backoff_s = 2 * refused.backoff_s if refused else _RETRY_INTERVAL_S
+                backoff_s = max(2 * refused.backoff_s if refused else 0.0, _RETRY_INTERVAL_S)
                 backoff_s = min(backoff_s, _COMMIT_BACKOFF_S_MAX)
                 problem = limit_text(f"commit {head[:8]}: {error}")
                 refused = _RefusedCommit(head, problem, backoff_s, clock.monotonic_s() + backoff_s)
@@ -139,6 +142,7 @@ class SyncWorker:
 
     async def _deploy(self, sync: SyncRecord, head: str) -> None:
         api, old = self._context.api, sync.deployment
+        await api.check_migrations(sync, head)
         tree = await self._call_git(sync, lambda repository: repository.fetch_files(head))
         if not needs_fetch(sync, tree.commit):  # the branch has moved since the poll
             await self._finish(sync, tree.commit)

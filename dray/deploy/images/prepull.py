@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from dray.deploy.output import DeployOutput
     from dray.model import ProjectSpec, ServiceSpec
 
-__all__ = ["prepull_images"]
+__all__ = ["PULL_FAILURE_HINT", "prepull_images"]
 
 _T = TypeVar("_T")
 
@@ -33,6 +33,9 @@ FILTERED_SERVICES_MAX: Final = (
     100  # services whose tasks are asked for by name; of more, all tasks are
 )
 PREPULL_TIMEOUT_S: Final = 1_800.0  # after that, the rollout starts without waiting for the images
+PULL_FAILURE_HINT: Final = (
+    "correct its name, log in to its registry with `docker login`, or try again"
+)
 
 _RUNNING_STATES: Final = (SlotState.RUNNING, SlotState.UNHEALTHY)
 
@@ -171,7 +174,7 @@ class _PullBatch:
         if self._pull_errors and not has_any:
             raise FailedPrecondition(
                 f"{self._pull_errors[0]}; nothing was changed",
-                hint="correct its name, log in to its registry with `docker login`, or try again",
+                hint=PULL_FAILURE_HINT,
                 context={"field": f"services.{self._pending_pull.service}.image"},
             )
         for refusal in self._pull_errors:

@@ -12,6 +12,7 @@ from dray.scheduler.api.writes.core.projects import has_failed_rollout_or_job
 from dray.scheduler.store.core.keys import KeyKind, parse_key, sync_key
 from dray.scheduler.store.core.records import SyncRecord
 from dray.scheduler.sync.core.drift import find_drift, find_rollbacks
+from dray.scheduler.sync.core.migrations import describe_migration_wait
 from dray.scheduler.sync.core.rights import authorize_sync
 from dray.views import Sync, SyncSpec, SyncState
 
@@ -64,6 +65,8 @@ def _describe_sync(state: ClusterState, sync: SyncRecord) -> Sync:
         rollbacks.append(f"commit {sync.head_commit[:8]} was rolled back earlier")
         is_behind = False
     failures, waits = _check_services(state, sync)
+    held = describe_migration_wait(state, sync, sync.head_commit) if is_behind else ""
+    notes = [held] if held and sync.head_commit else []
     conditions = (  # the first that holds
         (SyncState.PAUSED, sync.is_paused),
         (SyncState.UNKNOWN, state.leader_state is None),
@@ -83,7 +86,7 @@ def _describe_sync(state: ClusterState, sync: SyncRecord) -> Sync:
         commit,
         sync.head_commit,
         deployment.deployed_unix_s if deployment else 0.0,
-        limit_lines([*errors, *(rollbacks or [*failures, *waits])]),
+        limit_lines([*errors, *notes, *(rollbacks or [*failures, *waits])]),
         limit_lines(drift),
         deployment.warnings if deployment else (),
         snapshot.mod_revisions.get(sync_key(sync.project), 0),

@@ -6,16 +6,18 @@ from dataclasses import replace
 import pytest
 
 from dray.client import Write
+from dray.deploy.images.prepull import PULL_FAILURE_HINT
 from dray.errors import AlreadyExists, FailedPrecondition, RevisionConflict
-from dray.model import ContentKind, EnvVar
+from dray.model import AttemptState, ContentKind, EnvVar
+from dray.scheduler.api.compose import deployer
 from dray.scheduler.api.contents import ProjectContentStore
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import RolloutVerdict, ScalingVerdict
 from dray.scheduler.store.interface import Put
 from dray.views import RolloutState, SyncCredentials, SyncSpec, SyncState
-from tests.builders import a_key, a_service, an_id
-from tests.contract.client.rig import project_of
+from tests.builders import a_key, a_service, a_slot, a_task, an_id
+from tests.contract.client.rig import project_of, running, with_nodes
 from tests.contract.client.test_commands import typed
 from tests.contract.sync.rig import compose, sync_rig
 from tests.fakes.sops import encrypt, install_fake_sops
@@ -146,6 +148,54 @@ async def test_a_new_leader_finishes_an_interrupted_commit(remote, monkeypatch):
         assert ((await rig.wait()).state, rig.images) == (SyncState.SYNCED, {"web": "app:2"})
 
 
+@pytest.mark.parametrize("ending", ["exit", "force"])
+async def test_a_commit_waits_for_a_running_migration(remote, monkeypatch, ending):
+    """Even for one that starts while the commit's images are pulled."""
+    task = a_task(1, a_slot(1, "migrate"))
+    text = """services:
+      migrate: {image: "app:$TAG", pull_policy: never}
+      web:
+        image: app:1
+        pull_policy: never
+        depends_on: {migrate: {condition: service_completed_successfully}}
+    """
+    monkeypatch.setattr("dray.scheduler.sync.worker._RETRY_INTERVAL_S", 0.1)
+    async with sync_rig(remote) as rig:
+        await rig.add({"compose.yaml": text, ".env": "TAG=1"})
+
+        async def start_migration(*_):
+            await with_nodes(rig.made, 1)
+            await rig.made.assign({1: [task]})
+            rig.made.report(running(task))
+            rig.made.lead()
+
+        with monkeypatch.context() as patch:
+            patch.setattr(deployer, "prepull_images", start_migration)
+            commit = await rig.commit({".env": "TAG=2"})
+            await rig.client.run_sync("shop")
+            await rig.wait(lambda _: rig.snapshot.syncs["shop"].finished_run == 2)
+        (sync,) = (await rig.client.list_syncs()).syncs
+        assert (sync.state, rig.images["migrate"]) == (SyncState.PENDING, "app:1")
+        assert "waits for migrate" in sync.problems[0]
+        if ending == "force":
+            await rig.run(force=True)
+        else:
+            rig.made.report(replace(running(task), state=AttemptState.FAILED, exit_code=1))
+            rig.made.lead()
+        await rig.wait(lambda sync: sync.commit == commit)
+
+
+async def test_a_failed_pull_names_the_login_of_the_sync(remote, monkeypatch):
+    """`docker login` alone does not reach a sync."""
+
+    async def refuse(*_):
+        raise FailedPrecondition("cannot pull", hint=PULL_FAILURE_HINT)
+
+    monkeypatch.setattr(deployer, "prepull_images", refuse)
+    async with sync_rig(remote) as rig:
+        assert "--registry-auth" in (await rig.add(compose(1))).problems[0]
+
+
 async def test_manual_changes_are_drift(remote):
     """Autoscaling and restarts are not."""
     scaled = {"x-dray": {"autoscale": {"min": 1, "max": 5, "cpu_percent": 60}}}
@@ -225,5 +275,7 @@ async def test_commands(remote):
         await rig.commit({"compose.yaml": None})
         status, _, err = await typed(rig.made, "sync", "run", "shop")
         assert (status, "compose.yaml was deleted" in err) == (1, True)
+        _, _, err = await typed(rig.made, "sync", "run", "--force", "shop")
+        assert "--force is not retried" in err
         await typed(rig.made, "sync", "rm", "shop")
         assert (rig.snapshot.syncs, rig.images) == ({}, {"web": "app:2"})
