@@ -38,11 +38,12 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.details import DnsView
     from dray.views import DnsQuery
 
-    project = project_from_flags(args, context)
+    project, _, service = args.service.rpartition("/")
+    project = project or project_from_flags(args, context)
     if not project and (args.service or "." not in args.name):  # a name relative to a project
         with contextlib.suppress(NoProjectError):
             project = resolve_project(args, context)
-    query = DnsQuery(args.name, args.type.upper(), project, args.service)
+    query = DnsQuery(args.name, args.type.upper(), project, service)
     reply = call_cluster(context, lambda client: client.explain_dns(query, args.node))
     view = DnsView(reply)
     if context.settings.output_format in (None, OutputFormat.TABLE):

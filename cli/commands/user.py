@@ -196,21 +196,38 @@ def _update_user(args: argparse.Namespace, context: Context) -> ExitCode:
         )
         return (await client.set_user(wanted)).user or wanted
 
-    print(_describe_user(call_cluster(context, change)), file=context.out)
+    user = call_cluster(context, change)
+    print(_describe_user(user), file=context.out)
+    _warn_if_still_allowed(user, args.disallow or [], context)
     return ExitCode.CONVERGED
+
+
+def _warn_if_still_allowed(user: User, withdrawn: list[str], context: Context) -> None:
+    from dray.access.allowances import is_allowed, normalize_item
+
+    for item in withdrawn:
+        for wider in user.allowed:
+            if is_allowed(normalize_item(item), [wider]):
+                context.warn(
+                    f"warning: {user.name} can still use {item}, because {wider} is allowed"
+                )
 
 
 def _merge_allowances(
     current: tuple[str, ...], added: list[str] | None, removed: list[str] | None
 ) -> tuple[str, ...]:
     """Return the new allowances; a misspelled withdrawal must not look like a success."""
+    from dray.access.allowances import normalize_item
+
     for item in removed or ():
-        if item not in current:
+        if normalize_item(item) not in map(normalize_item, current):
             raise InvalidRequest(
                 f"{item} is not among the user's allowed items",
                 hint=f"they are: {', '.join(current) or 'none'}",
             )
-    return tuple(sorted({*current, *(added or ())} - {*(removed or ())}))
+    withdrawn = set(map(normalize_item, removed or ()))
+    items = sorted({*current, *(added or ())})
+    return tuple(item for item in items if normalize_item(item) not in withdrawn)
 
 
 def _describe_user(user: User) -> str:

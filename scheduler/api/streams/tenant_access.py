@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from dray.access.allowances import may_use_node_image
 from dray.cluster.node_messages import OpenRelay, ProjectImageRequest
 from dray.errors import InvalidRequest, NotFound, PermissionDenied
 from dray.images import is_digest, is_reference, is_sent, project_image_name
 from dray.names import check_project_name
-from dray.scheduler.access.core.policy.allowances import may_use_node_image
 from dray.scheduler.access.core.policy.enforcement import TenantPolicy
 from dray.scheduler.access.core.policy.fields import Need
 from dray.scheduler.access.core.policy.refusals import refuse_unmet_needs

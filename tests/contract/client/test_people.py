@@ -156,6 +156,36 @@ async def test_a_quota_is_given_changed_and_taken_away(authority, admin):
         assert (status, "-1" in err, err.count("\n")) == (2, True, 1)
 
 
+async def test_disallow_withdraws_every_spelling(authority, admin):
+    """Otherwise the command succeeds, and the tenant keeps the item."""
+    items = ("cap_add=NET_ADMIN", "host_path=/srv:ro", "image=nginx")
+    synonyms = ("cap_add=cap_net_admin", "host_path=/srv/:ro", "image=docker.io/library/nginx")
+    async with administered(authority, admin):
+        flags = (f"--allow={item}" for item in (*items, *synonyms, "port=80"))
+        await admin.does("user", "add", "ann", "--role=tenant", "--project=shop", *flags)
+        out = await admin.does("user", "set", "ann", *(f"--disallow={item}" for item in items))
+        assert out.endswith("and use port=80\n")
+
+
+async def test_disallow_warns_of_a_wider_item(authority, admin):
+    """The admin learns which other item to withdraw."""
+    async with administered(authority, admin):
+        flags = ("--allow=port=80", "--allow=port=80-89")
+        await admin.does("user", "add", "ann", "--role=tenant", "--project=shop", *flags)
+        status, _, err = await admin.run("user", "set", "ann", "--disallow=port=80")
+        assert status == 0
+        assert "ann can still use port=80, because port=80-89 is allowed" in err
+
+
+async def test_dns_takes_the_project_from_the_service(authority, admin, eve):
+    """A tenant must pass --service, and writes it as in other commands."""
+    async with administered(authority, admin):
+        login = await admin.does("user", "add", "eve", "--role=tenant", "--project=shop")
+        await eve.does(*login.split()[1:])
+        _, _, err = await eve.run("dns", "db", "--service", "bank/web")
+        assert "eve may not see the project bank" in err
+
+
 async def test_a_token_goes_through_a_pipe(authority, admin, eve):
     """It is all of the output, and is read from standard input or a variable."""
     async with administered(authority, admin) as made:

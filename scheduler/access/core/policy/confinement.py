@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from dray.access.allowances import may_use_node_image
 from dray.model import Confinement, ServiceRecord, ServiceSpec
 from dray.scheduler.access.core.permissions import may_change
-from dray.scheduler.access.core.policy.allowances import may_use_node_image
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Role, User
 

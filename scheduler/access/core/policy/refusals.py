@@ -6,8 +6,8 @@ import shlex
 from collections.abc import Iterable
 from typing import Final
 
+from dray.access.allowances import is_allowed
 from dray.errors import PermissionDenied
-from dray.scheduler.access.core.policy.allowances import is_allowed
 from dray.scheduler.access.core.policy.fields import Need
 from dray.views import User
 

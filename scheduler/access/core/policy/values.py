@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from hashlib import sha256
 from typing import Final
 
+from dray.access.allowances import normalize_capability
 from dray.cluster.docker_sockets import is_socket_mount
 from dray.cluster.ports import API_PORT, PEER_PORT, TUNNEL_PORT
 from dray.model import (
@@ -26,7 +27,6 @@ from dray.model import (
     TaskTemplate,
     VolumeSpec,
 )
-from dray.scheduler.access.core.policy.allowances import normalize_capability
 
 __all__ = [
     "Forbidden",

@@ -7,13 +7,13 @@ from dataclasses import replace
 import pytest
 
 from dray import model
+from dray.access.allowances import check_allowances, is_allowed
 from dray.convert.errors import error_to_proto
 from dray.errors import InvalidRequest, PermissionDenied
 from dray.model import Confinement, Mount, MountKind, ProjectSpec, Security, ServiceKey, VolumeSpec
 from dray.names import RequestId
 from dray.scheduler.access.core.lost_rights import has_lost_rights
 from dray.scheduler.access.core.permissions import may_change
-from dray.scheduler.access.core.policy.allowances import check_allowances, is_allowed
 from dray.scheduler.access.core.policy.enforcement import TenantPolicy
 from dray.scheduler.access.core.policy.fields import Need, find_needs
 from dray.scheduler.access.core.policy.refusals import refuse_unmet_needs

@@ -6,6 +6,7 @@ import dataclasses
 import re
 from typing import Any, Final
 
+from dray.access.allowances import check_allowances
 from dray.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -16,7 +17,6 @@ from dray.errors import (
 from dray.model import StoreRevision
 from dray.names import NodeId
 from dray.scheduler.access.core.permissions import RIGHTS_BY_ROLE, Right
-from dray.scheduler.access.core.policy.allowances import check_allowances
 from dray.scheduler.api.writes.core.cluster.deploy_keys import delete_keys_of_user
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.store.core.codec import encode

@@ -18,6 +18,7 @@ __all__ = [
     "is_allowed",
     "may_use_node_image",
     "normalize_capability",
+    "normalize_item",
 ]
 
 ALLOWANCES_MAX: Final = 100
@@ -116,6 +117,22 @@ def _parse_ports(text: str) -> Sequence[int]:
 def normalize_capability(name: str) -> str:
     """Return a capability in upper case and without `CAP_`; Docker accepts all spellings."""
     return name.upper().removeprefix("CAP_")
+
+
+def normalize_item(item: str) -> str:
+    """Return the spelling of an item that refusals use."""
+    name, _, value = item.partition("=")
+    if value in ("", "*"):
+        return item
+    match name:
+        case "cap_add":
+            value = normalize_capability(value)
+        case "host_path":
+            path = value.removesuffix(":ro")
+            value = (path.rstrip("/") or "/") + value.removeprefix(path)
+        case "image":
+            value = repository_of(value)
+    return f"{name}={value}"
 
 
 def may_use_node_image(tenant: User, reference: str) -> bool:
