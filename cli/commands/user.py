@@ -187,7 +187,7 @@ def _update_user(args: argparse.Namespace, context: Context) -> ExitCode:
         role = Role[args.role.upper()] if args.role else current.role
         kept = current.projects if role.is_project_scoped else ()
         projects = kept if args.projects is None else tuple(args.projects)
-        quota = _updated_quota(args, current.quota if role is current.role else None)
+        quota = _updated_quota(args, current.quota if role.keeps_quota_of(current.role) else None)
         allowed = _merge_allowances(
             current.allowed if role is current.role else (), args.allow, args.disallow
         )

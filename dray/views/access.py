@@ -65,6 +65,10 @@ class Role(enum.Enum):
         """Whether `User.projects` limits what this role may change."""
         return self in (Role.DEPLOYER, Role.TENANT)
 
+    def keeps_quota_of(self, previous: Role) -> bool:
+        """Return whether a change to this role keeps a quota, as it covers the same projects."""
+        return self is previous or (self.is_project_scoped and previous.is_project_scoped)
+
 
 @dataclass(frozen=True, slots=True)
 class JoinToken:
@@ -220,7 +224,7 @@ class User:
         valid_from_unix_s: Certificates issued before this time are rejected.
         certified_unix_s: When the user last got a certificate; 0: never.
         quota: What the projects that they may change may use together. None: any amount; in
-            `Client.set_user` what the user has, unless the role changes. `Quota()` takes it away.
+            `Client.set_user` what the user has, if `Role.keeps_quota_of`. `Quota()` removes it.
         renewals: The latest renewal of each login; `Client.set_user` ignores it.
         allowed: What a tenant may use beyond the default policy, such as "cap_add=NET_ADMIN".
     """

@@ -7385,7 +7385,8 @@ class User(_message.Message):
     @_builtins.property
     def quota(self) -> Global___Quota:
         """What the projects that the user may change may use together. Absent: any amount; in
-        `SetUserRequest` what the user has, unless the role changes. An empty one takes it away.
+        `SetUserRequest` what the user has, unless the role changes, other than between deployer and
+        tenant. An empty one takes it away.
         """
 
     @_builtins.property

@@ -146,6 +146,7 @@ async def test_a_quota_is_given_changed_and_taken_away(authority, admin):
         told = await admin.does("user", "set", "dan", "--cpus", "0.5", "--memory", "any")
         assert "shop* with at most 0.5 CPUs, 40 replicas in all" in told
         await admin.does("user", "set", "dan", "--project", "bank")
+        await admin.does("user", "set", "dan", "--role", "tenant")  # no way to lose a limit
         dan, _ = json.loads(await admin.does("user", "ls", "--format", "json"))
         assert dan["projects"] == ["bank"]
         assert dan["quota"] == {"cpu_millis": 500, "memory_bytes": None, "replicas": 40}

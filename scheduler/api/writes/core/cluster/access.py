@@ -224,7 +224,7 @@ def set_user(snapshot: Snapshot, wanted: User, call: WriteContext) -> Draft:
         _refuse_last_admin(snapshot, wanted.name)
     now = call.now_unix_s
     quota = wanted.quota
-    if quota is None and existing is not None and existing.role is wanted.role:
+    if quota is None and existing is not None and wanted.role.keeps_quota_of(existing.role):
         quota = existing.quota
     user = dataclasses.replace(
         wanted,
