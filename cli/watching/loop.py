@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import os
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final
@@ -46,8 +47,6 @@ def watch_files(
     Raises:
         UsageError: There is nothing to watch.
     """
-    import watchfiles
-
     if not rules:
         raise UsageError(
             "there is nothing to watch", hint="add `develop.watch` to a service of the file"
@@ -66,9 +65,20 @@ def watch_files(
     }
     initial_rules = [rule for rule in rules if rule.initial_sync]
     say(f"watching the files of {shown}; Ctrl-C stops watching, and the services keep running")
-    _apply_actions(
-        args, context, deploy, containers, plan_actions(initial_files, initial_rules), say
-    )
+    # Ctrl-C is the normal end, also during a sync: one runs at every poll.
+    with contextlib.suppress(KeyboardInterrupt):
+        actions = plan_actions(initial_files, initial_rules)
+        _apply_actions(args, context, deploy, containers, actions, say)
+        for paths_present in _watch_paths(rules):
+            actions = plan_actions(paths_present, rules)
+            _apply_actions(args, context, deploy, containers, actions, say)
+    return ExitCode.CONVERGED
+
+
+def _watch_paths(rules: tuple[WatchRule, ...]) -> Iterator[dict[str, bool]]:
+    """Yield each batch of changed files, with whether each exists; an empty one at every poll."""
+    import watchfiles
+
     paths = sorted({rule.path for rule in rules if os.path.exists(rule.path)})
     for changes in watchfiles.watch(
         *paths,
@@ -76,12 +86,9 @@ def watch_files(
         step=DEBOUNCE_MS,
         rust_timeout=POLL_INTERVAL_MS,
         yield_on_timeout=True,
-        raise_interrupt=False,
     ):
         paths_present = {path: True for _, changed in changes for path in _walk_files(changed)}
-        paths_present |= {path: False for _, path in changes if not os.path.lexists(path)}
-        _apply_actions(args, context, deploy, containers, plan_actions(paths_present, rules), say)
-    return ExitCode.CONVERGED
+        yield paths_present | {path: False for _, path in changes if not os.path.lexists(path)}
 
 
 def _walk_files(path: str) -> Iterator[str]:

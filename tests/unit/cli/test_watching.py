@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import io
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from dray.cli.watching import loop
 from dray.cli.watching.containers import ContainerSync, _split_removals_around_copy
 from dray.cli.watching.core import WatchActions, WatchRule, parse_watch_rules, plan_actions
 from dray.errors import Unavailable
@@ -133,3 +135,14 @@ def test_what_changed_its_kind_is_removed_before_the_copy() -> None:
     work = WatchActions(files_to_copy={"/app/a": "a", "/app/b/new": "new", "/app/c": "c"})
     work.paths_to_remove = {"/app/a/old", "/app/b", "/app/d"}
     assert _split_removals_around_copy(work) == ({"/app/a", "/app/b"}, {"/app/a/old", "/app/d"})
+
+
+def test_ctrl_c_during_a_sync_is_the_normal_end(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A sync runs at every poll, so the exit status must not depend on the moment."""
+
+    def interrupt(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(loop, "_apply_actions", interrupt)
+    context = SimpleNamespace(err=io.StringIO())
+    assert loop.watch_files(None, context, "shop", (SOURCE,), None) == 0
