@@ -184,7 +184,7 @@ def test_a_service_without_endpoints_refuses(cluster: Cluster) -> None:
 
 
 def test_connections_to_a_dead_endpoint_end(cluster: Cluster) -> None:
-    """Open connections break at the next write, and datagrams find another endpoint at once."""
+    """Open connections break at the next write, and datagrams find another endpoint."""
     web_on_each_node(cluster)
     held, datagrams = program(client(cluster), HOLDER, vip(1), str(PORT)), None
     try:
@@ -197,7 +197,9 @@ def test_connections_to_a_dead_endpoint_end(cluster: Cluster) -> None:
         for name in {server, first}:
             cluster.remove(cluster.boxes[name])
         assert say(held) in ("ConnectionResetError", "closed", "BrokenPipeError")
-        assert say(datagrams) in cluster.boxes
+        # A conntrack scan that follows another is deferred. Without it the flow would never move,
+        # because each datagram keeps its entry alive.
+        wait_for(lambda: say(datagrams) in cluster.boxes, "datagrams reach another endpoint")
     finally:
         for process in (held, datagrams):
             if process is not None:
