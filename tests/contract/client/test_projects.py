@@ -235,6 +235,7 @@ async def test_ports_are_chosen_and_never_taken_twice(new_store: NewStore) -> No
         with pytest.raises(AlreadyExists, match=f"{port.published}/tcp") as caught:
             await client.apply_project(project_of(taken, name="other"))
         assert caught.value.context["field"] == "services.api.ports"
+        assert caught.value.hint == "publish another port"  # host mode is refused too, see below
         hosted = a_service(
             "api", ports=(replace(a_port(80, port.published), mode=PublishMode.HOST),)
         )

@@ -118,7 +118,7 @@ def _reserve_ports(taken: _PortOwners, owner: str, ports: Iterable[PublishedPort
             label = f"{port.published}/{port.protocol.name.lower()}"
             raise AlreadyExists(
                 f"port {label} of {owner} is published by {other} already",
-                hint="publish another port, or use `mode: host`",
+                hint="publish another port",
                 context={"field": f"services.{owner.partition('/')[2]}.ports"},
             )
 
