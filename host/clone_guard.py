@@ -30,14 +30,21 @@ async def find_original_node_address(layout: HostLayout) -> str:
 
 
 async def refuse_if_clone(layout: HostLayout) -> None:
-    """Refuse to continue if this host is a clone.
+    """Refuse to join if this host is a clone.
+
+    A host that has lost its key cannot ask the leader. Unless it is a known clone it may try to
+    join, since it then needs a token that an admin created for its node.
 
     Raises:
         FailedPrecondition: It is one.
     """
-    if original := await find_original_node_address(layout):
-        node, _ = await asyncio.to_thread(_read_node_and_host_record, layout)
-        assert node is not None
+    node, host = await asyncio.to_thread(_read_node_and_host_record, layout)
+    if node is None or host is None:
+        return
+    original = host.original
+    if not original and not await asyncio.to_thread(_has_lost_credentials, node):
+        original = await _ask_leader_for_original(node, ())
+    if original:
         raise FailedPrecondition(clones.describe_clone(node.name, original), hint=clones.CLONE_HINT)
 
 
@@ -74,6 +81,10 @@ def _read_node_and_host_record(
     host = clones.read_host_record(node.data_dir) if node.node_id else None
     is_admitted = host is not None and not host.original and host.boot_id == _current_boot_id(node)
     return node, None if is_admitted else host
+
+
+def _has_lost_credentials(node: NodeInstallation) -> bool:
+    return node.tls is not None and not (node.tls.cert.exists() and node.tls.key.exists())
 
 
 def _current_boot_id(node: NodeInstallation) -> str:

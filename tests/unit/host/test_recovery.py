@@ -86,6 +86,29 @@ def test_a_copy_takes_over_only_when_the_original_is_gone(monkeypatch, tmp_path)
     assert not read_host_record(layout.node_data_directory).original
 
 
+def test_a_node_without_its_key_can_join_after_a_reboot(tmp_path):
+    """It cannot ask the leader whether it is a clone. A known clone is still refused."""
+    layout = HostLayout(tmp_path)
+    for directory in (layout.settings_directory, layout.node_data_directory):
+        directory.mkdir(parents=True)
+    files = layout.node_tls_files
+    layout.node_settings_file.write_text(
+        f'scheduler = ["127.0.0.1:7400"]\nname = "n1"\nadvertise = "{ORIGINAL}"\n'
+        f'tls_cert = "{files.cert}"\ntls_key = "{files.key}"\ntls_ca = "{files.ca}"\n'
+        f'data_dir = "{layout.node_data_directory}"\n'
+    )
+    record = NodeRecord(node_id(1), CLUSTER_ID, "n1", "10.192.0.0/23")
+    DataDirectory(layout.node_data_directory).write_config(
+        NodeConfig(ClusterRecord(CLUSTER_ID), record)
+    )
+    write_host_record(layout.node_data_directory, HostRecord("earlier boot", ORIGINAL, ""))
+    asyncio.run(clone_guard.refuse_if_clone(layout))
+
+    write_host_record(layout.node_data_directory, HostRecord("earlier boot", ORIGINAL, ORIGINAL))
+    with pytest.raises(FailedPrecondition, match="copy of node n1"):
+        asyncio.run(clone_guard.refuse_if_clone(layout))
+
+
 def test_a_superseded_manager_removes_no_member_when_it_leaves(tmp_path):
     """Its successor may have its name."""
     layout = HostLayout(tmp_path)
