@@ -2,12 +2,17 @@
 
 import asyncio
 import hmac
+import io
 import socket
 from dataclasses import replace
 
 import pytest
 
 from dray.addresses import HostPort
+from dray.cli.app import _parser
+from dray.cli.commands.sync import _add_sync
+from dray.cli.context import Context
+from dray.cli.settings import CliSettings
 from dray.errors import PermissionDenied
 from dray.model import ProjectSpec, SecretSpec
 from dray.scheduler.store.core import keys
@@ -40,6 +45,25 @@ async def test_a_sync_has_the_rights_that_its_user_has_now(remote, https):
         await rig.client.set_user(TEAM)
         assert "was removed" in (await rig.run(force=True)).problems[0]
         assert rig.images == {"web": "app:1"}
+
+
+@pytest.mark.parametrize(
+    ("old_user", "flags", "is_warned"),
+    [("team", (), True), ("team", ("--user", "team"), False), ("root", (), False)],
+)
+async def test_replacing_a_sync_warns_if_its_user_changes(
+    remote, https, old_user, flags, is_warned
+):
+    """Without `--user`, a tenant's repository gets the rights of the admin who replaces it."""
+    async with sync_rig(remote) as rig:
+        await rig.client.set_user(replace(TEAM, role=Role.TENANT))
+        await rig.add(compose(1), *https, user=old_user)
+        words = ("sync", "add", https[0], "-pshop", "--replace", "-d", *flags)
+        args = await asyncio.to_thread(lambda: _parser().parse_args(words))
+        errors = io.StringIO()
+        await _add_sync(rig.client, args, Context(CliSettings(), io.StringIO(), errors))
+        assert ("warning" in errors.getvalue()) is is_warned
+        assert ("as root, no longer as team" in errors.getvalue()) is is_warned
 
 
 async def test_an_admins_sync_gets_nothing_of_other_projects(remote):
