@@ -47,7 +47,11 @@ _SETTINGS: Final = {
     "maintenance.auto": "false",
     "pack.threads": "1",
 }
+_CA_HINT: Final = "if the server has a private CA, pass it with --git-ca"
 _HINT_BY_ERROR: Final = {
+    "server certificate verification failed": _CA_HINT,  # GnuTLS
+    "server verification failed": _CA_HINT,  # GnuTLS, newer curl
+    "SSL certificate": _CA_HINT,  # OpenSSL
     "could not read Username": "the server wants another login: see --password-file",
     "Host key verification failed": "the server's host key is not in --known-hosts",
     "returned error: 30": "redirects are not followed: use the final URL, usually with .git",

@@ -62,7 +62,7 @@ def test_https_uses_only_the_syncs_credentials(remote, tmp_path, https, monkeypa
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / ".gitconfig").write_text("[http]\nsslVerify = false\n")
     assert fetch(tmp_path, url, credentials).commit == commit
-    with pytest.raises(Unavailable, match="certificate"):
+    with pytest.raises(Unavailable, match=r"certificate.*--git-ca"):
         fetch(tmp_path, url, replace(credentials, ca_certificates=""))
     with pytest.raises(Unavailable, match="redirects"):
         fetch(tmp_path, url.replace("/shop", "/moved"), credentials)
