@@ -11,7 +11,7 @@ from dray.compose import Loaded, Position, Problem, Rejected, SecretResolver, lo
 from dray.compose.parse.tree import KeyPath, mark_at
 from dray.deploy.files import FileSelection, build_load_request
 from dray.deploy.source import build_source
-from dray.errors import InvalidCompose, InvalidRequest, UsageError
+from dray.errors import DrayError, InvalidCompose, InvalidRequest, UsageError
 from dray.images import sent_reference
 from dray.model import ProjectSpec, PullPolicy, ServiceSpec
 from dray.scheduler.api.compose.bundle import (
@@ -58,6 +58,9 @@ def convert_bundle(
         request = build_load_request(selection, bundle.variables, ROOT, files, resolver)
     except UsageError as error:
         raise InvalidCompose(strip_root(error.message)[:_MESSAGE_LENGTH_MAX]) from None
+    except DrayError as error:  # an env file cannot be decrypted
+        error.message = strip_root(error.message)
+        raise
     directory = request.project_directory or posixpath.dirname(request.files[0])
     # Without it, `${PWD}/etc` would mount the node's /etc.
     variables = dict(request.environment) | {"PWD": directory}

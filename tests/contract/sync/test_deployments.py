@@ -240,6 +240,13 @@ async def test_sops_files_are_decrypted(remote, tmp_path, monkeypatch):
         assert await contents.read_content("shop", ContentKind.SECRET, "pw") == b"plain"
 
 
+async def test_an_encrypted_env_file_is_named_by_its_path_in_the_repository(remote):
+    """It is read before the Compose files, so its errors take another route."""
+    async with sync_rig(remote) as rig:
+        sync = await rig.add(compose(1) | {".env": encrypt("A=b", "dotenv")})
+        assert ": .env is encrypted with SOPS" in sync.problems[0]
+
+
 async def test_writes_are_idempotent_and_conditional(remote):
     """An existing project or sync is replaced only on request; a damaged one can be removed."""
     async with sync_rig(remote) as rig:
