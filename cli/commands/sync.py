@@ -124,23 +124,9 @@ async def _add_sync(client: Client, args: argparse.Namespace, context: Context) 
         args.allow_ignored,
     )
     credentials = await asyncio.to_thread(_read_credentials, args, context)
-    may_change_user = args.replace and not args.user
-    replaced = (await client.list_syncs(project)).syncs if may_change_user else ()
     reply = await client.set_sync(project, spec, credentials, user=args.user, replace=args.replace)
     print(f"{project}: follows {spec.branch} of {spec.url}", file=context.out)
-    if replaced and replaced[0].user:
-        await _warn_of_new_user(client, context, project, replaced[0].user)
     return await _wait_unless_detached(client, args, context, project, reply.revision)
-
-
-async def _warn_of_new_user(client: Client, context: Context, project: str, old_user: str) -> None:
-    """An admin who forgets `--user` lifts a tenant's restrictions for everyone who can push."""
-    for sync in (await client.list_syncs(project)).syncs:
-        if sync.user != old_user:
-            context.warn(
-                f"warning: the sync now deploys as {sync.user}, no longer as {old_user}; "
-                f"an admin can undo that by repeating this command with `--user {old_user}`"
-            )
 
 
 def _read_credentials(args: argparse.Namespace, context: Context) -> SyncCredentials:

@@ -68,6 +68,8 @@ class SyncHandlers:
         await asyncio.to_thread(check_programs, parse_remote(spec.url))
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            if request.replace and not request.user:
+                changes.refuse_implicit_user_change(snapshot, project, call)
             sync = SyncRecord(
                 project,
                 spec,

@@ -27,6 +27,7 @@ __all__ = [
     "SYNCS_MAX",
     "compare_unchanged",
     "pause_sync",
+    "refuse_implicit_user_change",
     "remove_sync",
     "request_run",
     "run_sync",
@@ -76,6 +77,21 @@ def set_sync(
             rolled_back_commits=old.rolled_back_commits,
         )
     return _draft_write(snapshot, project, request_run(sync), call, views.SetSyncResponse())
+
+
+def refuse_implicit_user_change(snapshot: Snapshot, project: str, call: WriteContext) -> None:
+    """Refuse to give another user's sync the caller's rights, which every push would then have.
+
+    Raises:
+        FailedPrecondition: The project's sync deploys as another user.
+    """
+    old = snapshot.syncs.get(project)
+    if old is not None and old.user not in ("", call.user):
+        raise FailedPrecondition(
+            f"the sync of {project} deploys as {old.user}; nothing was changed",
+            hint=f"an admin keeps that with `--user {old.user}`; "
+            f"`--user {call.user}` gives your rights to everyone who can push",
+        )
 
 
 def pause_sync(snapshot: Snapshot, project: str, call: WriteContext, *, is_paused: bool) -> Draft:

@@ -2,18 +2,13 @@
 
 import asyncio
 import hmac
-import io
 import socket
 from dataclasses import replace
 
 import pytest
 
 from dray.addresses import HostPort
-from dray.cli.app import _parser
-from dray.cli.commands.sync import _add_sync
-from dray.cli.context import Context
-from dray.cli.settings import CliSettings
-from dray.errors import PermissionDenied
+from dray.errors import FailedPrecondition, PermissionDenied
 from dray.model import ProjectSpec, SecretSpec
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.interface import Put
@@ -47,23 +42,18 @@ async def test_a_sync_has_the_rights_that_its_user_has_now(remote, https):
         assert rig.images == {"web": "app:1"}
 
 
-@pytest.mark.parametrize(
-    ("old_user", "flags", "is_warned"),
-    [("team", (), True), ("team", ("--user", "team"), False), ("root", (), False)],
-)
-async def test_replacing_a_sync_warns_if_its_user_changes(
-    remote, https, old_user, flags, is_warned
-):
-    """Without `--user`, a tenant's repository gets the rights of the admin who replaces it."""
+async def test_a_sync_changes_its_user_only_on_request(remote, https):
+    """Otherwise a tenant's repository would get the rights of the admin who replaces its sync."""
     async with sync_rig(remote) as rig:
         await rig.client.set_user(replace(TEAM, role=Role.TENANT))
-        await rig.add(compose(1), *https, user=old_user)
-        words = ("sync", "add", https[0], "-pshop", "--replace", "-d", *flags)
-        args = await asyncio.to_thread(lambda: _parser().parse_args(words))
-        errors = io.StringIO()
-        await _add_sync(rig.client, args, Context(CliSettings(), io.StringIO(), errors))
-        assert ("warning" in errors.getvalue()) is is_warned
-        assert ("as root, no longer as team" in errors.getvalue()) is is_warned
+        await rig.add(compose(1), *https, user="team")
+        url, credentials = https
+        with pytest.raises(FailedPrecondition, match="deploys as team"):
+            await rig.client.set_sync("shop", SyncSpec(url), credentials, replace=True)
+        assert rig.snapshot.syncs["shop"].user == "team"
+        for user in ("team", "root", ""):
+            await rig.client.set_sync("shop", SyncSpec(url), credentials, user=user, replace=True)
+            assert (await rig.client.list_syncs("shop")).syncs[0].user == (user or "root")
 
 
 async def test_an_admins_sync_gets_nothing_of_other_projects(remote):
