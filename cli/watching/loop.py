@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import itertools
 import os
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final
@@ -67,11 +68,11 @@ def watch_files(
     say(f"watching the files of {shown}; Ctrl-C stops watching, and the services keep running")
     # Ctrl-C is the normal end, also during a sync: one runs at every poll.
     with contextlib.suppress(KeyboardInterrupt):
-        actions = plan_actions(initial_files, initial_rules)
-        _apply_actions(args, context, deploy, containers, actions, say)
-        for paths_present in _watch_paths(rules):
-            actions = plan_actions(paths_present, rules)
-            _apply_actions(args, context, deploy, containers, actions, say)
+        initial = plan_actions(initial_files, initial_rules)
+        later = (plan_actions(paths_present, rules) for paths_present in _watch_paths(rules))
+        for actions in itertools.chain((initial,), later):
+            if not _apply_actions(args, context, deploy, containers, actions, say):
+                return ExitCode.INTERRUPTED
     return ExitCode.CONVERGED
 
 
@@ -109,8 +110,11 @@ def _apply_actions(
     containers: ContainerSync,
     actions_by_service: Mapping[str, WatchActions],
     report: Callable[[str], None],
-) -> None:
-    """Run the actions; a failure is printed and does not stop the watch."""
+) -> bool:
+    """Run the actions; return False if Ctrl-C interrupted a deployment.
+
+    A failure is printed and does not stop the watch.
+    """
     copied = {
         name: actions
         for name, actions in actions_by_service.items()
@@ -131,11 +135,15 @@ def _apply_actions(
                 containers.clear_service_changes(service)
         except DrayError as error:
             context.warn(str(error))
+        except KeyboardInterrupt:
+            context.warn(f"interrupted before {service} was updated; see `dray ps`")
+            return False
     if not containers.has_no_changes:
         try:
             asyncio.run(_sync_containers(context, containers, copied))
         except DrayError as error:
             context.warn(str(error))
+    return True
 
 
 async def _sync_containers(

@@ -146,3 +146,17 @@ def test_ctrl_c_during_a_sync_is_the_normal_end(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(loop, "_apply_actions", interrupt)
     context = SimpleNamespace(err=io.StringIO())
     assert loop.watch_files(None, context, "shop", (SOURCE,), None) == 0
+
+
+def test_ctrl_c_during_a_deployment_is_no_success(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whether the new containers work is not known yet."""
+
+    def deploy(*_: object) -> int:
+        raise KeyboardInterrupt
+
+    rule = WatchRule("web", "/shop/src", "rebuild")
+    monkeypatch.setattr(loop, "_watch_paths", lambda _: [{"/shop/src/a.py": True}])
+    warnings = []
+    context = SimpleNamespace(err=io.StringIO(), warn=warnings.append)
+    assert loop.watch_files(SimpleNamespace(scales=[]), context, "shop", (rule,), deploy) == 130
+    assert len(warnings) == 1
