@@ -30,6 +30,7 @@ from dray.scheduler.bootstrap import (
     write_bootstrap_records,
 )
 from dray.scheduler.settings import SchedulerSettings
+from dray.scheduler.store.core.backup_records import BackupTargetRecord
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import (
     CLUSTER_KEY,
@@ -354,6 +355,9 @@ def _convert_value(item: Item, stores: MigrationStores, generation: int) -> byte
         if kind is KeyKind.SYNC:
             sync = stores.old_sealer.unseal_sync(decode_as(item, SyncRecord))
             return encode(stores.new_sealer.seal_sync(sync))
+        if kind is KeyKind.BACKUP_TARGET:
+            target = stores.old_sealer.unseal_backup_target(decode_as(item, BackupTargetRecord))
+            return encode(stores.new_sealer.seal_backup_target(target))
         if kind is KeyKind.ASSIGNMENT:
             assignment = decode_as(item, Assignment)
             return encode(dataclasses.replace(assignment, epoch=Epoch(generation, 0)))

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 from dray.addresses import HostPort
+from dray.cluster.backup_jobs import BackupJob, RepositoryDirectory
 from dray.model import (
     Assignment,
     AttemptReport,
@@ -408,6 +409,8 @@ class OpenRelay:
     inspect_images: ImageQuery | None = None
     save_image: ImageLookup | None = None
     project_images: ProjectImageRequest | None = None
+    backup: BackupJob | None = None
+    serve_repository: RepositoryDirectory | None = None
 
 
 @dataclass(frozen=True, slots=True)

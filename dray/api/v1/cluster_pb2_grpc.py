@@ -315,6 +315,56 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RecoverVolumeRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RecoverVolumeResponse.FromString,
                 _registered_method=True)
+        self.SetBackupTarget = channel.unary_stream(
+                '/dray.api.v1.ClusterService/SetBackupTarget',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetBackupTargetRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetBackupTargetResponse.FromString,
+                _registered_method=True)
+        self.ListBackupTargets = channel.unary_unary(
+                '/dray.api.v1.ClusterService/ListBackupTargets',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListBackupTargetsRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListBackupTargetsResponse.FromString,
+                _registered_method=True)
+        self.RemoveBackupTarget = channel.unary_unary(
+                '/dray.api.v1.ClusterService/RemoveBackupTarget',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveBackupTargetRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveBackupTargetResponse.FromString,
+                _registered_method=True)
+        self.BackUpCluster = channel.unary_stream(
+                '/dray.api.v1.ClusterService/BackUpCluster',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.BackUpClusterRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.BackUpClusterResponse.FromString,
+                _registered_method=True)
+        self.ListProtectedVolumes = channel.unary_unary(
+                '/dray.api.v1.ClusterService/ListProtectedVolumes',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListProtectedVolumesRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListProtectedVolumesResponse.FromString,
+                _registered_method=True)
+        self.ListBackups = channel.unary_stream(
+                '/dray.api.v1.ClusterService/ListBackups',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListBackupsRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListBackupsResponse.FromString,
+                _registered_method=True)
+        self.BackUpVolume = channel.unary_stream(
+                '/dray.api.v1.ClusterService/BackUpVolume',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.BackUpVolumeRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.BackUpVolumeResponse.FromString,
+                _registered_method=True)
+        self.RestoreVolume = channel.unary_stream(
+                '/dray.api.v1.ClusterService/RestoreVolume',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RestoreVolumeRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RestoreVolumeResponse.FromString,
+                _registered_method=True)
+        self.VerifyBackup = channel.unary_stream(
+                '/dray.api.v1.ClusterService/VerifyBackup',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.VerifyBackupRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.VerifyBackupResponse.FromString,
+                _registered_method=True)
+        self.CopyVolume = channel.unary_stream(
+                '/dray.api.v1.ClusterService/CopyVolume',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.CopyVolumeRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.CopyVolumeResponse.FromString,
+                _registered_method=True)
         self.RemoveStorage = channel.unary_stream(
                 '/dray.api.v1.ClusterService/RemoveStorage',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveStorageRequest.SerializeToString,
@@ -826,6 +876,76 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SetBackupTarget(self, request, context):
+        """Adds a backup target, after creating its repository or checking the passphrase.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListBackupTargets(self, request, context):
+        """Lists the backup targets.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveBackupTarget(self, request, context):
+        """Removes a backup target; its backups stay.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def BackUpCluster(self, request, context):
+        """Saves the cluster's state to a backup target.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListProtectedVolumes(self, request, context):
+        """Lists the volumes that have a backup policy, with their last results.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListBackups(self, request, context):
+        """Lists the backups that a target has of a project's volumes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def BackUpVolume(self, request, context):
+        """Backs up a volume to a backup target.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RestoreVolume(self, request, context):
+        """Restores a volume from a backup target, and makes that copy the current one.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def VerifyBackup(self, request, context):
+        """Runs a service's health check on a restored backup.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CopyVolume(self, request, context):
+        """Copies a volume from one node to another; `MoveVolume` then makes the copy the current one.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RemoveStorage(self, request, context):
         """Removes images, volumes and what is kept for builds from a node's engine.
         """
@@ -1255,6 +1375,56 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.RecoverVolume,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RecoverVolumeRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RecoverVolumeResponse.SerializeToString,
+            ),
+            'SetBackupTarget': grpc.unary_stream_rpc_method_handler(
+                    servicer.SetBackupTarget,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetBackupTargetRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetBackupTargetResponse.SerializeToString,
+            ),
+            'ListBackupTargets': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListBackupTargets,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListBackupTargetsRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListBackupTargetsResponse.SerializeToString,
+            ),
+            'RemoveBackupTarget': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveBackupTarget,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveBackupTargetRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveBackupTargetResponse.SerializeToString,
+            ),
+            'BackUpCluster': grpc.unary_stream_rpc_method_handler(
+                    servicer.BackUpCluster,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.BackUpClusterRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.BackUpClusterResponse.SerializeToString,
+            ),
+            'ListProtectedVolumes': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListProtectedVolumes,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListProtectedVolumesRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListProtectedVolumesResponse.SerializeToString,
+            ),
+            'ListBackups': grpc.unary_stream_rpc_method_handler(
+                    servicer.ListBackups,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListBackupsRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListBackupsResponse.SerializeToString,
+            ),
+            'BackUpVolume': grpc.unary_stream_rpc_method_handler(
+                    servicer.BackUpVolume,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.BackUpVolumeRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.BackUpVolumeResponse.SerializeToString,
+            ),
+            'RestoreVolume': grpc.unary_stream_rpc_method_handler(
+                    servicer.RestoreVolume,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RestoreVolumeRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RestoreVolumeResponse.SerializeToString,
+            ),
+            'VerifyBackup': grpc.unary_stream_rpc_method_handler(
+                    servicer.VerifyBackup,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.VerifyBackupRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.VerifyBackupResponse.SerializeToString,
+            ),
+            'CopyVolume': grpc.unary_stream_rpc_method_handler(
+                    servicer.CopyVolume,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.CopyVolumeRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.CopyVolumeResponse.SerializeToString,
             ),
             'RemoveStorage': grpc.unary_stream_rpc_method_handler(
                     servicer.RemoveStorage,
@@ -2875,6 +3045,276 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/RecoverVolume',
             dray_dot_api_dot_v1_dot_cluster__pb2.RecoverVolumeRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.RecoverVolumeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetBackupTarget(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/SetBackupTarget',
+            dray_dot_api_dot_v1_dot_cluster__pb2.SetBackupTargetRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.SetBackupTargetResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListBackupTargets(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/ListBackupTargets',
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListBackupTargetsRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListBackupTargetsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveBackupTarget(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/RemoveBackupTarget',
+            dray_dot_api_dot_v1_dot_cluster__pb2.RemoveBackupTargetRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.RemoveBackupTargetResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BackUpCluster(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/BackUpCluster',
+            dray_dot_api_dot_v1_dot_cluster__pb2.BackUpClusterRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.BackUpClusterResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListProtectedVolumes(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/ListProtectedVolumes',
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListProtectedVolumesRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListProtectedVolumesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListBackups(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/ListBackups',
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListBackupsRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListBackupsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BackUpVolume(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/BackUpVolume',
+            dray_dot_api_dot_v1_dot_cluster__pb2.BackUpVolumeRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.BackUpVolumeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RestoreVolume(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/RestoreVolume',
+            dray_dot_api_dot_v1_dot_cluster__pb2.RestoreVolumeRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.RestoreVolumeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def VerifyBackup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/VerifyBackup',
+            dray_dot_api_dot_v1_dot_cluster__pb2.VerifyBackupRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.VerifyBackupResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CopyVolume(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/CopyVolume',
+            dray_dot_api_dot_v1_dot_cluster__pb2.CopyVolumeRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.CopyVolumeResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -177,6 +177,26 @@ class ClusterServiceStub:
     """
     RecoverVolume: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RecoverVolumeRequest, _cluster_pb2.RecoverVolumeResponse]
     """Gives up the lost copy of a volume, once, or chooses which of its copies is the current one."""
+    SetBackupTarget: _grpc.UnaryStreamMultiCallable[_cluster_pb2.SetBackupTargetRequest, _cluster_pb2.SetBackupTargetResponse]
+    """Adds a backup target, after creating its repository or checking the passphrase."""
+    ListBackupTargets: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListBackupTargetsRequest, _cluster_pb2.ListBackupTargetsResponse]
+    """Lists the backup targets."""
+    RemoveBackupTarget: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveBackupTargetRequest, _cluster_pb2.RemoveBackupTargetResponse]
+    """Removes a backup target; its backups stay."""
+    BackUpCluster: _grpc.UnaryStreamMultiCallable[_cluster_pb2.BackUpClusterRequest, _cluster_pb2.BackUpClusterResponse]
+    """Saves the cluster's state to a backup target."""
+    ListProtectedVolumes: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListProtectedVolumesRequest, _cluster_pb2.ListProtectedVolumesResponse]
+    """Lists the volumes that have a backup policy, with their last results."""
+    ListBackups: _grpc.UnaryStreamMultiCallable[_cluster_pb2.ListBackupsRequest, _cluster_pb2.ListBackupsResponse]
+    """Lists the backups that a target has of a project's volumes."""
+    BackUpVolume: _grpc.UnaryStreamMultiCallable[_cluster_pb2.BackUpVolumeRequest, _cluster_pb2.BackUpVolumeResponse]
+    """Backs up a volume to a backup target."""
+    RestoreVolume: _grpc.UnaryStreamMultiCallable[_cluster_pb2.RestoreVolumeRequest, _cluster_pb2.RestoreVolumeResponse]
+    """Restores a volume from a backup target, and makes that copy the current one."""
+    VerifyBackup: _grpc.UnaryStreamMultiCallable[_cluster_pb2.VerifyBackupRequest, _cluster_pb2.VerifyBackupResponse]
+    """Runs a service's health check on a restored backup."""
+    CopyVolume: _grpc.UnaryStreamMultiCallable[_cluster_pb2.CopyVolumeRequest, _cluster_pb2.CopyVolumeResponse]
+    """Copies a volume from one node to another; `MoveVolume` then makes the copy the current one."""
     RemoveStorage: _grpc.UnaryStreamMultiCallable[_cluster_pb2.RemoveStorageRequest, _cluster_pb2.RemoveStorageResponse]
     """Removes images, volumes and what is kept for builds from a node's engine."""
     Join: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.JoinRequest, _cluster_pb2.JoinResponse]
@@ -353,6 +373,26 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """
     RecoverVolume: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RecoverVolumeRequest, _cluster_pb2.RecoverVolumeResponse]  # type: ignore[assignment]
     """Gives up the lost copy of a volume, once, or chooses which of its copies is the current one."""
+    SetBackupTarget: _aio.UnaryStreamMultiCallable[_cluster_pb2.SetBackupTargetRequest, _cluster_pb2.SetBackupTargetResponse]  # type: ignore[assignment]
+    """Adds a backup target, after creating its repository or checking the passphrase."""
+    ListBackupTargets: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListBackupTargetsRequest, _cluster_pb2.ListBackupTargetsResponse]  # type: ignore[assignment]
+    """Lists the backup targets."""
+    RemoveBackupTarget: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveBackupTargetRequest, _cluster_pb2.RemoveBackupTargetResponse]  # type: ignore[assignment]
+    """Removes a backup target; its backups stay."""
+    BackUpCluster: _aio.UnaryStreamMultiCallable[_cluster_pb2.BackUpClusterRequest, _cluster_pb2.BackUpClusterResponse]  # type: ignore[assignment]
+    """Saves the cluster's state to a backup target."""
+    ListProtectedVolumes: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListProtectedVolumesRequest, _cluster_pb2.ListProtectedVolumesResponse]  # type: ignore[assignment]
+    """Lists the volumes that have a backup policy, with their last results."""
+    ListBackups: _aio.UnaryStreamMultiCallable[_cluster_pb2.ListBackupsRequest, _cluster_pb2.ListBackupsResponse]  # type: ignore[assignment]
+    """Lists the backups that a target has of a project's volumes."""
+    BackUpVolume: _aio.UnaryStreamMultiCallable[_cluster_pb2.BackUpVolumeRequest, _cluster_pb2.BackUpVolumeResponse]  # type: ignore[assignment]
+    """Backs up a volume to a backup target."""
+    RestoreVolume: _aio.UnaryStreamMultiCallable[_cluster_pb2.RestoreVolumeRequest, _cluster_pb2.RestoreVolumeResponse]  # type: ignore[assignment]
+    """Restores a volume from a backup target, and makes that copy the current one."""
+    VerifyBackup: _aio.UnaryStreamMultiCallable[_cluster_pb2.VerifyBackupRequest, _cluster_pb2.VerifyBackupResponse]  # type: ignore[assignment]
+    """Runs a service's health check on a restored backup."""
+    CopyVolume: _aio.UnaryStreamMultiCallable[_cluster_pb2.CopyVolumeRequest, _cluster_pb2.CopyVolumeResponse]  # type: ignore[assignment]
+    """Copies a volume from one node to another; `MoveVolume` then makes the copy the current one."""
     RemoveStorage: _aio.UnaryStreamMultiCallable[_cluster_pb2.RemoveStorageRequest, _cluster_pb2.RemoveStorageResponse]  # type: ignore[assignment]
     """Removes images, volumes and what is kept for builds from a node's engine."""
     Join: _aio.UnaryUnaryMultiCallable[_cluster_pb2.JoinRequest, _cluster_pb2.JoinResponse]  # type: ignore[assignment]
@@ -862,6 +902,86 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.RecoverVolumeResponse, _abc.Awaitable[_cluster_pb2.RecoverVolumeResponse]]:
         """Gives up the lost copy of a volume, once, or chooses which of its copies is the current one."""
+
+    @_abc_1.abstractmethod
+    def SetBackupTarget(
+        self,
+        request: _cluster_pb2.SetBackupTargetRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.SetBackupTargetResponse], _abc.AsyncIterator[_cluster_pb2.SetBackupTargetResponse]]:
+        """Adds a backup target, after creating its repository or checking the passphrase."""
+
+    @_abc_1.abstractmethod
+    def ListBackupTargets(
+        self,
+        request: _cluster_pb2.ListBackupTargetsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ListBackupTargetsResponse, _abc.Awaitable[_cluster_pb2.ListBackupTargetsResponse]]:
+        """Lists the backup targets."""
+
+    @_abc_1.abstractmethod
+    def RemoveBackupTarget(
+        self,
+        request: _cluster_pb2.RemoveBackupTargetRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.RemoveBackupTargetResponse, _abc.Awaitable[_cluster_pb2.RemoveBackupTargetResponse]]:
+        """Removes a backup target; its backups stay."""
+
+    @_abc_1.abstractmethod
+    def BackUpCluster(
+        self,
+        request: _cluster_pb2.BackUpClusterRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.BackUpClusterResponse], _abc.AsyncIterator[_cluster_pb2.BackUpClusterResponse]]:
+        """Saves the cluster's state to a backup target."""
+
+    @_abc_1.abstractmethod
+    def ListProtectedVolumes(
+        self,
+        request: _cluster_pb2.ListProtectedVolumesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ListProtectedVolumesResponse, _abc.Awaitable[_cluster_pb2.ListProtectedVolumesResponse]]:
+        """Lists the volumes that have a backup policy, with their last results."""
+
+    @_abc_1.abstractmethod
+    def ListBackups(
+        self,
+        request: _cluster_pb2.ListBackupsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.ListBackupsResponse], _abc.AsyncIterator[_cluster_pb2.ListBackupsResponse]]:
+        """Lists the backups that a target has of a project's volumes."""
+
+    @_abc_1.abstractmethod
+    def BackUpVolume(
+        self,
+        request: _cluster_pb2.BackUpVolumeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.BackUpVolumeResponse], _abc.AsyncIterator[_cluster_pb2.BackUpVolumeResponse]]:
+        """Backs up a volume to a backup target."""
+
+    @_abc_1.abstractmethod
+    def RestoreVolume(
+        self,
+        request: _cluster_pb2.RestoreVolumeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.RestoreVolumeResponse], _abc.AsyncIterator[_cluster_pb2.RestoreVolumeResponse]]:
+        """Restores a volume from a backup target, and makes that copy the current one."""
+
+    @_abc_1.abstractmethod
+    def VerifyBackup(
+        self,
+        request: _cluster_pb2.VerifyBackupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.VerifyBackupResponse], _abc.AsyncIterator[_cluster_pb2.VerifyBackupResponse]]:
+        """Runs a service's health check on a restored backup."""
+
+    @_abc_1.abstractmethod
+    def CopyVolume(
+        self,
+        request: _cluster_pb2.CopyVolumeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.CopyVolumeResponse], _abc.AsyncIterator[_cluster_pb2.CopyVolumeResponse]]:
+        """Copies a volume from one node to another; `MoveVolume` then makes the copy the current one."""
 
     @_abc_1.abstractmethod
     def RemoveStorage(

@@ -22,6 +22,7 @@ Rules
 """
 
 from collections import abc as _abc
+from dray.api.v1 import backup_pb2 as _backup_pb2
 from dray.api.v1 import spec_pb2 as _spec_pb2
 from dray.api.v1 import state_pb2 as _state_pb2
 from dray.api.v1 import stream_pb2 as _stream_pb2
@@ -1715,6 +1716,8 @@ class OpenRelay(_message.Message):
     INSPECT_IMAGES_FIELD_NUMBER: _builtins.int
     SAVE_IMAGE_FIELD_NUMBER: _builtins.int
     PROJECT_IMAGES_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
+    SERVE_REPOSITORY_FIELD_NUMBER: _builtins.int
     relay_id: _builtins.bytes
     """Random, 16 bytes; names the relay and is the proof that it was asked for. Used once."""
     @_builtins.property
@@ -1779,6 +1782,14 @@ class OpenRelay(_message.Message):
     def project_images(self) -> Global___ProjectImageRequest:
         """Load, fetch or look up images that only one project may use."""
 
+    @_builtins.property
+    def backup(self) -> _backup_pb2.BackupJob:
+        """Work on a restic repository."""
+
+    @_builtins.property
+    def serve_repository(self) -> _backup_pb2.RepositoryDirectory:
+        """Serve a restic repository to another node, and carry what both sides send."""
+
     def __init__(
         self,
         *,
@@ -1798,12 +1809,14 @@ class OpenRelay(_message.Message):
         inspect_images: _stream_pb2.ImageQuery | None = ...,
         save_image: _stream_pb2.ImageLookup | None = ...,
         project_images: Global___ProjectImageRequest | None = ...,
+        backup: _backup_pb2.BackupJob | None = ...,
+        serve_repository: _backup_pb2.RepositoryDirectory | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "project_images", b"project_images", "purpose", b"purpose", "remove_storage", b"remove_storage", "save_image", b"save_image", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "project_images", b"project_images", "purpose", b"purpose", "remove_storage", b"remove_storage", "save_image", b"save_image", "serve_repository", b"serve_repository", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "project_images", b"project_images", "purpose", b"purpose", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "save_image", b"save_image", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "project_images", b"project_images", "purpose", b"purpose", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "save_image", b"save_image", "serve_repository", b"serve_repository", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage", "inspect_images", "save_image", "project_images"]  # noqa: Y015
+    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage", "inspect_images", "save_image", "project_images", "backup", "serve_repository"]  # noqa: Y015
     _WhichOneofArgType_purpose: _TypeAlias = _typing.Literal["purpose", b"purpose"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_purpose) -> _WhichOneofReturnType_purpose | None: ...
 
@@ -1870,6 +1883,8 @@ class RelayRequest(_message.Message):
     REMOVED_FIELD_NUMBER: _builtins.int
     USAGE_FIELD_NUMBER: _builtins.int
     IMAGE_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
+    TUNNEL_FIELD_NUMBER: _builtins.int
     archive: _builtins.bytes
     """A piece of a tar archive or of a connection, at most 64 KiB."""
     @_builtins.property
@@ -1920,6 +1935,14 @@ class RelayRequest(_message.Message):
     def image(self) -> _stream_pb2.ImageInfo:
         """What was found about one image."""
 
+    @_builtins.property
+    def backup(self) -> _backup_pb2.BackupReport:
+        """Progress or a result of a backup job."""
+
+    @_builtins.property
+    def tunnel(self) -> _backup_pb2.TunnelData:
+        """What restic sends to a repository on another node."""
+
     def __init__(
         self,
         *,
@@ -1936,12 +1959,14 @@ class RelayRequest(_message.Message):
         removed: Global___StorageRemoved | None = ...,
         usage: Global___UsageHistory | None = ...,
         image: _stream_pb2.ImageInfo | None = ...,
+        backup: _backup_pb2.BackupReport | None = ...,
+        tunnel: _backup_pb2.TunnelData | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "storage", b"storage", "tunnel", b"tunnel", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "storage", b"storage", "tunnel", b"tunnel", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "log_lines", "log_notice", "exec_output", "archive", "members", "dns", "end", "pull", "storage", "removed", "usage", "image"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "log_lines", "log_notice", "exec_output", "archive", "members", "dns", "end", "pull", "storage", "removed", "usage", "image", "backup", "tunnel"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -2046,6 +2071,7 @@ class RelayResponse(_message.Message):
     EXEC_INPUT_FIELD_NUMBER: _builtins.int
     ARCHIVE_FIELD_NUMBER: _builtins.int
     ARCHIVE_END_FIELD_NUMBER: _builtins.int
+    TUNNEL_FIELD_NUMBER: _builtins.int
     archive: _builtins.bytes
     """A piece of a tar archive or of a connection, at most 64 KiB."""
     archive_end: _builtins.bool
@@ -2056,18 +2082,23 @@ class RelayResponse(_message.Message):
     def exec_input(self) -> _stream_pb2.ExecInput:
         """Input of a command."""
 
+    @_builtins.property
+    def tunnel(self) -> _backup_pb2.TunnelData:
+        """What a repository on another node sends to restic."""
+
     def __init__(
         self,
         *,
         exec_input: _stream_pb2.ExecInput | None = ...,
         archive: _builtins.bytes = ...,
         archive_end: _builtins.bool = ...,
+        tunnel: _backup_pb2.TunnelData | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "archive_end", b"archive_end", "exec_input", b"exec_input", "message", b"message"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "archive_end", b"archive_end", "exec_input", b"exec_input", "message", b"message", "tunnel", b"tunnel"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "archive_end", b"archive_end", "exec_input", b"exec_input", "message", b"message"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "archive_end", b"archive_end", "exec_input", b"exec_input", "message", b"message", "tunnel", b"tunnel"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["exec_input", "archive", "archive_end"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["exec_input", "archive", "archive_end", "tunnel"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 

@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from dray.errors import FailedPrecondition
 from dray.model import ContentKind
+from dray.scheduler.store.core.backup_records import BackupTargetRecord
 from dray.scheduler.store.core.records import ContentRecord, IngressKey, SyncRecord
 
 __all__ = ["KEYS_MAX", "KEY_BYTES", "NO_SEALER", "Sealer", "key_number", "read_keys", "split_keys"]
@@ -160,6 +161,21 @@ class Sealer:
         credentials = self.unseal_bytes(record.credentials, bound_to, record.sealed_by, name)
         return dataclasses.replace(record, credentials=credentials, sealed_by=0)
 
+    def seal_backup_target(self, record: BackupTargetRecord) -> BackupTargetRecord:
+        """Encrypt the credentials of a backup target for storage."""
+        credentials, number = self.seal_bytes(record.credentials, _target_associated_data(record))
+        return dataclasses.replace(record, credentials=credentials, sealed_by=number)
+
+    def unseal_backup_target(self, record: BackupTargetRecord) -> BackupTargetRecord:
+        """Decrypt the credentials of a stored backup target.
+
+        Raises:
+            FailedPrecondition: This scheduler lacks its key, or the value was tampered with.
+        """
+        name, bound_to = f"backup target {record.name}", _target_associated_data(record)
+        credentials = self.unseal_bytes(record.credentials, bound_to, record.sealed_by, name)
+        return dataclasses.replace(record, credentials=credentials, sealed_by=0)
+
 
 NO_SEALER: Final = Sealer()
 
@@ -181,6 +197,10 @@ def read_keys(path: Path) -> bytes:
             hint=f"create one with `head -c {KEY_BYTES} /dev/urandom`",
         )
     return keys
+
+
+def _target_associated_data(record: BackupTargetRecord) -> bytes:
+    return f"backup target {record.name} {record.spec.url}".encode()
 
 
 def _sync_associated_data(record: SyncRecord) -> bytes:

@@ -16,6 +16,7 @@ from dray.errors import InvalidRequest
 from dray.model import Assignment, ClusterRecord, NodeRecord, ServiceRecord
 from dray.scheduler.store.core import records
 from dray.scheduler.store.core.assignments import DamagedValue, pack_assignment, unpack_assignment
+from dray.scheduler.store.core.backup_records import BackupStatus, BackupTargetRecord
 from dray.scheduler.store.core.keys import KeyKind, ParsedKey, parse_key
 from dray.scheduler.store.interface import Item
 from dray.scheduler.store.v1 import records_pb2
@@ -68,6 +69,8 @@ StoredValue: TypeAlias = (
     | records.RebalancingRecord
     | records.StagedRecord
     | records.SyncRecord
+    | BackupTargetRecord
+    | BackupStatus
     | records.TokenRecord
     | records.VolumePin
     | str
@@ -83,6 +86,8 @@ RECORD_CLASSES: Final[dict[KeyKind, type]] = {
     KeyKind.SCHEDULER: records.SchedulerRecord,
     KeyKind.PROJECT: records.ProjectRecord,
     KeyKind.SYNC: records.SyncRecord,
+    KeyKind.BACKUP_TARGET: BackupTargetRecord,
+    KeyKind.BACKUP_STATUS: BackupStatus,
     KeyKind.SERVICE: ServiceRecord,
     KeyKind.REVISION: ServiceRecord,
     KeyKind.CONTENT: records.ContentRecord,

@@ -56,6 +56,8 @@ __all__ = [
     "service_key",
     "staged_change_key",
     "subnet_key",
+    "backup_status_key",
+    "backup_target_key",
     "sync_key",
     "token_key",
     "user_key",
@@ -94,6 +96,8 @@ class KeyKind(enum.Enum):
     SCHEDULER = "schedulers"
     PROJECT = "projects"
     SYNC = "syncs"
+    BACKUP_TARGET = "backup-targets"
+    BACKUP_STATUS = "status/backups"
     SERVICE = "services"
     REVISION = "revisions"
     CONTENT = "contents"
@@ -134,6 +138,8 @@ _PART_COUNTS: Final[dict[KeyKind, int]] = {
     KeyKind.SCHEDULER: 1,
     KeyKind.PROJECT: 1,
     KeyKind.SYNC: 1,
+    KeyKind.BACKUP_TARGET: 1,
+    KeyKind.BACKUP_STATUS: 2,
     KeyKind.SERVICE: 2,
     KeyKind.REVISION: 3,
     KeyKind.CONTENT: 4,
@@ -199,6 +205,16 @@ def project_key(project: str) -> str:
 def sync_key(project: str) -> str:
     """Return the key of a project's `SyncRecord`."""
     return _build_key(KeyKind.SYNC, (project,))
+
+
+def backup_target_key(name: str) -> str:
+    """Return the key of a `BackupTargetRecord`."""
+    return _build_key(KeyKind.BACKUP_TARGET, (name,))
+
+
+def backup_status_key(project: str, volume: str) -> str:
+    """Return the key of a volume's `BackupStatus`."""
+    return _build_key(KeyKind.BACKUP_STATUS, (project, volume))
 
 
 def service_key(service: ServiceKey) -> str:

@@ -26,6 +26,7 @@ from dray.model import (
     StoreRevision,
 )
 from dray.names import NodeId, SchedulerId
+from dray.scheduler.store.core.backup_records import BackupStatus, BackupTargetRecord
 from dray.scheduler.store.core.records import (
     AuthorityRecord,
     CronVerdict,
@@ -110,13 +111,15 @@ class Snapshot:
         moving: The target of a migration to mTLS; None: there is none.
         rebalancing: Users' rebalancing settings and requests, or None.
         moves: The leader's rebalancing state, or None.
-        sealed_by: Number of the key that encrypted each content, sync and ingress key, by key
+        sealed_by: Number of the key that encrypted each record with a secret, by key
             of the store; 0: none did.
         deploy_keys: Deploy keys by id.
         tokens: Join tokens by id.
         users: The users by name.
         ingress_keys: The keys of the cluster's proxies by name, with their certificates.
         syncs: The git branches that projects follow, by project.
+        backup_targets: The places for backups, by name.
+        backup_statuses: The results of the backup policies of volumes.
         mod_revisions: Mod revision of every existing key, for compare-and-set.
         damaged: Keys whose values cannot be read, and why. Of the other mappings only
             `mod_revisions` has them. For a damaged node `nodes` has a paused entry with its name
@@ -161,6 +164,8 @@ class Snapshot:
     users: Mapping[str, User] = field(default_factory=dict)
     ingress_keys: Mapping[str, IngressKey] = field(default_factory=dict)
     syncs: Mapping[str, SyncRecord] = field(default_factory=dict)
+    backup_targets: Mapping[str, BackupTargetRecord] = field(default_factory=dict)
+    backup_statuses: Mapping[VolumeKey, BackupStatus] = field(default_factory=dict)
     mod_revisions: Mapping[str, StoreRevision] = field(default_factory=dict)
     damaged: Mapping[str, str] = field(default_factory=dict)
 

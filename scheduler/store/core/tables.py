@@ -107,6 +107,8 @@ _TABLE_MAPPINGS: Final[dict[KeyKind, _TableMapping]] = {
     KeyKind.ROLLOUT: _TableMapping("rollouts", _service_key_from_parts),
     KeyKind.PROJECT: _TableMapping("projects", lambda parts: parts[0]),
     KeyKind.SYNC: _TableMapping("syncs", lambda parts: parts[0]),
+    KeyKind.BACKUP_TARGET: _TableMapping("backup_targets", lambda parts: parts[0]),
+    KeyKind.BACKUP_STATUS: _TableMapping("backup_statuses", lambda parts: VolumeKey(*parts)),
     KeyKind.SCHEDULER: _TableMapping("schedulers", lambda parts: SchedulerId(parts[0])),
     KeyKind.NODE_NAME: _TableMapping("node_names", lambda parts: parts[0], NodeId),
     KeyKind.SUBNET: _TableMapping("subnets", lambda parts: int(parts[0]), NodeId),
@@ -306,7 +308,7 @@ class StoreTables:
                 self._set_table_entry("scalings", key, change, lambda verdict: verdict)
                 self._apply_scaling(key)
             case kind:
-                if kind in (KeyKind.INGRESS_KEY, KeyKind.SYNC):
+                if kind in (KeyKind.INGRESS_KEY, KeyKind.SYNC, KeyKind.BACKUP_TARGET):
                     self._set_table_entry(
                         "sealed_by", change.raw_key, change, lambda record: record.sealed_by
                     )

@@ -10,6 +10,7 @@ older scheduler must read it after a downgrade by one release.
 """
 
 from collections import abc as _abc
+from dray.api.v1 import backup_pb2 as _backup_pb2
 from dray.api.v1 import cluster_pb2 as _cluster_pb2
 from dray.api.v1 import spec_pb2 as _spec_pb2
 from dray.api.v1 import state_pb2 as _state_pb2
@@ -1807,3 +1808,105 @@ class TaskMove(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___TaskMove: _TypeAlias = TaskMove  # noqa: Y015
+
+@_typing.final
+class BackupTargetRecord(_message.Message):
+    """A place for backups."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    SPEC_FIELD_NUMBER: _builtins.int
+    CREDENTIALS_FIELD_NUMBER: _builtins.int
+    SEALED_BY_FIELD_NUMBER: _builtins.int
+    CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
+    CLUSTER_BACKUPS_FIELD_NUMBER: _builtins.int
+    EXPIRIES_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """Its name."""
+    credentials: _builtins.bytes
+    """A `BackupCredentials`, encrypted."""
+    sealed_by: _builtins.int
+    """Number of the key that encrypted them; 0: they are not encrypted."""
+    created_unix_s: _builtins.float
+    """When it was added with this URL."""
+    @_builtins.property
+    def spec(self) -> _backup_pb2.BackupTargetSpec:
+        """Where it is."""
+
+    @_builtins.property
+    def cluster_backups(self) -> _backup_pb2.RunHistory:
+        """The backups of the cluster's state."""
+
+    @_builtins.property
+    def expiries(self) -> _backup_pb2.RunHistory:
+        """The removals of old backups that also freed their space."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        spec: _backup_pb2.BackupTargetSpec | None = ...,
+        credentials: _builtins.bytes = ...,
+        sealed_by: _builtins.int = ...,
+        created_unix_s: _builtins.float = ...,
+        cluster_backups: _backup_pb2.RunHistory | None = ...,
+        expiries: _backup_pb2.RunHistory | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster_backups", b"cluster_backups", "expiries", b"expiries", "spec", b"spec"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_backups", b"cluster_backups", "created_unix_s", b"created_unix_s", "credentials", b"credentials", "expiries", b"expiries", "name", b"name", "sealed_by", b"sealed_by", "spec", b"spec"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupTargetRecord: _TypeAlias = BackupTargetRecord  # noqa: Y015
+
+@_typing.final
+class BackupStatus(_message.Message):
+    """The results of a volume's backup policy."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROJECT_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
+    URL_FIELD_NUMBER: _builtins.int
+    SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
+    BACKUPS_FIELD_NUMBER: _builtins.int
+    VERIFICATIONS_FIELD_NUMBER: _builtins.int
+    WARNING_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The project."""
+    volume: _builtins.str
+    """Docker's name of the volume, or the path of the bind mount."""
+    url: _builtins.str
+    """The repository that the results refer to."""
+    since_unix_s: _builtins.float
+    """When the policy first applied with that repository."""
+    warning: _builtins.str
+    """Why its last backup protects less than it seems to; empty: it does not."""
+    @_builtins.property
+    def backups(self) -> _backup_pb2.RunHistory:
+        """Its backups."""
+
+    @_builtins.property
+    def verifications(self) -> _backup_pb2.RunHistory:
+        """The verifications of its backups."""
+
+    def __init__(
+        self,
+        *,
+        project: _builtins.str = ...,
+        volume: _builtins.str = ...,
+        url: _builtins.str = ...,
+        since_unix_s: _builtins.float = ...,
+        backups: _backup_pb2.RunHistory | None = ...,
+        verifications: _backup_pb2.RunHistory | None = ...,
+        warning: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "verifications", b"verifications"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "project", b"project", "since_unix_s", b"since_unix_s", "url", b"url", "verifications", b"verifications", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupStatus: _TypeAlias = BackupStatus  # noqa: Y015
