@@ -1,5 +1,6 @@
 # The public names of this package. Type checkers read this file, and so does `__init__.py`.
 
+from .backups import BackupPolicy as BackupPolicy
 from .cluster import ClusterLimits as ClusterLimits
 from .cluster import ClusterRecord as ClusterRecord
 from .cluster import Event as Event

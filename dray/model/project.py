@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from dray.model.backups import BackupPolicy
 from dray.model.extensions import PackingPolicy
 from dray.model.service import ServiceSpec
 from dray.model.values import StringMap
@@ -226,6 +227,7 @@ class ProjectSpec:
         policy: How its services are packed when they do not say (`x-dray: {policy: …}` at the top).
         gang: Place all of it or nothing (`x-dray: {gang: true}`).
         labels: Labels of the project (`x-dray: {labels: …}`).
+        backups: `x-dray.backup` of its volumes and bind mounts, sorted by volume.
     """
 
     name: str
@@ -237,3 +239,4 @@ class ProjectSpec:
     policy: PackingPolicy = PackingPolicy.INHERIT
     gang: bool = False
     labels: StringMap = ()
+    backups: tuple[BackupPolicy, ...] = ()

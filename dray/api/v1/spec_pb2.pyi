@@ -3330,6 +3330,97 @@ class ProjectSource(_message.Message):
 Global___ProjectSource: _TypeAlias = ProjectSource  # noqa: Y015
 
 @_typing.final
+class BackupPolicy(_message.Message):
+    """The scheduled backup of one named volume or bind mount (`x-dray.backup`)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VOLUME_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    SCHEDULE_FIELD_NUMBER: _builtins.int
+    TIMEZONE_FIELD_NUMBER: _builtins.int
+    KEEP_FIELD_NUMBER: _builtins.int
+    VERIFY_FIELD_NUMBER: _builtins.int
+    PAUSE_S_FIELD_NUMBER: _builtins.int
+    IS_CONSISTENT_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    BEFORE_FIELD_NUMBER: _builtins.int
+    AFTER_FIELD_NUMBER: _builtins.int
+    HOOK_TIMEOUT_S_FIELD_NUMBER: _builtins.int
+    volume: _builtins.str
+    """The key under `volumes:`, or a bind mount's source, which starts with "/"."""
+    target: _builtins.str
+    """The name of the backup target."""
+    schedule: _builtins.str
+    """When backups start, in the form of a job's schedule. Absent: "@daily"."""
+    timezone: _builtins.str
+    """IANA time zone of `schedule` and `verify`; empty: UTC."""
+    keep: _builtins.int
+    """How many of the newest backups are kept, 1 to 1,000. Absent: 14."""
+    verify: _builtins.str
+    """When the newest backup is restored and health-checked; empty: never."""
+    pause_s: _builtins.float
+    """The longest time for which writers may be frozen, 0.1 to 300 seconds. Absent: 10."""
+    is_consistent: _builtins.bool
+    """False: the files are read in place, with no pause and no local copy. Absent: true."""
+    service: _builtins.str
+    """Whose container runs the hooks and the health check; empty: the only long-running service that
+    mounts the volume.
+    """
+    hook_timeout_s: _builtins.float
+    """Timeout of each hook, in seconds. Absent: 3,600."""
+    @_builtins.property
+    def before(self) -> Global___Hook:
+        """Runs before the files are read. Absent: nothing."""
+
+    @_builtins.property
+    def after(self) -> Global___Hook:
+        """Runs after the files were read. Absent: nothing."""
+
+    def __init__(
+        self,
+        *,
+        volume: _builtins.str = ...,
+        target: _builtins.str = ...,
+        schedule: _builtins.str | None = ...,
+        timezone: _builtins.str = ...,
+        keep: _builtins.int | None = ...,
+        verify: _builtins.str = ...,
+        pause_s: _builtins.float | None = ...,
+        is_consistent: _builtins.bool | None = ...,
+        service: _builtins.str = ...,
+        before: Global___Hook | None = ...,
+        after: Global___Hook | None = ...,
+        hook_timeout_s: _builtins.float | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_hook_timeout_s", b"_hook_timeout_s", "_is_consistent", b"_is_consistent", "_keep", b"_keep", "_pause_s", b"_pause_s", "_schedule", b"_schedule", "after", b"after", "before", b"before", "hook_timeout_s", b"hook_timeout_s", "is_consistent", b"is_consistent", "keep", b"keep", "pause_s", b"pause_s", "schedule", b"schedule"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_hook_timeout_s", b"_hook_timeout_s", "_is_consistent", b"_is_consistent", "_keep", b"_keep", "_pause_s", b"_pause_s", "_schedule", b"_schedule", "after", b"after", "before", b"before", "hook_timeout_s", b"hook_timeout_s", "is_consistent", b"is_consistent", "keep", b"keep", "pause_s", b"pause_s", "schedule", b"schedule", "service", b"service", "target", b"target", "timezone", b"timezone", "verify", b"verify", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__hook_timeout_s: _TypeAlias = _typing.Literal["hook_timeout_s"]  # noqa: Y015
+    _WhichOneofArgType__hook_timeout_s: _TypeAlias = _typing.Literal["_hook_timeout_s", b"_hook_timeout_s"]  # noqa: Y015
+    _WhichOneofReturnType__is_consistent: _TypeAlias = _typing.Literal["is_consistent"]  # noqa: Y015
+    _WhichOneofArgType__is_consistent: _TypeAlias = _typing.Literal["_is_consistent", b"_is_consistent"]  # noqa: Y015
+    _WhichOneofReturnType__keep: _TypeAlias = _typing.Literal["keep"]  # noqa: Y015
+    _WhichOneofArgType__keep: _TypeAlias = _typing.Literal["_keep", b"_keep"]  # noqa: Y015
+    _WhichOneofReturnType__pause_s: _TypeAlias = _typing.Literal["pause_s"]  # noqa: Y015
+    _WhichOneofArgType__pause_s: _TypeAlias = _typing.Literal["_pause_s", b"_pause_s"]  # noqa: Y015
+    _WhichOneofReturnType__schedule: _TypeAlias = _typing.Literal["schedule"]  # noqa: Y015
+    _WhichOneofArgType__schedule: _TypeAlias = _typing.Literal["_schedule", b"_schedule"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__hook_timeout_s) -> _WhichOneofReturnType__hook_timeout_s | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__is_consistent) -> _WhichOneofReturnType__is_consistent | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__keep) -> _WhichOneofReturnType__keep | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__pause_s) -> _WhichOneofReturnType__pause_s | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__schedule) -> _WhichOneofReturnType__schedule | None: ...
+
+Global___BackupPolicy: _TypeAlias = BackupPolicy  # noqa: Y015
+
+@_typing.final
 class ProjectSpec(_message.Message):
     """One Compose file's content."""
 
@@ -3344,6 +3435,7 @@ class ProjectSpec(_message.Message):
     POLICY_FIELD_NUMBER: _builtins.int
     GANG_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
+    BACKUPS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The project's name: a DNS label."""
     policy: Global___PackingPolicy.ValueType
@@ -3376,6 +3468,10 @@ class ProjectSpec(_message.Message):
     def labels(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
         """Labels of the project (`x-dray: {labels: …}`)."""
 
+    @_builtins.property
+    def backups(self) -> _containers.RepeatedCompositeFieldContainer[Global___BackupPolicy]:
+        """The scheduled backups of its volumes and bind mounts, sorted by volume."""
+
     def __init__(
         self,
         *,
@@ -3388,10 +3484,11 @@ class ProjectSpec(_message.Message):
         policy: Global___PackingPolicy.ValueType = ...,
         gang: _builtins.bool = ...,
         labels: _abc.Iterable[_types_pb2.StringPair] | None = ...,
+        backups: _abc.Iterable[Global___BackupPolicy] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["configs", b"configs", "gang", b"gang", "labels", b"labels", "name", b"name", "networks", b"networks", "policy", b"policy", "secrets", b"secrets", "services", b"services", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "configs", b"configs", "gang", b"gang", "labels", b"labels", "name", b"name", "networks", b"networks", "policy", b"policy", "secrets", b"secrets", "services", b"services", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

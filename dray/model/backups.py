@@ -1,0 +1,50 @@
+"""Defines when and how a project's volumes and bind mounts are backed up (`x-dray.backup`)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from dray.model.container import Hook
+
+__all__ = ["BackupPolicy"]
+
+
+@dataclass(frozen=True, slots=True)
+class BackupPolicy:
+    """The scheduled backup of one named volume or bind mount.
+
+    It belongs to the project and not to a service, so that changing it replaces no task.
+
+    Attributes:
+        volume: The key under `volumes:`, or a bind mount's source, which starts with "/".
+        target: The name of the backup target (`to`).
+        schedule: When backups start, in the form of a job's schedule.
+        timezone: IANA time zone of `schedule` and `verify`; empty: UTC.
+        keep: How many of the newest backups are kept, 1 to 1,000.
+        verify: When the newest backup is restored and health-checked; empty: never.
+        pause_s: The longest time for which writers may be frozen (`pause`), 0.1 to 300.
+        is_consistent: False: the files are read in place, with no pause and no local copy.
+        service: Whose container runs the hooks and the health check; empty: the only long-running
+            service that mounts the volume.
+        before: Runs before the files are read.
+        after: Runs after the files were read.
+        hook_timeout_s: Timeout of each hook.
+    """
+
+    volume: str
+    target: str
+    schedule: str = "@daily"
+    timezone: str = ""
+    keep: int = 14
+    verify: str = ""
+    pause_s: float = 10.0
+    is_consistent: bool = True
+    service: str = ""
+    before: Hook | None = None
+    after: Hook | None = None
+    hook_timeout_s: float = 3600.0
+
+    @property
+    def is_bind(self) -> bool:
+        """Return whether `volume` is a path on the node rather than a named volume."""
+        return self.volume.startswith("/")
