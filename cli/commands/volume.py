@@ -352,7 +352,7 @@ async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
 async def _remove_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import open_client
     from dray.cli.storage.core import volume_display_name
-    from dray.cli.views.text import format_size
+    from dray.cli.views.storage import removal_line
     from dray.errors import FailedPrecondition
     from dray.views import StorageRemoval
 
@@ -368,9 +368,7 @@ async def _remove_volumes(args: argparse.Namespace, context: Context) -> ExitCod
                     hint="`dray down SERVICE` removes a service, `dray stop SERVICE` stops it",
                 )
         for node, volume in copies:
-            size = "" if volume.size_bytes is None else f", {format_size(volume.size_bytes)}"
-            stale = " (stale copy)" if volume.is_stale else ""
-            print(f"{volume_display_name(volume)} on {node}{size}{stale}", file=context.err)
+            print(removal_line(node, volume), file=context.err)
         _require_confirmation(args, context, "Remove these volumes with all their data?")
         problems = 0
         for node, volume in copies:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from dray.cli.storage.core import NodePrunePlan, NodeVolume
     from dray.views import StorageAnswer, StoredImage, StoredVolume
 
-__all__ = ["DiskUsageView", "ImagesView", "VolumesView", "prune_lines"]
+__all__ = ["DiskUsageView", "ImagesView", "VolumesView", "prune_lines", "removal_line"]
 
 NODE_NAMES_SHOWN_MAX: Final = 3
 IMAGES_SHOWN_MAX: Final = 10  # of one node, before they are removed
@@ -121,6 +121,7 @@ class VolumesView:
                 "created": format_timestamp(placed.volume.created_unix_s),
                 "size_bytes": placed.volume.size_bytes,
                 "used_by": list(placed.volume.users),
+                "mounted_by": list(placed.volume.mounted_by),
                 "generation": placed.volume.generation,
                 "is_stale": placed.volume.is_stale,
             }
@@ -143,7 +144,10 @@ def _describe_users(volume: StoredVolume, nodes_by_mount: Mapping[tuple[str, str
     if not volume.users and mount is not None and mount in nodes_by_mount:
         return f"left behind: {mount[0]} uses another volume on {nodes_by_mount[mount]}"
     # Nodes list a slot once for each of its containers, including those that have exited.
-    return ", ".join((*dict.fromkeys(volume.users), *_stale_copy_note(volume)))
+    users = dict.fromkeys(volume.users)
+    with_containers = {user.rpartition(".")[0] for user in users}
+    idle = (name for name in volume.mounted_by if name.partition(" ")[0] not in with_containers)
+    return ", ".join((*users, *idle, *_stale_copy_note(volume)))
 
 
 def _stale_copy_note(volume: StoredVolume) -> tuple[str, ...]:
@@ -162,8 +166,21 @@ def prune_lines(prune: NodePrunePlan) -> list[str]:
         lines.append(f"    and {len(names) - IMAGES_SHOWN_MAX} more")
     if prune.volumes:  # all are named, since their data is lost
         lines[0] += f", {pluralize(len(prune.volumes), 'volume')} with all data"
-        lines += [f"    {volume_display_name(volume)}" for volume in prune.volumes]
+        lines += [
+            f"    {volume_display_name(volume)}{_mount_note(volume)}" for volume in prune.volumes
+        ]
     return lines
+
+
+def removal_line(node: str, volume: StoredVolume) -> str:
+    """Describe a volume that would be removed, for the confirmation prompt."""
+    size = "" if volume.size_bytes is None else f", {format_size(volume.size_bytes)}"
+    stale = " (stale copy)" if volume.is_stale else ""
+    return f"{volume_display_name(volume)} on {node}{size}{stale}{_mount_note(volume)}"
+
+
+def _mount_note(volume: StoredVolume) -> str:
+    return f"; still mounted by {', '.join(volume.mounted_by)}" if volume.mounted_by else ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -57,6 +57,8 @@ class StoredVolume:
         users: Containers that mount it, running or not: "shop/web.1", or their names; at most 10.
         generation: Generation of this copy, from 1; 0: not known.
         is_stale: Another copy has replaced this one, so no service starts on it.
+        mounted_by: Services whose spec mounts it, with or without a container: "shop/web",
+            "shop/nightly (job)", "shop/db (stopped)"; at most 10.
     """
 
     name: str
@@ -68,6 +70,7 @@ class StoredVolume:
     users: tuple[str, ...] = ()
     generation: int = 0
     is_stale: bool = False
+    mounted_by: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -52,6 +52,7 @@ _HIDDEN_FAULT_MESSAGE: Final = "an operator of the cluster can see the details"
 _DIAGNOSTIC_FIELDS: Final = frozenset(
     {
         "message",
+        "mounted_by",
         "problem",
         "problems",
         "reason",

@@ -2355,6 +2355,7 @@ class StoredVolume(_message.Message):
     USERS_FIELD_NUMBER: _builtins.int
     GENERATION_FIELD_NUMBER: _builtins.int
     IS_STALE_FIELD_NUMBER: _builtins.int
+    MOUNTED_BY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Docker's name of it."""
     driver: _builtins.str
@@ -2375,6 +2376,12 @@ class StoredVolume(_message.Message):
     def users(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Containers that mount it, running or not: "shop/web.1", or their names. At most 10."""
 
+    @_builtins.property
+    def mounted_by(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Services whose spec mounts it, with or without a container: "shop/web", "shop/nightly (job)",
+        "shop/db (stopped)". At most 10; the scheduler fills it in.
+        """
+
     def __init__(
         self,
         *,
@@ -2387,10 +2394,11 @@ class StoredVolume(_message.Message):
         users: _abc.Iterable[_builtins.str] | None = ...,
         generation: _builtins.int = ...,
         is_stale: _builtins.bool = ...,
+        mounted_by: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "size_bytes", b"size_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "created_unix_s", b"created_unix_s", "driver", b"driver", "generation", b"generation", "is_stale", b"is_stale", "key", b"key", "name", b"name", "project", b"project", "size_bytes", b"size_bytes", "users", b"users"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "created_unix_s", b"created_unix_s", "driver", b"driver", "generation", b"generation", "is_stale", b"is_stale", "key", b"key", "mounted_by", b"mounted_by", "name", b"name", "project", b"project", "size_bytes", b"size_bytes", "users", b"users"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__size_bytes: _TypeAlias = _typing.Literal["size_bytes"]  # noqa: Y015
     _WhichOneofArgType__size_bytes: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes"]  # noqa: Y015

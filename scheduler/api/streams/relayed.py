@@ -44,6 +44,7 @@ from dray.scheduler.api.context import ApiEnvironment, StateProvider, response_h
 from dray.scheduler.api.core.interfaces import LeaderInfo, Relay
 from dray.scheduler.api.core.lookup import find_node, find_service
 from dray.scheduler.api.core.state import ClusterState
+from dray.scheduler.api.core.volume_mounts import with_mounting_services
 from dray.scheduler.api.streams.log_merge import LogMerger
 from dray.scheduler.api.streams.tenant_access import (
     build_fetch_relay,
@@ -252,7 +253,9 @@ class StreamHandlers:
             volumes = tuple(
                 with_copy_generation(snapshot, node_id, volume) for volume in listing.volumes
             )
-            storage = dataclasses.replace(listing, volumes=volumes)
+            storage = dataclasses.replace(
+                listing, volumes=with_mounting_services(snapshot, volumes)
+            )
             yield to_proto(ListStorageResponse(header, storage), cluster_pb2.ListStorageResponse)
 
     async def _remove_storage_replies(self, request: Any) -> AsyncIterator[Any]:
