@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import dataclasses
 import enum
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, TypeAlias
 
 from dray.model import (
     GLOBAL_KINDS,
     GPU_MILLIS_WHOLE,
     Affinity,
+    BackupPolicy,
     BlkioLimits,
     ConfigSpec,
     ConstraintOp,
@@ -75,6 +76,7 @@ _COMPOSE_KEYS_BY_FIELD: Final = {
     "failure_ratio_max": "max_failure_ratio",
     "gateway_priority": "gw_priority",
     "ipc_mode": "ipc",
+    "is_consistent": "consistent",
     "kind": "type",
     "memory_percent_target": "memory_percent",
     "memory_swap_bytes": "memswap_limit",
@@ -97,7 +99,9 @@ def export_project(project: ProjectSpec) -> _Config:
         "configs": _export_configs_or_secrets(project.configs),
         "secrets": _export_configs_or_secrets(project.secrets),
     }
-    extensions = _export_fields(project, "name", "services", *sections)
+    extensions = _export_fields(project, "name", "services", "backups", *sections)
+    for policy in project.backups:
+        _add_backup(policy, services, sections["volumes"])
     sections["x-dray"] = extensions
     return {"name": project.name, "services": services, **_drop_empty(sections)}
 
@@ -105,17 +109,25 @@ def export_project(project: ProjectSpec) -> _Config:
 def hide_sensitive_values(config: _Config) -> int:
     """Replace environment values and the password hashes of routes in place; return how many."""
     count = 0
-    for service in config["services"].values():
-        owners = (service, *service.get("post_start", ()), *service.get("pre_stop", ()))
-        routes = service.get("x-dray", {}).get("ingress", ())
-        for values in (
-            *(owner.get("environment", {}) for owner in owners),
-            *(route.get("users", {}) for route in routes),
-        ):
-            hidden = {name: HIDDEN_VALUE_PLACEHOLDER for name, value in values.items() if value}
-            values.update(hidden)
-            count += len(hidden)
+    for values in _find_sensitive_mappings(config):
+        hidden = {name: HIDDEN_VALUE_PLACEHOLDER for name, value in values.items() if value}
+        values.update(hidden)
+        count += len(hidden)
     return count
+
+
+def _find_sensitive_mappings(config: _Config) -> Iterator[_Config]:
+    volumes = list(config.get("volumes", {}).values())
+    for service in config["services"].values():
+        volumes += service.get("volumes", ())
+        for owner in (service, *service.get("post_start", ()), *service.get("pre_stop", ())):
+            yield owner.get("environment", {})
+        for route in service.get("x-dray", {}).get("ingress", ()):
+            yield route.get("users", {})
+    for volume in volumes:
+        backup = volume.get("x-dray", {}).get("backup", {})
+        for key in ("before", "after"):
+            yield backup.get(key, {}).get("environment", {})
 
 
 # --- values ---
@@ -181,6 +193,20 @@ def _export_resource(
 ) -> _Config:
     extensions = {"x-dray": {"shared_with": list(entry.shared_with)}} if entry.shared_with else {}
     return _export_fields(entry, "key", "shared_with", *excluded) | extensions
+
+
+def _add_backup(policy: BackupPolicy, services: _Config, volumes: _Config) -> None:
+    """Add a policy to its exported volume, or to each bind mount of its path."""
+    owners = [volumes[policy.volume]] if policy.volume in volumes else []
+    owners += [
+        mount
+        for service in services.values()
+        for mount in service.get("volumes", ())
+        if mount["type"] == "bind" and mount.get("source") == policy.volume
+    ]
+    for owner in owners:
+        backup = {"to": policy.target} | _export_fields(policy, "volume", "target")
+        owner.setdefault("x-dray", {})["backup"] = backup
 
 
 def _export_network(network: NetworkSpec) -> _Config:

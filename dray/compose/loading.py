@@ -64,6 +64,7 @@ def convert_to_project(read_result: ReadResult, request: LoadRequest) -> Convers
         allow_ignored=request.allow_ignored,
         awaited=canonical.jobs_awaited_by_disabled,
         is_stack=canonical.is_stack,
+        disabled=canonical.disabled_services,
     )
     return replace(
         converted,

@@ -35,7 +35,13 @@ def select_services(
         steps = {pre_start_name(name, number) for number in range(1, len(others) + 1)}
         pending += [other for other in others if with_dependencies or other in steps]
     kept = tuple(service for service in project.services if service.name in wanted)
-    return dataclasses.replace(project, services=kept)
+    # The cluster keeps the policies of the other services' bind mounts.
+    backups = tuple(
+        policy
+        for policy in project.backups
+        if not policy.is_bind or any(map(policy.is_mounted_by, kept))
+    )
+    return dataclasses.replace(project, services=kept, backups=backups)
 
 
 def apply_scale_overrides(project: ProjectSpec, replicas: Mapping[str, int]) -> ProjectSpec:

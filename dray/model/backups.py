@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
-from dray.model.container import Hook
+from dray.model.container import Hook, MountKind
+from dray.model.service import JOB_KINDS, ServiceSpec
 
 __all__ = ["BackupPolicy"]
 
@@ -18,7 +20,8 @@ class BackupPolicy:
     Attributes:
         volume: The key under `volumes:`, or a bind mount's source, which starts with "/".
         target: The name of the backup target (`to`).
-        schedule: When backups start, in the form of a job's schedule.
+        schedule: When backups start, in the form of a job's schedule; "never": only on request.
+            The cluster stores shorthands such as "@daily" as cron fields.
         timezone: IANA time zone of `schedule` and `verify`; empty: UTC.
         keep: How many of the newest backups are kept, 1 to 1,000.
         verify: When the newest backup is restored and health-checked; empty: never.
@@ -48,3 +51,36 @@ class BackupPolicy:
     def is_bind(self) -> bool:
         """Return whether `volume` is a path on the node rather than a named volume."""
         return self.volume.startswith("/")
+
+    @property
+    def mount_kind(self) -> MountKind:
+        """Return the kind of the mounts whose source is `volume`."""
+        return MountKind.BIND if self.is_bind else MountKind.VOLUME
+
+    @property
+    def compose_path(self) -> str:
+        """Return the policy's path in messages and diffs."""
+        if self.is_bind:
+            return f"x-dray.backup[{self.volume}]"
+        return f"volumes.{self.volume}.x-dray.backup"
+
+    @property
+    def hooks(self) -> tuple[tuple[str, Hook], ...]:
+        """Return the hooks that are set, each with its key."""
+        hooks = (("before", self.before), ("after", self.after))
+        return tuple((key, hook) for key, hook in hooks if hook is not None)
+
+    def is_mounted_by(self, service: ServiceSpec) -> bool:
+        """Return whether a service mounts the volume or path."""
+        kind, mounts = self.mount_kind, service.task.container.mounts
+        return any(mount.source == self.volume and mount.kind is kind for mount in mounts)
+
+    def select_runners(self, services: Iterable[ServiceSpec]) -> list[ServiceSpec]:
+        """Return the services that may run the hooks and the health check; normally one."""
+        return [
+            service
+            for service in services
+            if self.service in ("", service.name)
+            and service.mode.kind not in JOB_KINDS
+            and self.is_mounted_by(service)
+        ]

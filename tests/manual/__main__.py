@@ -29,6 +29,7 @@ TABLES: Final[Mapping[str, Callable[[], str]]] = {
     "settings.command": settings.of_command,
     "settings.node": settings.of_node,
     "settings.scheduler": settings.of_scheduler,
+    "x-dray.backup": xdray.of_backup,
     "x-dray.project": xdray.of_project,
     "x-dray.service": xdray.of_service,
 }

@@ -141,6 +141,8 @@ def _key(path: str) -> str:
     section, _, field = path.partition(".")
     if not field:
         return _OF_PROJECT.get(path, f"x-dray.{path}")
+    if section == "backups":
+        return "volumes.*.x-dray.backup"
     if field == ("name" if section == "services" else "key"):
         return f"{section}.*"
     if section == "services":

@@ -5,7 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dray.compose.changes.effects import TaskImpact
-from dray.compose.schema.xdray_keys import PROJECT_KEYS, SERVICE_KEYS, KeySpec, XDrayValueKind
+from dray.compose.schema.xdray_keys import (
+    BACKUP_KEYS,
+    PROJECT_KEYS,
+    SERVICE_KEYS,
+    KeySpec,
+    XDrayValueKind,
+)
 from tests.manual.compose import effects
 from tests.manual.markdown import table
 
@@ -18,6 +24,12 @@ def of_project() -> str:
 def of_service() -> str:
     """Return the keys of a service."""
     return _table(SERVICE_KEYS)
+
+
+def of_backup() -> str:
+    """Return the keys of `backup`; `after` has the same keys as `before`."""
+    lines = (line[:3] for line in _lines("", BACKUP_KEYS) if not line[0].startswith("`after."))
+    return table(("key", "value", "meaning"), lines)
 
 
 def _table(words: tuple[KeySpec, ...]) -> str:
@@ -75,3 +87,8 @@ def _takes(word: KeySpec) -> str:
             return "a string or a mapping"
         case XDrayValueKind.STRING_OR_MAPPING_LIST:
             return "a list of names or mappings"
+        case XDrayValueKind.COMMAND:
+            forms = "a string, a list or a mapping" if word.nested_keys else "a string or a list"
+            return forms + needed
+        case XDrayValueKind.VARIABLES:
+            return "a mapping or a list"

@@ -17,6 +17,7 @@ from typing import Any, Final
 from dray.compose.changes.effects import TaskImpact, find_change_rule
 from dray.images import abbreviate_digests
 from dray.model import (
+    BackupPolicy,
     EnvVar,
     FileMount,
     IngressRoute,
@@ -35,6 +36,7 @@ __all__ = [
     "ServiceDiff",
     "ServiceEffect",
     "compose_path_of",
+    "diff_backups",
     "diff_projects",
 ]
 
@@ -106,6 +108,12 @@ _COMPOSE_KEYS_BY_ITEM_FIELD: Final = {
     "published_end": "published",
 }
 _COMPOSE_KEYS_BY_ROUTE_FIELD: Final = {"body_bytes_max": "body_max", "timeout_s": "timeout"}
+_COMPOSE_KEYS_BY_BACKUP_FIELD: Final = {
+    "target": "to",
+    "pause_s": "pause",
+    "is_consistent": "consistent",
+    "hook_timeout_s": "hook_timeout",
+}
 _ROUTE_ADDRESS_FIELDS: Final = frozenset({"scheme", "host", "path", "port"})
 _COMPOSE_PATHS_BY_MODEL_PATH: Final = {
     "task.container.image.reference": "image",
@@ -197,7 +205,25 @@ def diff_projects(before: ProjectSpec | None, after: ProjectSpec) -> ProjectDiff
             services += [diff] if diff is not None else []
     changes = _project_setting_changes(before, after) if before is not None else []
     changes += [change for listed in by_resource.values() for _, change in listed]
+    changes += diff_backups(before.backups, after.backups) if before is not None else []
     return ProjectDiff(tuple(services), tuple(changes))
+
+
+def diff_backups(before: Sequence[BackupPolicy], after: Sequence[BackupPolicy]) -> list[Change]:
+    """Return the changes of backup policies, by volume; none of them touches a task."""
+    old = {policy.volume: policy for policy in before}
+    new = {policy.volume: policy for policy in after}
+    changes: list[Change] = []
+    for volume, policy in sorted((old | new).items()):
+        path = policy.compose_path
+        if volume not in old or volume not in new:
+            text = f"to {policy.target} (schedule: {policy.schedule}, keep: {policy.keep})"
+            changes.append(Change(path, text, "") if volume in old else Change(path, "", text))
+            continue
+        for field, change in _diff_values(old[volume], policy, "", str):
+            key = _COMPOSE_KEYS_BY_BACKUP_FIELD.get(field, change.path)
+            changes.append(dataclasses.replace(change, path=f"{path}.{key}"))
+    return changes
 
 
 def _service_diff(old: ServiceSpec, new: ServiceSpec, used: list[Change]) -> ServiceDiff | None:

@@ -61,6 +61,7 @@ CHANGE_RULES_BY_PATH: Final[dict[str, ChangeRule]] = {
     "policy": _APPLIES_TO_NEW_TASKS,
     "gang": _APPLIES_TO_NEW_TASKS,
     "labels": _METADATA_ONLY,
+    "backups": ChangeRule(TaskImpact.NOTHING, "applies to the next backup"),
     "services.name": ChangeRule(TaskImpact.NEW_TASK, "a new name creates a new service"),
     "services.task": _REPLACES_TASKS,
     "services.task.restart": ChangeRule(

@@ -205,6 +205,7 @@ def _merge_ipam_pools(
     return result if over.value else base.value
 
 
+_BACKUP_HOOK_PATHS: Final = (("x-dray", "backup", "before"), ("x-dray", "backup", "after"))
 _DEFAULT_DEPENDENCY: Final = {"condition": "service_started", "required": True}
 _MERGE_FUNCTIONS_BY_RULE: Final[dict[MergeRule, _MergeFunction]] = {
     "replace": _merge_by_replacing,
@@ -221,6 +222,8 @@ _MERGE_FUNCTIONS_BY_RULE: Final[dict[MergeRule, _MergeFunction]] = {
 def _merge_function_at(path: KeyPath) -> _MergeFunction | None:
     if path[0] == "secrets" and path[2:] == ("x-dray", "command"):
         return _merge_by_replacing  # like the command of a service
+    if path[0] == "volumes" and path[2:] in _BACKUP_HOOK_PATHS:
+        return _merge_by_replacing  # concatenated arguments would be another command
     kind = find_type(path)
     return None if kind is None or kind.merge is None else _MERGE_FUNCTIONS_BY_RULE[kind.merge]
 

@@ -108,13 +108,17 @@ def plan_mounts(
     plan = MountPlan()
     notes: dict[str, dict[str, None]] = {}
     refused: set[str] = set()
+    backed_up = {policy.volume for policy in project.backups}
     for bind in planner.local_binds:
         if is_copied := planner.is_copied(bind):
             plan.copied_mounts.add((bind.service.name, bind.mount.target))
         if services is not None and bind.service.name not in services:
             continue
         path = files.format_path(bind.path)
-        if is_copied:
+        if is_copied and bind.mount.source in backed_up:
+            message = f"{path} is copied to the containers, so no node has it to back up"
+            plan.refusals.append(make_mount_problem(config, bind, message, "remove x-dray.backup"))
+        elif is_copied:
             if not bind.mount.read_only or not files.is_in_project_directory(bind.path):
                 notes.setdefault("copied to the containers, read-only", {})[path] = None
         elif refusal := planner.find_refusal(bind):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import chain
 from typing import Final
@@ -12,6 +12,7 @@ from dray.compose.project.containers.container import default_image_name
 from dray.compose.project.containers.placeholders import flag_templated_services
 from dray.compose.project.contradictions import report_contradictions
 from dray.compose.project.extensions import xdray
+from dray.compose.project.extensions.backups import with_backups
 from dray.compose.project.files import (
     convert_config,
     convert_secret,
@@ -77,6 +78,7 @@ def to_project(
     allow_ignored: bool = False,
     awaited: frozenset[str] = frozenset(),
     is_stack: bool = False,
+    disabled: Collection[str] = (),
 ) -> ConversionResult:
     """Return the project spec, with all errors and all unsupported or ignored keys.
 
@@ -89,15 +91,11 @@ def to_project(
         awaited: Services whose completion is a dependency of services that no active profile
             enables.
         is_stack: A service that no active profile enables has a `deploy:`.
+        disabled: The services that no active profile enables.
     """
     rewrite = rewrite_references(canonical.config)
     canonical = _RewrittenConfigView(canonical, rewrite.config)
-    # Unknown keys below x-dray get better messages from its own reader.
-    all_findings = [
-        finding
-        for finding in find_unapplied_keys(canonical.config)
-        if not (finding.is_unknown and xdray.X_DRAY_KEY in finding.path)
-    ]
+    all_findings = _find_unapplied_compose_keys(canonical)
     refused = [finding for finding in all_findings if finding.is_unsupported]
     dropped = [
         finding for finding in refused if allow_ignored and not finding.support.is_never_ignorable
@@ -105,9 +103,9 @@ def to_project(
     state = ConversionState(canonical, frozenset(finding.path for finding in dropped))
     state.ignored_key_warnings += [state.make_problem(*item) for item in rewrite.warnings]
     state.deploy_errors += [state.make_problem(*item) for item in rewrite.errors]
-    project, builds = _convert_project(
-        ConfigCursor(state, rewrite.config), awaited, is_stack=is_stack
-    )
+    root = ConfigCursor(state, rewrite.config)
+    project, builds = _convert_project(root, awaited, is_stack=is_stack)
+    project = with_backups(root, project, disabled)
     refused += _find_unread_keys(state, refused)
     ignored = [finding for finding in all_findings if not finding.is_unsupported]
     kept = [
@@ -141,6 +139,15 @@ def to_project(
         ),
         load_errors=_sort_problems(state.load_errors),
     )
+
+
+def _find_unapplied_compose_keys(canonical: CanonicalView) -> list[UnappliedKey]:
+    """Leave out unknown keys below x-dray, which get better messages from its own reader."""
+    return [
+        finding
+        for finding in find_unapplied_keys(canonical.config)
+        if not (finding.is_unknown and xdray.X_DRAY_KEY in finding.path)
+    ]
 
 
 def _merge_duplicate_warnings(warnings: Iterable[Problem]) -> Iterable[Problem]:

@@ -15,6 +15,7 @@ from dray.compose.schema.keys import COMPOSE_FILE_TYPE
 from dray.compose.schema.value_types import NAME_PATTERN, ValueType
 from dray.compose.schema.xdray_keys import (
     LIST_LENGTH_MAX,
+    MOUNT_KEYS,
     PROJECT_KEYS,
     RESOURCE_KEYS_BY_SECTION,
     RESOURCE_SECTIONS,
@@ -115,13 +116,15 @@ class _SchemaBuilder:
         return {"description": describe_support(row), **schema}
 
     def x_dray_property(self, path: Path) -> Schema:
-        """Return `x-dray` where a file can have it: at the top, in services and in resources."""
+        """Return `x-dray` where files can have it: at the top, in services, mounts, resources."""
         key_specs: tuple[KeySpec, ...]
         match path:
             case ():
                 key_specs = PROJECT_KEYS
             case ("services", _):
                 key_specs = SERVICE_KEYS
+            case ("services", _, "volumes", _):
+                key_specs = MOUNT_KEYS
             case (section, _) if section in RESOURCE_SECTIONS:
                 key_specs = RESOURCE_KEYS_BY_SECTION[str(section)]
             case _:
@@ -184,6 +187,13 @@ class _SchemaBuilder:
                     "type": "object",
                     "additionalProperties": {"type": ["string", "number", "boolean"]},
                 }
+            case XDrayValueKind.VARIABLES:
+                return {"type": ["object", "array"], "items": {"type": "string"}}
+            case XDrayValueKind.COMMAND:
+                forms: list[Json] = [{"type": ["string", "array"], "items": {"type": "string"}}]
+                if key_spec.nested_keys:
+                    forms.append(self.x_dray_mapping_schema(key_spec.nested_keys, path))
+                return {"anyOf": forms}
             case XDrayValueKind.MAPPING:
                 return self.x_dray_mapping_schema(key_spec.nested_keys, path)
             case XDrayValueKind.STRING_OR_MAPPING:

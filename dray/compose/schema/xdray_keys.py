@@ -13,10 +13,13 @@ from typing import Final
 __all__ = [
     "AFFINITY_KEYS",
     "AUTOSCALE_KEYS",
+    "BACKUPS_KEPT_MAX",
+    "BACKUP_KEYS",
     "CANARY_KEYS",
     "GPU_KEYS",
     "INGRESS_KEYS",
     "LIST_LENGTH_MAX",
+    "MOUNT_KEYS",
     "PRIORITY_MAX",
     "PROJECT_KEYS",
     "RESOURCE_KEYS_BY_SECTION",
@@ -33,6 +36,7 @@ __all__ = [
 X_DRAY_KEY: Final = "x-dray"
 X_DRAY_VERSION: Final = 1  # of the vocabulary
 PRIORITY_MAX: Final = 1000  # either side of zero
+BACKUPS_KEPT_MAX: Final = 1000  # of one volume
 LIST_LENGTH_MAX: Final = 64  # rules in one list: each costs a pass over the nodes
 
 
@@ -53,6 +57,10 @@ class XDrayValueKind(enum.Enum):
     """A list of strings and mappings."""
     INTEGER_LIST = 12
     """A list of integers."""
+    COMMAND = 13
+    """A string or a list of strings; with `nested_keys`, also a mapping."""
+    VARIABLES = 14
+    """Environment variables: a mapping, or a list of NAME=VALUE."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -353,9 +361,74 @@ _COMMAND_KEY: Final = KeySpec(
     XDrayValueKind.STRING_LIST,
     "A program that prints the secret, with its arguments; `dray up` runs it on the client.",
 )
+_HOOK_KEYS: Final = (
+    KeySpec("command", XDrayValueKind.COMMAND, "The command and its arguments.", required=True),
+    KeySpec("user", XDrayValueKind.STRING, "User that runs it; the container's by default."),
+    KeySpec("privileged", XDrayValueKind.BOOLEAN, "Run it with all privileges."),
+    KeySpec("working_dir", XDrayValueKind.STRING, "Its directory; the container's by default."),
+    KeySpec("environment", XDrayValueKind.VARIABLES, "Variables beside the container's."),
+)
+BACKUP_KEYS: Final = (
+    KeySpec("to", XDrayValueKind.STRING, "Name of the backup target.", required=True),
+    KeySpec(
+        "schedule",
+        XDrayValueKind.STRING,
+        "When backups start, written like a job's `schedule.cron`; `@daily` by default.",
+    ),
+    KeySpec(
+        "timezone", XDrayValueKind.STRING, "Time zone of `schedule` and `verify`; UTC by default."
+    ),
+    KeySpec(
+        "keep",
+        XDrayValueKind.INTEGER,
+        "How many of the newest backups are kept; 14 by default.",
+        minimum=1,
+        maximum=BACKUPS_KEPT_MAX,
+    ),
+    KeySpec(
+        "verify",
+        XDrayValueKind.STRING,
+        "Schedule on which the newest backup is restored and health-checked; never by default.",
+    ),
+    KeySpec(
+        "pause",
+        XDrayValueKind.STRING,
+        "The longest time for which writers may be frozen, 100ms to 5m; 10s by default.",
+    ),
+    KeySpec(
+        "consistent",
+        XDrayValueKind.BOOLEAN,
+        "`false` reads the files in place, with no pause and no local copy: for uploads and dumps.",
+    ),
+    KeySpec(
+        "service",
+        XDrayValueKind.STRING,
+        "Whose container runs the hooks and the health check; by default the only long-running "
+        "service that mounts the volume.",
+    ),
+    KeySpec(
+        "before",
+        XDrayValueKind.COMMAND,
+        "A hook that runs before the files are read.",
+        nested_keys=_HOOK_KEYS,
+    ),
+    KeySpec(
+        "after",
+        XDrayValueKind.COMMAND,
+        "A hook that runs after the files were read; it takes the same keys as `before`.",
+        nested_keys=_HOOK_KEYS,
+    ),
+    KeySpec(
+        "hook_timeout", XDrayValueKind.STRING, "Timeout of each hook, 1s to 24h; 1h by default."
+    ),
+)
+_BACKUP_KEY: Final = KeySpec(
+    "backup", XDrayValueKind.MAPPING, "Back up the data on a schedule.", nested_keys=BACKUP_KEYS
+)
+MOUNT_KEYS: Final = (_BACKUP_KEY,)
 RESOURCE_KEYS_BY_SECTION: Final[dict[str, tuple[KeySpec, ...]]] = {
     "networks": _SHARING_KEYS,
-    "volumes": _SHARING_KEYS,
+    "volumes": (*_SHARING_KEYS, _BACKUP_KEY),
     "configs": (*_SHARING_KEYS, _DECRYPT_KEY),
     "secrets": (*_SHARING_KEYS, _DECRYPT_KEY, _COMMAND_KEY),
 }

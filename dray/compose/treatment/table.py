@@ -11,6 +11,7 @@ from typing import Final
 
 from dray.compose.schema.keys import COMPOSE_FILE_TYPE, WINDOWS_ONLY_REASON, ValueType
 from dray.compose.schema.xdray_keys import (
+    MOUNT_KEYS,
     PROJECT_KEYS,
     RESOURCE_KEYS_BY_SECTION,
     RESOURCE_SECTIONS,
@@ -99,6 +100,8 @@ KEY_SUPPORT_TABLE: Final[tuple[KeySupport, ...]] = (
     ),
     KeySupport(_SERVICE_PATH_PREFIX + "x-dray", reason="dray's service settings"),
     *_x_dray_key_support(_SERVICE_PATH_PREFIX + "x-dray", SERVICE_KEYS),
+    KeySupport(_SERVICE_PATH_PREFIX + "volumes[].x-dray", reason="dray's settings of a bind mount"),
+    *_x_dray_key_support(_SERVICE_PATH_PREFIX + "volumes[].x-dray", MOUNT_KEYS),
     KeySupport(
         _SERVICE_PATH_PREFIX + "x-ports",
         reason="Uncloud's form of x-dray.ingress; with @host, of ports in mode host",

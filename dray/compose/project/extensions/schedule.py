@@ -16,7 +16,15 @@ from dray.errors import DrayError
 from dray.model import ONLY_BY_HAND, MissedTicks, Overlap
 from dray.units import parse_duration
 
-__all__ = ["JobSchedule", "schedule_from_labels", "schedule_from_x_dray", "schedule_problem"]
+__all__ = [
+    "JobSchedule",
+    "expand_shorthand",
+    "parse_schedule",
+    "parse_time_zone",
+    "schedule_from_labels",
+    "schedule_from_x_dray",
+    "schedule_problem",
+]
 
 _MONTH_NAMES: Final = (
     *("jan", "feb", "mar", "apr", "may", "jun"),
@@ -75,12 +83,12 @@ def schedule_from_x_dray(cursor: ConfigCursor) -> JobSchedule:
     if not cursor.is_set:
         return JobSchedule()
     if isinstance(cursor.value, str):
-        schedule, timezone = _parse_schedule(cursor)
+        schedule, timezone = parse_schedule(cursor)
         return JobSchedule(schedule, timezone)
-    schedule, timezone = _parse_schedule(cursor.child("cron"))
+    schedule, timezone = parse_schedule(cursor.child("cron"))
     zone = cursor.child("timezone")
     if zone.is_set:
-        timezone = _parse_time_zone(zone, zone.as_str())
+        timezone = parse_time_zone(zone, zone.as_str())
     return JobSchedule(
         schedule,
         timezone,
@@ -101,7 +109,7 @@ def schedule_from_labels(service: ConfigCursor) -> JobSchedule:
             "add it, as in 0 3 * * *",
         )
         return JobSchedule()
-    schedule, timezone = _parse_schedule(cursor.child(f"{_CRONJOB_LABEL_PREFIX}schedule"))
+    schedule, timezone = parse_schedule(cursor.child(f"{_CRONJOB_LABEL_PREFIX}schedule"))
     is_skipped = _parse_bool_label(cursor, labels, "skip-running")
     count = labels.get(f"{_CRONJOB_LABEL_PREFIX}replicas", "1")
     if not (count.isascii() and count.isdecimal() and len(count) <= 9 and int(count) > 0):
@@ -122,12 +130,17 @@ def _parse_bool_label(cursor: ConfigCursor, labels: dict[str, str], name: str) -
     return value in _TRUE_STRINGS
 
 
-def _parse_schedule(cursor: ConfigCursor) -> tuple[str, str]:
+def expand_shorthand(text: str) -> str:
+    """Return the cron fields of a shorthand such as `@daily`; other text is unchanged."""
+    return _CRON_SHORTHANDS.get(text.lower(), text)
+
+
+def parse_schedule(cursor: ConfigCursor) -> tuple[str, str]:
     """Return the normal form of a schedule, and the time zone in front of it (empty: none)."""
     text, timezone = cursor.as_str().strip(), ""
     if (match := _TIME_ZONE_PREFIX_PATTERN.fullmatch(text)) is not None:
-        timezone, text = _parse_time_zone(cursor, match[1]), match[2]
-    text = _CRON_SHORTHANDS.get(text.lower(), text)
+        timezone, text = parse_time_zone(cursor, match[1]), match[2]
+    text = expand_shorthand(text)
     text = text if text.startswith("@") else " ".join(text.replace("?", "*").split())
     problem = schedule_problem(text)
     if problem:
@@ -139,7 +152,8 @@ def _parse_schedule(cursor: ConfigCursor) -> tuple[str, str]:
     return text, timezone
 
 
-def _parse_time_zone(cursor: ConfigCursor, name: str) -> str:
+def parse_time_zone(cursor: ConfigCursor, name: str) -> str:
+    """Return a time zone's name, or "" for UTC; a malformed one is recorded as an error."""
     if name and _TIME_ZONE_PATTERN.fullmatch(name) is None:
         cursor.report_load_error(f"{name!r} is not a time zone", "write it as Europe/Berlin")
     return "" if name == "UTC" else name

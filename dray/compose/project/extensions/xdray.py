@@ -233,6 +233,10 @@ def _check_value(cursor: ConfigCursor, key_spec: KeySpec) -> None:
             _check_integer_list(cursor, key_spec)
         case XDrayValueKind.LABELS:
             _check_labels(cursor)
+        case XDrayValueKind.VARIABLES:
+            _check_variables(cursor)
+        case XDrayValueKind.COMMAND:
+            _check_command(cursor, key_spec)
         case XDrayValueKind.MAPPING:
             validate_keys(cursor, key_spec.nested_keys)
         case XDrayValueKind.STRING_OR_MAPPING:
@@ -303,6 +307,28 @@ def _check_labels(cursor: ConfigCursor) -> None:
     for _, value in cursor.entries():
         if not isinstance(value.value, str | int | float):
             value.report_load_error(f"must be a string, not {value.value!r}")
+
+
+def _check_variables(cursor: ConfigCursor) -> None:
+    if isinstance(cursor.value, list):
+        _check_string_list(cursor)
+    elif not isinstance(cursor.value, Mapping):
+        cursor.report_load_error("must be a mapping or a list")
+    else:
+        for _, value in cursor.entries():
+            if isinstance(value.value, Mapping | list):
+                value.report_load_error("must be a string")
+
+
+def _check_command(cursor: ConfigCursor, key_spec: KeySpec) -> None:
+    if isinstance(cursor.value, Mapping) and key_spec.nested_keys:
+        validate_keys(cursor, key_spec.nested_keys)
+    elif isinstance(cursor.value, list):
+        for item in cursor.items():
+            if not isinstance(item.value, str):
+                item.report_load_error(f"must be a string, not {item.value!r}")
+    elif not isinstance(cursor.value, str):
+        cursor.report_load_error("must be a string or a list of strings")
 
 
 def _check_rule_list(cursor: ConfigCursor, key_spec: KeySpec) -> None:

@@ -13,6 +13,7 @@ from typing import Any, Final, TypeAlias
 
 from dray.errors import PermissionDenied
 from dray.model import (
+    BackupPolicy,
     ContentKind,
     MountKind,
     ProjectSpec,
@@ -22,7 +23,7 @@ from dray.model import (
     ServiceSpec,
 )
 from dray.scheduler.access.core.permissions import may_change
-from dray.scheduler.access.core.policy.fields import Need, find_needs
+from dray.scheduler.access.core.policy.fields import Need, find_hook_needs, find_needs
 from dray.scheduler.access.core.policy.refusals import refuse_unmet_needs
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Role, User
@@ -60,7 +61,8 @@ class TenantPolicy:
         self._in_use = in_use or (lambda _: ())
         record = snapshot.projects.get(project)
         spec = record.spec if record else ProjectSpec(project)
-        self._settings = replace(spec, networks=(), volumes=(), configs=(), secrets=())
+        self._settings = replace(spec, networks=(), volumes=(), configs=(), secrets=(), backups=())
+        self._backups = spec.backups
         self._entries: dict[str, Any] = {
             f"{section}.{entry.key}": entry
             for section in _SECTIONS
@@ -104,6 +106,7 @@ class TenantPolicy:
             needs += after._find_entry_needs(path)
             if path.startswith("volumes."):  # the nodes still have it with its old options
                 needs += self._needs_by_volume_name.get(after._entries[path].name, ())
+        needs += after._find_backup_needs(self._backups)
         stored = []
         for name in sorted(edited):
             key = ServiceKey(self._project, name)
@@ -135,9 +138,26 @@ class TenantPolicy:
             for path in _list_used_entries(current):
                 yield from self._find_entry_needs(path)
             yield from self._find_alias_needs(current)
+            # Whoever controls the container controls what a privileged hook runs.
+            for policy in self._backups:
+                for key, hook in policy.hooks if policy.select_runners([current]) else ():
+                    yield from find_hook_needs(policy, key, hook, self._project)
             for name in sorted(set(current.task.lenders) - seen):
                 seen.add(name)
                 pending += self._list_live_specs(ServiceKey(self._project, name))
+
+    def _find_backup_needs(self, unchanged: Collection[BackupPolicy]) -> Iterator[Need]:
+        """Yield the needs of new and changed policies, and of the containers that they enter."""
+        for policy in self._backups:
+            if policy in unchanged:
+                continue
+            yield from find_needs(policy, self._project, policy.compose_path)
+            yield from self._find_entry_needs(f"volumes.{policy.volume}")
+            for key in self._snapshot.services if policy.hooks or policy.verify else ():
+                specs = self._list_live_specs(key) if key.project == self._project else []
+                if policy.select_runners(specs):  # a task of any revision may run the hook
+                    for spec in specs:
+                        yield from self._find_service_needs(spec)
 
     def _find_alias_needs(self, spec: ServiceSpec) -> Iterator[Need]:
         """Yield names on shared networks that may shadow `db.bank`, `bank_db` or a public host."""

@@ -16,7 +16,7 @@ from dray import model
 from dray.scheduler.access.core.policy import values
 from dray.scheduler.access.core.policy.values import Forbidden
 
-__all__ = ["RULES_BY_CLASS", "Need", "find_needs"]
+__all__ = ["RULES_BY_CLASS", "Need", "find_hook_needs", "find_needs"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +111,16 @@ _SAFE_LOG_OPTIONS: Final = r"max-(size|file)|compress|mode|tag|(labels|env)(-reg
 # roles, in `api/writes/core/rules`. Nodes decide which images a tenant may run.
 RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     model.ProjectSpec: _classify(
-        "name services networks volumes configs secrets policy gang labels"
+        "name services networks volumes configs secrets policy gang labels backups"
+    ),
+    model.BackupPolicy: _classify(
+        # `enforcement` checks the service that runs the hooks and the health check.
+        "target schedule timezone keep verify pause_s service before after hook_timeout_s",
+        volume=_Rule(
+            "source",
+            lambda _, policy, __: [Forbidden("a backup of a bind mount")] if policy.is_bind else [],
+        ),
+        is_consistent=_Rule("consistent", lambda *_: [Forbidden("consistent: false")]),
     ),
     model.NetworkSpec: _classify(
         "key name external internal attachable ipam_pools enable_ipv4 enable_ipv6 shared_with",
@@ -319,9 +328,21 @@ def find_needs(part: object, project: str, path: str = "") -> Iterator[Need]:
             for text in rule.judge(value, part, project):
                 yield Need(f"{path}.{rule.key}", str(text), not isinstance(text, Forbidden))
         for child in value if isinstance(value, tuple) else (value,):
-            if dataclasses.is_dataclass(child):
+            if isinstance(child, model.BackupPolicy):
+                yield from find_needs(child, project, child.compose_path)
+            elif isinstance(part, model.BackupPolicy) and isinstance(child, model.Hook):
+                yield from find_hook_needs(part, name, child, project)
+            elif dataclasses.is_dataclass(child):
                 child_path = path or f"{name}.{getattr(child, 'key', getattr(child, 'name', ''))}"
                 yield from find_needs(child, project, child_path)
+
+
+def find_hook_needs(
+    policy: model.BackupPolicy, key: str, hook: model.Hook, project: str
+) -> Iterator[Need]:
+    """Yield what a backup's hook needs: the same as in `post_start`, under its own key."""
+    for need in find_needs(hook, project):
+        yield dataclasses.replace(need, path=f"{policy.compose_path}.{key}")
 
 
 @functools.cache

@@ -347,3 +347,10 @@ def test_a_system_socket_in_the_project_directory_is_the_nodes_own():
         False,
         True,
     ]
+
+
+def test_a_copied_mount_cannot_be_backed_up(tmp_path: Path) -> None:
+    """No node has its path."""
+    write(tmp_path / "site" / "index.html")
+    mount = "{type: bind, source: ./site, target: /a, read_only: true, x-dray: {backup: {to: a}}}"
+    assert "no node has it to back up" in refusal(tmp_path, mount)

@@ -118,6 +118,8 @@ ITEM_BY_KEY = {
     "x-dray.priority": "priority",
     "x-dray.tolerations*": "toleration",
 }  # fmt: skip
+# No item allows these.
+FORBIDDEN_KEYS = ("volumes.*.x-dray.backup.consistent", f"{SERVICE}volumes[].x-dray")
 
 
 def is_below(path, parent):
@@ -155,6 +157,9 @@ def test_every_compose_key_is_free_or_needs_an_item():
             continue
         project, key = load_sample(row.path), row.path.removeprefix(SERVICE)
         needs = list(find_needs(project, project.name))
+        if any(is_below(row.path, forbidden) for forbidden in FORBIDDEN_KEYS):
+            assert not all(need.is_allowable for need in needs), key
+            continue
         expected = {
             item
             for keys, item in ITEM_BY_KEY.items()

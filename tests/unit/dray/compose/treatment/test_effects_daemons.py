@@ -366,6 +366,59 @@ TOP: Final[dict[str, _Case]] = {
     },
 }
 
+_HOOK_VALUES: Final = {
+    "command": ["b"], "user": "1", "privileged": True, "working_dir": "/a", "environment": ["A=b"]
+}  # fmt: skip
+_HOOKS: Final = {"before": {"command": ["a"]}, "after": {"command": ["a"]}}
+# key below `backup`: what is added to a policy with both hooks
+_BACKUP: Final[dict[str, dict[str, Any]]] = {
+    **{
+        f".{key}": {key: value}
+        for key, value in {
+            "to": "b",
+            "schedule": "@hourly",
+            "timezone": "Europe/Berlin",
+            "keep": 3,
+            "verify": "@weekly",
+            "pause": "1s",
+            "consistent": False,
+            "before": "b",
+            "after": "b",
+            "hook_timeout": "1m",
+        }.items()
+    },
+    **{
+        f".{hook}.{key}": {hook: _HOOKS[hook] | {key: value}}
+        for hook in _HOOKS
+        for key, value in _HOOK_VALUES.items()
+    },
+}
+
+
+def _backed_up_volume(**keys: object) -> dict[str, Any]:
+    backup = {"to": "a", **_HOOKS, **keys}
+    return {"volumes": {"data": {"name": "shop_data", "x-dray": {"backup": backup}}}}
+
+
+def _backed_up_bind(**keys: object) -> dict[str, Any]:
+    extensions = {"backup": {"to": "a", **_HOOKS, **keys}}
+    return {"volumes": [{"type": "bind", "source": "/a", "target": "/a", "x-dray": extensions}]}
+
+
+TOP.update(
+    {
+        f"volumes.*.x-dray.backup{key}": (_backed_up_volume(), _backed_up_volume(**keys))
+        for key, keys in (_BACKUP | {"": {"to": "b"}, ".service": {"service": "db"}}).items()
+    }
+)
+SERVICE.update(
+    {
+        f"volumes[].x-dray.backup{key}": (_backed_up_bind(), _backed_up_bind(**keys))
+        for key, keys in (_BACKUP | {"": {"to": "b"}, ".service": {"service": "web"}}).items()
+    }
+    | {"volumes[].x-dray": (_backed_up_bind(), _backed_up_bind(to="b"))}
+)
+
 
 def _projected(service: dict[str, Any], **top: object) -> ConversionResult:
     config = a_config(

@@ -1,0 +1,189 @@
+"""`x-dray.backup` of volumes and bind mounts loads into the project's list of policies."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.compose import Loaded, LoadRequest, load
+from dray.compose.canonical.yaml_output import dump_config_yaml
+from dray.compose.changes.diff import diff_projects
+from dray.compose.export import export_project, hide_sensitive_values
+from dray.compose.schema.json_schema import compose_schema
+from dray.model import BackupPolicy, EnvVar, Hook
+from tests.compose_cases.files import FOLDER, MemoryFiles
+from tests.json_schema import violations
+from tests.unit.dray.compose.test_export import load_project, load_text
+
+DAILY = "0 0 * * *"
+FULL = """
+services:
+  db: {image: postgres, volumes: ["data:/var/lib/postgresql/data"]}
+  app:
+    image: app
+    volumes:
+      - type: bind
+        source: /srv/app
+        target: /data
+        x-dray:
+          backup:
+            {to: near, consistent: false, service: app, after: {command: a, environment: [K=hush]}}
+  sidecar: {image: app, volumes_from: [app]}
+volumes:
+  data:
+    x-dray:
+      shared_with: [blog]
+      backup:
+        to: offsite
+        schedule: "@every 6h"
+        timezone: Europe/Berlin
+        keep: ${KEEP:-3}
+        verify: "@weekly"
+        pause: 500ms
+        before: psql -c 'checkpoint; select 1'
+        after: {command: [rm, ""], user: "70", environment: {TOKEN: hush}}
+        hook_timeout: 5m
+"""
+BIND = "{type: bind, source: %s, target: /b, x-dray: {backup: {to: %s}}}"
+
+
+def build_file(backup="", volume="", db="", mount="", other=""):
+    """Return a file in which db mounts a volume with a policy."""
+    return (
+        f"services:\n  db: {{image: db, volumes: ['data:/data', {mount}], {db}}}\n  {other}\n"
+        f"volumes:\n  data: {{x-dray: {{backup: {{to: offsite, {backup}}}}}, {volume}}}\n"
+    )
+
+
+def test_both_forms_load_into_one_sorted_list():
+    """Schedules are in the normal form of jobs' schedules."""
+    hook = Hook(("a",), environment=(EnvVar("K", "hush"),))
+    assert load_project(FULL).backups == (
+        BackupPolicy("/srv/app", "near", DAILY, is_consistent=False, service="app", after=hook),
+        BackupPolicy(
+            "data",
+            "offsite",
+            "@every 21600s",
+            "Europe/Berlin",
+            3,
+            "0 0 * * 0",
+            0.5,
+            before=Hook(("psql", "-c", "checkpoint; select 1")),
+            after=Hook(("rm", ""), "70", environment=(EnvVar("TOKEN", "hush"),)),
+            hook_timeout_s=300.0,
+        ),
+    )
+
+
+def test_an_export_loads_unchanged_and_can_hide_the_hooks_variables():
+    """As for `post_start`."""
+    project = load_project(FULL)
+    config = export_project(project)
+    assert load_project(dump_config_yaml(config)) == project
+    assert hide_sensitive_values(config)
+    assert "hush" not in dump_config_yaml(config)
+
+
+def test_the_json_schema_knows_both_forms():
+    """Editors accept the keys, and mark a typo in a mount."""
+    config = export_project(load_project(FULL))
+    assert not list(violations(config, compose_schema()))
+    config["services"]["app"]["volumes"][0]["x-dray"]["backup"]["kepe"] = 1
+    assert list(violations(config, compose_schema()))
+
+
+def test_a_change_is_shown_and_touches_no_service():
+    """Added, changed and removed policies."""
+    old = load_project(FULL)
+    new = load_project(FULL.replace("500ms", "2s").replace("to: near", "to: far"))
+    diff = diff_projects(old, new)
+    assert diff.services == ()
+    assert list(map(str, diff.changes)) == [
+        "x-dray.backup[/srv/app].to: near → far",
+        "volumes.data.x-dray.backup.pause: 500ms → 2s",
+    ]
+    removed = diff_projects(old, replace(old, backups=()))
+    assert [change.after for change in removed.changes] == ["", ""]
+
+
+@pytest.mark.parametrize(
+    ("override", "expected"),
+    [
+        ("{keep: 2, before: [c]}", [(2, ("c",))]),
+        ("{before: {command: c}}", [(14, ("c",))]),
+        ("!reset null", []),
+    ],
+)
+def test_a_later_file_overrides_keys_and_replaces_hooks(override, expected):
+    """Lists of arguments are not concatenated."""
+    files = {
+        "a.yaml": build_file("before: [a, b]"),
+        "b.yaml": f"volumes:\n  data:\n    x-dray:\n      backup: {override}\n",
+    }
+    request = LoadRequest(tuple(f"{FOLDER}/{name}" for name in files), project_name="shop")
+    backups = load(request, MemoryFiles(files)).project.backups
+    assert [(policy.keep, policy.before.command) for policy in backups] == expected
+
+
+MOUNTER = "web: {image: web, volumes: ['data:/data%s'], deploy: {mode: %s}}"
+REFUSED = {
+    "did you mean keep?": build_file("kepe: 3"),
+    "copies: is not a key": build_file().replace("{backup:", "{copies: 2, backup:"),
+    "needs to": build_file().replace("to: offsite,", "keep: 1"),
+    "not the name of a backup target": build_file().replace("offsite", "Off/site"),
+    "outside 1 to 1000": build_file("keep: 0"),
+    "from 100ms to 5m": build_file("pause: 6m"),
+    "from 1s to 24h": build_file("hook_timeout: 0s"),
+    "cron has five": build_file("verify: weekly"),
+    "another time zone": build_file("verify: 'TZ=Asia/Tokyo @daily'"),
+    "shell operator": build_file("before: dump > /data/dump"),
+    "has no command": build_file("before: []"),
+    "did you mean user?": build_file("before: {command: a, usr: b}"),
+    "external volume": build_file(volume="external: true"),
+    "driver rexray": build_file(volume="driver: rexray"),
+    "network share": build_file(volume="driver_opts: {type: nfs, device: ':/a'}"),
+    "use a bind mount of /a": build_file(volume="driver_opts: {type: none, o: bind, device: /a}"),
+    "node or the task": build_file(volume="name: 'data-{{.Node.ID}}'"),
+    "anonymous": build_file(mount="{type: volume, target: /b, x-dray: {backup: {to: a}}}"),
+    "type tmpfs": build_file(mount="{type: tmpfs, target: /b, x-dray: {backup: {to: a}}}"),
+    "put it under `volumes:`": build_file(mount=BIND.replace("bind", "volume") % ("data", "a")),
+    "did you mean backup?": build_file(mount=BIND.replace("backup", "backups") % ("/a", "a")),
+    "every node has": build_file(mount=BIND % ("/var/log", "a")),
+    "differs from the policy that db has": build_file(
+        mount=BIND % ("/a", "a"), other=f"web: {{image: web, volumes: [{BIND % ('/a/', 'b')}]}}"
+    ),
+    "global service web": build_file(other=MOUNTER % ("", "global")),
+    "needs `service`": build_file("before: a", other=MOUNTER % ("", "replicated")),
+    "no long-running service": build_file("before: a", db="deploy: {mode: replicated-job}"),
+    "names the job": build_file("before: a, service: web", other=MOUNTER % ("", "replicated-job")),
+    "does not mount data": build_file("service: web", other="web: {image: web}"),
+    "no service 'bd'": build_file("service: bd"),
+    "db disables it": build_file("verify: '@weekly'", db="healthcheck: {disable: true}"),
+}
+
+
+@pytest.mark.parametrize("words", REFUSED)
+def test_a_mistake_is_refused_once_with_its_position(words):
+    """The message or the hint names the cause."""
+    loaded = load_text(REFUSED[words])
+    (problem,) = loaded.refusals if isinstance(loaded, Loaded) else loaded.problems
+    assert words in str(problem)
+    assert "x-dray" in problem.path
+    assert problem.position is not None
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        build_file(volume="name: 'data-{{.Task.Slot}}'"),
+        build_file("schedule: never, verify: never"),
+        build_file(other=MOUNTER % (":ro", "global")),
+        build_file("before: a", other=MOUNTER % ("", "replicated-job")),
+        build_file("before: a", db="profiles: [db]", other="web: {image: web}"),
+        build_file("service: db", db="profiles: [db]", other="web: {image: web}"),
+    ],
+)
+def test_similar_files_are_accepted(text):
+    """Slots, readers, jobs beside the service, and services of inactive profiles."""
+    assert len(load_project(text).backups) == 1
