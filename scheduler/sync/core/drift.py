@@ -16,13 +16,15 @@ from dray.views import RolloutState
 __all__ = ["find_drift", "find_rollbacks", "record_rollback", "record_service"]
 
 _ROLLED_BACK_COMMITS_MAX: Final = 100
+# A fingerprint is the digest of a service, then that of its backup policies if it has any.
+_DIGEST_BYTES: Final = 32
 _ROLLBACK_STATES: Final = (RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK)
 
 
 def record_service(snapshot: Snapshot, key: ServiceKey) -> SyncedService:
     """Return what a sync remembers of a service that it has just applied."""
     record = snapshot.services[key]
-    fingerprint = _compute_fingerprint(snapshot, record)
+    fingerprint = _compute_fingerprint(snapshot, record) + _hash_backups(snapshot, record)
     return SyncedService(key.service, record.revision, record.request_id, fingerprint)
 
 
@@ -42,6 +44,8 @@ def find_drift(snapshot: Snapshot, sync: SyncRecord) -> list[str]:
                 f"{synced.name} was changed{by} (`dray diff {sync.project}/{synced.name} "
                 f"{synced.service_revision} {record.revision}`)"
             )
+        elif _hash_backups(snapshot, record) != synced.fingerprint[_DIGEST_BYTES:]:
+            drift.append(f"x-dray.backup of a volume of {synced.name} was changed")
     return [*drift, *(f"{name} is not in the repository" for name in sorted(records))]
 
 
@@ -78,7 +82,18 @@ def record_rollback(snapshot: Snapshot, sync: SyncRecord) -> SyncRecord:
 def _has_changed(snapshot: Snapshot, synced: SyncedService, record: ServiceRecord) -> bool:
     if record.request_id == synced.request_id:
         return False
-    return _compute_fingerprint(snapshot, record) != synced.fingerprint
+    return _compute_fingerprint(snapshot, record) != synced.fingerprint[:_DIGEST_BYTES]
+
+
+def _hash_backups(snapshot: Snapshot, record: ServiceRecord) -> bytes:
+    """Hash the policies of what a service mounts; they change without a new revision of it."""
+    project = snapshot.projects.get(record.project)
+    policies = project.spec.backups if project else ()
+    backups = tuple(policy for policy in policies if policy.is_mounted_by(record.spec))
+    if not backups:
+        return b""
+    used = ProjectSpec(record.project, backups=backups)
+    return hashlib.sha256(encode(ProjectRecord(used))).digest()
 
 
 def _compute_fingerprint(snapshot: Snapshot, record: ServiceRecord) -> bytes:

@@ -2,6 +2,7 @@
 
 Services, configs, networks and volume definitions go back; services that it created are removed.
 Secrets keep their values, because the old ones may be revoked, and volumes keep their data.
+Backup policies go back too, but one that it added stays, and `keep` is never lowered.
 """
 
 from __future__ import annotations

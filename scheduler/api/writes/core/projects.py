@@ -46,6 +46,7 @@ from dray.scheduler.api.writes.core.rules.autoscaled_replicas import (
     services_with_current_replicas,
     with_current_replicas,
 )
+from dray.scheduler.api.writes.core.rules.backups import with_merged_backups
 from dray.scheduler.api.writes.core.rules.checks import (
     REPLICAS_MAX,
     check_project,
@@ -163,8 +164,8 @@ def apply_project(
     }
     for name in absent:
         edits[name] = ServiceEdit(ChangeKind.REMOVED if name in removed else ChangeKind.KEPT)
-    has_kept = bool(absent - removed) and not wanted.is_partial  # a partial apply is merged already
-    merged = _merge_project_spec(record, spec, others, has_kept=has_kept)
+    kept = [before[name].spec for name in sorted(absent - removed)]
+    merged = _merge_record_spec(record, spec, wanted, others, kept)
     after = dataclasses.replace(
         record or ProjectRecord(spec),
         spec=merged,
@@ -251,6 +252,7 @@ def _complete_partial_apply(
     spec = dataclasses.replace(
         old,
         services=new.services,
+        backups=new.backups,  # merged later, when the remaining services are known
         networks=_merge_by_key(
             _without_keys(old.networks, _removed_in_section(wanted, "networks")), new.networks
         ),
@@ -476,6 +478,25 @@ def _specs_in_use(snapshot: Snapshot, project: str, call: WriteContext) -> list[
     return specs
 
 
+def _merge_record_spec(
+    record: ProjectRecord | None,
+    spec: ProjectSpec,
+    wanted: ApplyRequest,
+    others: Iterable[ServiceSpec],
+    kept: Sequence[ServiceSpec],
+) -> ProjectSpec:
+    """Return the record's spec after an apply; `kept` are the services that it leaves alone."""
+    has_kept = bool(kept) and not wanted.is_partial  # a partial apply is merged already
+    return with_merged_backups(
+        _merge_project_spec(record, spec, others, has_kept=has_kept),
+        record.spec.backups if record else (),
+        spec,
+        kept,
+        is_partial=wanted.is_partial,
+        is_revert=wanted.reverted_from is not None,
+    )
+
+
 def _merge_project_spec(
     record: ProjectRecord | None,
     spec: ProjectSpec,
@@ -672,10 +693,15 @@ def revert_service(
         if kind is ChangeKind.REPLACED and _has_same_task_spec(prepared, newest.spec):
             prepared = _with_force_counter(prepared, newest.spec.task.force + 1)
         edit = ServiceEdit(kind, prepared, changes, older.revision)
+    kept = [old.spec for name, old in services_of(snapshot, project).items() if name != service]
+    request = ProjectSpec(project, (prepared,))
+    merged = with_merged_backups(
+        record.spec, record.spec.backups, request, kept, is_partial=True, is_revert=True
+    )
     return _draft_checked_write(
         snapshot,
         call,
-        record,
+        dataclasses.replace(record, spec=merged),
         {service: edit},
         lambda _, changes: RevertServiceResponse(service=changes[0]),
     )

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from typing import TypeVar
 
 from dray.model import (
+    BackupPolicy,
     ConfigSpec,
     ContentKind,
     ContentRef,
@@ -59,7 +61,7 @@ def build_undo_record(
         if _is_undoable_edit(records.get(name), edit)
     }
     if not services:
-        return before.undo
+        return before.undo and _without_newer_backups(before.undo, before.spec, after.spec)
     undo, source = _replaced_parts(before, after), before.source
     last, outcomes = before.undo, RevisionOutcomes(snapshot, call.observed_outcome)
     if last is not None and any(
@@ -76,6 +78,14 @@ def build_undo_record(
     )
 
 
+def _without_newer_backups(undo: ApplyUndo, old: ProjectSpec, new: ProjectSpec) -> ApplyUndo:
+    """Return an earlier apply's undo without the policies that a later apply has changed."""
+    changed = {policy.volume for policy in set(old.backups) ^ set(new.backups)}
+    changed |= {volume.key for volume in old.volumes} - {volume.key for volume in new.volumes}
+    backups = tuple(policy for policy in undo.parts.backups if policy.volume not in changed)
+    return replace(undo, parts=replace(undo.parts, backups=backups))
+
+
 def _is_undoable_edit(before: ServiceRecord | None, edit: ServiceEdit) -> bool:
     """Return whether an edit does more than restart a service, or start it after a stop."""
     if edit.spec is None or edit.is_restart:
@@ -85,7 +95,7 @@ def _is_undoable_edit(before: ServiceRecord | None, edit: ServiceEdit) -> bool:
 
 
 def _replaced_parts(before: ProjectRecord, after: ProjectRecord) -> ApplyUndo:
-    """Return the networks, volumes and configs that an apply changes or removes."""
+    """Return the networks, volumes, configs and backups that an apply changes or removes."""
     old, new = before.spec, after.spec
     configs = [ref for ref in before.contents if ref.kind is ContentKind.CONFIG]
     keys = {ref.key for ref in _changed_or_removed(configs, after.contents)}
@@ -95,6 +105,7 @@ def _replaced_parts(before: ProjectRecord, after: ProjectRecord) -> ApplyUndo:
         networks=_changed_or_removed(old.networks, new.networks),
         volumes=_changed_or_removed(old.volumes, new.volumes),
         configs=tuple(config for config in old.configs if config.key in keys),
+        backups=tuple(policy for policy in old.backups if policy not in new.backups),
     )
     return ApplyUndo(parts, contents=tuple(ref for ref in configs if ref.key in keys))
 
@@ -111,6 +122,7 @@ def _merge_replaced_parts(newer: ApplyUndo, older: ApplyUndo) -> ApplyUndo:
         networks=_last_by_key(*newer.parts.networks, *older.parts.networks),
         volumes=_last_by_key(*newer.parts.volumes, *older.parts.volumes),
         configs=_last_by_key(*newer.parts.configs, *older.parts.configs),
+        backups=_last_by_volume(*newer.parts.backups, *older.parts.backups),
     )
     return ApplyUndo(parts, contents=_last_by_key(*newer.contents, *older.contents))
 
@@ -119,3 +131,8 @@ def _last_by_key(*entries: _Entry) -> tuple[_Entry, ...]:
     """Return the last entry of each key, sorted by key."""
     latest = {entry.key: entry for entry in entries}
     return tuple(latest[key] for key in sorted(latest))
+
+
+def _last_by_volume(*policies: BackupPolicy) -> tuple[BackupPolicy, ...]:
+    latest = {policy.volume: policy for policy in policies}
+    return tuple(latest[volume] for volume in sorted(latest))
