@@ -15,6 +15,7 @@ from dray.access.secret_sources import SecretSources
 from dray.client import Client, Write
 from dray.compose import Loaded, Position, Problem, Rejected, load
 from dray.compose.parse.tree import mark_at
+from dray.deploy.backup_notes import list_backup_notes
 from dray.deploy.existing_volumes import check_existing_compose_volumes
 from dray.deploy.files import FileSelection, build_load_request
 from dray.deploy.images.build_command import order_builds_by_dependency
@@ -139,6 +140,11 @@ class Deployment:
         changes = _warn_about_orphans(output, name, response.services, self._services_in_file)
         if is_confidential := self.loaded.has_encrypted_variables:
             changes = list(map(hide_values, changes))
+        kept = {change.service for change in response.services if change.kind is ChangeKind.KEPT}
+        for note in list_backup_notes(
+            self._deployed, self.loaded.project, kept, is_confidential=is_confidential
+        ):
+            output.warn(note)
         if not self._options.dry_run:
             await warn_about_overwritten_changes(
                 client, output, name, changes, read_ago_s, is_confidential=is_confidential

@@ -8,9 +8,9 @@ from __future__ import annotations
 import posixpath
 from typing import Final
 
-from dray.model import ContainerSpec, MountKind
+from dray.model import ContainerSpec, Mount, MountKind
 
-__all__ = ["has_database_files"]
+__all__ = ["find_database_mounts", "has_database_files"]
 
 _DATA_DIRECTORIES: Final = frozenset(
     {
@@ -41,9 +41,27 @@ _CACHE_IMAGES: Final = frozenset({"redis", "valkey"})
 
 def has_database_files(container: ContainerSpec) -> bool:
     """Return whether a container is known to write a database's files, by its image or a mount."""
-    image = container.image.reference.partition("@")[0].rpartition("/")[2].partition(":")[0]
-    directories = _DATA_DIRECTORIES | {"/data"} if image in _CACHE_IMAGES else _DATA_DIRECTORIES
-    mounts = [m for m in container.mounts if posixpath.normpath(m.target) in directories]
+    mounts = _find_data_directory_mounts(container)
     if not mounts:
-        return image in _DATABASE_IMAGES
+        return _get_image_name(container) in _DATABASE_IMAGES
     return any(m.kind is not MountKind.TMPFS and not m.read_only for m in mounts)
+
+
+def find_database_mounts(container: ContainerSpec) -> list[Mount]:
+    """Return the named volumes and bind mounts that a known database writes its files to."""
+    mounts = _find_data_directory_mounts(container)
+    if not mounts and _get_image_name(container) in _DATABASE_IMAGES:
+        moved = next((v.value for v in container.environment if v.name == "PGDATA"), None)
+        mounts = [m for m in container.mounts if f"{moved}/".startswith(f"{m.target.rstrip('/')}/")]
+    kinds = (MountKind.VOLUME, MountKind.BIND)
+    return [m for m in mounts if m.kind in kinds and m.source and not m.read_only]
+
+
+def _get_image_name(container: ContainerSpec) -> str:
+    return container.image.reference.partition("@")[0].rpartition("/")[2].partition(":")[0]
+
+
+def _find_data_directory_mounts(container: ContainerSpec) -> list[Mount]:
+    is_cache = _get_image_name(container) in _CACHE_IMAGES
+    directories = _DATA_DIRECTORIES | {"/data"} if is_cache else _DATA_DIRECTORIES
+    return [m for m in container.mounts if posixpath.normpath(m.target) in directories]

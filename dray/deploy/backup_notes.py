@@ -1,0 +1,72 @@
+"""Reports what a deployment changes about backups, and new databases that have none. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
+
+from dray.compose.changes.backups import merge_backups
+from dray.compose.changes.diff import diff_backups
+from dray.compose.checks.backups import find_source_problem, normalize_volume
+from dray.compose.checks.databases import find_database_mounts
+from dray.model import GLOBAL_KINDS, JOB_KINDS, BackupPolicy, MountKind, ProjectSpec
+
+__all__ = ["list_backup_notes"]
+
+
+def list_backup_notes(
+    deployed: ProjectSpec | None,
+    project: ProjectSpec,
+    kept_names: Collection[str],
+    *,
+    is_confidential: bool = False,
+) -> list[str]:
+    """Return the lines about backups for a deployment.
+
+    Args:
+        deployed: The project before it; None: it is new.
+        project: What it applies.
+        kept_names: The deployed services that it leaves alone.
+        is_confidential: Values may come from an encrypted env file, so none is shown.
+    """
+    old = deployed or ProjectSpec(project.name)
+    kept = [service for service in old.services if service.name in kept_names]
+    volumes = (*project.volumes, *(old.volumes if kept else ()))
+    backups = merge_backups(old.backups, project, kept, {volume.key for volume in volumes})
+    changes = diff_backups(old.backups, backups)
+    if is_confidential:
+        changes = [
+            replace(change, before=change.before and "(hidden)", after=change.after and "(hidden)")
+            for change in changes
+        ]
+    names = dict.fromkeys(_find_unprotected_databases(old, project, backups))
+    return [
+        *(f"note: {change}" for change in changes),
+        *(f"note: {name} holds a database and has no backup; see x-dray.backup" for name in names),
+    ]
+
+
+def _find_unprotected_databases(
+    deployed: ProjectSpec, project: ProjectSpec, backups: Sequence[BackupPolicy]
+) -> Iterator[str]:
+    """Yield the volumes and paths that a database mounts for the first time, and could back up."""
+    known = {
+        (service.name, mount.source)
+        for service in deployed.services
+        for mount in service.task.container.mounts
+    }
+    volumes = {volume.key: volume for volume in project.volumes}
+    # The policy of a directory covers what is below it.
+    covered = tuple(f"{normalize_volume(policy.volume)}/" for policy in backups)
+    for service in project.services:
+        if service.mode.kind in GLOBAL_KINDS | JOB_KINDS:
+            continue
+        for mount in find_database_mounts(service.task.container):
+            source = mount.source
+            if (
+                (service.name, source) not in known
+                and not f"{normalize_volume(source)}/".startswith(covered)
+                and find_source_problem(source, volumes.get(source)) is None
+            ):
+                is_bind = mount.kind is MountKind.BIND
+                yield source if is_bind else f"{project.name}/{source}"
