@@ -1,0 +1,1 @@
+"""Stores backups in restic repositories, by running the restic program."""

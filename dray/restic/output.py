@@ -1,0 +1,151 @@
+"""Interprets the lines that a running restic prints, in bounded memory."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import json
+import os
+import re
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from dray.errors import InvalidRequest
+from dray.restic.failures import PERMANENT_FAILURES, Failure, classify_line, find_failure
+from dray.units import parse_duration
+
+__all__ = ["Output", "Progress"]
+
+Progress = Callable[[int, int], None]  # bytes done, and the total (0: unknown)
+
+RETRY_TIMEOUT_S: Final = 60.0  # for one request; restic itself retries for 15 minutes
+_RETRY_GAP_S: Final = 600.0  # 0.14 reports no success: a failure this much later is a new one
+_RETRIED_REQUESTS_MAX: Final = 256
+_PATHS_MAX: Final = 1_000
+_ERROR_LINES_MAX: Final = 100
+_LINE_CHARACTERS_MAX: Final = 2_000
+
+
+class Output:
+    """The output of one run of restic.
+
+    Attributes:
+        data: Standard output, if it is collected instead of being parsed as messages.
+        summary: The final message of a backup or restore.
+        errors: The last lines of error output, without secrets and control characters.
+        abort: The reason to stop restic early, with a line that describes it.
+        file_error: The first file that could not be backed up or restored, with the cause.
+        has_vanished_files: Whether files were deleted during a backup that allows that.
+        unexplained_paths: Those of them for which restic gave no cause; the caller checks them.
+    """
+
+    def __init__(
+        self,
+        secrets: Sequence[str] = (),
+        local_directories: Sequence[str] = (),
+        on_progress: Progress | None = None,
+        *,
+        may_change: bool = False,
+    ) -> None:
+        """Start empty. Errors about paths in `local_directories` are not the target's."""
+        self.data = bytearray()
+        self.summary: dict[str, Any] = {}
+        self.errors: collections.deque[str] = collections.deque(maxlen=_ERROR_LINES_MAX)
+        self.abort: tuple[Failure, str] | None = None
+        self.file_error = ""
+        self.has_vanished_files = False
+        self.unexplained_paths: list[str] = []
+        self._secrets = [secret.strip() for secret in secrets if secret.strip()]
+        self._local_directories = local_directories
+        self._on_progress = on_progress
+        self._may_change = may_change
+        self._retry_times_by_request: dict[str, tuple[float, float]] = {}
+
+    def add_line(self, line: str, now_s: float, *, is_error: bool) -> None:
+        """Process a line of either stream."""
+        message = None
+        if line.lstrip("\r\x1b[2K").startswith("{"):
+            with contextlib.suppress(ValueError):
+                message = json.loads(line[line.index("{") :])
+        if message is not None:
+            self._add_message(message, now_s)
+        elif is_error:
+            self._add_error(line, now_s)
+
+    def add_unreadable_file(self, path: str, cause: str) -> None:
+        """Fail the backup because of a file."""
+        if not self.file_error:
+            self.file_error = self._clean(f"{path}: {cause}" if cause else path)
+            self.abort = self.abort or (Failure.UNREADABLE, self.file_error)
+
+    def find_failure(self) -> tuple[Failure, str]:
+        """Return the cause of a failed run, and a line that describes it."""
+        failure, line = find_failure(self.errors, self._local_directories)
+        if self.abort is None:
+            return failure, line
+        is_vague = self.abort[0] in {Failure.OTHER, Failure.UNREACHABLE, Failure.STALLED}
+        return (failure, line) if is_vague and failure is not Failure.OTHER else self.abort
+
+    def _add_message(self, message: dict[str, Any], now_s: float) -> None:
+        match message.get("message_type"):
+            case "status" if self._on_progress is not None:
+                done_bytes = message.get("bytes_done") or message.get("bytes_restored", 0)
+                self._on_progress(done_bytes, message.get("total_bytes", 0))
+            case "summary":
+                self.summary = message
+            case "exit_error":
+                for line in str(message.get("message")).splitlines():
+                    self._add_error(line, now_s)
+            case "error" if message.get("during") == "archival":
+                self._add_archival_error(str(message.get("item")), message.get("error") or {})
+            case "error" if message.get("during") != "scan":  # the scan only estimates the total
+                cause = (message.get("error") or {}).get("message")
+                self._add_error(f"ignoring error for {message.get('item')}: {cause}", now_s)
+
+    def _add_archival_error(self, path: str, error: dict[str, Any]) -> None:
+        # 0.14 prints the fields of Go's error instead of its text; a wrapped error has none.
+        number = error.get("Err")
+        cause = os.strerror(number) if isinstance(number, int) else str(error.get("message", ""))
+        if self._may_change and cause.lower().endswith("no such file or directory"):
+            self.has_vanished_files = True
+        elif self._may_change and not error and len(self.unexplained_paths) < _PATHS_MAX:
+            self.has_vanished_files = True
+            self.unexplained_paths.append(path)
+        else:
+            self.add_unreadable_file(path, cause.rpartition(": ")[2])
+
+    def _add_error(self, line: str, now_s: float) -> None:
+        if not (line := self._clean(line)):
+            return
+        if match := re.match(r"(.+) operation successful after", line):
+            self._retry_times_by_request.pop(match[1], None)
+            for earlier in [text for text in self.errors if text.startswith(match[1])]:
+                self.errors.remove(earlier)
+            return
+        self.errors.append(line)
+        if line.startswith("ignoring error for") and not self.file_error:
+            self.file_error = line  # the restore has failed, so the remaining files do not matter
+            self.abort = self.abort or (classify_line(line, self._local_directories), line)
+        elif match := re.match(r"(.+?) returned error, retrying after (\S+): ", line):
+            failure, _ = find_failure(self.errors, self._local_directories)
+            if self._is_retry_overdue(match[1], match[2], now_s) or failure in PERMANENT_FAILURES:
+                self.abort = self.abort or find_failure(self.errors, self._local_directories)
+
+    def _is_retry_overdue(self, request: str, delay: str, now_s: float) -> bool:
+        times = self._retry_times_by_request
+        first_s, last_s = times.pop(request, (now_s, now_s))
+        if now_s - last_s > _RETRY_GAP_S:
+            first_s = now_s
+        times[request] = (first_s, now_s)
+        if len(times) > _RETRIED_REQUESTS_MAX:
+            del times[next(iter(times))]
+        with contextlib.suppress(InvalidRequest):
+            now_s += parse_duration(delay)
+        return now_s - first_s > RETRY_TIMEOUT_S
+
+    def _clean(self, line: str) -> str:
+        for secret in self._secrets:
+            # Only as a word, or a short secret would garble the texts that are classified.
+            line = re.sub(rf"(?<![A-Za-z]){re.escape(secret)}(?![A-Za-z])", "***", line)
+        line = re.sub(r"\x1b\[[0-9;]*[A-Za-z]", "", line[:_LINE_CHARACTERS_MAX])
+        return "".join(filter(str.isprintable, line)).strip()
