@@ -21,6 +21,7 @@ from dray.model import (
     ContainerSpec,
     DeviceRequest,
     Health,
+    Healthcheck,
     ImageOptions,
     Mount,
     MountKind,
@@ -726,6 +727,14 @@ class Runtime(Protocol):
 
     async def list_image_volumes(self, reference: str) -> tuple[str, ...] | Refused:
         """Return the paths that a local image declares with `VOLUME`."""
+        ...
+
+    async def read_image_healthcheck(self, image_id: str) -> Healthcheck | None:
+        """Return the `HEALTHCHECK` of a local image; None: it declares none.
+
+        Raises:
+            NotFound: The image is not on this node.
+        """
         ...
 
     async def resolve_image(

@@ -171,6 +171,7 @@ class FakeEngine:
     Attributes:
         images: Platform ("linux/amd64") of every image on the node, by reference.
         image_volumes: The `VOLUME` paths of images, by reference.
+        image_healthchecks: The `HEALTHCHECK` of images, by reference.
         registry: Platform of every image that can be pulled, by reference.
         loaded: Id of every image that came as an archive, by reference.
         volumes: Driver of every volume, by name.
@@ -201,6 +202,7 @@ class FakeEngine:
         self.platform = platform
         self.images = dict.fromkeys(images, platform)
         self.image_volumes: dict[str, tuple[str, ...]] = {}
+        self.image_healthchecks: dict[str, Healthcheck] = {}
         self.loaded: dict[str, str] = {}
         self.registry: dict[str, str] = {}
         self.volumes: dict[str, str] = {}

@@ -16,7 +16,7 @@ from typing import Final
 
 from dray.errors import DeadlineExceeded, FailedPrecondition, InvalidRequest, NotFound, Unavailable
 from dray.images import is_meant
-from dray.model import Health, ImageOptions, PullPolicy, StringMap, string_map
+from dray.model import Health, Healthcheck, ImageOptions, PullPolicy, StringMap, string_map
 from dray.names import ClusterId
 from dray.node.core.volumes import LABEL_VOLUME_KEY, LABEL_VOLUME_PROJECT
 from dray.node.runtime.core.signals import SIGNAL_EXIT_CODE_BASE, signal_number
@@ -413,6 +413,14 @@ class FakeRuntime:
         if reference not in engine.images:
             return Refused(RefusalKind.IMAGE_NOT_FOUND, f"No such image: {reference}")
         return engine.image_volumes.get(reference, ())
+
+    async def read_image_healthcheck(self, image_id: str) -> Healthcheck | None:
+        """Return the `HEALTHCHECK` of a local image; None: it declares none."""
+        engine = await self._get_engine()
+        for reference in engine.images:
+            if image_digest(reference) == image_id:
+                return engine.image_healthchecks.get(reference)
+        raise NotFound(f"there is no image {image_id} on this node")
 
     async def resolve_image(
         self,

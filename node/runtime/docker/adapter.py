@@ -29,10 +29,11 @@ from dray.errors import (
     DeadlineExceeded,
     FailedPrecondition,
     InvalidRequest,
+    NotFound,
     PeerMisbehaved,
     Unavailable,
 )
-from dray.model import Health, ImageOptions, StringMap
+from dray.model import Health, Healthcheck, ImageOptions, StringMap
 from dray.names import ClusterId
 from dray.node.runtime.core.volumes import find_volume_conflict, needs_recreation
 from dray.node.runtime.docker.client import (
@@ -52,6 +53,7 @@ from dray.node.runtime.docker.core.answers import (
     container_from_inspect,
     find_dropped_settings,
     health_from_list_entry,
+    healthcheck_from_image,
     parse_engine_info,
     parse_rfc3339_ns,
     usage_from_stats,
@@ -583,6 +585,13 @@ class DockerRuntime:
         if image is None:
             return Refused(RefusalKind.IMAGE_NOT_FOUND, f"No such image: {reference}")
         return tuple((image.get("Config") or {}).get("Volumes") or ())
+
+    async def read_image_healthcheck(self, image_id: str) -> Healthcheck | None:
+        """Return the `HEALTHCHECK` of a local image; None: it declares none."""
+        image = await find_image(self._client, image_id)
+        if image is None:
+            raise NotFound(f"there is no image {image_id} on this node")
+        return healthcheck_from_image(image)
 
     async def resolve_image(
         self,

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from dray.errors import NotFound
 from dray.model import ImageOptions, Mount, MountKind, PullPolicy
 from dray.node.runtime.interface import (
     PullProgress,
@@ -44,6 +45,16 @@ async def test_never_takes_what_is_here_and_refuses_the_rest(rig: Rig) -> None:
         refused = await runtime.pull(absent)
         assert isinstance(refused, Refused)
         assert refused.kind is RefusalKind.IMAGE_NOT_FOUND
+
+
+async def test_an_image_without_a_health_check_differs_from_a_missing_one(rig: Rig) -> None:
+    """The health check is read by the image's id."""
+    async with rig.runtime() as runtime:
+        pulled = await runtime.pull(ImageOptions(rigs.IMAGE, pull_policy=PullPolicy.NEVER))
+        assert isinstance(pulled, PullResult)
+        assert await runtime.read_image_healthcheck(pulled.image_digest) is None
+        with pytest.raises(NotFound):
+            await runtime.read_image_healthcheck("sha256:" + "0" * 64)
 
 
 async def test_always_asks_the_registry(rig: Rig) -> None:

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from typing import Any, Final, TypeAlias
 
 from dray.cluster.node_attributes import architecture_of
-from dray.model import Health, ResourceLimits, string_map
+from dray.model import Health, Healthcheck, HealthcheckKind, ResourceLimits, string_map
 from dray.node.runtime.core.output_tail import describe_check_failure
 from dray.node.runtime.docker.core.create_request import LABEL_TASK_VOLUMES, identity_from_labels
 from dray.node.runtime.interface import (
@@ -30,6 +30,7 @@ __all__ = [
     "extract_stream_error",
     "find_dropped_settings",
     "health_from_list_entry",
+    "healthcheck_from_image",
     "parse_engine_info",
     "parse_rfc3339_ns",
     "usage_from_stats",
@@ -63,6 +64,11 @@ _HEALTH_BY_STATUS: Final[Mapping[str, Health]] = {
     "starting": Health.STARTING,
     "healthy": Health.HEALTHY,
     "unhealthy": Health.UNHEALTHY,
+}
+_CHECK_KIND_BY_KEYWORD: Final[Mapping[str, HealthcheckKind]] = {
+    "": HealthcheckKind.INHERIT,
+    "CMD": HealthcheckKind.EXEC,
+    "CMD-SHELL": HealthcheckKind.SHELL,
 }
 _CHECK_NOT_RUN_PATTERN: Final = re.compile(
     r"containerd\.sock|(?:: unavailable|ttrpc: closed)(?:: unknown)?$"
@@ -158,6 +164,27 @@ def health_from_list_entry(entry: EngineJson) -> Health:
         return Health.UNHEALTHY
     match = _HEALTH_STATUS_PATTERN.search(str(entry.get("Status", "")))
     return Health.NONE if match is None else _HEALTH_BY_STATUS[match[1]]
+
+
+def healthcheck_from_image(data: EngineJson) -> Healthcheck | None:
+    """Return the health check in a response of `GET /images/{name}/json`; None: there is none."""
+    check = (data.get("Config") or {}).get("Healthcheck")
+    if not check:
+        return None
+    keyword, *command = check.get("Test") or ("",)
+
+    def read_seconds(name: str) -> float | None:
+        return (check.get(name) or 0) / _NS_PER_S or None  # 0 is Docker's default
+
+    return Healthcheck(
+        _CHECK_KIND_BY_KEYWORD.get(keyword, HealthcheckKind.DISABLED),
+        tuple(command),
+        interval_s=read_seconds("Interval"),
+        timeout_s=read_seconds("Timeout"),
+        start_period_s=read_seconds("StartPeriod"),
+        start_interval_s=read_seconds("StartInterval"),
+        retries=check.get("Retries") or None,
+    )
 
 
 def _parse_address(data: EngineJson) -> str:
