@@ -11,11 +11,12 @@ import contextlib
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from pathlib import Path
 from typing import Final, Protocol
 
 from dray.clock import Clock
 from dray.errors import DrayError
-from dray.model import Mount, RestartCondition, ServiceKey, SlotKey
+from dray.model import Mount, PullPolicy, RestartCondition, ServiceKey, SlotKey
 from dray.names import TaskId
 from dray.node.agent.core.adoption import make_exit_event
 from dray.node.agent.core.anonymous_volumes import substitute_anonymous_volumes
@@ -56,6 +57,7 @@ from dray.node.runtime.core.output_tail import OUTPUT_BYTES_MAX, format_output_t
 from dray.node.runtime.core.signals import KILLED_EXIT_CODE
 from dray.node.runtime.interface import (
     Container,
+    ContainerRequest,
     ContainerState,
     CreateResult,
     LogQuery,
@@ -67,7 +69,7 @@ from dray.node.runtime.interface import (
 )
 from dray.templates.swarm import expand_file_content
 
-__all__ = ["LOG_TAIL_LINES", "StepContext", "TaskStepExecutor"]
+__all__ = ["LOG_TAIL_LINES", "CopySource", "StepContext", "TaskStepExecutor"]
 
 DRAIN_POLL_INTERVAL_S: Final = 0.25  # between two counts of a draining container's connections
 LOG_TAIL_LINES: Final = 5
@@ -90,6 +92,33 @@ class _Precreated:
     attempt_spec: AttemptSpec
     image_digest: str
     create_task: asyncio.Task[TaskEvent | None]
+
+
+@dataclass(frozen=True, slots=True)
+class CopySource:
+    """What is needed to create a copy of a task's container, which belongs to no task.
+
+    Attributes:
+        work: The task's attempt, with its placeholders expanded.
+        mounts: Its mounts, with the full names of volumes.
+        files: (path on the node, path in the container) of the copy's own configs and secrets.
+        image_id: Its image, which is on the node.
+        api_paths: Where the node's Docker Engine and dray serve their APIs.
+    """
+
+    work: AttemptSpec
+    mounts: tuple[Mount, ...]
+    files: tuple[tuple[str, str], ...]
+    image_id: str
+    api_paths: tuple[Path, ...]
+
+
+def _forbid_pull(work: AttemptSpec) -> AttemptSpec:
+    """Return an attempt that uses only a local image; a pull could move the task's tag."""
+    template = work.spec_entry.template
+    image = replace(template.container.image, pull_policy=PullPolicy.NEVER)
+    template = replace(template, container=replace(template.container, image=image))
+    return replace(work, spec_entry=replace(work.spec_entry, template=template))
 
 
 def _can_precreate(work: AttemptSpec, state: TaskState) -> bool:
@@ -369,6 +398,47 @@ class TaskStepExecutor:
         """Return the attempt's container, found by name and labels; None: there is none."""
         container = await self._runtime.inspect(format_container_name(work))
         return container if container is not None and container.identity == work.identity else None
+
+    # ---- copies of a task's container ------------------------------------------------------------
+
+    async def prepare_copy(self, work: AttemptSpec, copy_id: TaskId) -> CopySource | Refused:
+        """Resolve a task's spec for a copy of its container, without changing anything of the task.
+
+        Configs and secrets are written under `copy_id`, so they outlive the task. They stay until
+        `remove_copy_files`, or until the next daemon prunes the files of unknown tasks.
+        """
+        values = build_placeholder_values(work, await self._platform_checker.get_node_platform())
+        filled = expand_placeholders(work, values)
+        if isinstance(filled, Refused):
+            return filled
+        spec = filled.spec_entry.template.container
+        image = await self._images.ensure_image(_forbid_pull(filled), lambda _: None)
+        if isinstance(image, Refused):
+            return image
+        volumes = plan_volumes(spec.mounts, filled.project_parts, filled.cluster_id)
+        if isinstance(volumes, Refused):
+            return volumes
+        requests = list_file_requests(filled)
+        if isinstance(requests, Refused):
+            return requests
+        files = await self._contents.write_task_files(
+            copy_id, work.task.slot.project, requests, partial(expand_file_content, values, spec)
+        )
+        if isinstance(files, Refused):
+            return files
+        sockets = self._docker_sockets
+        api_paths = (sockets.engine_socket, sockets.api_socket_directory) if sockets else ()
+        return CopySource(filled, volumes.mounts, files, image.image_digest, api_paths)
+
+    async def create_copy(
+        self, source: CopySource, request: ContainerRequest
+    ) -> CreateResult | Refused:
+        """Create a container from the image that a task may use."""
+        return await self._images.create_container(source.work, request)
+
+    async def remove_copy_files(self, copy_id: TaskId) -> None:
+        """Remove the configs and secrets that `prepare_copy` wrote."""
+        await self._contents.remove_task_files(copy_id)
 
     # ---- start -----------------------------------------------------------------------------------
 
