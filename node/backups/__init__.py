@@ -1,0 +1,1 @@
+"""Backs up, restores and verifies the data of volumes with restic."""

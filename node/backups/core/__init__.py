@@ -1,0 +1,1 @@
+"""Makes the decisions of backups and their verification. Pure."""
