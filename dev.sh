@@ -10,6 +10,7 @@ readonly HOSTS=(docker etcd etcdctl ip nft iptables conntrack busybox docker-reg
 readonly MACHINES=(qemu-system-x86_64 tcc mke2fs ssh ip busybox mmdebstrap debian-keyring)
 readonly COMPILERS=(tcc musl gcc) # to resolve names as on Alpine, and to shift the soak test's clocks
 readonly PROXIES=(caddy pebble)
+readonly BACKUPS=(restic rclone ssh sshd)
 
 help() {
   cat <<'TEXT'
@@ -83,6 +84,7 @@ packages_of() {
     qemu-system-x86_64) echo qemu-system-x86 ;;
     mke2fs) echo e2fsprogs ;;
     ssh) echo openssh-client ;;
+    sshd) echo openssh-server ;;
     debian-keyring) echo debian-archive-keyring ;;
     musl) echo musl-dev ;;
     gcc) printf '%s\n' gcc libc6-dev ;;
@@ -156,6 +158,7 @@ install_packages() {
       case $name in
         docker.io) as_root systemctl disable -q docker.service docker.socket || true ;;
         docker-registry) as_root systemctl disable -q docker-registry || true ;;
+        openssh-server) as_root systemctl disable -q ssh || true ;;
         etcd | etcd-server) as_root systemctl disable -q etcd || true ;;
       esac
     done
@@ -259,7 +262,7 @@ verb_demo() {
 }
 
 verb_test() {
-  ready "${HOSTS[@]}" "${COMPILERS[@]}" "${PROXIES[@]}" shellcheck tmux curl
+  ready "${HOSTS[@]}" "${COMPILERS[@]}" "${PROXIES[@]}" "${BACKUPS[@]}" shellcheck tmux curl
   [ "$(id -u)" -eq 0 ] || sudo -v || die "the layers that make hosts need root"
   exec "$python_bin" -m tests.layers "$@"
 }
