@@ -68,12 +68,14 @@ class Invocation:
         options: restic's global options.
         environment: Its whole environment.
         ssh_options: For an SFTP target, the options that ssh and sftp have in common.
+        ssh_log: The path of ssh's messages; restic 0.14 loses them if ssh exits at once.
         files: Keeps the secret files open; the caller closes it.
     """
 
     options: list[str]
     environment: dict[str, str] = field(repr=False)
     ssh_options: list[str] = field(default_factory=list)
+    ssh_log: str = ""
     files: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
 
     def share_secret(self, text: str) -> str:
@@ -168,7 +170,17 @@ def _configure_sftp(invocation: Invocation, access: RepositoryAccess) -> None:
     }
     invocation.ssh_options += ("-F", os.devnull)
     invocation.ssh_options += (f"-o{name}={value}" for name, value in settings.items())
-    command = ("ssh", *invocation.ssh_options, "-s", "--", server.host, "sftp")
+    invocation.ssh_log = invocation.share_secret("")
+    command = (
+        "ssh",
+        "-E",
+        invocation.ssh_log,
+        *invocation.ssh_options,
+        "-s",
+        "--",
+        server.host,
+        "sftp",
+    )
     invocation.options.append(_format_command_option("sftp.command", command))
 
 

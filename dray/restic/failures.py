@@ -55,7 +55,8 @@ _PATTERN_BY_FAILURE: Final = {
     Failure.WRONG_PASSPHRASE: r"wrong password or no key found",
     Failure.LOCKED: r"repository is already locked",
     Failure.TARGET_FULL: r"no space left|quota exceeded|exceeded.{0,20} quota|storage ?full"
-    r"|insufficient storage|minimum free (disk|drive)|cap exceeded",
+    r"|remaining disk space|insufficient storage|minimum free (disk|drive)|cap exceeded"
+    r"|write.*ssh_fx_failure",  # OpenSSH has no code for a full disk
     Failure.BAD_HOST_KEY: r"host key verification failed",
     Failure.BAD_CERTIFICATE: r"x509: |failed to verify certificate|cannot parse root certificate",
     Failure.ACCESS_DENIED: r"access ?denied|permission denied|read-only file system|forbidden"
@@ -66,7 +67,7 @@ _PATTERN_BY_FAILURE: Final = {
     r"|ssh command exited|error talking http to rclone|service unavailable|bad gateway",
     Failure.DAMAGED: r"ciphertext verification failed|invalid data returned|is damaged|wrong data"
     r"|not found in (repository|index)|unknown blob|hash does not match|unexpected content"
-    r"|invalid file size|file is too short|config file has zero size"
+    r"|nonce is invalid|invalid file size|file is too short|config file has zero size"
     r"|<(data|index)/\w+>.*(no such file|not exist|unexpected eof)",
     Failure.NO_REPOSITORY: r"repository does not exist|bucket does not exist"
     r"|unable to open config file.*(no such file|not exist|not a directory)",

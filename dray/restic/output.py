@@ -21,6 +21,9 @@ Progress = Callable[[int, int], None]  # bytes done, and the total (0: unknown)
 RETRY_TIMEOUT_S: Final = 60.0  # for one request; restic itself retries for 15 minutes
 _RETRY_GAP_S: Final = 600.0  # 0.14 reports no success: a failure this much later is a new one
 _RETRIED_REQUESTS_MAX: Final = 256
+# restic prints no secrets, so masking is a precaution. A shorter one, such as "password", would
+# garble the texts that are classified.
+_SECRET_LENGTH_MIN: Final = 12
 _PATHS_MAX: Final = 1_000
 _ERROR_LINES_MAX: Final = 100
 _LINE_CHARACTERS_MAX: Final = 2_000
@@ -55,7 +58,9 @@ class Output:
         self.file_error = ""
         self.has_vanished_files = False
         self.unexplained_paths: list[str] = []
-        self._secrets = [secret.strip() for secret in secrets if secret.strip()]
+        self._secrets = [
+            secret.strip() for secret in secrets if len(secret.strip()) >= _SECRET_LENGTH_MIN
+        ]
         self._local_directories = local_directories
         self._on_progress = on_progress
         self._may_change = may_change
@@ -145,7 +150,6 @@ class Output:
 
     def _clean(self, line: str) -> str:
         for secret in self._secrets:
-            # Only as a word, or a short secret would garble the texts that are classified.
-            line = re.sub(rf"(?<![A-Za-z]){re.escape(secret)}(?![A-Za-z])", "***", line)
+            line = line.replace(secret, "***")
         line = re.sub(r"\x1b\[[0-9;]*[A-Za-z]", "", line[:_LINE_CHARACTERS_MAX])
         return "".join(filter(str.isprintable, line)).strip()

@@ -138,6 +138,10 @@ class Runner:
                 call.on_written,
             )
             status = await self._execute(command, output)
+            if status != 0 and invocation.ssh_log:
+                log = await asyncio.to_thread(Path(invocation.ssh_log).read_bytes)
+                for line in log.decode(errors="replace").splitlines():
+                    output.add_line(line, 0.0, is_error=True)
         if output.unexplained_paths:
             paths = output.unexplained_paths
             if path := await self.call_file_system(_find_existing_path, call.directory, paths):
