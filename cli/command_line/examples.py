@@ -148,7 +148,10 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
         "dray backup cluster.backup": "save the cluster; prompts for a passphrase",
         "dray backup /srv/backups --keep 14 --passphrase-file /etc/dray/passphrase": "from cron",
     },
-    "restore": {"dray restore cluster.backup": "restore the cluster on this host"},
+    "restore": {
+        "dray restore cluster.backup": "restore the cluster on this host",
+        "dray restore --from s3://backups/dray": "fetch its newest backup from a target first",
+    },
     "recover-admin": {"dray recover-admin": "log in after every admin's login has expired"},
     "recover-quorum": {"dray recover-quorum": "continue with this manager as the only one"},
     "readdress": {"dray readdress --advertise 192.0.2.20": "announce this node's new address"},

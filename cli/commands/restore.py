@@ -1,26 +1,50 @@
-"""Restore a cluster on this host from a file made by `dray backup`. Run it as root.
+"""Restore a cluster on this host from a backup file or a backup target. Run it as root.
 
 Stop the schedulers and etcd of all managers first; containers keep running. This host then has the
 cluster's only etcd member, and its previous data is in /var/lib/dray/manager.before-restore. Join
 the other managers again afterwards.
 
-An automatic backup needs no passphrase on the manager that made it.
+An automatic backup needs no passphrase on the manager that made it. With --from, the backup is
+fetched with restic, and needs the target's passphrase; node://NODE/DIRECTORY is then that directory
+on this host.
 """
 
 from __future__ import annotations
 
 import argparse
+import contextlib
+from typing import TYPE_CHECKING, Final
 
+from dray.cli.access.backup_target import add_target_flags, list_target_flags, read_target_access
 from dray.cli.access.passphrase import add_passphrase_flag, read_passphrase
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+
+    from dray.host.store.encryption import BackupSecret
+    from dray.restic.repository import Snapshot
+
 __all__ = ["add_arguments", "run"]
+
+_CLUSTER_TAGS: Final = ("dray", "kind=cluster")
+_LISTED_BACKUPS_MAX: Final = 5  # for each cluster
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
-    parser.add_argument("file", metavar="FILE", help="the backup")
+    parser.add_argument("file", metavar="FILE", nargs="?", help="a file made by `dray backup`")
+    parser.add_argument(
+        "--from", dest="url", metavar="URL", help="fetch the backup from this backup target"
+    )
+    parser.add_argument(
+        "--at",
+        metavar="TIME",
+        help="with --from: the newest backup up to this time (2h, 2026-01-31, 2026-01-31T15:04), "
+        "or a backup's id (default: latest)",
+    )
     parser.add_argument(
         "--address",
         metavar="IP",
@@ -36,47 +60,41 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="file with the key of a backup without a passphrase (default: this manager's "
         "own secrets key)",
     )
+    add_target_flags(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Restore the cluster, and print the next steps."""
     import socket
+    import tempfile
     from pathlib import Path
 
     from dray.addresses import is_ip
     from dray.cli.views.text import format_timestamp
     from dray.clock import SystemClock
     from dray.host.layout import HostLayout
-    from dray.host.store.encryption import BackupSecret, is_encrypted_with_key
-    from dray.host.store.key_file import read_key_file
     from dray.host.store.restore import restore_backup
     from dray.host.store.settings import read_member_name_and_address
     from dray.names import dns_label
 
+    _check_source(args)
     layout = HostLayout()
     name, address = read_member_name_and_address(layout)
     name = args.name or name or dns_label(socket.gethostname().partition(".")[0]) or "manager"
     address = args.address or address
     if not is_ip(address):
         raise UsageError("this host has no address yet", hint="give its IP with --address")
-    path = Path(args.file)
-    with path.open("rb") as file:
-        has_key = is_encrypted_with_key(file, str(path))
     secret: BackupSecret
-    if not has_key:
-        secret = read_passphrase(args.passphrase_file, is_new=False)
-    elif args.key_file is None and not layout.secrets_key_file.exists():
-        secret = {}  # decryption then fails and names the key that it needs
-    else:
-        secret = read_key_file(Path(args.key_file or layout.secrets_key_file))
-    restored = restore_backup(
-        path,
-        secret,
-        layout,
-        name=name,
-        address=address,
-        now_unix_s=SystemClock().unix_s(),
-    )
+    with contextlib.ExitStack() as stack:
+        if args.url is None:
+            path = Path(args.file)
+            secret = _read_secret(args, path, layout.secrets_key_file)
+        else:
+            directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="dray-restore-"))
+            path, secret = _fetch_backup(args, context, Path(directory))
+        restored = restore_backup(
+            path, secret, layout, name=name, address=address, now_unix_s=SystemClock().unix_s()
+        )
     made = format_timestamp(restored.backup_created_unix_s)
     print(f"the cluster is restored as it was at {made}", file=context.out)
     context.warn(
@@ -86,3 +104,86 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     if restored.previous_data_directory is not None:
         context.warn(f"the previous data of this host is in {restored.previous_data_directory}")
     return ExitCode.CONVERGED
+
+
+def _check_source(args: argparse.Namespace) -> None:
+    if (args.file is None) == (args.url is None):
+        raise UsageError("give either a backup file or --from URL")
+    if args.url is not None:
+        if args.key_file is not None:
+            raise UsageError("--key-file does not apply to --from", hint="use --passphrase-file")
+    elif flags := ["--at"] if args.at is not None else list_target_flags(args):
+        raise UsageError(f"{flags[0]} needs --from URL")
+
+
+def _read_secret(args: argparse.Namespace, path: Path, own_key_file: Path) -> BackupSecret:
+    from pathlib import Path
+
+    from dray.host.store.encryption import is_encrypted_with_key
+    from dray.host.store.key_file import read_key_file
+
+    with path.open("rb") as file:
+        has_key = is_encrypted_with_key(file, str(path))
+    if not has_key:
+        return read_passphrase(args.passphrase_file, is_new=False)
+    if args.key_file is None and not own_key_file.exists():
+        return {}  # decryption then fails and names the key that it needs
+    return read_key_file(Path(args.key_file or own_key_file))
+
+
+def _fetch_backup(args: argparse.Namespace, context: Context, directory: Path) -> tuple[Path, str]:
+    """Download the chosen backup into a directory; return the file and its passphrase."""
+    import asyncio
+    import dataclasses
+    from pathlib import Path
+
+    from dray.clock import SystemClock
+    from dray.restic.repository import Repository
+    from dray.restic.selection import parse_moment
+
+    moment = parse_moment("latest" if args.at is None else args.at, SystemClock().unix_s())
+    access = read_target_access(args, args.url, "")  # before the prompt, so that typos fail first
+    passphrase = read_passphrase(args.passphrase_file, is_new=False)
+    repository = Repository(dataclasses.replace(access, password=passphrase), directory / "restic")
+    snapshots = asyncio.run(repository.list_snapshots(_CLUSTER_TAGS))
+    snapshot = _choose_snapshot(snapshots, moment, args.url)
+    context.warn(f"fetching backup {_describe_snapshot(snapshot)}")
+    parent = directory / "backup"
+    parent.mkdir()
+    fetch = repository.restore(snapshot.snapshot_id, str(parent), on_progress=lambda *_: None)
+    return Path(asyncio.run(fetch)), passphrase
+
+
+def _choose_snapshot(snapshots: Sequence[Snapshot], moment: float | str, url: str) -> Snapshot:
+    from dray.errors import NotFound
+    from dray.restic.selection import select_snapshot
+
+    if not snapshots:
+        raise NotFound(f"{url} has no backup of a cluster", hint="check the URL")
+    snapshots_by_cluster: dict[str, list[Snapshot]] = {}
+    for snapshot in snapshots:
+        tag = next((tag for tag in snapshot.tags if tag.startswith("cluster=")), "cluster=unknown")
+        snapshots_by_cluster.setdefault(tag.removeprefix("cluster="), []).append(snapshot)
+    if len(snapshots_by_cluster) > 1 and not isinstance(moment, str):
+        listing = "".join(
+            f"\n  cluster {cluster}: {_describe_snapshot(snapshot)}"
+            for cluster, group in snapshots_by_cluster.items()
+            for snapshot in group[-_LISTED_BACKUPS_MAX:]
+        )
+        raise UsageError(
+            f"{url} has backups of {len(snapshots_by_cluster)} clusters; the newest are:{listing}",
+            hint="choose one with --at ID",
+        )
+    if (chosen := select_snapshot(snapshots, moment)) is None:
+        raise NotFound(
+            f"no backup of the cluster at {url} matches --at",
+            hint=f"the oldest is {_describe_snapshot(snapshots[0])}, "
+            f"the newest {_describe_snapshot(snapshots[-1])}",
+        )
+    return chosen
+
+
+def _describe_snapshot(snapshot: Snapshot) -> str:
+    from dray.cli.views.text import format_timestamp
+
+    return f"{snapshot.snapshot_id[:8]} of {format_timestamp(snapshot.unix_s)} from {snapshot.host}"
