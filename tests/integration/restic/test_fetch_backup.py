@@ -1,0 +1,48 @@
+"""Tests how `dray restore --from` finds a cluster's backup in a real repository."""
+
+import argparse
+from types import SimpleNamespace
+
+import pytest
+
+from dray.cli.commands import restore
+from dray.errors import NotFound, UsageError
+from tests.restic_targets import PASSWORD, create_repository, open_repository, run
+
+
+def test_the_newest_backup_is_fetched_unless_clusters_share_the_target(tmp_path, monkeypatch):
+    """A node:// URL is a directory of this host, and one passphrase opens both layers."""
+    target = create_repository(tmp_path / "target")
+    (tmp_path / "passphrase").write_text(f"{PASSWORD}\n")
+    restored = []
+
+    def save(cluster, unix_s):
+        async def produce():
+            yield b"%d" % unix_s
+
+        options = {"tags": ["dray", "kind=cluster", f"cluster={cluster}"], "unix_s": unix_s}
+        repository = open_repository(tmp_path, target)
+        return run(repository.back_up_stream(produce(), "cluster.backup", host="h", **options))
+
+    def record(path, secret, *_, **__):
+        restored.append((path.read_text(), secret))
+        return SimpleNamespace(backup_created_unix_s=1, previous_data_directory=None)
+
+    def fetch(*flags):
+        parser = argparse.ArgumentParser()
+        restore.add_arguments(parser)
+        flags += ("--from", f"node://lost{target}", "--address", "192.0.2.1")
+        args = parser.parse_args([*flags, f"--passphrase-file={tmp_path}/passphrase"])
+        restore.run(args, SimpleNamespace(out=None, warn=print))
+        return restored.pop()
+
+    monkeypatch.setattr("dray.host.store.restore.restore_backup", record)
+    first = save("a", 100).snapshot_id[:8]
+    save("a", 200)
+    assert fetch() == ("200", PASSWORD)
+    with pytest.raises(NotFound, match=first):
+        fetch("--at", "1970-01-01T00:01Z")
+    save("b", 300)
+    with pytest.raises(UsageError, match=f"cluster a: {first}"):
+        fetch()
+    assert fetch("--at", first) == ("100", PASSWORD)

@@ -1,0 +1,147 @@
+"""Provides restic repositories, and servers on loopback that hold them."""
+
+import asyncio
+import base64
+import contextlib
+import datetime
+import hashlib
+import json
+import os
+import socket
+import subprocess
+from pathlib import Path
+
+from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
+from cryptography.hazmat.primitives.poly1305 import Poly1305
+
+from dray.errors import DrayError
+from dray.restic.repository import Repository, RepositoryAccess
+
+PASSWORD = "correct horse 7"
+TAGS = ("dray", "volume=shop/db")
+TUNNEL = ("rclone", "--config=/dev/null", "serve", "restic", "--stdio")
+_MASTER_KEY = bytes(range(48)) + bytes([4] * 16)  # AES key, then the MAC's k and r
+
+
+def create_repository(directory: Path, password: str = PASSWORD) -> Path:
+    """Write an empty repository whose key opens at once; restic's own keys take 0.5 s."""
+    for name in ("data", "index", "keys", "locks", "snapshots"):
+        (directory / name).mkdir(parents=True)
+    salt = os.urandom(64)
+    user_key = hashlib.scrypt(password.encode(), salt=salt, n=16, r=1, p=1, dklen=64)
+    mac = {"k": _encode(_MASTER_KEY[32:48]), "r": _encode(_MASTER_KEY[48:])}
+    data = _encrypt(user_key, {"mac": mac, "encrypt": _encode(_MASTER_KEY[:32])})
+    key = {"kdf": "scrypt", "N": 16, "r": 1, "p": 1, "salt": _encode(salt), "data": _encode(data)}
+    _store(directory / "keys", json.dumps(key).encode())
+    config = {"version": 2, "id": os.urandom(32).hex(), "chunker_polynomial": "25b468838dcb75"}
+    (directory / "config").write_bytes(_encrypt(_MASTER_KEY, config))
+    return directory
+
+
+def write_lock(repository: Path, host: str, process_id: int, *, age_s=0, is_exclusive=True) -> Path:
+    """Add a lock to a repository of `create_repository`."""
+    time = datetime.datetime.now(datetime.UTC) - datetime.timedelta(seconds=age_s)
+    lock = {"time": time.isoformat(), "exclusive": is_exclusive, "hostname": host}
+    lock |= {"username": "ann", "pid": process_id}
+    return _store(repository / "locks", _encrypt(_MASTER_KEY, lock))
+
+
+def _encode(data: bytes) -> str:
+    return base64.b64encode(data).decode()
+
+
+def _store(directory: Path, data: bytes) -> Path:
+    path = directory / hashlib.sha256(data).hexdigest()
+    path.write_bytes(data)
+    return path
+
+
+def _encrypt(key: bytes, value: object) -> bytes:
+    """Encrypt with AES-256-CTR and Poly1305-AES, as restic's design document describes."""
+    nonce = os.urandom(16)
+    plain = json.dumps(value).encode()
+    data = Cipher(algorithms.AES(key[:32]), modes.CTR(nonce)).encryptor().update(plain)
+    mask = Cipher(algorithms.AES(key[32:48]), modes.CTR(nonce)).encryptor().update(bytes(16))
+    return nonce + data + Poly1305.generate_tag(key[48:] + mask, data)
+
+
+def open_repository(tmp_path: Path, url: object, password=PASSWORD, **credentials) -> Repository:
+    """Return a repository whose work directory is in `tmp_path`."""
+    return Repository(RepositoryAccess(str(url), password, **credentials), tmp_path / "work")
+
+
+async def back_up(repository: Repository, directory: Path, **options):
+    """Back up with default tags, host and time."""
+    defaults = {"tags": TAGS, "host": "host1", "unix_s": 1.7e9, "on_progress": lambda *_: None}
+    return await repository.back_up(str(directory), **defaults | options)
+
+
+async def restore(repository: Repository, snapshot_id: str, parent: Path) -> Path:
+    """Restore into a directory, which is created if it is missing."""
+    await asyncio.to_thread(parent.mkdir, exist_ok=True)
+    return Path(await repository.restore(snapshot_id, str(parent), on_progress=lambda *_: None))
+
+
+def run(coroutine):
+    """Run a call of the adapter on an event loop of its own."""
+    return asyncio.run(coroutine)
+
+
+def fail(coroutine, reason: str | None) -> DrayError:
+    """Run a call that must fail for a reason, and return its error."""
+    try:
+        run(coroutine)
+    except DrayError as error:
+        caught = error
+    else:
+        raise AssertionError(f"it did not fail with {reason}")
+    assert caught.context.get("reason") == reason, str(caught)
+    assert PASSWORD not in str(caught)
+    return caught
+
+
+def find_free_port() -> int:
+    """Return a port of loopback on which nothing listens."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return listener.getsockname()[1]
+
+
+@contextlib.contextmanager
+def mount_tmpfs(directory: Path, size: str):
+    """Mount a small file system."""
+    directory.mkdir()
+    subprocess.run(("mount", "-t", "tmpfs", "-o", f"size={size}", "none", directory), check=True)
+    try:
+        yield directory
+    finally:
+        subprocess.run(("umount", directory), check=True)
+
+
+@contextlib.contextmanager
+def run_sshd(directory: Path):
+    """Run an SFTP server; yield its URL without a path, and the credentials for it."""
+    directory.mkdir()
+    for name in ("host", "client"):
+        subprocess.check_call(("ssh-keygen", "-qt", "ed25519", "-N", "", "-f", directory / name))
+    port = find_free_port()
+    (directory / "config").write_text(
+        f"ListenAddress 127.0.0.1:{port}\nHostKey {directory}/host\nPidFile none\nStrictModes no\n"
+        f"AuthorizedKeysFile {directory}/client.pub\nAuthenticationMethods publickey\n"
+        "Subsystem sftp internal-sftp\nKexAlgorithms curve25519-sha256\n"
+    )
+    # In its own namespaces, so that its sessions end with it and /run stays unchanged.
+    script = "mount -t tmpfs none /run && mkdir /run/sshd && exec /usr/sbin/sshd -Def config"
+    command = ("unshare", "--mount", "--pid", "--kill-child", "sh", "-c", script)
+    with subprocess.Popen(command, cwd=directory, stderr=subprocess.PIPE, text=True) as server:
+        try:
+            assert "listening" in server.stderr.readline()
+            credentials = {
+                "ssh_key": (directory / "client").read_text(),
+                "known_hosts": f"[127.0.0.1]:{port} {(directory / 'host.pub').read_text()}",
+            }
+            yield f"sftp://root@127.0.0.1:{port}", credentials
+        finally:
+            children = Path(f"/proc/{server.pid}/task/{server.pid}/children")
+            for process_id in children.read_text().split():
+                os.kill(int(process_id), 9)
+            server.wait(10)

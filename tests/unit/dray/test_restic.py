@@ -1,0 +1,60 @@
+"""Tests the URLs of backup targets, their credential files, and the choice of a snapshot."""
+
+import argparse
+
+import pytest
+
+from dray.cli.access.backup_target import add_target_flags, read_target_access
+from dray.errors import InvalidRequest
+from dray.restic.location import derive_node_password, parse_location
+from dray.restic.selection import parse_moment, select_snapshot
+from dray.restic.snapshots import Snapshot
+
+
+def test_urls():
+    """Each is translated for restic; passwords and options are refused."""
+    for url, repository in {
+        "s3://b/p/": "s3:https://s3.amazonaws.com/b/p",
+        "s3:http://h:9000/b": "s3:http://h:9000/b",
+        "sftp://u@h:2/a": "sftp://u@h:2//a",
+        "sftp:u@h:a": "sftp:u@h:a",
+        "node://n/a": "rclone:/a",
+    }.items():
+        assert parse_location(url).repository == repository
+    for url in ("a", "/", "/a\n", "sftp://u:pw@h/a", "sftp://u@-oX/a", "s3:https://k:pw@h/b"):
+        with pytest.raises(InvalidRequest) as caught:
+            parse_location(url)
+        assert "pw" not in str(caught.value)
+
+
+def test_the_node_password_is_a_stored_format():
+    """Existing repositories have a key for it."""
+    expected = "75c55f7f6a770f2b007213061518a1b879b3f2e2165c0cb9893bce485979249b"
+    assert derive_node_password("correct horse") == expected
+
+
+def test_selection():
+    """Whole seconds are compared."""
+    old, new = Snapshot("a" * 64, 60.9, "h", ()), Snapshot("b" * 64, 9e5, "h", ())
+    expected = {"latest": new, "2h": new, "2d": old, "A" * 8: old, "1970-01-01T00:01Z": old}
+    for text, snapshot in (expected | {"1970-01-01T00:00:59Z": None}).items():
+        assert select_snapshot([old, new], parse_moment(text, 1e6)) == snapshot
+    assert parse_moment("2026-01-31", 0) == parse_moment("2026-01-31 23:59:59", 0)
+    with pytest.raises(InvalidRequest):
+        parse_moment("yesterday", 0)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_s3_credential_files(tmp_path, encoding):
+    """Env files and AWS's files are read, also as Windows saves them."""
+    parser = argparse.ArgumentParser()
+    add_target_flags(parser)
+    args = parser.parse_args(["--s3-credentials-file", str(tmp_path / "keys")])
+    for text in (
+        "export AWS_ACCESS_KEY_ID='a'\r\nAWS_SECRET_ACCESS_KEY=b/c= # new",
+        "[default]\naws_access_key_id = a\naws_secret_access_key = b/c=\n[x]\naws_access_key_id=x",
+    ):
+        (tmp_path / "keys").write_text(text, encoding)
+        access = read_target_access(args, "s3://bucket", "passphrase")
+        assert (access.s3_access_key, access.s3_secret_key) == ("a", "b/c=")
+        assert "b/c=" not in repr(access)
