@@ -63,6 +63,7 @@ class Output:
         ]
         self._local_directories = local_directories
         self._on_progress = on_progress
+        self._progress: tuple[int, int] | None = None
         self._may_change = may_change
         self._retry_times_by_request: dict[str, tuple[float, float]] = {}
 
@@ -76,6 +77,11 @@ class Output:
             self._add_message(message, now_s)
         elif is_error:
             self._add_error(line, now_s)
+
+    def report_progress(self) -> None:
+        """Pass the latest progress to the callback, in the task that should get its errors."""
+        if self._on_progress is not None and self._progress is not None:
+            self._on_progress(*self._progress)
 
     def add_unreadable_file(self, path: str, cause: str) -> None:
         """Fail the backup because of a file."""
@@ -93,9 +99,9 @@ class Output:
 
     def _add_message(self, message: dict[str, Any], now_s: float) -> None:
         match message.get("message_type"):
-            case "status" if self._on_progress is not None:
+            case "status":
                 done_bytes = message.get("bytes_done") or message.get("bytes_restored", 0)
-                self._on_progress(done_bytes, message.get("total_bytes", 0))
+                self._progress = (done_bytes, message.get("total_bytes", 0))
             case "summary":
                 self.summary = message
             case "exit_error":

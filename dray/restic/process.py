@@ -87,8 +87,6 @@ async def run_command(command: Command, output: Output) -> int | None:
         await _watch(transport.get_pid(), child, command, output)
     finally:
         await _stop(transport, child)
-    if child.callback_error is not None:
-        raise child.callback_error
     return transport.get_returncode()
 
 
@@ -100,7 +98,6 @@ class _Child(asyncio.SubprocessProtocol):
         self.should_stop = asyncio.Event()
         self.printed_bytes = 0
         self.has_started_work = False
-        self.callback_error: Exception | None = None
         self._output = output
         self._collects_output = collects_output
         self._partial_lines: dict[int, bytes] = {}
@@ -128,11 +125,7 @@ class _Child(asyncio.SubprocessProtocol):
 
     def _add_line(self, fd: int, line: bytes) -> None:
         now_s = asyncio.get_running_loop().time()
-        try:
-            self._output.add_line(line.decode(errors="replace"), now_s, is_error=fd != _STDOUT)
-        except Exception as error:  # noqa: BLE001 - the progress callback's; raised later
-            self.callback_error = error
-            self.should_stop.set()
+        self._output.add_line(line.decode(errors="replace"), now_s, is_error=fd != _STDOUT)
 
 
 async def _watch(process_id: int, child: _Child, command: Command, output: Output) -> None:
@@ -142,6 +135,7 @@ async def _watch(process_id: int, child: _Child, command: Command, output: Outpu
     """
     idle_s, previous, previous_bytes = 0.0, _Usage(), 0
     while not await _wait_for(child.should_stop, POLL_INTERVAL_S):
+        output.report_progress()
         usage = await asyncio.to_thread(_read_usage, process_id)
         if usage is None:  # a kernel without I/O accounting: only restic's own timeouts apply
             continue
