@@ -35,6 +35,7 @@ __all__ = [
     "HELPER_VOLUME_PATH",
     "Container",
     "ContainerIdentity",
+    "ContainerMounts",
     "ContainerNetwork",
     "ContainerRequest",
     "ContainerState",
@@ -189,6 +190,8 @@ class Container:
             characters; empty unless it is UNHEALTHY.
         volumes: Its writable volumes.
         has_task_scoped_volumes: As in its request.
+        failed_checks_unix_s: Start and end of the health checks that make it UNHEALTHY. Those that
+            the engine no longer lists are estimated, as one span.
     """
 
     container_id: str
@@ -208,6 +211,17 @@ class Container:
     check_failure: str = ""
     volumes: tuple[MountedVolume, ...] = ()
     has_task_scoped_volumes: bool = False
+    failed_checks_unix_s: tuple[tuple[float, float], ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ContainerMounts:
+    """The paths of the node that a container mounts, as volumes or bind mounts; each sorted."""
+
+    container_id: str
+    name: str
+    writable_paths: tuple[str, ...] = ()
+    read_only_paths: tuple[str, ...] = ()
 
 
 class RefusalKind(enum.Enum):
@@ -809,6 +823,10 @@ class Runtime(Protocol):
         Raises:
             NotFound: There is no such volume.
         """
+        ...
+
+    async def list_mounts(self) -> tuple[ContainerMounts, ...]:
+        """Return the mounts of all running or paused containers, dray's or not, sorted by name."""
         ...
 
     async def volume_exists(self, name: str) -> bool:

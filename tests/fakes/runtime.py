@@ -16,7 +16,15 @@ from typing import Final
 
 from dray.errors import DeadlineExceeded, FailedPrecondition, InvalidRequest, NotFound, Unavailable
 from dray.images import is_meant
-from dray.model import Health, Healthcheck, ImageOptions, PullPolicy, StringMap, string_map
+from dray.model import (
+    Health,
+    Healthcheck,
+    ImageOptions,
+    MountKind,
+    PullPolicy,
+    StringMap,
+    string_map,
+)
 from dray.names import ClusterId
 from dray.node.core.volumes import LABEL_VOLUME_KEY, LABEL_VOLUME_PROJECT
 from dray.node.runtime.core.signals import SIGNAL_EXIT_CODE_BASE, signal_number
@@ -24,6 +32,7 @@ from dray.node.runtime.core.volumes import find_volume_conflict, needs_recreatio
 from dray.node.runtime.interface import (
     HELPER_VOLUME_PATH,
     Container,
+    ContainerMounts,
     ContainerRequest,
     ContainerState,
     ContainerUsage,
@@ -571,6 +580,13 @@ class FakeRuntime:
             raise NotFound(f"there is no volume {name} on this node")
         return engine.volume_directories.get(name, "")
 
+    async def list_mounts(self) -> tuple[ContainerMounts, ...]:
+        """Return the mounts of running containers; a volume has a path if a test gave it one."""
+        engine = await self._get_engine()
+        running = [container for container in engine.containers.values() if container.is_running]
+        listed = [_mounts(container, engine) for container in running]
+        return tuple(sorted(listed, key=lambda mounts: mounts.name))
+
     async def volume_exists(self, name: str) -> bool:
         """Return whether a volume of that name is on this node."""
         return name in (await self._get_engine()).volumes
@@ -606,6 +622,17 @@ class FakeRuntime:
 def _volume(engine: FakeEngine, name: str) -> Volume:
     labels, options = engine.volume_labels.get(name, ()), engine.volume_options.get(name, ())
     return Volume(name, engine.volumes[name], labels, engine.now_unix_s(), options)
+
+
+def _mounts(container: FakeContainer, engine: FakeEngine) -> ContainerMounts:
+    writable = {engine.volume_directories.get(volume.name, "") for volume in container.volumes}
+    read_only = set()
+    for mount in container.request.spec.mounts:
+        is_bind = mount.kind is MountKind.BIND
+        path = mount.source if is_bind else engine.volume_directories.get(mount.source, "")
+        (read_only if mount.read_only else writable).add(path)
+    paths = (tuple(sorted(group - {""})) for group in (writable, read_only))
+    return ContainerMounts(container.container_id, container.request.name, *paths)
 
 
 def _usage(container: FakeContainer, engine: FakeEngine) -> ContainerUsage:

@@ -78,10 +78,16 @@ from dray.node.runtime.docker.images import (
 from dray.node.runtime.docker.load import load_image
 from dray.node.runtime.docker.logins import NodeLoginReader, retry_with_node_login
 from dray.node.runtime.docker.pull import STALL_TIMEOUT_S, ImagePuller, find_image, resolve_image
-from dray.node.runtime.docker.storage import find_volume_directory, open_volume, read_storage
+from dray.node.runtime.docker.storage import (
+    find_volume_directory,
+    list_mounts,
+    open_volume,
+    read_storage,
+)
 from dray.node.runtime.docker.streams import open_archive, open_exec, open_logs, send_archive
 from dray.node.runtime.interface import (
     Container,
+    ContainerMounts,
     ContainerRequest,
     ContainerState,
     ContainerUsage,
@@ -682,6 +688,10 @@ class DockerRuntime:
     async def find_volume_directory(self, name: str) -> str:
         """Return the directory in which the engine stores a volume's files; empty: it has none."""
         return await find_volume_directory(self._client, name)
+
+    async def list_mounts(self) -> tuple[ContainerMounts, ...]:
+        """Return the mounts of all running or paused containers, sorted by name."""
+        return await list_mounts(self._client)
 
     async def volume_exists(self, name: str) -> bool:
         """Return whether a volume of that name is on this node."""

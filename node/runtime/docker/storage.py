@@ -14,11 +14,11 @@ from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_
 from dray.node.runtime.docker.core.answers import EngineJson, volume_from_json
 from dray.node.runtime.docker.core.create_request import JsonObject
 from dray.node.runtime.docker.core.errors import to_single_line
-from dray.node.runtime.docker.core.storage import build_storage_report
-from dray.node.runtime.interface import HELPER_VOLUME_PATH
+from dray.node.runtime.docker.core.storage import build_storage_report, parse_container_mounts
+from dray.node.runtime.interface import HELPER_VOLUME_PATH, ContainerMounts
 from dray.views import StorageAnswer
 
-__all__ = ["find_volume_directory", "open_volume", "read_storage"]
+__all__ = ["find_volume_directory", "list_mounts", "open_volume", "read_storage"]
 
 DISK_USAGE_BY_TYPE_API_MIN: Final = (
     1,
@@ -80,6 +80,13 @@ async def find_volume_directory(client: EngineClient, name: str) -> str:
     details = await _inspect_volume(client, name)
     volume = volume_from_json(details)
     return str(details["Mountpoint"]) if is_in_engine(volume.driver, volume.options) else ""
+
+
+async def list_mounts(client: EngineClient) -> tuple[ContainerMounts, ...]:
+    """Return the mounts of running containers; see `Runtime.list_mounts`."""
+    containers = await client.call("GET", "/containers/json")
+    volumes = await client.call("GET", "/volumes")
+    return parse_container_mounts(containers, volumes.get("Volumes") or ())
 
 
 async def _inspect_volume(client: EngineClient, name: str) -> EngineJson:

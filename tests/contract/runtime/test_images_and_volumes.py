@@ -10,6 +10,7 @@ import pytest
 from dray.errors import NotFound
 from dray.model import ImageOptions, Mount, MountKind, PullPolicy
 from dray.node.runtime.interface import (
+    ContainerMounts,
     PullProgress,
     PullResult,
     RefusalKind,
@@ -253,3 +254,23 @@ async def test_what_is_stored_is_told_with_who_uses_it(rig: Rig) -> None:
         found = await runtime.list_storage(with_sizes=False)
         assert spare not in {tag for each in found.images for tag in each.tags}
         await runtime.remove(container_id)
+
+
+async def test_the_mounts_of_running_containers_are_listed(rig: Rig) -> None:
+    """Volumes and bind mounts appear by their paths on the node, and only while it runs."""
+    async with rig.runtime() as runtime:
+        name = rig.name()
+        assert await runtime.ensure_volume(VolumeRequest(name)) is None
+        if isinstance(rig, rigs.FakeRig):
+            rig.engine.volume_directories[name] = f"/volumes/{name}"
+        mounts = (
+            Mount(MountKind.VOLUME, name, "/data"),
+            Mount(MountKind.BIND, "/etc", "/host", read_only=True),
+        )
+        request = rig.request(mounts=mounts)
+        container_id = await created(runtime, request)
+        assert await runtime.list_mounts() == ()
+        await runtime.start(container_id)
+        directory = await runtime.find_volume_directory(name)
+        expected = ContainerMounts(container_id, request.name, (directory,), ("/etc",))
+        assert await runtime.list_mounts() == (expected,)

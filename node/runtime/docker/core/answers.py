@@ -78,6 +78,7 @@ _RFC3339_PATTERN: Final = re.compile(
     r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?(Z|[+-]\d\d:\d\d)"
 )
 _ANONYMOUS_VOLUME_PATTERN: Final = re.compile(r"[0-9a-f]{64}")
+_CHECK_RETRIES_DEFAULT: Final = 3
 _NS_PER_S: Final = 1_000_000_000
 _GO_ZERO_DATE: Final = "0001-01-01"  # Go's zero time
 
@@ -112,7 +113,22 @@ def container_from_inspect(data: EngineJson) -> Container:
         check_failure=reason,
         volumes=_parse_volumes(data),
         has_task_scoped_volumes=LABEL_TASK_VOLUMES in labels,
+        failed_checks_unix_s=_parse_failed_checks(data) if health is Health.UNHEALTHY else (),
     )
+
+
+def _parse_failed_checks(data: EngineJson) -> tuple[tuple[float, float], ...]:
+    """Return start and end of the last `retries` health checks; the engine lists at most five."""
+    retries = (data["Config"].get("Healthcheck") or {}).get("Retries") or _CHECK_RETRIES_DEFAULT
+    spans = [
+        (_parse_unix_s(result.get("Start", "")), _parse_unix_s(result.get("End", "")))
+        for result in (data["State"]["Health"].get("Log") or [])[-retries:]
+    ]
+    if 1 < len(spans) < retries:
+        first_unix_s = spans[0][0]
+        period_s = (spans[-1][0] - first_unix_s) / (len(spans) - 1)
+        spans.insert(0, (first_unix_s - (retries - len(spans)) * period_s, first_unix_s))
+    return tuple(spans)
 
 
 def _parse_volumes(data: EngineJson) -> tuple[MountedVolume, ...]:

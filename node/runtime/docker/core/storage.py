@@ -10,12 +10,48 @@ from dray.node.core.volumes import LABEL_VOLUME_KEY, LABEL_VOLUME_PROJECT
 from dray.node.runtime.docker.core.added_labels import merge_companion_labels
 from dray.node.runtime.docker.core.answers import EngineJson, volume_from_json
 from dray.node.runtime.docker.core.create_request import LABEL_PROJECT, LABEL_SERVICE, LABEL_SLOT
+from dray.node.runtime.interface import ContainerMounts
 from dray.views import StorageAnswer, StoredImage, StoredVolume
 
-__all__ = ["build_storage_report"]
+__all__ = ["build_storage_report", "parse_container_mounts"]
 
 CONTAINERS_PER_VOLUME_MAX: Final = 10  # of one volume
 _UNTAGGED_NAME: Final = "<none>"
+
+
+def parse_container_mounts(
+    containers: Iterable[EngineJson], volumes: Iterable[EngineJson]
+) -> tuple[ContainerMounts, ...]:
+    """Return the mounts in the response of `GET /containers/json`, sorted by container name.
+
+    That response lacks the paths of some volumes; `volumes` are those of `GET /volumes`.
+    """
+    paths_by_volume = {volume["Name"]: _list_volume_paths(volume) for volume in volumes}
+    parsed = []
+    for container in containers:
+        writable: set[str] = set()
+        read_only: set[str] = set()
+        for mount in container.get("Mounts") or ():
+            paths = (mount.get("Source") or "", *paths_by_volume.get(mount.get("Name"), ()))
+            (writable if mount.get("RW") else read_only).update(
+                path for path in paths if path.startswith("/")
+            )
+        # The names with a second slash are aliases of legacy links.
+        names = [name[1:] for name in container.get("Names") or () if name.count("/") == 1]
+        name = names[0] if names else container["Id"]
+        parsed.append(
+            ContainerMounts(
+                container["Id"], name, tuple(sorted(writable)), tuple(sorted(read_only))
+            )
+        )
+    return tuple(sorted(parsed, key=lambda mounts: mounts.name))
+
+
+def _list_volume_paths(volume: EngineJson) -> tuple[str, str]:
+    """Return a volume's mount point, and the directory that it binds; each may be empty."""
+    options = volume.get("Options") or {}
+    is_bind = {"bind", "rbind"} & set(options.get("o", "").split(","))
+    return volume.get("Mountpoint") or "", options.get("device", "") if is_bind else ""
 
 
 def build_storage_report(
