@@ -1,0 +1,244 @@
+"""Captures directories at one instant: copies them live, then once more with the writers paused."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import sys
+from collections.abc import AsyncIterator, Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from dray.clock import Clock
+from dray.errors import DeadlineExceeded, DrayError, ErrorCode, FailedPrecondition
+from dray.node.runtime.interface import Container, Runtime
+from dray.node.volumes.capture.freezer import GUARD_EXIT_TIMEOUT_S, Freezer, start_freezer
+from dray.node.volumes.capture.pauses import PauseRegistry
+from dray.node.volumes.capture.users import find_users
+from dray.units import format_duration
+
+__all__ = ["CaptureResult", "CaptureSource", "capture_directories"]
+
+FINAL_PASSES_MAX: Final = 3  # a final pass is repeated if a writer was not paused throughout
+_WORKER_COMMAND: Final = (
+    *(sys.executable, "-P", "-X", "utf8"),
+    *("-m", "dray.node.volumes.capture.worker"),
+)
+_MESSAGE_BYTES_MAX: Final = 1_048_576
+
+
+@dataclass(frozen=True, slots=True)
+class CaptureSource:
+    """A directory to capture.
+
+    Attributes:
+        directory: The real path of a volume's data, or of a bind mount's directory.
+        copy: Becomes the copy. It does not exist yet; its parent does, and only root may enter it.
+            The caller removes the copy, also after a failure.
+    """
+
+    directory: str
+    copy: str
+
+
+@dataclass(frozen=True, slots=True)
+class CaptureResult:
+    """A finished capture.
+
+    Attributes:
+        paused_s: The longest pause; 0: no container had to be paused.
+        size_bytes: The size of all files, without holes, and with hard links counted once.
+    """
+
+    paused_s: float
+    size_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class _FinalPass:
+    """The result of a final pass; `disturbance` says why the copy is inconsistent, if it is."""
+
+    paused_s: float = 0.0
+    size_bytes: int = 0
+    disturbance: str = ""
+
+
+async def capture_directories(
+    sources: Sequence[CaptureSource],
+    *,
+    runtime: Runtime,
+    pauses: PauseRegistry,
+    clock: Clock,
+    pause_timeout_s: float,
+    on_progress: Callable[[int, int], None],
+) -> CaptureResult:
+    """Copy directories as they all were at one instant, as if the power had failed then.
+
+    Args:
+        sources: The directories.
+        runtime: Lists the containers that can write to them.
+        pauses: The agent's registry.
+        clock: Times the back-off between final passes.
+        pause_timeout_s: The longest that a container stays paused.
+        on_progress: Gets the bytes done and their total; a total of 0 is unknown.
+
+    Raises:
+        DrayError: There is no consistent copy. No container is left paused.
+    """
+    directories = [source.directory for source in sources]
+    data_root = (await runtime.info()).data_root
+    paused_s = 0.0
+    async with _start_worker(sources, on_progress) as worker:
+        capture = _Capture(worker, runtime, pauses, directories, data_root, pause_timeout_s)
+        for attempt in range(FINAL_PASSES_MAX):
+            await clock.sleep(0.2 * attempt)
+            await worker.request("live")
+            async with pauses.lock:
+                result = await capture.run_final_pass()
+            paused_s = max(paused_s, result.paused_s)
+            if not result.disturbance:
+                return CaptureResult(paused_s, result.size_bytes)
+    raise FailedPrecondition(
+        f"no consistent copy in {FINAL_PASSES_MAX} attempts: {result.disturbance}",
+        hint="retry when no container is restarting and no process of the host writes there, "
+        "or set `consistent: false`",
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class _Capture:
+    """What the final passes of one capture share."""
+
+    worker: _Worker
+    runtime: Runtime
+    pauses: PauseRegistry
+    directories: Sequence[str]
+    data_root: str
+    pause_timeout_s: float
+
+    async def run_final_pass(self) -> _FinalPass:
+        """Pause the writers, finish the copy, and check that no other writer has appeared."""
+        writers, cgroups = await self._locate_writers()
+        if writers:
+            async with (
+                self.pauses.register(writers) as pause,
+                start_freezer(pause.record, self.pause_timeout_s) as freezer,
+            ):
+                result = await self._copy_while_frozen(freezer, cgroups, pause.to_json())
+        else:
+            result = _FinalPass(0.0, **await self.worker.request("final"))
+        # The worker notices a new writer by the timestamps of files, but not all of its writes
+        # through a memory mapping.
+        known = {(writer.container_id, writer.pid) for writer in writers}
+        for writer in (await self._locate_writers())[0]:
+            if (writer.container_id, writer.pid) not in known:
+                return _FinalPass(result.paused_s, 0, f"{writer.name} started during the copy")
+        return result
+
+    async def _locate_writers(self) -> tuple[list[Container], dict[str, str]]:
+        """Return the containers that can write to a source, and their cgroups by name."""
+        users = await find_users(self.runtime, self.directories, self.data_root, writers_only=True)
+        writers, cgroups = [], {}
+        for user in users:
+            container = await self.runtime.inspect(user.container_id)
+            if container is None or not container.pid:
+                continue
+            if cgroup := await asyncio.to_thread(self.pauses.find_cgroup, container):
+                writers.append(container)
+                cgroups[container.name] = cgroup
+        return writers, cgroups
+
+    async def _copy_while_frozen(
+        self, freezer: Freezer, cgroups: dict[str, str], details: dict[str, object]
+    ) -> _FinalPass:
+        response = None
+        with contextlib.suppress(TimeoutError):  # the guard is stopped or stuck
+            async with asyncio.timeout(self.pause_timeout_s + GUARD_EXIT_TIMEOUT_S):
+                if await freezer.freeze(cgroups, details):
+                    response = await self._copy_until_thawed(freezer)
+        report = await freezer.thaw()
+        if report.thawed_container:
+            disturbance = f"{report.thawed_container} exited or was resumed during the pause"
+            return _FinalPass(report.paused_s, 0, disturbance)
+        if report.has_timed_out or response is None:
+            raise DeadlineExceeded(
+                f"the copy did not finish within the pause of "
+                f"{format_duration(self.pause_timeout_s)}; resumed {', '.join(cgroups)}",
+                retryable=False,
+                hint="raise `x-dray.backup.pause`, use a file system with reflinks (XFS, btrfs), "
+                "or back up a dump with `before` and `consistent: false`",
+            )
+        return _FinalPass(report.paused_s, **response)
+
+    async def _copy_until_thawed(self, freezer: Freezer) -> dict[str, Any] | None:
+        """Return the response to a final pass; None: the pause ended first."""
+        copying = asyncio.create_task(self.worker.request("final"), name="final pass")
+        watching = asyncio.create_task(freezer.wait_until_ended(), name="pause")
+        try:
+            await asyncio.wait((copying, watching), return_when=asyncio.FIRST_COMPLETED)
+            return copying.result() if copying.done() else None
+        finally:
+            copying.cancel()
+            watching.cancel()
+            await asyncio.gather(copying, watching, return_exceptions=True)
+
+
+class _Worker:
+    """The process that copies the files; see `worker` for its messages."""
+
+    def __init__(
+        self, process: asyncio.subprocess.Process, on_progress: Callable[[int, int], None]
+    ) -> None:
+        self._process = process
+        self._on_progress = on_progress
+        self._pending_count = 0  # requests without a response, also those that were cancelled
+
+    async def request(self, command: str) -> dict[str, Any]:
+        """Have a command executed, and return the response.
+
+        Raises:
+            DrayError: The worker failed.
+        """
+        stdin, stdout = self._process.stdin, self._process.stdout
+        assert stdin is not None
+        assert stdout is not None
+        stdin.write(f"{command}\n".encode())
+        self._pending_count += 1
+        while (line := await stdout.readline()).endswith(b"\n"):
+            kind, body = json.loads(line)
+            if kind == "progress":
+                self._on_progress(*body)
+            elif kind == "error":
+                raise DrayError(body["message"], code=ErrorCode(body["code"]), hint=body["hint"])
+            else:
+                self._pending_count -= 1
+                if not self._pending_count:
+                    return dict(body)
+        raise FailedPrecondition(
+            f"the volume copy process failed with exit status {await self._process.wait()}",
+            hint="see the node daemon's log",
+        )
+
+
+@contextlib.asynccontextmanager
+async def _start_worker(
+    sources: Sequence[CaptureSource], on_progress: Callable[[int, int], None]
+) -> AsyncIterator[_Worker]:
+    """Run a worker, which is gone when the block has ended."""
+    paths = [path for source in sources for path in (source.directory, source.copy)]
+    pipe = asyncio.subprocess.PIPE
+    try:
+        process = await asyncio.create_subprocess_exec(
+            *_WORKER_COMMAND, *paths, stdin=pipe, stdout=pipe, limit=_MESSAGE_BYTES_MAX
+        )
+    except OSError as error:
+        raise FailedPrecondition(f"cannot start the volume copy process: {error}") from error
+    assert process.stdin is not None
+    try:
+        yield _Worker(process, on_progress)
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            process.kill()
+        process.stdin.close()
+        await process.communicate()
