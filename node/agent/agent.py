@@ -81,12 +81,14 @@ from dray.node.runtime.interface import (
     RuntimeEvent,
     RuntimeEventKind,
 )
+from dray.node.volumes.capture import PauseRegistry
 
 __all__ = ["ADOPTION_WAIT_S", "Agent", "AgentDependencies", "AgentSettings"]
 
 ADOPTION_WAIT_S: Final = 3.0  # for the engine, before a new daemon publishes its stored tasks
 RESYNC_INTERVAL_S: Final = 30.0  # the engine's list is compared with ours: an event may be lost
 ENGINE_RETRY_INTERVAL_S: Final = 0.5
+HEALTH_RECHECK_INTERVAL_S: Final = 1.0  # while a backup's pause explains failed checks
 EXIT_REPORT_HOLD_S: Final = (
     0.5  # how long an exit stays reported, so that no scheduling round misses it
 )
@@ -155,6 +157,9 @@ class Agent:
             parts.runtime, self.tasks, parts.log, self.volumes_changed.notify
         )
         self.data_directory = parts.disk.path
+        self.pauses = PauseRegistry(parts.disk.path / "pauses", parts.clock, self._is_in_transition)
+        self._excused_container_ids: set[str] = set()  # unhealthy only because of a pause
+        self._container_excused = ChangeSignal()
         self.log_reader_counts = LogReaderCounts()
         self.job_logs = JobLogStore(parts.disk.path / "outputs", parts.runtime)
         self._steps = TaskStepExecutor(
@@ -202,6 +207,7 @@ class Agent:
         Raises:
             DrayError: The disk cannot be read.
         """
+        await self.pauses.recover()
         disk = self._parts.disk
         stored = await asyncio.to_thread(disk.read_tasks)
         boot_id = await asyncio.to_thread(disk.read_boot_id)
@@ -432,11 +438,17 @@ class Agent:
         That is when the change has reached all nodes and cached DNS answers have expired. Without
         another ready endpoint clients keep the old one, so nothing is waited for.
 
+        A backup's pause is waited for too: a frozen container cannot run hooks or handle signals.
+
         Returns:
             Whether the service has another ready endpoint.
         """
         discovery = self._parts.discovery
         self._publish_endpoints()
+        states = self.tasks.group_by_service().get(service, ())
+        await self.pauses.wait_until_thawed(
+            [state.container_id for state in states if state.state is AttemptState.STOPPING]
+        )
         await discovery.wait_until_propagated(service)
         if not has_ready_endpoint(discovery.view().endpoints(service)):
             return False
@@ -482,6 +494,7 @@ class Agent:
                 group.create_task(self._follow_engine_events(), name="events")
                 group.create_task(self._publish_endpoints_on_change(), name="publication")
                 group.create_task(self._resync_periodically(), name="resync")
+                group.create_task(self._recheck_excused_containers(), name="excused health")
                 group.create_task(self._allow_start_from_disk(), name="restart wait")
                 group.create_task(self._make_scale_to_zero().run(), name="sleeping")
                 group.create_task(self.volume_remover.run(self.cluster_id), name="volumes")
@@ -540,6 +553,8 @@ class Agent:
         for task_id in {*self.tasks.states, *newest}:
             known = self.tasks.states.get(task_id)
             container = newest.get(task_id)
+            if container is not None:
+                container = self._excuse_failed_checks(container, known)
             state: TaskState | None
             is_same = (
                 known is not None and known.container_id in unchanged | self._ignored_container_ids
@@ -657,6 +672,7 @@ class Agent:
         if container.identity is None:
             return
         state = self.tasks.states.get(container.identity.task_id)
+        container = self._excuse_failed_checks(container, state)
         if (
             state is not None
             and state.container_id == container.container_id
@@ -667,6 +683,35 @@ class Agent:
             is not state.state
         ):
             self._wake_runner(state.task_id)
+
+    def _is_in_transition(self, container_id: str) -> bool:
+        return any(
+            state.container_id == container_id
+            and state.state in (AttemptState.STARTING, AttemptState.STOPPING)
+            for state in self.tasks.states.values()
+        )
+
+    def _excuse_failed_checks(self, container: Container, state: TaskState | None) -> Container:
+        """Return a container with its task's health, if a backup's pause made its checks fail."""
+        health = Health.STARTING if state is None or state.health is Health.NONE else state.health
+        if health is Health.UNHEALTHY or not self.pauses.explains_failed_checks(container):
+            return container
+        self._excused_container_ids.add(container.container_id)
+        self._container_excused.notify()
+        return replace(container, health=health, check_failure="")
+
+    async def _recheck_excused_containers(self) -> None:
+        """Poll excused containers: the engine sends no event if their checks go on failing."""
+        while True:
+            if not self._excused_container_ids:
+                await self._container_excused.wait(self._container_excused.version)
+            await self._clock.sleep(HEALTH_RECHECK_INTERVAL_S)
+            container_ids, self._excused_container_ids = self._excused_container_ids, set()
+            for container_id in sorted(container_ids):
+                with contextlib.suppress(DrayError):  # the periodic resync catches up
+                    container = await self._parts.runtime.inspect(container_id)
+                    if container is not None and container.state is ContainerState.RUNNING:
+                        self._apply_container_health(container)
 
     async def _was_restarted(self, container_id: str) -> bool:
         """Return whether a container whose process exited was started again by `docker restart`.
