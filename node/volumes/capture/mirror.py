@@ -231,19 +231,20 @@ class Mirror:
     ) -> bool:
         """Update an entry that is not a directory; return False if it has vanished."""
         key = (status.st_dev, status.st_ino, status.st_ctime_ns)
+        is_synced = False
         with self._handle_errors(path, is_final=current.start.is_final):
             if (first := current.first_links.get(key)) is not None:
                 first_path, is_first_known = first
                 if not (is_known and is_first_known):
                     self._link(current.copy, first_path, path, status.st_ino)
-                return True
-            if not is_known:
-                self._copy_entry(current, path, status)
-            if status.st_nlink > 1:
-                current.first_links[key] = (path, is_known)
-            current.size_bytes += _count_data_bytes(status)
-            return True
-        return False
+            else:
+                if not is_known:
+                    self._copy_entry(current, path, status)
+                if status.st_nlink > 1:
+                    current.first_links[key] = (path, is_known)
+                current.size_bytes += _count_data_bytes(status)
+            is_synced = True
+        return is_synced
 
     def _link(self, copy: FileTree, first_path: str, path: str, source_inode: int) -> None:
         descriptor = os.open(copy.resolve_safe_path(first_path), os.O_PATH | os.O_NOFOLLOW)

@@ -45,10 +45,12 @@ def data(tmp_path: Path) -> Path:
 
 
 def make_mirror(data: Path) -> Mirror:
+    """Return a mirror whose copy is beside the directory."""
     return Mirror(str(data), str(data.with_name("copy")), lambda _: None)
 
 
 def run_pass(mirror: Mirror, *, is_final: bool = False) -> None:
+    """Run one pass."""
     mirror.run_pass(changes.begin_pass(is_final=is_final))
 
 
@@ -59,6 +61,7 @@ def run_settled_pass(mirror: Mirror) -> None:
 
 
 async def capture(rig: FakeRig, data: Path, timeout_s: float = 10.0):
+    """Capture one directory, with the containers of a fake engine."""
     clock = SystemClock()
     async with rig.runtime() as runtime:
         return await capture_directories(
@@ -72,6 +75,7 @@ async def capture(rig: FakeRig, data: Path, timeout_s: float = 10.0):
 
 
 def test_every_kind_of_file_is_copied_with_its_metadata(data: Path) -> None:
+    """Without a writer nothing is paused, and holes do not count as data."""
     fill(data)
     fill_deep(data)
     result = asyncio.run(capture(FakeRig(), data))
@@ -81,6 +85,8 @@ def test_every_kind_of_file_is_copied_with_its_metadata(data: Path) -> None:
 
 
 def change_randomly(data: Path, rng: random.Random) -> None:
+    """Make one change among a few names, so that changes collide."""
+
     def choose() -> Path:
         return data.joinpath(*rng.choices("abc", k=rng.randint(1, 3)))
 
@@ -104,6 +110,7 @@ def change_randomly(data: Path, rng: random.Random) -> None:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_the_copy_follows_random_changes(data: Path, seed: int) -> None:
+    """After each pass it is exact: renames, links, truncations and changes of type."""
     rng, mirror = random.Random(seed), make_mirror(data)
     for _ in range(25):
         for _ in range(20):
@@ -125,6 +132,7 @@ def test_a_write_through_a_mapping_is_copied(data: Path) -> None:
 
 
 def test_a_write_during_the_final_pass_is_noticed(data: Path) -> None:
+    """A writer that was not paused cannot cause a false success."""
     (data / "db").write_text("old")
     mirror = make_mirror(data)
     run_settled_pass(mirror)
@@ -136,6 +144,7 @@ def test_a_write_during_the_final_pass_is_noticed(data: Path) -> None:
 
 @contextlib.contextmanager
 def mount_tmpfs(path: Path, size: str) -> Iterator[None]:
+    """Mount a small file system during a block."""
     path.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", path], check=True)
     try:
@@ -145,6 +154,7 @@ def mount_tmpfs(path: Path, size: str) -> Iterator[None]:
 
 
 def test_another_file_system_is_refused(data: Path) -> None:
+    """A mount inside the directory is neither copied nor skipped silently."""
     with mount_tmpfs(data / "inner", "1m"), pytest.raises(DrayError, match="is mounted in"):
         asyncio.run(capture(FakeRig(), data))
 
@@ -175,6 +185,7 @@ def test_a_copy_that_would_use_the_reserve_is_refused(tmp_path: Path) -> None:
     ],
 )
 async def test_users_of_a_directory(source: str, directory: str, is_user: bool) -> None:
+    """Mounts of it, of a part and of an ancestor count, but not system-wide ones."""
     rig = FakeRig()
     async with rig.runtime() as runtime:
         mount = Mount(MountKind.BIND, source, "/data", read_only=True)
@@ -202,6 +213,7 @@ class Writer:
             assert time.monotonic() < deadline_at_s
 
     def close(self) -> None:
+        """End the process and remove its cgroup."""
         self.process.kill()
         self.freezer.request(is_frozen=False)
         self.process.wait()
@@ -227,6 +239,7 @@ def writer(request: pytest.FixtureRequest, data: Path) -> Iterator[Writer]:
 def test_a_writer_is_paused_and_left_as_it_was(
     writer: Writer, data: Path, is_paused_by_user: bool
 ) -> None:
+    """The copy shows one instant, and a user's pause stays."""
     writer.freezer.request(is_frozen=is_paused_by_user)
     result = asyncio.run(capture(writer.rig, data))
     assert (result.paused_s == 0) is is_paused_by_user
@@ -236,6 +249,7 @@ def test_a_writer_is_paused_and_left_as_it_was(
 
 
 def test_a_pause_that_is_too_long_fails_the_capture(writer: Writer, data: Path) -> None:
+    """The writer runs again, and the hint names the setting."""
     with pytest.raises(DrayError) as raised:
         asyncio.run(capture(writer.rig, data, timeout_s=0.000_001))
     assert "x-dray.backup.pause" in raised.value.hint
