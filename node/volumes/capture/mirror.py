@@ -244,7 +244,7 @@ class Mirror:
                     current.first_links[key] = (path, is_known)
                 current.size_bytes += _count_data_bytes(status)
             is_synced = True
-        return is_synced
+        return is_synced  # noqa: RET504 - the handler may suppress an error
 
     def _link(self, copy: FileTree, first_path: str, path: str, source_inode: int) -> None:
         descriptor = os.open(copy.resolve_safe_path(first_path), os.O_PATH | os.O_NOFOLLOW)
