@@ -24,6 +24,7 @@ from dray.node.agent.core.task import TaskState
 from dray.node.agent.disk.atomic_files import lock_directory
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.shutdown import stop_without_agent
+from dray.node.backups.health_check import remove_leftover_containers
 from dray.node.core.volumes import LABEL_VOLUME_CLUSTER
 from dray.node.dns.handover import kill_previous_server
 from dray.node.network.docker_network import DockerNetworkClient
@@ -184,6 +185,7 @@ async def stop_and_remove_containers(
             return make_placeholder_attempt(cluster_id, "", state.task_id, state.slot, 1).spec_entry
         return assigned.get_spec_entry(task)
 
+    await remove_leftover_containers(runtime, cluster_id)
     containers = await runtime.list_containers(cluster_id)
     failure: Exception | None = None
     try:

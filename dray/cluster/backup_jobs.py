@@ -197,6 +197,7 @@ class BackupJob:
         restore: Restore a volume.
         verify: Verify backups.
         expire: Remove snapshots.
+        node_name: The name of the node that runs it, which snapshots record.
     """
 
     url: str
@@ -209,6 +210,7 @@ class BackupJob:
     restore: VolumeRestoreJob | None = None
     verify: VerificationJob | None = None
     expire: ExpiryJob | None = None
+    node_name: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,7 +237,7 @@ class BackupReport:
     """A node's progress or result in a `BackupJob`.
 
     Attributes:
-        progress: How far it is; sent at least every 10 s.
+        progress: How far it is; sent every second.
         snapshots: Some of the listed snapshots; at most 1,000.
         saved: A new snapshot.
         summary: One sentence on the result of a setup or a verification.

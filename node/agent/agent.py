@@ -162,7 +162,7 @@ class Agent:
         self._container_excused = ChangeSignal()
         self.log_reader_counts = LogReaderCounts()
         self.job_logs = JobLogStore(parts.disk.path / "outputs", parts.runtime)
-        self._steps = TaskStepExecutor(
+        self.steps = TaskStepExecutor(
             parts.runtime,
             parts.network,
             parts.content_files,
@@ -401,13 +401,13 @@ class Agent:
     async def _report_exit(self, state: TaskState, event: TaskEvent | None) -> None:
         reason = state.reason
         if isinstance(event, ContainerExited):
-            reason = format_exit_reason(await self._steps.add_exit_cause(state.container_id, event))
+            reason = format_exit_reason(await self.steps.add_exit_cause(state.container_id, event))
         self.tasks.report_exit(state, reason)
         await self._clock.sleep(EXIT_REPORT_HOLD_S)
         self.tasks.unfreeze_report(state)
         with contextlib.suppress(DrayError):  # the attempt after the next one tries again
             next_attempt = replace(self.get_attempt_spec(state), attempt=state.attempt + 1)
-            await self._steps.remove_outdated_container(next_attempt)
+            await self.steps.remove_outdated_container(next_attempt)
 
     def find_running_container_id(self, service: ServiceKey) -> str | None:
         """Return the container id of a running task of a service; None: there is none here."""
@@ -526,7 +526,7 @@ class Agent:
     def _start_runner(self, task_id: TaskId) -> None:
         if self._task_group is None or task_id in self._runners:
             return
-        runner = TaskRunner(task_id, self.tasks, self._steps, self, self._clock)
+        runner = TaskRunner(task_id, self.tasks, self.steps, self, self._clock)
         self._runners[task_id] = runner
         self._task_group.create_task(self._run_task(runner), name=f"task {task_id}")
 

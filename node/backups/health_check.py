@@ -75,7 +75,7 @@ async def check_restored_data(
             hint="run the command again",
         )
     work, service = agent.get_attempt_spec(state), f"{state.slot.project}/{state.slot.service}"
-    steps = agent._steps
+    steps = agent.steps
     trial_id = TaskId(id_text(secrets.token_bytes(16)))
     async with contextlib.AsyncExitStack() as cleanup:
         cleanup.push_async_callback(lambda: _run_to_completion(steps.remove_copy_files(trial_id)))

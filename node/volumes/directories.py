@@ -6,13 +6,15 @@ import os
 import re
 import secrets
 
-from dray.errors import FailedPrecondition
+from dray.errors import FailedPrecondition, NotFound
 
 __all__ = [
+    "ensure_replaceable_directory",
     "list_staging_directories",
     "new_staging_path",
     "old_data_path",
     "parse_userns_offset",
+    "resolve_bind_directory",
     "resolve_volume_directory",
 ]
 
@@ -49,6 +51,46 @@ def resolve_volume_directory(volume: str, mountpoint: str) -> str:
     if mount := next((path for path in mounts if path.startswith(f"{directory}/")), None):
         raise FailedPrecondition(
             f"another file system is mounted in volume {volume}, at {mount!r}", hint="unmount it"
+        )
+    return directory
+
+
+def resolve_bind_directory(path: str) -> str:
+    """Return the real directory of a bind mount.
+
+    Raises:
+        NotFound: It does not exist.
+        FailedPrecondition: It is no directory, or its files cannot be read and replaced directly.
+    """
+    real_path = os.path.realpath(path)
+    if not os.path.exists(real_path) and not os.path.exists(old_data_path(real_path)):
+        raise NotFound(f"{path} does not exist on this node")
+    if os.path.exists(real_path) and not os.path.isdir(real_path):
+        raise FailedPrecondition(
+            f"{path} is not a directory", hint="mount the directory that contains it"
+        )
+    return resolve_volume_directory(path, path)
+
+
+def ensure_replaceable_directory(path: str) -> str:
+    """Return the real directory of a bind mount, after creating a missing one.
+
+    Raises:
+        FailedPrecondition: It cannot be created, or not be exchanged for another.
+    """
+    try:
+        directory = resolve_bind_directory(path)
+    except NotFound:
+        try:
+            os.makedirs(path, 0o755)
+        except OSError as error:
+            raise FailedPrecondition(f"cannot create {path}: {error.strerror}") from error
+        directory = resolve_bind_directory(path)
+    if directory in _read_mount_points():
+        raise FailedPrecondition(
+            f"{path} is a mount point, which cannot be replaced in one step",
+            hint=f"let the service mount a directory below it, such as {path}/data, and restore "
+            "into that with --into",
         )
     return directory
 

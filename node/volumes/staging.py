@@ -29,7 +29,7 @@ from dray.volume_archive.entries import (
 )
 from dray.volume_archive.reader import ArchiveReader
 
-__all__ = ["swap_directories", "unpack_and_verify"]
+__all__ = ["swap_directories", "sync_file_system", "unpack_and_verify"]
 
 _AT_FDCWD: Final = -100
 _RENAME_EXCHANGE: Final = 2
@@ -71,7 +71,7 @@ def unpack_and_verify(
         # Afterwards, since new files change a directory's time and inherit its default ACL.
         for entry in entries():
             _set_metadata(tree, entry)
-        _sync_file_system(spool.fileno())
+        sync_file_system(spool.fileno())
         for entry in entries():
             with wrap_file_errors("read", entry.path):
                 if difference := _describe_mismatch(tree, entry):
@@ -169,7 +169,7 @@ def _set_metadata(tree: FileTree, entry: FileEntry) -> None:
             write_chattr_flags(opened[2], entry.flags)
 
 
-def _sync_file_system(descriptor: int) -> None:
+def sync_file_system(descriptor: int) -> None:
     """Flush all files at once: a call for each takes milliseconds."""
     if ctypes.CDLL(None, use_errno=True).syncfs(descriptor):
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

@@ -7,7 +7,7 @@ import contextlib
 import json
 import os
 import sys
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -17,18 +17,22 @@ from dray.model import is_in_engine
 from dray.names import ClusterId
 from dray.node.core.volumes import LABEL_VOLUME_PROJECT, build_volume_request
 from dray.node.runtime.interface import Runtime
+from dray.node.volumes.capture import list_directory_users
 from dray.node.volumes.directories import (
+    ensure_replaceable_directory,
     list_staging_directories,
     new_staging_path,
     parse_userns_offset,
+    resolve_bind_directory,
     resolve_volume_directory,
 )
 from dray.views import VolumeTarget
 from dray.volume_archive.entries import MANIFEST_HEADER
 
-__all__ = ["VolumeTransfers"]
+__all__ = ["VolumeTransfers", "remove_directory"]
 
 CHUNK_BYTES: Final = 65_536
+_CANCELLED_TIMEOUT_S: Final = 2.0  # for cleaning up; the daemon may be stopping
 # UTF-8 mode: the names of files are decoded alike on all nodes, whatever their locale.
 _WORKER_COMMAND: Final = (sys.executable, "-P", "-X", "utf8", "-m", "dray.node.volumes.worker")
 
@@ -38,7 +42,11 @@ class _VolumeLocation:
     """Where the files of a volume are, and the offset of their owners."""
 
     directory: str
-    owner_offset: tuple[int, int]
+    owner_offset: tuple[int, int] = (0, 0)
+
+
+_Stage = Callable[[_VolumeLocation, str], Awaitable[None]]
+"""Creates the staging directory of a volume, with the new files verified and on disk."""
 
 
 class VolumeTransfers:
@@ -116,26 +124,70 @@ class VolumeTransfers:
         Raises:
             DrayError: The volume is as it was, unless the message says otherwise.
         """
+
+        async def stage(location: _VolumeLocation, staging: str) -> None:
+            async with _run_worker("stage", location, staging) as process:
+                await _write_worker_stdin(process, archive)
+
+        await self._replace_volume(target, cluster_id, stage)
+
+    async def locate_data(self, project: str, name: str) -> str:
+        """Return the directory of a project's volume, or of a bind mount: `name` is its path.
+
+        Raises:
+            NotFound: There is none.
+            FailedPrecondition: Its files cannot be read directly.
+        """
+        if name.startswith("/"):
+            return await asyncio.to_thread(resolve_bind_directory, name)
+        await self.check_project_owns_volume(VolumeTarget("", name, project))
+        return (await self._locate_volume(name)).directory
+
+    async def replace_data(
+        self,
+        target: VolumeTarget,
+        cluster_id: ClusterId,
+        fill: Callable[[str, str], Awaitable[None]],
+    ) -> None:
+        """Like `replace`, but also for a bind mount's path, and with files from `fill`.
+
+        `fill` gets the present directory and the new one, which it must create and flush to disk.
+        """
+
+        async def stage(location: _VolumeLocation, staging: str) -> None:
+            await fill(location.directory, staging)
+
+        if not target.name.startswith("/"):
+            await self._replace_volume(target, cluster_id, stage)
+            return
+        with self.lock(target.name, is_exclusive=True):
+            directory = await asyncio.to_thread(ensure_replaceable_directory, target.name)
+            await self._replace_files(target.name, _VolumeLocation(directory), stage)
+
+    async def _replace_volume(
+        self, target: VolumeTarget, cluster_id: ClusterId, stage: _Stage
+    ) -> None:
         with self.lock(target.name, is_exclusive=True):
             is_created = await self._ensure_volume(target, cluster_id)
             try:
-                await self._replace_files(target.name, archive)
+                location = await self._locate_volume(target.name)
+                await self._replace_files(target.name, location, stage)
             except BaseException as error:
                 # An empty volume would look like lost data.
-                if is_created and not isinstance(error, asyncio.CancelledError):
-                    with contextlib.suppress(DrayError):
-                        await self._runtime.remove_volume(target.name)
+                if is_created:
+                    is_cancelled = isinstance(error, asyncio.CancelledError)
+                    with contextlib.suppress(DrayError, TimeoutError):
+                        async with asyncio.timeout(_CANCELLED_TIMEOUT_S if is_cancelled else None):
+                            await self._runtime.remove_volume(target.name)
                 raise
 
-    async def _replace_files(self, name: str, archive: AsyncIterator[bytes]) -> None:
-        location = await self._locate_volume(name)
-        await self._check_unused(name)
+    async def _replace_files(self, name: str, location: _VolumeLocation, stage: _Stage) -> None:
+        await self.check_unused(name)
         await self._remove_staging_directories(location)
         staging, is_staged = new_staging_path(location.directory), False
         try:
-            async with _run_worker("stage", location, staging) as process:
-                await _write_worker_stdin(process, archive)
-            await self._check_unused(name)
+            await stage(location, staging)
+            await self.check_unused(name)
             is_staged = True
             async with _run_worker("swap", location, staging):
                 pass
@@ -207,12 +259,28 @@ class VolumeTransfers:
         return _VolumeLocation(directory, parse_userns_offset(mountpoint))
 
     async def _list_mounting_containers(self, name: str) -> tuple[str, ...]:
+        if name.startswith("/"):
+            directory = await asyncio.to_thread(os.path.realpath, name)
+            users = await list_directory_users(self._runtime, directory, writers_only=False)
+            return tuple(user.name for user in users)
         volumes = (await self._runtime.list_storage(with_sizes=False)).volumes
         return next((volume.users for volume in volumes if volume.name == name), ())
 
-    async def _check_unused(self, name: str) -> None:
+    async def check_unused(self, name: str) -> None:
+        """Raise `FailedPrecondition` if a container mounts a volume or a directory."""
         if users := await self._list_mounting_containers(name):
             raise FailedPrecondition(f"{', '.join(users)} uses volume {name}", hint="stop it first")
+
+
+async def remove_directory(path: str) -> None:
+    """Remove a directory with all its files, if it exists.
+
+    Raises:
+        DrayError: Some are left.
+    """
+    if await asyncio.to_thread(os.path.lexists, path):
+        async with _run_worker("remove", _VolumeLocation(path)):
+            pass
 
 
 @contextlib.asynccontextmanager

@@ -59,6 +59,8 @@ def main(action: str, directory: str, uid: str, gid: str, staging: str = "") -> 
                 unpack_and_verify(sys.stdin.buffer, directory, staging, offset)
             case "swap":
                 swap_directories(directory, staging)
+            case "remove":
+                remove_tree(directory)
             case _:
                 assert action == "sweep"
                 for leftover in list_staging_directories(directory):

@@ -735,10 +735,13 @@ class BackupJob(_message.Message):
     RESTORE_FIELD_NUMBER: _builtins.int
     VERIFY_FIELD_NUMBER: _builtins.int
     EXPIRE_FIELD_NUMBER: _builtins.int
+    NODE_NAME_FIELD_NUMBER: _builtins.int
     url: _builtins.str
     """The repository."""
     is_tunneled: _builtins.bool
     """The repository is on another node, and is reached by `TunnelData` on this relay."""
+    node_name: _builtins.str
+    """The name of the node that runs it, which snapshots record."""
     @_builtins.property
     def credentials(self) -> Global___BackupCredentials:
         """Its secrets. The passphrase is that of nodes, except with `setup`."""
@@ -784,10 +787,11 @@ class BackupJob(_message.Message):
         restore: Global___VolumeRestoreJob | None = ...,
         verify: Global___VerificationJob | None = ...,
         expire: Global___ExpiryJob | None = ...,
+        node_name: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["back_up", b"back_up", "credentials", b"credentials", "expire", b"expire", "query", b"query", "restore", b"restore", "setup", b"setup", "store", b"store", "verify", b"verify"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["back_up", b"back_up", "credentials", b"credentials", "expire", b"expire", "is_tunneled", b"is_tunneled", "query", b"query", "restore", b"restore", "setup", b"setup", "store", b"store", "url", b"url", "verify", b"verify"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["back_up", b"back_up", "credentials", b"credentials", "expire", b"expire", "is_tunneled", b"is_tunneled", "node_name", b"node_name", "query", b"query", "restore", b"restore", "setup", b"setup", "store", b"store", "url", b"url", "verify", b"verify"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -847,7 +851,7 @@ class BackupReport(_message.Message):
     """One sentence on the result of a setup or a verification."""
     @_builtins.property
     def progress(self) -> Global___TransferProgress:
-        """How far it is; sent at least every 10 s."""
+        """How far it is; sent every second."""
 
     @_builtins.property
     def snapshots(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredSnapshot]:

@@ -18,6 +18,7 @@ import grpc
 from dray.addresses import HostPort
 from dray.api.v1 import node_pb2, node_pb2_grpc, stream_pb2
 from dray.clock import Clock
+from dray.cluster.backup_jobs import BackupJob, RepositoryDirectory
 from dray.cluster.node_messages import MembersQuery, OpenRelay
 from dray.convert import CHUNK_BYTES_MAX, error_to_proto, from_proto, to_proto
 from dray.daemon.log import Logger
@@ -35,12 +36,15 @@ from dray.node.agent.agent import Agent
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.disk.disk_format import Identity
 from dray.node.agent.logs import LogReader
+from dray.node.agent.session.backup_relay import BackupRelay
 from dray.node.agent.session.image_fetch import prefetch_image
 from dray.node.agent.session.image_queries import export_image, inspect_images
 from dray.node.agent.session.port_forward import connect_to_container_port
 from dray.node.agent.session.reports import to_pull_progress_message
 from dray.node.agent.session.storage import remove_storage, split_storage_listing
 from dray.node.agent.session.stream import LeaderConnection
+from dray.node.backups.jobs import BackupJobs
+from dray.node.backups.tunnel import serve_repository
 from dray.node.certificate.files import CertificateStore
 from dray.node.dns.service import NodeDns
 from dray.node.interfaces import Discovery
@@ -114,6 +118,7 @@ class RelayDependencies:
         self.clock = clock
         self.log = log
         self.volume_transfers = VolumeTransfers(runtime, log)
+        self.backup_jobs = BackupJobs(agent, runtime, self.volume_transfers, clock, log)
 
 
 class RelayServer:
@@ -139,6 +144,7 @@ class RelayServer:
     async def run(self) -> None:
         """Serve relays until cancelled."""
         async with asyncio.TaskGroup() as group:
+            group.create_task(self._parts.backup_jobs.run(), name="backup clean-up")
             while True:
                 message, address = await self._pending_relays.get()
                 if self._active_count >= CONCURRENT_RELAYS_MAX:
@@ -248,6 +254,15 @@ class _Relay:
             case OpenRelay(usage=UsageQuery() as asked_usage):
                 history = self._parts.usage_history.query_history(asked_usage)
                 await self._send(usage=to_proto(history, node_pb2.UsageHistory))
+            case OpenRelay(backup=BackupJob() as job):
+                parts = self._parts
+                relay = BackupRelay(self._call, parts.backup_jobs, parts.agent.data_directory)
+                await self._run_until_closed(relay.run_job(job), relay.read_input())
+            case OpenRelay(serve_repository=RepositoryDirectory() as repository):
+                async with serve_repository(repository.path) as (reader, writer):
+                    await self._run_until_closed(
+                        self._forward_socket_output(reader), self._forward_socket_input(writer)
+                    )
             case _:
                 raise Unimplemented(
                     "this node's version of dray does not support this request",

@@ -12,13 +12,25 @@ from dray.model import ContainerSpec, Hook
 from dray.node.runtime.core.output_tail import format_output_tail
 from dray.node.runtime.interface import ExecRequest, Runtime
 
-__all__ = ["HOOK_OUTPUT_BYTES_MAX", "run_hook", "stop_gracefully"]
+__all__ = ["HOOK_OUTPUT_BYTES_MAX", "execute_hook", "run_hook", "stop_gracefully"]
 
 HOOK_OUTPUT_BYTES_MAX: Final = 300  # the end of a failed hook's output that its reason shows
 
 
 async def run_hook(runtime: Runtime, container_id: str, hook: Hook) -> str:
-    """Run a hook; return how it failed, or an empty string."""
+    """Run a lifecycle hook; return how it failed, or an empty string."""
+    try:
+        return await execute_hook(runtime, container_id, hook)
+    except NotFound:
+        return ""  # the container has exited, which the next step reports
+
+
+async def execute_hook(runtime: Runtime, container_id: str, hook: Hook) -> str:
+    """Run a hook; return how it failed, or an empty string.
+
+    Raises:
+        NotFound: The container does not run.
+    """
     request = ExecRequest(
         hook.command,
         user=hook.user,
@@ -27,13 +39,10 @@ async def run_hook(runtime: Runtime, container_id: str, hook: Hook) -> str:
         privileged=hook.privileged,
     )
     output = b""
-    try:
-        async with runtime.exec(container_id, request) as session:
-            async for _, data in session.output():
-                output = (output + data)[-HOOK_OUTPUT_BYTES_MAX:]
-            status = await session.exit_code()
-    except NotFound:
-        return ""  # the container has exited, which the next step reports
+    async with runtime.exec(container_id, request) as session:
+        async for _, data in session.output():
+            output = (output + data)[-HOOK_OUTPUT_BYTES_MAX:]
+        status = await session.exit_code()
     if status == 0:
         return ""
     tail = format_output_tail(output)

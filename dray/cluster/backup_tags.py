@@ -1,0 +1,36 @@
+"""Defines the tags of dray's restic snapshots. They are a stored format: users select by them."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable
+from typing import Final
+from urllib.parse import quote, unquote
+
+__all__ = ["DRAY_TAG", "SnapshotKind", "format_size_tag", "format_tags", "parse_tags"]
+
+DRAY_TAG: Final = "dray"
+
+
+class SnapshotKind(enum.StrEnum):
+    """The values of the tag `kind`."""
+
+    VOLUME = "volume"
+    BEFORE_RESTORE = "before-restore"
+    CLUSTER = "cluster"
+
+
+def format_tags(**values: object) -> tuple[str, ...]:
+    """Return `dray` and one `NAME=VALUE` for each value. Commas would separate restic's tags."""
+    quoted = {name: quote(str(value), safe="/:") for name, value in values.items()}
+    return (DRAY_TAG, *(f"{name}={text.replace('~', '%7E')}" for name, text in quoted.items()))
+
+
+def format_size_tag(size_bytes: int) -> str:
+    """Return the tag with the size of a snapshot's files, which restic 0.14 does not record."""
+    return f"size={size_bytes}"
+
+
+def parse_tags(tags: Iterable[str]) -> dict[str, str]:
+    """Return the values of tags by name."""
+    return {name: unquote(value) for name, _, value in (tag.partition("=") for tag in tags)}

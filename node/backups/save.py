@@ -1,0 +1,153 @@
+"""Backs up volumes: runs the hooks, captures the files at one moment, and uploads them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import AsyncIterator, Sequence
+from typing import Final
+
+from dray.cluster.backup_jobs import (
+    BackupHook,
+    BackupReport,
+    BackupSource,
+    SavedSnapshot,
+    StoredSnapshot,
+    VolumeBackupJob,
+)
+from dray.cluster.backup_tags import format_size_tag
+from dray.errors import DrayError, FailedPrecondition, NotFound
+from dray.node.agent.tasks.hooks import execute_hook
+from dray.node.backups.context import JobContext
+from dray.node.volumes.capture import CaptureSource, capture_directories
+
+__all__ = ["back_up_volumes"]
+
+_CANCELLED_HOOKS_TIMEOUT_S: Final = 10.0  # the daemon may be stopping
+
+
+async def back_up_volumes(context: JobContext, job: VolumeBackupJob) -> None:
+    """Make one snapshot of each source, all with the same time, and report each.
+
+    Raises:
+        DrayError: It failed. Snapshots that were reported before are complete.
+    """
+    async with contextlib.AsyncExitStack() as stack:
+        directories: dict[BackupSource, str] = {}
+        for source in job.sources:
+            stack.enter_context(context.volumes.lock(source.name))
+            if directory := await _locate_source(context, job, source):
+                directories[source] = directory
+        if not directories:
+            return
+        # A target that cannot be reached is no reason to run hooks or to pause a container.
+        await context.repository.list_snapshots(next(iter(directories)).tags)
+        if not job.pause_s:
+            async with _run_hooks_around(context, job):
+                now_s = context.clock.unix_s()
+                for source, directory in directories.items():
+                    await _upload(context, source, directory, unix_s=now_s)
+            return
+        copies = {
+            source: CaptureSource(
+                directory,
+                f"{await stack.enter_async_context(context.scratch.create(directory))}/data",
+            )
+            for source, directory in directories.items()
+        }
+        async with _run_hooks_around(context, job):
+            result = await capture_directories(
+                list(copies.values()),
+                runtime=context.runtime,
+                pauses=context.agent.pauses,
+                clock=context.clock,
+                pause_timeout_s=job.pause_s,
+                on_progress=context.begin_step("copying"),
+            )
+            now_s = context.clock.unix_s()
+        size_bytes = result.size_bytes if len(copies) == 1 else None
+        for source, copy in copies.items():
+            await _upload(
+                context, source, copy.directory, now_s, copy.copy, result.paused_s, size_bytes
+            )
+
+
+async def _locate_source(context: JobContext, job: VolumeBackupJob, source: BackupSource) -> str:
+    """Return a source's directory; empty: there is nothing to save before a restore."""
+    try:
+        directory = await context.volumes.locate_data(job.project, source.name)
+    except NotFound:
+        if job.is_unused:
+            return ""
+        raise
+    if job.is_unused:
+        await context.volumes.check_unused(source.name)
+        return directory if await asyncio.to_thread(_has_entries, directory) else ""
+    return directory
+
+
+def _has_entries(directory: str) -> bool:
+    try:
+        with os.scandir(directory) as entries:
+            return any(True for _ in entries)
+    except OSError:  # restic says what is wrong
+        return True
+
+
+async def _upload(
+    context: JobContext,
+    source: BackupSource,
+    directory: str,
+    unix_s: float,
+    copy: str = "",
+    paused_s: float = 0.0,
+    size_bytes: int | None = None,
+) -> None:
+    """Store the copy of a directory, or the directory itself, and report the snapshot."""
+    tags = source.tags if size_bytes is None else (*source.tags, format_size_tag(size_bytes))
+    summary = await context.repository.back_up(
+        copy or directory,
+        tags=tags,
+        host=context.node_name,
+        unix_s=unix_s,
+        on_progress=context.begin_step("uploading"),
+        may_change=not copy,
+    )
+    tags = (*source.tags, format_size_tag(summary.size_bytes))
+    snapshot = StoredSnapshot(summary.snapshot_id, unix_s, context.node_name, tags)
+    warning = await context.describe_shared_disk(directory)
+    saved = SavedSnapshot(source.name, snapshot, summary.added_bytes, paused_s, warning)
+    await context.send(BackupReport(saved=saved))
+
+
+@contextlib.asynccontextmanager
+async def _run_hooks_around(context: JobContext, job: VolumeBackupJob) -> AsyncIterator[None]:
+    """Run the `before` hooks, the block, and in any case the `after` hooks, which may undo them."""
+    try:
+        await _run_hooks(context, "before", job.before)
+        yield
+    except BaseException as error:
+        is_cancelled = isinstance(error, asyncio.CancelledError)
+        with contextlib.suppress(DrayError, TimeoutError):  # the first failure is the cause
+            async with asyncio.timeout(_CANCELLED_HOOKS_TIMEOUT_S if is_cancelled else None):
+                await _run_hooks(context, "after", job.after)
+        raise
+    await _run_hooks(context, "after", job.after)
+
+
+async def _run_hooks(context: JobContext, name: str, hooks: Sequence[BackupHook]) -> None:
+    for hook in hooks:
+        context.begin_step(f"running the {name} hook")
+        container_id = context.agent.container_ids.get(hook.task_id)
+        try:
+            if container_id is None:
+                raise NotFound("no container")
+            async with asyncio.timeout(hook.timeout_s):
+                failure = await execute_hook(context.runtime, container_id, hook.hook)
+        except NotFound:
+            failure = "could not run: its container is not running"
+        except TimeoutError:
+            failure = f"did not finish within {hook.timeout_s:g} s, and may still run"
+        if failure:
+            raise FailedPrecondition(f"the {name} hook {failure}")
