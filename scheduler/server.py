@@ -44,7 +44,6 @@ from dray.scheduler.api.context import ApiEnvironment
 from dray.scheduler.api.core.sealing import NO_SEALER, Sealer, read_keys
 from dray.scheduler.api.managers import ManagerService, compare_generations
 from dray.scheduler.api.service import SERVICE_NAME, ClusterService
-from dray.scheduler.api.syncs import SyncHandlers
 from dray.scheduler.backups.daily import BackupConfig, DailyBackups
 from dray.scheduler.gc_tuning import unfreeze_all
 from dray.scheduler.ingress.certificates import CertificateIssuer as IngressCertificates
@@ -140,7 +139,7 @@ class Server:
         self._started_unix_s = self._clock.unix_s()
         self._etcd_clients: weakref.WeakSet[EtcdStore] = weakref.WeakSet()
         self._etcd_tls: Tls | None = None  # the current client certificate for etcd
-        self._syncs: SyncHandlers | None = None  # once the API is served
+        self._api: ClusterService | None = None  # once it is served
         self._generation_checker: GenerationChecker | None = None  # only with a managed etcd
 
     async def run(self) -> None:
@@ -395,10 +394,11 @@ class Server:
             (lambda: fetch_current_members_status(parts.store, settings.etcd[0].address))
             if runs_store
             else None,
+            settings.data_dir,
         )
         api = ClusterService(environment, channel_to)
         api.add_to(bound.server)
-        self._syncs = api.syncs
+        self._api = api
         parts.nodes.add_to(bound.server, callers)
         if self._generation_checker is not None:
             ManagerService(
@@ -548,6 +548,8 @@ class Server:
         self._add_rebalancing(supervisor, parts, term)
         self._add_ingress(supervisor, parts, term, streams)
         self._add_syncs(supervisor, term)
+        assert self._api is not None
+        supervisor.add("volume backups", partial(self._api.backups.run_schedule, term.fence))
         self._add_store_maintenance(supervisor, parts, term)
         loading = asyncio.create_task(asyncio.to_thread(_import_numpy), name="load arrays")
         try:
@@ -561,9 +563,9 @@ class Server:
 
     def _add_syncs(self, supervisor: LoopSupervisor, term: LeaderTerm) -> None:
         """Add the leader's loop that deploys from git."""
-        assert self._syncs is not None
+        assert self._api is not None
         directory, hosts = self._settings.data_dir / "sync-repositories", self._settings.sync_hosts
-        context = SyncContext(self._syncs, term.fence, directory, hosts.split())
+        context = SyncContext(self._api.syncs, term.fence, directory, hosts.split())
         supervisor.add("syncs", lambda: run_syncs(context))
 
     def _add_webhooks(self, supervisor: LoopSupervisor) -> None:
@@ -571,8 +573,10 @@ class Server:
         if (address := self._settings.sync_webhook_listen) is not None:
             from dray.scheduler.sync.webhooks import WebhookServer
 
-            assert self._syncs is not None
-            supervisor.add("webhooks", partial(WebhookServer(self._syncs.environment).run, address))
+            assert self._api is not None
+            supervisor.add(
+                "webhooks", partial(WebhookServer(self._api.syncs.environment).run, address)
+            )
 
     def _add_store_maintenance(
         self, supervisor: LoopSupervisor, parts: _Components, term: LeaderTerm

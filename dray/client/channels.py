@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import itertools
 import random
-from collections.abc import AsyncIterator, Callable, Sequence, Set
+from collections.abc import AsyncGenerator, Callable, Sequence, Set
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
@@ -223,7 +223,7 @@ class Channels:
         request: Message,
         reply_type: type[ReplyT],
         timeout_s: float | None = None,
-    ) -> AsyncIterator[ReplyT]:
+    ) -> AsyncGenerator[ReplyT, None]:
         """Yield the replies of a server-streaming call to one scheduler, without retries.
 
         Raises:

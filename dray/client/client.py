@@ -16,15 +16,14 @@ import dataclasses
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from google.protobuf.message import Message
-
 from dray import views
 from dray.api.v1 import cluster_pb2, node_pb2, spec_pb2, state_pb2, types_pb2
+from dray.client.backups import BackupCalls
 from dray.client.large import ChunkedProjectCalls, split_into_apply_requests
-from dray.client.streams import StreamCalls
+from dray.client.unary import Write
 from dray.convert import PAGE_ITEMS_MAX, from_proto, to_proto
 from dray.errors import DrayError, ErrorCode, InvalidCompose, ResourceExhausted
-from dray.names import RequestId, TaskId, id_bytes
+from dray.names import TaskId, id_bytes
 
 if TYPE_CHECKING:
     from dray.model import (
@@ -46,27 +45,10 @@ _PREFETCH_SEND_DELAY_S: Final = 0.001  # lets a request go out before decoding b
 _V = TypeVar("_V")
 
 
-@dataclasses.dataclass(frozen=True, slots=True)
-class Write:
-    """Options of a write: idempotency key, optimistic concurrency and dry run.
-
-    Attributes:
-        request_id: Idempotency key, the same for every retry, also from another process; None: a
-            new one, which covers the client's own retries.
-        if_revision: Apply only if the object still has this revision; 0: it must not exist; None:
-            unconditionally.
-        dry_run: Check and plan, change nothing.
-    """
-
-    request_id: RequestId | None = None
-    if_revision: int | None = None
-    dry_run: bool = False
-
-
 _DEFAULT_WRITE: Final = Write()
 
 
-class Client(StreamCalls, ChunkedProjectCalls):
+class Client(BackupCalls, ChunkedProjectCalls):
     """A client of one cluster.
 
     Use it from one event loop. Close it with `close`, or use it as a context manager.
@@ -852,33 +834,6 @@ class Client(StreamCalls, ChunkedProjectCalls):
         return await self._call_and_decode(request, views.ExplainDnsResponse)
 
     # --- internals ---
-
-    async def _call_and_decode(
-        self, request: Any, reply_class: type[_V], *, is_write: bool = False
-    ) -> _V:
-        """Make the RPC named after the request's type, and convert the reply."""
-        return from_proto(await self._call_raw(request, is_write=is_write), reply_class)
-
-    async def _call_raw(self, request: Any, *, is_write: bool = False) -> Any:
-        """Make one RPC and return the raw reply, after checking its header."""
-        request.header.CopyFrom(self.header())
-        method = request.DESCRIPTOR.name.removesuffix("Request")
-        reply_type: type[Message] = getattr(cluster_pb2, f"{method}Response")
-        message: Any = await self.channels.unary(method, request, reply_type, is_write=is_write)
-        if message.HasField("header"):
-            self.note(from_proto(message.header, views.ResponseHeader))
-        return message
-
-    async def _call_write(self, request: Any, write: Write, reply_class: type[_V]) -> _V:
-        request.write.CopyFrom(self._encode_write_options(write))
-        return await self._call_and_decode(request, reply_class, is_write=True)
-
-    def _encode_write_options(self, write: Write) -> types_pb2.WriteOptions:
-        return types_pb2.WriteOptions(
-            request_id=id_bytes(write.request_id or self.ids.new()),
-            if_revision=write.if_revision,
-            dry_run=write.dry_run,
-        )
 
     async def _list_with_retries(self, request: Any, reply_class: type[_V], items: str) -> _V:
         """Return all pages of a list as one reply; start over if its revision is compacted."""

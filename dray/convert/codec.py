@@ -27,7 +27,15 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 
 from dray import views
 from dray.addresses import HostPort
-from dray.api.v1 import backup_pb2, cluster_pb2, node_pb2, spec_pb2, state_pb2, stream_pb2, types_pb2
+from dray.api.v1 import (
+    backup_pb2,
+    cluster_pb2,
+    node_pb2,
+    spec_pb2,
+    state_pb2,
+    stream_pb2,
+    types_pb2,
+)
 from dray.convert import fields
 from dray.convert.fields import ConversionError, FieldConverter
 from dray.errors import InvalidRequest

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from dray.clock import Clock
@@ -57,6 +58,7 @@ class ApiEnvironment:
         etcd_client_chain: Returns this host's etcd client certificate chain, PEM; empty: none.
         etcd_members_status: Returns the status of etcd's current members; None: the settings list
             them.
+        scratch_directory: Where this scheduler may write temporary files; None: nowhere.
     """
 
     scheduler_id: SchedulerId
@@ -79,6 +81,7 @@ class ApiEnvironment:
     remove_etcd_member: Callable[[str], Awaitable[object]] | None = None
     etcd_client_chain: Callable[[], bytes] = bytes
     etcd_members_status: Callable[[], Awaitable[StoreStatus]] | None = None
+    scratch_directory: Path | None = None
 
     async def store_status(self) -> StoreStatus:
         """Return the status of every etcd server, including those that do not respond."""

@@ -38,12 +38,14 @@ _PROJECT_BY_TYPE: Final[Mapping[str, Callable[[Any], str]]] = {
     "PendingExplanation": lambda pending: pending.slots[0].project if pending.slots else "",
     "RouteStatus": lambda route: route.service.project,
     "StoredVolume": lambda volume: volume.project,
+    "ProtectedVolume": lambda volume: volume.project,
     "SlotUsage": lambda usage: usage.slot.project,
     "DnsEndpoint": lambda entry: entry.endpoint.slot.project,
 }
 # Fields for the cluster's operators, which can mention any project.
 _OPERATOR_FIELDS_BY_TYPE: Final[Mapping[str, tuple[str, ...]]] = {
     "GetStatusResponse": ("problems", "orphans", "last_round"),
+    "BackupTarget": ("spec", "volume_count", "cluster_backups", "problem"),
     "StorageAnswer": ("build_cache_bytes",),
     "StoredImage": ("containers", "shared_bytes"),
 }

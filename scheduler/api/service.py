@@ -13,6 +13,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from dray.api.v1 import cluster_pb2
 from dray.scheduler.api.admission import MembershipHandlers
+from dray.scheduler.api.backups.service import BackupService
 from dray.scheduler.api.ca_handlers import CaHandlers
 from dray.scheduler.api.calls import ChannelFactory, RpcMiddleware, UnaryRpc, send_response_headers
 from dray.scheduler.api.certificate_renewal import renew_ingress_certificates
@@ -69,12 +70,14 @@ class ClusterService:
             environment, states, self._middleware, reads, writes, self._stream_handlers
         )
         self.syncs = SyncHandlers(environment, states, writes, deployer)
+        self.backups = BackupService(environment, states, writes, self._stream_handlers)
         self._unary_rpcs = (
             UnaryRpc("ApplyCompose", partial(apply_compose, deployer), authorizes_project=True),
             UnaryRpc("GetProject", self._large_projects.get_project, prefers_leader=True),
             UnaryRpc("GetIngress", IngressHandler(states).get_ingress, prefers_leader=True),
             *_state_rpcs(reads, writes),
             *_sync_rpcs(self.syncs),
+            *self.backups.unary_rpcs,
             *_diagnostic_rpcs(environment, states, previews),
             *_membership_rpcs(admission),
             *DeployKeyHandlers(environment, states, writes).list_rpcs(),
@@ -104,6 +107,7 @@ class ClusterService:
             "InspectImages": streams.inspect_images,
             "ListStorage": streams.list_storage,
             "RemoveStorage": streams.remove_storage,
+            **self.backups.stream_handlers,
         }
         handlers = {name: self._build_handler(name, serve) for name, serve in behaviours.items()}
         generic = grpc.method_handlers_generic_handler(SERVICE_NAME, handlers)

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from dray.model import StoreRevision
 from dray.scheduler.api.core.events import EventDraft, event_puts
 from dray.scheduler.planning.round.transactions import fences_of, operation_batches
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.scheduler.store.interface import Compare, Operation, Store
+from dray.scheduler.store.interface import Committed, Compare, Operation, Store
 
 __all__ = ["commit_with_events"]
 
@@ -19,7 +20,7 @@ async def commit_with_events(
     now_unix_s: float,
     operations: Sequence[Operation],
     drafts: Sequence[EventDraft],
-) -> None:
+) -> StoreRevision | None:
     """Commit writes and events in batches; a batch that conflicts is dropped.
 
     Args:
@@ -29,6 +30,9 @@ async def commit_with_events(
         now_unix_s: Time of the events.
         operations: The writes.
         drafts: The events.
+
+    Returns:
+        The revision of the last batch; None: it was dropped, or there was none.
     """
     events = event_puts(
         snapshot.events,
@@ -36,5 +40,9 @@ async def commit_with_events(
         now_unix_s=now_unix_s,
         events_max=snapshot.cluster.limits.events_max,
     )
+    revision = None
     for batch in operation_batches((*operations, *events)):
-        await store.commit(batch.build_txn(fences_of(snapshot, fence), snapshot.mod_revisions))
+        txn = batch.build_txn(fences_of(snapshot, fence), snapshot.mod_revisions)
+        outcome = await store.commit(txn)
+        revision = outcome.revision if isinstance(outcome, Committed) else None
+    return revision

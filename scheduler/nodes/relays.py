@@ -14,8 +14,9 @@ from typing import Any, Final
 
 import grpc
 
-from dray.api.v1 import node_pb2, stream_pb2
+from dray.api.v1 import backup_pb2, node_pb2, stream_pb2
 from dray.clock import Clock
+from dray.cluster.backup_jobs import BackupReport, TunnelData
 from dray.cluster.node_messages import OpenRelay, PullProgress
 from dray.convert import error_from_proto, from_proto, to_proto
 from dray.errors import PermissionDenied, ResourceExhausted, Unavailable
@@ -97,6 +98,9 @@ class NodeRelay:
         """Send something to the node; see `api.core.interfaces.Relay`."""
         if isinstance(message, bytes):
             await self._write(node_pb2.RelayResponse(archive=message))
+        elif isinstance(message, TunnelData):
+            tunnel = to_proto(message, backup_pb2.TunnelData)
+            await self._write(node_pb2.RelayResponse(tunnel=tunnel))
         else:
             exec_input = to_proto(message, stream_pb2.ExecInput)
             await self._write(node_pb2.RelayResponse(exec_input=exec_input))
@@ -227,5 +231,9 @@ def _decode_output(kind: str | None, request: node_pb2.RelayRequest) -> RelayOut
             return from_proto(request.removed, StorageRemoved, name="removed")
         case "usage":
             return from_proto(request.usage, UsageHistory, name="usage")
+        case "backup":
+            return from_proto(request.backup, BackupReport, name="backup")
+        case "tunnel":
+            return from_proto(request.tunnel, TunnelData, name="tunnel")
         case _:
             return None

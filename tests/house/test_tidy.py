@@ -15,7 +15,11 @@ MODULE_LINES_MAX: Final = (
 )
 # Functions that may catch everything: who calls them goes on without what failed, and says so.
 SUPERVISORS: Final = frozenset(
-    {("scheduler/planning/catch.py", "call_catching_errors"), ("scheduler/sync/worker.py", "run")}
+    {
+        ("scheduler/planning/catch.py", "call_catching_errors"),
+        ("scheduler/sync/worker.py", "run"),
+        ("scheduler/volume_backups/loop.py", "_execute"),
+    }
 )
 BROAD: Final = frozenset({"Exception", "BaseException"})
 

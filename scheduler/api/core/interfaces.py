@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Protocol, TypeAlias
 
 from dray.addresses import HostPort
+from dray.cluster.backup_jobs import BackupReport, TunnelData
 from dray.cluster.node_messages import OpenRelay, PullProgress
 from dray.model import (
     AttemptReport,
@@ -144,7 +145,7 @@ class Leadership(Protocol):
 
 # --- relays ---
 
-RelayInput: TypeAlias = ExecInput | bytes
+RelayInput: TypeAlias = ExecInput | TunnelData | bytes
 """What goes to the node: input of a command, or a piece of a tar archive or a connection."""
 
 RelayOutput: TypeAlias = (
@@ -158,6 +159,8 @@ RelayOutput: TypeAlias = (
     | StorageAnswer
     | StorageRemoved
     | UsageHistory
+    | BackupReport
+    | TunnelData
     | bytes
 )
 """What comes from the node; bytes are a piece of a tar archive, or of a connection."""

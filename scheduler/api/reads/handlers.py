@@ -48,6 +48,7 @@ from dray.scheduler.api.reads.paging import Page, Paginator
 from dray.scheduler.ingress.core.status import certificate_warnings
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.reconcile.damage import describe_corrupt_record
+from dray.scheduler.volume_backups.core.status import list_backup_problems
 from dray.views import (
     DiffRevisionsResponse,
     GetClusterInfoResponse,
@@ -350,12 +351,12 @@ class ReadHandlers:
 
 
 def _cluster_problems(state: ClusterState) -> tuple[str, ...]:
-    """Return the records, projects and nodes that are skipped because of errors."""
+    """Return the records, projects and nodes that are skipped, and the backups that fail."""
     damaged = (
         describe_corrupt_record(state.snapshot, key) for key in sorted(state.snapshot.damaged)
     )
     others = state.leader_state.problems if state.leader_state else ()
-    return tuple(islice(chain(damaged, others), PROBLEMS_MAX))
+    return tuple(islice(chain(damaged, others, list_backup_problems(state.snapshot)), PROBLEMS_MAX))
 
 
 def _leader_status(leader: LeaderInfo | None) -> LeaderStatus | None:

@@ -116,47 +116,47 @@ class StreamHandlers:
 
     async def stream_logs(self, request: Any, context: Any) -> AsyncIterator[Any]:
         """Stream log lines."""
-        async for reply in self._serve_server_stream(
+        async for reply in self.serve_server_stream(
             "StreamLogs", request, context, self._log_replies
         ):
             yield reply
 
     async def copy_from_task(self, request: Any, context: Any) -> AsyncIterator[Any]:
         """Stream a path of a container as a tar archive."""
-        async for reply in self._serve_server_stream(
+        async for reply in self.serve_server_stream(
             "CopyFromTask", request, context, self._copy_from_task_replies
         ):
             yield reply
 
     async def fetch_image(self, request: Any, context: Any) -> AsyncIterator[Any]:
         """Have a node pull an image, and stream its progress."""
-        async for reply in self._serve_server_stream(
+        async for reply in self.serve_server_stream(
             "FetchImage", request, context, self.fetch_image_as_leader
         ):
             yield reply
 
     async def inspect_images(self, request: Any, context: Any) -> AsyncIterator[Any]:
         """Have a node look images up, and stream what it finds."""
-        async for reply in self._serve_server_stream(
+        async for reply in self.serve_server_stream(
             "InspectImages", request, context, self.inspect_images_as_leader
         ):
             yield reply
 
     async def list_storage(self, request: Any, context: Any) -> AsyncIterator[Any]:
         """Stream what a node's engine stores."""
-        async for reply in self._serve_server_stream(
+        async for reply in self.serve_server_stream(
             "ListStorage", request, context, self._list_storage_replies
         ):
             yield reply
 
     async def remove_storage(self, request: Any, context: Any) -> AsyncIterator[Any]:
         """Have a node remove images and volumes, and stream what became of each."""
-        async for reply in self._serve_server_stream(
+        async for reply in self.serve_server_stream(
             "RemoveStorage", request, context, self._remove_storage_replies
         ):
             yield reply
 
-    async def _serve_server_stream(
+    async def serve_server_stream(
         self,
         method: str,
         request: Any,
@@ -183,11 +183,10 @@ class StreamHandlers:
             yield to_proto(reply, cluster_pb2.StreamLogsResponse)
 
     async def _copy_from_task_replies(self, request: Any) -> AsyncIterator[Any]:
-        node_id, options = self._resolve_copy(request.options)
-        self._check_access(request, options)
+        source = self.resolve_copy_source(request)
         header = to_proto(self._response_header(), types_pb2.ResponseHeader)
         yield cluster_pb2.CopyFromTaskResponse(header=header)
-        async with self._environment.relays.open(node_id, OpenRelay(copy_from=options)) as relay:
+        async with self._environment.relays.open(*source) as relay:
             async for piece in relay.output():
                 if not isinstance(piece, bytes):
                     raise PeerMisbehaved("the node sent no archive")
@@ -408,13 +407,22 @@ class StreamHandlers:
 
     async def copy_to_task(self, requests: AsyncIterator[Any], context: Any) -> Any:
         """Unpack a tar archive in a container."""
-        return await self._receive_archive("CopyToTask", requests, context, self._copy_destination)
+        return await self._receive_archive(
+            "CopyToTask", requests, context, self.resolve_copy_destination
+        )
 
     async def load_image(self, requests: AsyncIterator[Any], context: Any) -> Any:
         """Give a node an image."""
         return await self._receive_archive("LoadImage", requests, context, self._image_destination)
 
-    def _copy_destination(self, opened: Any) -> tuple[NodeId, OpenRelay]:
+    def resolve_copy_source(self, request: Any) -> tuple[NodeId, OpenRelay]:
+        """Return the relay that reads what a request's `options` name, if its caller may."""
+        node_id, options = self._resolve_copy(request.options)
+        self._check_access(request, options)
+        return node_id, OpenRelay(copy_from=options)
+
+    def resolve_copy_destination(self, opened: Any) -> tuple[NodeId, OpenRelay]:
+        """Return the relay that writes what a request's `options` name, if its caller may."""
         node_id, options = self._resolve_copy(opened.options)
         if (volume := options.volume) is not None and volume.made is not None:
             # The node checks the label of an existing volume, but would create a missing one.

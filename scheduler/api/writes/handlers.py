@@ -54,6 +54,7 @@ from dray.scheduler.api.writes.core.volume_moves import move_volume
 from dray.scheduler.api.writes.core.volume_recovery import lost_volume_warnings, recover_volume
 from dray.scheduler.api.writes.leader_reports import with_leader_reports
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.volume_backups.core.status import list_missing_target_warnings
 from dray.views import Orphan, RemoveOrphansResponse, RunOptions
 
 __all__ = ["ApplyDrafter", "WriteHandlers", "request_id_of"]
@@ -127,11 +128,13 @@ class WriteHandlers:
             check_project(spec)
         for _ in range(_CONTENT_CONFLICT_ATTEMPTS_MAX):
             try:
-                return await self._store_contents_and_apply(
+                result = await self._store_contents_and_apply(
                     request, spec, intent, draft_apply or projects.apply_project, is_large=is_large
                 )
             except _ContentsChangedError:
                 continue  # compare with what is there now
+            notes = list_missing_target_warnings(result.state.snapshot, spec)
+            return dataclasses.replace(result, warnings=(*result.warnings, *notes))
         raise RevisionConflict(
             f"concurrent writes are changing the configs or secrets of project {spec.name}",
             hint="try again",

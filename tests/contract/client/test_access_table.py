@@ -36,12 +36,13 @@ TABLE = {
     "GetClusterInfo": f"{READERS} tenant other-tenant node other-node",
     "ListUsers": f"{USERS} {KEYS} node other-node",
     "RenewCertificate": f"{USERS} node other-node",
-    "GetStatus ListProjects GetTask ListNodes ListStorage GetIngress": (
+    "GetStatus ListProjects GetTask ListNodes ListStorage GetIngress ListBackupTargets": (
         f"{READERS} tenant other-tenant"
     ),
     "GetNode": f"{READERS} tenant other-tenant node",
     "ListTasks": f"{READERS} tenant node",
     "GetProject GetLargeProject GetService ListServices ListRevisions DiffRevisions ListJobs "
+    "ListProtectedVolumes "
     "ListSyncs ExplainService ExplainDns ListEvents Watch StreamLogs GetUsageHistory": (
         f"{READERS} tenant"
     ),
@@ -51,7 +52,8 @@ TABLE = {
     ),
     "ApplyCompose RestartServices RevertProject PromoteService RunService StopRun PauseSync "
     "RunSync RemoveSync Exec ForwardPort CopyToTask CopyFromTask LoadImage FetchImage "
-    "InspectImages MoveVolume RecoverVolume": WRITERS,
+    "InspectImages MoveVolume RecoverVolume CopyVolume ListBackups BackUpVolume RestoreVolume "
+    "VerifyBackup": WRITERS,
     "SetSync": "admin deployer tenant",
     "UpdateNode RemoveNode": f"{OPERATORS} admin-task node",
     "UpdateCluster RemoveOrphans UpdateRebalancing RotateGossipKey RenewIngressCertificates "
@@ -59,6 +61,7 @@ TABLE = {
     "CreateToken": "admin operator",
     "SetUser RemoveUser CreateDeployKey ListDeployKeys RemoveDeployKey GetAuthority "
     "ReplaceAuthority RetireAuthorities GetSecretsKeys RotateSecretsKey RetireSecretsKeys": "admin",
+    "SetBackupTarget RemoveBackupTarget BackUpCluster": "admin",
     "Join": "join-token",
     "ExchangeDeployKey": "key-before-login",
 }

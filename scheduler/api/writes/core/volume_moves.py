@@ -25,7 +25,13 @@ from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.interface import Compare, CompareField, Put
 from dray.views import MoveVolumeResponse
 
-__all__ = ["move_volume", "pin_draft", "services_using_volume", "volume_in_use_error"]
+__all__ = [
+    "check_placement",
+    "move_volume",
+    "pin_draft",
+    "services_using_volume",
+    "volume_in_use_error",
+]
 
 
 def services_using_volume(snapshot: Snapshot, project: str, volume: str) -> frozenset[ServiceKey]:
@@ -90,7 +96,8 @@ def move_volume(
             f"volume {volume} is not stored by a node's Docker Engine, so there is nothing to move"
         )
     using = services_using_volume(snapshot, project, volume)
-    _check_placement(snapshot, using, target, observed or {})  # before asking the user to stop them
+    # Before asking the user to stop them.
+    check_placement(snapshot, using, target, observed or {}, action="move")
     for assignment in snapshot.assignments.values():
         for task in assignment.tasks:
             if task.slot.service_key in using:
@@ -109,11 +116,13 @@ def move_volume(
     return pin_draft(snapshot, pin, MoveVolumeResponse())
 
 
-def _check_placement(
+def check_placement(
     snapshot: Snapshot,
     services: frozenset[ServiceKey],
     target: NodeRecord,
     observed: NodeObservations,
+    *,
+    action: str,
 ) -> None:
     """Refuse a node that a service's constraints, platforms or tolerations exclude.
 
@@ -131,7 +140,7 @@ def _check_placement(
             reason = "does not meet its placement constraints or tolerations"
         if reason:
             raise FailedPrecondition(
-                f"{key.project}/{key.service} could not start after the move: "
+                f"{key.project}/{key.service} could not start after the {action}: "
                 f"{target.name} {reason}",
                 hint="choose another node, or first change the node's labels or taints, or the "
                 "service's placement",

@@ -36,7 +36,7 @@ from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import could_expand_to
 from dray.views import RecoverVolumeResponse
 
-__all__ = ["lost_volume_warnings", "recover_volume"]
+__all__ = ["lost_volume_warnings", "recover_volume", "services_mounting"]
 
 _LISTED_VOLUMES_MAX: Final = 10  # volumes in one message
 
@@ -151,7 +151,7 @@ def _choose_copy(
         )
     assignment = snapshot.assignments.get(pin.node_id)
     if assignment is not None and not is_node_lost(snapshot, nodes, pin.node_id):
-        users = _services_using(snapshot, pin)
+        users = services_mounting(snapshot, VolumeKey(pin.project, pin.volume))
         for task in assignment.tasks:
             if task.slot.service_key in users:
                 raise volume_in_use_error(task.slot.service_key)
@@ -163,16 +163,16 @@ def _choose_copy(
     return pin_volume_to_node(snapshot, key, node_id, call.now_unix_s, is_made=not is_absent)
 
 
-def _services_using(snapshot: Snapshot, pin: VolumePin) -> set[ServiceKey]:
+def services_mounting(snapshot: Snapshot, mounted: VolumeKey) -> set[ServiceKey]:
     """Return the services that mount a volume or a path, also under a name with placeholders."""
-    record = snapshot.projects.get(pin.project)
+    record = snapshot.projects.get(mounted.project)
     names = {spec.key: spec.name for spec in record.spec.volumes} if record else {}
-    volume = pin.volume.partition("//")[0]  # the directory of one replica has its slot appended
-    return {*services_using_volume(snapshot, pin.project, volume)} | {
+    volume = mounted.volume.partition("//")[0]  # the directory of one replica has its slot appended
+    return {*services_using_volume(snapshot, mounted.project, volume)} | {
         key
         for key, service in snapshot.services.items()
-        if key.project == pin.project
+        if key.project == mounted.project
         for mount in service.spec.task.container.mounts
         if could_expand_to(names.get(mount.source, mount.source), volume)
-        or could_expand_to(f"{pin.project}_{mount.source}", volume)
+        or could_expand_to(f"{mounted.project}_{mount.source}", volume)
     }

@@ -1,0 +1,152 @@
+"""Implements the client's calls for backup targets, and for backups and copies of volumes.
+
+A long operation is a stream of progress and results. It has succeeded when the stream ends without
+an error, and closing the stream earlier cancels it. None is retried.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncGenerator
+from typing import Any, Final, TypeVar
+
+from dray import views
+from dray.api.v1 import backup_pb2, cluster_pb2
+from dray.client.streams import StreamCalls
+from dray.client.unary import UnaryCalls, Write
+from dray.convert import from_proto, to_proto
+
+__all__ = ["BackupCalls"]
+
+_V = TypeVar("_V")
+_DEFAULT_WRITE: Final = Write()
+
+
+class BackupCalls(StreamCalls, UnaryCalls):
+    """The backup calls of a client. A volume is named by its Compose key, Docker name or path."""
+
+    def set_backup_target(
+        self,
+        name: str,
+        spec: views.BackupTargetSpec,
+        credentials: views.BackupCredentials,
+        write: Write = _DEFAULT_WRITE,
+        *,
+        replace: bool = False,
+    ) -> AsyncGenerator[views.SetBackupTargetResponse, None]:
+        """Create or open a restic repository, and add it as a backup target."""
+        request = cluster_pb2.SetBackupTargetRequest(
+            write=self._encode_write_options(write),
+            name=name,
+            spec=to_proto(spec, backup_pb2.BackupTargetSpec),
+            credentials=to_proto(credentials, backup_pb2.BackupCredentials),
+            replace=replace,
+        )
+        return self._stream_and_decode(request, views.SetBackupTargetResponse)
+
+    async def list_backup_targets(self) -> views.ListBackupTargetsResponse:
+        """Return the backup targets by name."""
+        request = cluster_pb2.ListBackupTargetsRequest()
+        return await self._call_and_decode(request, views.ListBackupTargetsResponse)
+
+    async def remove_backup_target(
+        self, name: str, write: Write = _DEFAULT_WRITE, *, force: bool = False
+    ) -> views.RemoveBackupTargetResponse:
+        """Remove a backup target, but not its backups; with `force`, even if volumes use it."""
+        request = cluster_pb2.RemoveBackupTargetRequest(name=name, force=force)
+        return await self._call_write(request, write, views.RemoveBackupTargetResponse)
+
+    def back_up_cluster(
+        self, target: str = ""
+    ) -> AsyncGenerator[views.BackUpClusterResponse, None]:
+        """Save the cluster's state to a backup target; empty: to the only one."""
+        request = cluster_pb2.BackUpClusterRequest(target=target)
+        return self._stream_and_decode(request, views.BackUpClusterResponse)
+
+    async def list_protected_volumes(self, project: str = "") -> views.ListProtectedVolumesResponse:
+        """Return the volumes that have a backup policy, with their last results."""
+        request = cluster_pb2.ListProtectedVolumesRequest(project=project)
+        return await self._call_and_decode(request, views.ListProtectedVolumesResponse)
+
+    async def list_backups(
+        self, project: str, volume: str = "", *, target: str = ""
+    ) -> views.ListBackupsResponse:
+        """Return the backups that a target has of a volume, or of a project; oldest first."""
+        request = cluster_pb2.ListBackupsRequest(project=project, volume=volume, target=target)
+        parts = [part async for part in self._stream_and_decode(request, views.ListBackupsResponse)]
+        backups = (backup for part in parts for backup in part.backups)
+        return views.ListBackupsResponse(
+            backups=tuple(sorted(backups, key=lambda backup: backup.unix_s))
+        )
+
+    def back_up_volume(
+        self, project: str, volume: str, *, target: str = ""
+    ) -> AsyncGenerator[views.BackUpVolumeResponse, None]:
+        """Back up a volume now, with those that its policy saves at the same moment."""
+        request = cluster_pb2.BackUpVolumeRequest(project=project, volume=volume, target=target)
+        return self._stream_and_decode(request, views.BackUpVolumeResponse)
+
+    def restore_volume(
+        self,
+        project: str,
+        volume: str,
+        selection: views.BackupSelection,
+        write: Write = _DEFAULT_WRITE,
+        *,
+        node: str = "",
+        source: tuple[str, str] = ("", ""),
+        discard_old_data: bool = False,
+    ) -> AsyncGenerator[views.RestoreVolumeResponse, None]:
+        """Replace a volume by a backup, or create it. The first response is the plan.
+
+        Args:
+            project: The project of the volume that is written.
+            volume: That volume. No task may use it, except on a lost node.
+            selection: The backup.
+            write: Write options; a dry run yields only the plan.
+            node: The node that gets it; empty: its own, or another if that is lost.
+            source: The project and volume that the backup was made of; empty: the same.
+            discard_old_data: Do not back up the data that is replaced.
+        """
+        request = cluster_pb2.RestoreVolumeRequest(
+            write=self._encode_write_options(write),
+            project=project,
+            volume=volume,
+            node=node,
+            selection=to_proto(selection, backup_pb2.BackupSelection),
+            source_project=source[0],
+            source_volume=source[1],
+            discards_old_data=discard_old_data,
+        )
+        return self._stream_and_decode(request, views.RestoreVolumeResponse)
+
+    def verify_backup(
+        self, project: str, volume: str, selection: views.BackupSelection | None = None
+    ) -> AsyncGenerator[views.VerifyBackupResponse, None]:
+        """Restore a backup temporarily, and run its service's health check on it."""
+        request = cluster_pb2.VerifyBackupRequest(
+            project=project,
+            volume=volume,
+            selection=to_proto(selection or views.BackupSelection(), backup_pb2.BackupSelection),
+        )
+        return self._stream_and_decode(request, views.VerifyBackupResponse)
+
+    def copy_volume(
+        self, project: str, volume: str, source_node: str, node: str
+    ) -> AsyncGenerator[views.CopyVolumeResponse, None]:
+        """Copy an unused volume, by its Docker name, to a node that lacks it; see `move_volume`."""
+        request = cluster_pb2.CopyVolumeRequest(
+            project=project, volume=volume, source_node=source_node, node=node
+        )
+        return self._stream_and_decode(request, views.CopyVolumeResponse)
+
+    async def _stream_and_decode(
+        self, request: Any, reply_class: type[_V]
+    ) -> AsyncGenerator[_V, None]:
+        await self._select_reachable_scheduler()
+        request.header.CopyFrom(self.header())
+        method = request.DESCRIPTOR.name.removesuffix("Request")
+        replies = self.channels.stream(method, request, getattr(cluster_pb2, f"{method}Response"))
+        async with contextlib.aclosing(replies):
+            async for message in replies:
+                yield from_proto(message, reply_class)

@@ -1,0 +1,1 @@
+"""Handles the RPCs of backup targets, and of backups, restores and copies of volumes."""

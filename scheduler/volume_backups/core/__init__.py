@@ -1,0 +1,1 @@
+"""Decides what is backed up, restored and expired. Pure."""

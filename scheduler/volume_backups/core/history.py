@@ -1,0 +1,52 @@
+"""Decides when a recurring operation is due, and records its results."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dray.scheduler.planning.jobs.schedule import Schedule
+from dray.views import RunHistory
+
+__all__ = ["is_due", "record_failure"]
+
+PROBLEM_CHARS_MAX: Final = 1_000
+RETRY_DELAYS_S: Final = (60.0, 300.0, 900.0, 3_600.0)  # then hourly; each try may pause a database
+_CLOCK_SKEW_MAX_S: Final = 300.0
+
+
+def is_due(
+    schedule: Schedule,
+    history: RunHistory,
+    *,
+    since_unix_s: float,
+    now_unix_s: float,
+    retries_max: int | None = None,
+) -> bool:
+    """Return whether a scheduled time has passed since the last run, or a failed run is retried.
+
+    Args:
+        schedule: The schedule. Several missed times cause one run.
+        history: The results so far.
+        since_unix_s: Times and failures before this do not count.
+        now_unix_s: The wall clock.
+        retries_max: Retries after consecutive failures; None: no limit.
+    """
+    times = (since_unix_s, history.succeeded_unix_s, history.failed_unix_s)
+    # A time in the future was recorded while the clock was wrong, and must not stop backups.
+    last_s = max(
+        (time_s for time_s in times if time_s <= now_unix_s + _CLOCK_SKEW_MAX_S), default=0
+    )
+    if schedule.last_time_between(last_s, now_unix_s) is not None:
+        return True
+    if not history.failures or history.failed_unix_s < since_unix_s:
+        return False
+    if retries_max is not None and history.failures > retries_max:
+        return False
+    delay_s = RETRY_DELAYS_S[min(history.failures, len(RETRY_DELAYS_S)) - 1]
+    return abs(now_unix_s - history.failed_unix_s) >= delay_s
+
+
+def record_failure(history: RunHistory, problem: str, now_unix_s: float) -> RunHistory:
+    """Return a history after a failed run."""
+    failures = history.failures + 1
+    return RunHistory(history.succeeded_unix_s, now_unix_s, failures, problem[:PROBLEM_CHARS_MAX])

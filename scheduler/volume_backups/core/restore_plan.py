@@ -1,0 +1,205 @@
+"""Decides whether and on which node a volume is restored, and drafts its new pin."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from typing import Final
+
+from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound, PermissionDenied
+from dray.model import (
+    Availability,
+    MountKind,
+    NodeCondition,
+    NodeRecord,
+    ServiceKey,
+    VolumeSpec,
+    is_everywhere,
+)
+from dray.names import NodeId
+from dray.scheduler.api.core.lookup import find_node, refuse_if_unreadable
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext
+from dray.scheduler.api.writes.core.volume_moves import (
+    check_placement,
+    pin_draft,
+    volume_in_use_error,
+)
+from dray.scheduler.api.writes.core.volume_recovery import services_mounting
+from dray.scheduler.planning.reconcile.data.copies import (
+    NodeObservations,
+    is_node_lost,
+    pin_volume_to_node,
+    stale_copy_on,
+)
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.scheduler.volume_backups.core.volumes import PolicyVolume, require_pin, strip_slot_suffix
+from dray.templates.swarm import could_expand_to, has_placeholders
+from dray.views import RestoreVolumeResponse, VolumeTarget
+
+__all__ = ["choose_restore_node", "describe_destination", "pin_restored_volume", "refuse_if_in_use"]
+
+_VOLUME_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{1,254}")
+
+
+def describe_destination(
+    snapshot: Snapshot, volume: PolicyVolume, *, may_be_undeclared: bool
+) -> VolumeTarget:
+    """Return what a node needs to replace or create a volume.
+
+    Raises:
+        DrayError: It is nothing that a restore may write.
+    """
+    project, name = volume.key.project, volume.name_on_node
+    refuse_if_unreadable(snapshot, project=project)
+    if volume.pin is not None:
+        require_pin(volume)
+    if has_placeholders(name):
+        raise InvalidRequest(
+            f"each replica has its own {volume.display_name}",
+            hint="name one as `dray volume backups` lists it",
+        )
+    if name.startswith("/"):
+        if is_everywhere(name) or not _is_written_by_project(snapshot, project, name):
+            raise NotFound(f"no service of {project} writes to a bind mount of {name[:200]}")
+        return VolumeTarget("", name, project)
+    record = snapshot.projects.get(project)
+    declared = record.spec.volumes if record else ()
+    spec = next((spec for spec in declared if could_expand_to(spec.name, name)), None)
+    if spec is not None and spec.external:
+        raise FailedPrecondition(
+            f"{volume.display_name} is external", hint="restore it in the project that owns it"
+        )
+    if spec is None and not may_be_undeclared:
+        raise PermissionDenied(
+            "a tenant can only restore into a volume that its project declares",
+            hint="add it to the Compose file, and run `dray up`",
+        )
+    if not _VOLUME_NAME.fullmatch(name):
+        raise InvalidRequest(f"{volume.label[:100]!r} is not a valid name of a volume")
+    made = replace(spec, name=name) if spec else VolumeSpec(volume.label, name)
+    return VolumeTarget("", name, project, made=made)
+
+
+def _is_written_by_project(snapshot: Snapshot, project: str, path: str) -> bool:
+    return ".." not in path.split("/") and any(
+        mount.kind is MountKind.BIND and not mount.read_only and could_expand_to(mount.source, path)
+        for key, record in snapshot.services.items()
+        if key.project == project
+        for mount in record.spec.task.container.mounts
+    )
+
+
+def refuse_if_in_use(snapshot: Snapshot, nodes: NodeObservations, key: VolumeKey) -> None:
+    """Raise `FailedPrecondition` if a task on a node that is not lost may write to a volume."""
+    users = services_mounting(snapshot, key)
+    for node_id, assignment in snapshot.assignments.items() if users else ():
+        for task in assignment.tasks:
+            if task.slot.service_key in users and not is_node_lost(snapshot, nodes, node_id):
+                raise volume_in_use_error(task.slot.service_key)
+
+
+def choose_restore_node(
+    snapshot: Snapshot, nodes: NodeObservations, volume: PolicyVolume, requested: str
+) -> NodeRecord:
+    """Return the requested node; else the volume's own, that of its services' other data, or any.
+
+    Volumes that belong together get the same result, whichever is restored first.
+
+    Raises:
+        DrayError: The volume's services could not run there, or on any node.
+    """
+    services, keys = _find_related(snapshot, volume.key)
+    if requested:
+        node = find_node(snapshot, requested)
+        check_placement(snapshot, services, node, nodes, action="restore")
+        return node
+    pins = [snapshot.volume_pins[key] for key in keys if key in snapshot.volume_pins]
+    for pin in pins:
+        if not (pin.is_removed or pin.export or is_node_lost(snapshot, nodes, pin.node_id)):
+            return snapshot.nodes[pin.node_id]
+    candidates = [
+        node
+        for node_id, node in snapshot.nodes.items()
+        if node.availability is Availability.ACTIVE
+        and (observed := nodes.get(node_id)) is not None
+        and observed.condition is NodeCondition.READY
+        and not observed.faults
+        and _can_run(snapshot, nodes, services, node)
+    ]
+    if not candidates:
+        raise FailedPrecondition(
+            f"no ready node can run the services of {volume.display_name}",
+            hint="see `dray node ls`, and check their placement constraints",
+        )
+
+    def rank(node: NodeRecord) -> tuple[bool, int, str]:
+        assignment = snapshot.assignments.get(node.node_id)
+        has_stale_copy = any(stale_copy_on(snapshot, pin, node.node_id) for pin in pins)
+        return has_stale_copy, len(assignment.tasks) if assignment else 0, node.name
+
+    return min(candidates, key=rank)
+
+
+def _find_related(
+    snapshot: Snapshot, key: VolumeKey
+) -> tuple[frozenset[ServiceKey], list[VolumeKey]]:
+    """Return the services and volumes that must be on one node with a volume; it comes first."""
+    users = {
+        other: services_mounting(snapshot, other)
+        for other in (key, *snapshot.volume_pins)
+        if other.project == key.project
+    }
+    keys = [key]
+    for member in keys:  # it grows
+        keys += [
+            other
+            for other in sorted(users)
+            if other not in keys
+            and users[other] & users[member]
+            and not _is_sibling_slot(snapshot, key, other)
+        ]
+    return frozenset(service for member in keys for service in users[member]), keys
+
+
+def _is_sibling_slot(snapshot: Snapshot, one: VolumeKey, other: VolumeKey) -> bool:
+    """Return whether two volumes are the same mount of different replicas."""
+    record = snapshot.projects.get(one.project)
+    templates = [spec.name for spec in record.spec.volumes] if record else []
+    return any(
+        could_expand_to(name, strip_slot_suffix(one.volume))
+        and could_expand_to(name, strip_slot_suffix(other.volume))
+        for name in (*templates, strip_slot_suffix(one.volume))
+    )
+
+
+def _can_run(
+    snapshot: Snapshot, nodes: NodeObservations, services: frozenset[ServiceKey], node: NodeRecord
+) -> bool:
+    try:
+        check_placement(snapshot, services, node, nodes, action="restore")
+    except DrayError:
+        return False
+    return True
+
+
+def pin_restored_volume(
+    snapshot: Snapshot, nodes: NodeObservations, key: VolumeKey, node_id: NodeId, call: WriteContext
+) -> Draft:
+    """Make the copy that a node has restored the current one; another becomes stale.
+
+    Raises:
+        FailedPrecondition: A service has started on another copy meanwhile.
+    """
+    old = snapshot.volume_pins.get(key)
+    is_made = not key.volume.startswith("/")  # nodes do not report directories
+    if old is not None and old.node_id == node_id and not old.is_removed:
+        pin = replace(old, is_made=is_made, is_given_up=False)
+    else:
+        try:
+            refuse_if_in_use(snapshot, nodes, key)
+        except FailedPrecondition as error:
+            error.message = f"the restored copy is not used, since {error.message} again"
+            error.hint = f"{error.hint}, then restore it again"
+            raise
+        pin = pin_volume_to_node(snapshot, key, node_id, call.now_unix_s, is_made=is_made)
+    return pin_draft(snapshot, pin, RestoreVolumeResponse())

@@ -1,0 +1,93 @@
+"""Describes backup targets and protected volumes for users, and lists their problems."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+
+from dray.model import ProjectSpec
+from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
+from dray.scheduler.store.core.backup_records import BackupStatus
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.scheduler.volume_backups.core.volumes import PolicyVolume, list_policy_volumes
+from dray.views import BackupTarget, ProtectedVolume, RunHistory, TransferProgress
+
+__all__ = [
+    "describe_protected_volumes",
+    "describe_targets",
+    "find_status",
+    "list_backup_problems",
+    "list_missing_target_warnings",
+]
+
+
+def find_status(snapshot: Snapshot, volume: PolicyVolume) -> BackupStatus | None:
+    """Return a volume's results; None: it has none with the repository of its present target."""
+    status = snapshot.backup_statuses.get(volume.key)
+    target = snapshot.backup_targets.get(volume.policy.target)
+    return status if status and target and status.url == target.spec.url else None
+
+
+def describe_protected_volumes(
+    snapshot: Snapshot, project: str, running: Mapping[VolumeKey, TransferProgress]
+) -> Iterator[ProtectedVolume]:
+    """Yield the volumes with a policy, of one project or of all."""
+    for volume in list_policy_volumes(snapshot, project):
+        policy = volume.policy
+        view = ProtectedVolume(
+            volume.key.project,
+            volume.label,
+            volume.name_on_node,
+            pinned_node_name(snapshot, volume.pin) if volume.pin else "",
+            policy.target,
+            policy.schedule,
+            running=running.get(volume.key),
+        )
+        if policy.target not in snapshot.backup_targets:
+            yield replace(view, backups=RunHistory(problem=_describe_missing_target(policy.target)))
+        elif (status := find_status(snapshot, volume)) is not None:
+            yield replace(
+                view,
+                backups=status.backups,
+                verifications=status.verifications,
+                warning=status.warning,
+            )
+        else:
+            yield view
+
+
+def describe_targets(snapshot: Snapshot) -> Iterator[BackupTarget]:
+    """Yield the backup targets by name."""
+    counts = Counter(volume.policy.target for volume in list_policy_volumes(snapshot))
+    for name, target in sorted(snapshot.backup_targets.items()):
+        yield BackupTarget(
+            name, target.spec, counts[name], target.cluster_backups, target.expiries.problem
+        )
+
+
+def list_backup_problems(snapshot: Snapshot) -> Iterator[str]:
+    """Yield one sentence for each backup, verification or expiry that is failing."""
+    for target in describe_targets(snapshot):
+        if target.cluster_backups.problem:
+            yield f"the cluster's backup to {target.name} failed: {target.cluster_backups.problem}"
+        if target.problem:
+            yield f"old backups were not removed from {target.name}: {target.problem}"
+    for volume in describe_protected_volumes(snapshot, "", {}):
+        name = f"{volume.project}/{volume.volume}"
+        if volume.backups.problem:
+            yield f"{name} is not backed up: {volume.backups.problem}"
+        if volume.verifications.problem:
+            yield f"the backup of {name} is not verified: {volume.verifications.problem}"
+
+
+def list_missing_target_warnings(snapshot: Snapshot, project: ProjectSpec) -> Iterator[str]:
+    """Yield a warning for each policy of a project that names no existing target."""
+    for policy in project.backups:
+        if policy.target not in snapshot.backup_targets:
+            cause = _describe_missing_target(policy.target)
+            yield f"{project.name}/{policy.volume} is not backed up: {cause}"
+
+
+def _describe_missing_target(name: str) -> str:
+    return f"there is no backup target {name}; an admin adds it with `dray backup-target add`"

@@ -1,0 +1,260 @@
+"""The scheduler's side of backups, with nodes that keep their snapshots in a list."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+
+from dray.access.identity import IdentityKind
+from dray.client import Write
+from dray.cluster.backup_jobs import BackupReport, SavedSnapshot, StoredSnapshot
+from dray.errors import DrayError, FailedPrecondition, Unimplemented
+from dray.model import (
+    BackupPolicy,
+    ConstraintOp,
+    Mount,
+    MountKind,
+    NodeCondition,
+    Placement,
+    PlacementConstraint,
+    VolumeSpec,
+)
+from dray.scheduler.store.core import keys
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.interface import Put
+from dray.scheduler.volume_backups import loop
+from dray.views import BackupCredentials, BackupSelection, BackupTargetSpec, Role, User
+from tests.builders import a_container, a_node, a_service, a_slot, a_task, node_id
+from tests.contract.client.rig import DEADLINE_S, FakeRelay, cluster, project_of
+from tests.contract.client.test_deploy_keys import CA
+from tests.contract.client.test_for_tasks import shown_by
+from tests.contract.sync.rig import FENCE, run_in_background
+
+PASSPHRASE = "correct horse battery"
+LATEST = BackupSelection()
+DATA = VolumeKey("shop", "shop_data")
+
+
+class Nodes:
+    """Runs the jobs of all nodes on one repository. `before` may raise, or change the cluster."""
+
+    def __init__(self) -> None:
+        self.snapshots, self.jobs, self.count = [], [], 0
+        self.changed = asyncio.Event()
+
+    async def before(self, job):
+        """Do nothing."""
+
+    @asynccontextmanager
+    async def open(self, node, request):
+        """Give the relay of a job that has ended."""
+        job = request.backup
+        self.jobs.append((node, job))
+        self.changed.set()
+        await self.before(job)
+        yield FakeRelay(list(self._run(job)), request)
+
+    def _run(self, job):
+        if job.query:
+            wanted = set(job.query.tags)
+            yield BackupReport(snapshots=tuple(s for s in self.snapshots if wanted <= set(s.tags)))
+        for source in job.back_up.sources if job.back_up else ():
+            self.count += 1
+            self.snapshots.append(StoredSnapshot(f"{self.count:08}", self.count, "", source.tags))
+            yield BackupReport(saved=SavedSnapshot(source.name, self.snapshots[-1]))
+        if job.expire:
+            gone = job.expire.snapshot_ids
+            self.snapshots = [item for item in self.snapshots if item.snapshot_id not in gone]
+        if job.setup:
+            yield BackupReport(summary="created")
+
+    async def wait_for(self, holds):
+        """Wait for a condition that a job brings about."""
+        async with asyncio.timeout(DEADLINE_S):
+            while not holds():
+                self.changed.clear()
+                await self.changed.wait()
+
+
+async def drain(stream):
+    """Return the responses of an operation."""
+    return [response async for response in stream]
+
+
+@asynccontextmanager
+async def shop(schedule="never"):
+    """Run shop/db with two volumes on the worker n2; n3 cannot run it. Clients call a follower."""
+    mounts = (Mount(MountKind.VOLUME, "data", "/data"), Mount(MountKind.VOLUME, "wal", "/wal"))
+    placement = Placement((PlacementConstraint("node.hostname", ConstraintOp.NOT_EQUAL, "n3"),))
+    db = a_service("db", container=replace(a_container(), mounts=mounts), placement=placement)
+    project = replace(
+        project_of(db),
+        volumes=tuple(VolumeSpec(key, f"shop_{key}") for key in ("data", "wal")),
+        backups=tuple(BackupPolicy(key, "s3", schedule, keep=2) for key in ("data", "wal")),
+    )
+    async with cluster(2, authority=CA) as made:
+        nodes = Nodes()
+        made.first.relays.open = nodes.open
+        await made.register(replace(a_node(1), is_manager=True), *map(a_node, (2, 3, 4)))
+        made.lead()
+        tls = shown_by(CA, IdentityKind.USER, "root")
+        async with made.client(made.schedulers[1], tls=tls) as root:
+            warnings = (await root.apply_project(project)).header.warnings
+            assert "there is no backup target s3" in warnings[0]
+            spec, credentials = BackupTargetSpec("s3://bucket"), BackupCredentials(PASSPHRASE)
+            await drain(root.set_backup_target("s3", spec, credentials))
+            pins = [
+                VolumePin("shop", name, node_id(2), 5, True) for name in ("shop_data", "shop_wal")
+            ]
+            await made.write(*(Put(keys.volume_key("shop", p.volume), encode(p)) for p in pins))
+            await made.assign({1: [a_task(9, a_slot(1, "x"))], 2: [a_task(1, a_slot(1, "db"))]})
+            async with run_in_background(made.first.backups.run_schedule(FENCE)):
+                yield made, root, nodes
+
+
+def lose_node(made, number):
+    """Let the leader hold a node to be down."""
+    observed = dict(made.observed.nodes)
+    observed[node_id(number)] = replace(observed[node_id(number)], condition=NodeCondition.DOWN)
+    made.observed = replace(made.observed, nodes=observed)
+    made.lead()
+
+
+async def test_only_a_manager_gets_the_passphrase():
+    """It opens the cluster's keys. Nor is it readable in the store."""
+    async with shop() as (made, root, nodes):
+        await drain(root.back_up_volume("shop", "data"))
+        assert [(node, job.credentials.passphrase == PASSPHRASE) for node, job in nodes.jobs] == [
+            (node_id(1), True),
+            (node_id(2), False),
+        ]
+        items = (await made.writer.list(keys.KEY_ROOT)).items
+        assert not any(PASSPHRASE.encode() in item.value for item in items)
+
+
+async def test_the_volumes_of_a_lost_node_are_restored_on_one_suitable_node():
+    """Each plan is made before any restore, as the command does."""
+    async with shop() as (made, root, _):
+        saved = await drain(root.back_up_volume("shop", "wal"))
+        assert {item.saved.backup.volume for item in saved if item.saved} == {"data", "wal"}
+        with pytest.raises(DrayError, match="shop/db uses the volume"):
+            await drain(root.restore_volume("shop", "data", LATEST, node="n4"))
+        lose_node(made, 2)
+        with pytest.raises(DrayError, match="could not start after the restore"):
+            await drain(root.restore_volume("shop", "data", LATEST, node="n3"))
+        for name in ("data", "wal"):
+            [plan] = await drain(root.restore_volume("shop", name, LATEST, Write(dry_run=True)))
+            assert (plan.node, plan.previous_node, plan.is_previous_node_lost) == ("n4", "n2", True)
+        last = (await drain(root.restore_volume("shop", "data", LATEST, node="n1")))[-1]
+        assert "shop/wal is still lost" in last.header.warnings[0]
+        assert (await drain(root.restore_volume("shop", "wal", LATEST)))[0].node == "n1"
+        pin = made.first.mirror.snapshot.volume_pins[DATA]
+        assert (pin.node_id, pin.is_made, pin.stale_copies[0].node_id) == (
+            node_id(1),
+            True,
+            node_id(2),
+        )
+
+
+@pytest.mark.parametrize("step", ["back_up", "restore"])
+async def test_a_failed_restore_leaves_the_volume_where_it_was(step):
+    """If the present data cannot be saved, nothing is replaced."""
+    async with shop() as (made, root, nodes):
+        await drain(root.back_up_volume("shop", "data"))
+        await made.assign({2: []})
+
+        async def fail(job):
+            if getattr(job, step):
+                raise FailedPrecondition("the disk is full")
+
+        nodes.before = fail
+        with pytest.raises(DrayError, match="the disk is full"):
+            await drain(root.restore_volume("shop", "data", LATEST, node="n4"))
+        assert getattr(nodes.jobs[-1][1], step)
+        assert made.first.mirror.snapshot.volume_pins[DATA].node_id == node_id(2)
+
+
+async def test_a_service_that_starts_during_a_restore_keeps_its_copy():
+    """Otherwise what it writes would end up in a stale copy."""
+    async with shop() as (made, root, nodes):
+        await drain(root.back_up_volume("shop", "data"))
+        await made.assign({2: []})
+
+        async def start(job):
+            if job.restore:
+                await made.assign({2: [a_task(2, a_slot(1, "db"))]})
+                with pytest.raises(DrayError, match="another backup, restore or verification"):
+                    await drain(root.back_up_volume("shop", "wal"))
+
+        nodes.before = start
+        with pytest.raises(DrayError, match="the restored copy is not used"):
+            await drain(root.restore_volume("shop", "data", LATEST, node="n4"))
+        assert made.first.mirror.snapshot.volume_pins[DATA].node_id == node_id(2)
+
+
+async def test_a_failure_is_shown_until_a_backup_succeeds():
+    """The same failure twice is one event."""
+    async with shop() as (_, root, nodes):
+
+        async def refuse(job):
+            raise Unimplemented("unknown request")
+
+        nodes.before = refuse
+        for _ in range(2):
+            with pytest.raises(DrayError, match="n2 runs a release of dray without backups"):
+                await drain(root.back_up_volume("shop", "data"))
+        assert "shop/data is not backed up: n2 runs" in (await root.get_status()).problems[0]
+        del nodes.before
+        await drain(root.back_up_volume("shop", "data"))
+        assert not (await root.get_status()).problems
+        events = (await root.list_events()).events
+        reasons = [event.reason for event in events if event.subject == "shop/data"]
+        assert sorted(reasons) == ["backup failed", "backup recovered"]
+
+
+async def test_the_schedule_makes_backups_and_expires_old_ones(monkeypatch):
+    """An hourly schedule, with a clock that jumps."""
+    monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
+    async with shop("@hourly") as (made, _, nodes):
+        mirror = made.first.mirror
+        for count in (2, 4, 6):
+            statuses = lambda: mirror.snapshot.backup_statuses.values()  # noqa: E731
+            now = made.first.clock.unix_s() - 60
+            async with asyncio.timeout(DEADLINE_S):
+                while (
+                    sum(max(s.since_unix_s, s.backups.succeeded_unix_s) > now for s in statuses())
+                    < 2
+                ):
+                    await mirror.wait_changed(mirror.snapshot.revision)
+            made.first.clock.ahead_s += 3_600
+            await nodes.wait_for(lambda count=count: nodes.count == count)
+        await nodes.wait_for(lambda: len(nodes.snapshots) == 4)
+        assert [int(item.snapshot_id) for item in nodes.snapshots] == [3, 4, 5, 6]
+
+
+@pytest.mark.parametrize(
+    ("project", "volume", "source", "message"),
+    [
+        ("bank", "data", ("shop", "data"), "may not read the backups of shop"),
+        ("shop", "data", ("bank", "data"), "may not change the project shop"),
+        ("bank", "/etc/cron.d", ("", ""), "a node's directory"),
+        ("bank", "x_data", ("", ""), "that its project declares"),
+    ],
+)
+async def test_a_tenant_reaches_only_its_own_volumes(project, volume, source, message):
+    """No job is started, and it sees neither other volumes nor the target's URL."""
+    async with shop() as (made, root, nodes):
+        await root.set_user(User("eve", Role.TENANT, ("bank",)))
+        nodes.jobs.clear()
+        async with made.client(made.first, tls=shown_by(CA, IdentityKind.USER, "eve")) as eve:
+            await made.first.mirror.wait_revision(made.schedulers[1].mirror.snapshot.revision)
+            with pytest.raises(DrayError, match=message):
+                await drain(eve.restore_volume(project, volume, LATEST, source=source))
+            assert not (await eve.list_protected_volumes()).volumes
+            assert [item.spec for item in (await eve.list_backup_targets()).targets] == [None]
+        assert not nodes.jobs
