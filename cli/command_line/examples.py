@@ -92,8 +92,17 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
     "images": {"dray images n1 n2": "list the images on two nodes"},
     "volume ls": {"dray volume ls -p shop --size": "list the volumes of shop with their sizes"},
     "volume cp": {"dray volume cp ./photos shop/media:/": "copy a directory into a volume"},
-    "volume backup": {"dray volume backup shop/media media.tar": "save a volume to a file"},
-    "volume restore": {"dray volume restore media.tar shop/media": "restore it from that file"},
+    "volume backup": {
+        "dray volume backup shop/pgdata": "back it up to its backup target now",
+        "dray volume backup shop/media media.tar": "save a volume to a file",
+    },
+    "volume backups": {"dray volume backups shop/pgdata": "list its backups"},
+    "volume restore": {
+        "dray volume restore shop/pgdata --at 2h": "return to the last backup of two hours ago",
+        "dray volume restore shop/pgdata --at latest --into staging": "give staging the data",
+        "dray volume restore media.tar shop/media": "restore it from a file",
+    },
+    "volume verify": {"dray volume verify shop/pgdata": "check that the newest backup starts"},
     "volume move": {"dray volume move shop/pgdata n2": "move the volume of a stopped service"},
     "volume recover": {
         "dray volume recover shop/pgdata --from n2": "use the stale copy on n2 for a lost volume"
@@ -144,6 +153,15 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "leave": {"dray leave": "move this node's tasks away, then leave the cluster"},
     "dev": {"dray dev": "run a one-node cluster until Ctrl-C"},
+    "backup-target add": {
+        "dray backup-target add offsite s3://my-bucket/dray": "uses your AWS_* variables",
+        "dray backup-target add nas node://host3/srv/backups": "store backups on another node",
+    },
+    "backup-target ls": {"dray backup-target ls": "show the targets and the last cluster backup"},
+    "backup-target save-cluster": {
+        "dray backup-target save-cluster offsite": "back up the cluster's state now"
+    },
+    "backup-target rm": {"dray backup-target rm nas": "stop using a target; its backups stay"},
     "backup": {
         "dray backup cluster.backup": "save the cluster; prompts for a passphrase",
         "dray backup /srv/backups --keep 14 --passphrase-file /etc/dray/passphrase": "from cron",

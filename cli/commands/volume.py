@@ -1,4 +1,4 @@
-"""List the volumes of all nodes, and copy, back up, move, recover or remove them."""
+"""List the volumes of all nodes, and copy, back up, restore, move, recover or remove them."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 __all__ = ["add_arguments", "run"]
 
 _VOLUME_METAVAR = "PROJECT/VOLUME"
+_BACKUP_TARGET_OPTIONS = ("backup_target", "at", "into", "discard_present_data")
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -40,14 +41,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     copy.add_argument("-L", "--follow-link", action="store_true", help="follow symbolic links")
     copy.add_argument("source", metavar="SOURCE", help=f"PATH, or {_VOLUME_METAVAR}:PATH")
     copy.add_argument("target", metavar="TARGET", help=f"PATH, or {_VOLUME_METAVAR}:PATH")
-    save = actions.add_parser("backup", help="save a whole volume to a local file")
-    save.add_argument("volume", metavar=_VOLUME_METAVAR)
-    save.add_argument("file", metavar="FILE", help="tar archive to write; it must not exist yet")
-    restore = actions.add_parser(
-        "restore", help="replace a volume's data by a backup; the current data is saved first"
-    )
-    restore.add_argument("file", metavar="FILE", help="a file made by `dray volume backup`")
-    restore.add_argument("volume", metavar=_VOLUME_METAVAR)
+    save, restore = _add_backup_actions(actions)
     move = actions.add_parser(
         "move", help="move a volume to another node, with its services; stop them first"
     )
@@ -80,19 +74,90 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         )
 
 
+def _add_backup_actions(actions: Any) -> tuple[argparse.ArgumentParser, argparse.ArgumentParser]:
+    """Add the actions for backups; return `backup` and `restore`."""
+    save = actions.add_parser("backup", help="back up a volume now, or save it to a local file")
+    save.add_argument("volume", metavar=_VOLUME_METAVAR)
+    save.add_argument(
+        "file",
+        nargs="?",
+        metavar="FILE",
+        help="write this new tar archive instead of using a backup target; stop writers first",
+    )
+    listing = actions.add_parser("backups", help="list the backups that a backup target has")
+    listing.add_argument("volume", metavar="PROJECT[/VOLUME]")
+    add_format_flag(listing)
+    restore = actions.add_parser(
+        "restore",
+        help="replace a volume's data by a backup; the current data is saved first",
+        usage="%(prog)s [options] PROJECT[/VOLUME] --at TIME\n"
+        "       %(prog)s [options] FILE PROJECT/VOLUME",
+    )
+    restore.add_argument(
+        "file", nargs="?", metavar="FILE", help="a file made by `dray volume backup`"
+    )
+    restore.add_argument(
+        "volume", metavar="PROJECT[/VOLUME]", help="a project stands for all its backed-up volumes"
+    )
+    restore.add_argument(
+        "--into",
+        default="",
+        metavar="PROJECT[/VOLUME]",
+        help="restore into another or a new volume",
+    )
+    restore.add_argument(
+        "--discard-present-data", action="store_true", help="do not back up what is replaced"
+    )
+    verify = actions.add_parser("verify", help="run the service's health check on a backup")
+    verify.add_argument("volume", metavar=_VOLUME_METAVAR)
+    for action, default in ((restore, None), (verify, "latest")):
+        action.add_argument(
+            "--at",
+            default=default,
+            metavar="TIME",
+            help="the newest backup up to this time (latest, 2h, 2026-01-31T15:04), or its id",
+        )
+    for action, flag in (
+        (save, "--to"),
+        (listing, "--from"),
+        (restore, "--from"),
+        (verify, "--from"),
+    ):
+        action.add_argument(
+            flag,
+            dest="backup_target",
+            default="",
+            metavar="TARGET",
+            help="the backup target (default: that of the volume's x-dray.backup, or the only one)",
+        )
+    return save, restore
+
+
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
     import asyncio
 
-    if args.action == "ls":
-        return _list_volumes(args, context)
     if args.action == "recover":
         from dray.cli.storage.recovery import recover_volume
 
         return asyncio.run(
             recover_volume(args, context, lambda text: _require_confirmation(args, context, text))
         )
+    if args.action in ("backups", "verify") or not getattr(args, "file", True):
+        from dray.cli.storage.target_backups import run_backup_action
+
+        return asyncio.run(
+            run_backup_action(
+                args, context, lambda text: _require_confirmation(args, context, text)
+            )
+        )
+    if any(getattr(args, name, None) for name in _BACKUP_TARGET_OPTIONS):
+        raise UsageError(
+            "a FILE cannot be combined with the options for a backup target",
+            hint="with --at, name one volume or project",
+        )
     actions = {
+        "ls": _list_volumes,
         "cp": _copy_volume_files,
         "backup": _back_up_volume,
         "restore": _restore_volume,
@@ -102,19 +167,23 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     return asyncio.run(actions[args.action](args, context))
 
 
-def _list_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import call_cluster
+async def _list_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
+    from dray.cli.connection import open_client
     from dray.cli.storage.core import list_node_volumes
-    from dray.cli.storage.inventory import fetch_inventory
+    from dray.cli.storage.inventory import fetch_inventory, fetch_protected_volumes
+    from dray.cli.views.backups import list_protection_warnings
     from dray.cli.views.storage import VolumesView
     from dray.clock import SystemClock
 
-    inventory = call_cluster(
-        context, lambda client: fetch_inventory(client, args.nodes, with_sizes=args.size)
-    )
-    volumes = list_node_volumes(inventory.storage_by_node, args.project_name or "", is_all=args.all)
+    project = args.project_name or ""
+    async with open_client(context) as client:
+        inventory = await fetch_inventory(client, args.nodes, with_sizes=args.size)
+        protected = await fetch_protected_volumes(client, project)
+    storage = inventory.storage_by_node
+    protected = [volume for volume in protected if not args.nodes or volume.node in storage]
+    volumes = list_node_volumes(storage, project, is_all=args.all, protected=protected)
     context.print_result(VolumesView(volumes, SystemClock().unix_s()))
-    for line in inventory.skipped_node_messages:
+    for line in (*inventory.skipped_node_messages, *list_protection_warnings(protected)):
         context.warn(f"warning: {line}")
     return ExitCode.CONVERGED
 
@@ -235,7 +304,7 @@ async def _back_up_volume(args: argparse.Namespace, context: Context) -> ExitCod
         if volume.users:
             context.warn(
                 f"warning: {', '.join(volume.users)} may write to it during the copy; for a "
-                "database, stop the service first: `dray stop`, and `dray start` afterwards"
+                "database, stop the service first, or back it up to a backup target"
             )
         size, warning = await back_up_volume(client, target, path, is_in_use=bool(volume.users))
     if warning:
@@ -311,6 +380,7 @@ async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
     import dataclasses
 
     from dray.cli.connection import open_client
+    from dray.cli.console.transfer import TransferDisplay
     from dray.cli.storage.core import find_volumes_by_name
     from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.storage.volume_copies import copy_volume, remove_volume_copy
@@ -337,7 +407,8 @@ async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
             )
             raise FailedPrecondition(reason, hint="see `dray volume ls`")
         target = dataclasses.replace(source, node=args.target)
-        await copy_volume(client, source, target)
+        with TransferDisplay(context, args.volume) as display:
+            await copy_volume(client, source, target, display.show)
         try:
             await client.move_volume(*where)
         except FailedPrecondition:  # a job has begun; after any other error it may have moved

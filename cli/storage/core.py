@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.images import full_name, reference_for_copied_image
+from dray.views import StoredVolume
 
 if TYPE_CHECKING:
-    from dray.views import StorageAnswer, StoredImage, StoredVolume
+    from dray.views import ProtectedVolume, StorageAnswer, StoredImage
 
 __all__ = [
     "UNTAGGED_NAME",
@@ -51,10 +52,11 @@ class ClusterImage:
 
 @dataclass(frozen=True, slots=True)
 class NodeVolume:
-    """A volume and the node that has it."""
+    """A volume, the node that has it, and its backups; None: it has no backup policy."""
 
     node: str
     volume: StoredVolume
+    protection: ProtectedVolume | None = None
 
 
 def group_images_by_tag(
@@ -89,7 +91,11 @@ def group_images_by_tag(
 
 
 def list_node_volumes(
-    nodes: Mapping[str, StorageAnswer], project: str = "", *, is_all: bool = False
+    nodes: Mapping[str, StorageAnswer],
+    project: str = "",
+    *,
+    is_all: bool = False,
+    protected: Iterable[ProtectedVolume] = (),
 ) -> list[NodeVolume]:
     """Return the nodes' volumes, those of projects first.
 
@@ -97,13 +103,20 @@ def list_node_volumes(
         nodes: Each node's storage.
         project: Only this project's; empty for all, including those without a project.
         is_all: Include anonymous volumes.
+        protected: The volumes with a backup policy. Bind mounts, and the volumes of nodes that do
+            not respond, are listed from these alone.
     """
+    unlisted = {(item.node, item.project, item.name): item for item in protected if item.node}
     placed = [
-        NodeVolume(node, volume)
+        NodeVolume(node, volume, unlisted.pop((node, volume.project, volume.name), None))
         for node, storage in nodes.items()
         for volume in storage.volumes
         if project in ("", volume.project) and (is_all or not is_anonymous(volume))
     ]
+    for item in unlisted.values():
+        driver = "bind" if item.name.startswith("/") else ""
+        volume = StoredVolume(item.name, driver, item.project, item.volume)
+        placed.append(NodeVolume(item.node, volume, item))
     return sorted(
         placed,
         key=lambda item: (not item.volume.project, volume_display_name(item.volume), item.node),

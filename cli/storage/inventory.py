@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.exit_status import UsageError
-from dray.errors import DrayError
+from dray.errors import DrayError, ErrorCode
 from dray.model import NodeCondition
 
 if TYPE_CHECKING:
     from dray.client import Client
-    from dray.views import StorageAnswer
+    from dray.views import ProtectedVolume, StorageAnswer
 
-__all__ = ["StorageInventory", "fetch_inventory"]
+__all__ = ["StorageInventory", "fetch_inventory", "fetch_protected_volumes"]
 
 CONCURRENT_REQUESTS_MAX: Final = 16
 _REACHABLE_CONDITIONS: Final = (NodeCondition.READY, NodeCondition.ISOLATED)
@@ -66,3 +66,14 @@ async def fetch_inventory(
                 state = known[name].condition.name.lower()
                 missing.append(f"{name} is skipped: it is {state}")
     return StorageInventory(dict(sorted(storage.items())), tuple(sorted(missing)))
+
+
+async def fetch_protected_volumes(client: Client, project: str) -> Sequence[ProtectedVolume]:
+    """Return the volumes with a backup policy; managers of an earlier release have none."""
+    try:
+        return (await client.list_protected_volumes(project)).volumes
+    except DrayError as error:
+        # A tenant gets an empty list of another project's volumes, not an error.
+        if error.code not in (ErrorCode.UNIMPLEMENTED, ErrorCode.PERMISSION_DENIED):
+            raise
+        return ()

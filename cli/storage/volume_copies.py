@@ -11,7 +11,7 @@ import contextlib
 import dataclasses
 import secrets
 import tempfile
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
@@ -24,7 +24,7 @@ from dray.cli.storage.backup_files import (
     read_manifest_entries,
 )
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, InvalidRequest
-from dray.views import CopyOptions, StorageRemoval, TaskTarget
+from dray.views import CopyOptions, StorageRemoval, TaskTarget, TransferProgress
 from dray.volume_archive.entries import (
     MANIFEST_HEADER,
     FileEntry,
@@ -156,7 +156,12 @@ async def restore_volume(client: Client, volume: VolumeTarget, path: Path) -> No
     await client.copy_to_task(_replace_copy_options(volume), pieces())
 
 
-async def copy_volume(client: Client, source: VolumeTarget, target: VolumeTarget) -> None:
+async def copy_volume(
+    client: Client,
+    source: VolumeTarget,
+    target: VolumeTarget,
+    on_progress: Callable[[TransferProgress], None] = lambda _: None,
+) -> None:
     """Copy a volume that nothing uses to a node that lacks it, and compare both.
 
     Raises:
@@ -168,21 +173,39 @@ async def copy_volume(client: Client, source: VolumeTarget, target: VolumeTarget
     # After a failure here the node removes what it has created. What else is there may be the copy
     # of another move, whose source is about to go.
     try:
-        async with contextlib.aclosing(
-            client.copy_from_task(_archive_copy_options(source))
-        ) as archive:
-            new = dataclasses.replace(target, is_new=True)
-            await client.copy_to_task(_replace_copy_options(new), archive)
+        await _transfer_volume(client, source, target, on_progress)
     except DrayError as error:
         error.hint = f"the volume stays on {source.node}; {hint if error.retryable else error.hint}"
         error.hint = error.hint.removesuffix("; ")
         raise
     try:
+        on_progress(TransferProgress("comparing both copies"))
         await _verify_copy(client, source, target)
     except BaseException as error:
         if await remove_volume_copy(client, target) and isinstance(error, DrayError):
             error.hint = f"the volume stays on {source.node}; {hint}"
         raise
+
+
+async def _transfer_volume(
+    client: Client,
+    source: VolumeTarget,
+    target: VolumeTarget,
+    on_progress: Callable[[TransferProgress], None],
+) -> None:
+    """Copy inside the cluster; with managers of an earlier release, through this process."""
+    try:
+        async for reply in client.copy_volume(
+            source.project, source.name, source.node, target.node
+        ):
+            on_progress(reply.progress)
+    except DrayError as error:
+        if error.code is not ErrorCode.UNIMPLEMENTED:
+            raise
+        reading = client.copy_from_task(_archive_copy_options(source))
+        async with contextlib.aclosing(reading) as archive:
+            new = dataclasses.replace(target, is_new=True)
+            await client.copy_to_task(_replace_copy_options(new), archive)
 
 
 async def _verify_copy(client: Client, source: VolumeTarget, target: VolumeTarget) -> None:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.storage.core import UNTAGGED_NAME, group_images_by_tag, volume_display_name
+from dray.cli.views.backups import format_protection, protection_to_json
 from dray.cli.views.tables import Table
 from dray.cli.views.text import format_age, format_size, format_timestamp, pluralize
 from dray.cluster.anonymous_volumes import parse_anonymous_key
@@ -98,16 +99,22 @@ class VolumesView:
                 "" if placed.volume.size_bytes is None else format_size(placed.volume.size_bytes),
                 format_age(placed.volume.created_unix_s, self.now_s),
                 placed.volume.driver,
+                self._describe_protection(placed),
                 _describe_users(placed.volume, nodes_by_mount),
             )
             for placed in self.volumes
         )
         return Table(
-            ("VOLUME", "NODE", "SIZE", "AGE", "DRIVER", "USED BY"),
+            ("VOLUME", "NODE", "SIZE", "AGE", "DRIVER", "BACKUP", "USED BY"),
             rows,
             has_notes_column=True,
             optional_columns=("DRIVER", "AGE"),
         )
+
+    def _describe_protection(self, placed: NodeVolume) -> str:
+        if placed.protection is not None:
+            return format_protection(placed.protection, self.now_s)
+        return "none" if placed.volume.project and not placed.volume.is_stale else ""
 
     def to_json(self) -> object:
         """Return one object per volume."""
@@ -124,6 +131,7 @@ class VolumesView:
                 "mounted_by": list(placed.volume.mounted_by),
                 "generation": placed.volume.generation,
                 "is_stale": placed.volume.is_stale,
+                "backup": protection_to_json(placed.protection) if placed.protection else None,
             }
             for placed in self.volumes
         ]

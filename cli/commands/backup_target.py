@@ -1,0 +1,146 @@
+"""Add, list and remove the places to which volumes and the cluster's state are backed up.
+
+A target is a restic repository, encrypted with a passphrase. Volumes name it in `x-dray.backup`.
+Keep its URL, credentials and passphrase outside the cluster: they are all that a restore needs.
+"""
+
+from __future__ import annotations
+
+import argparse
+from typing import TYPE_CHECKING, Any
+
+from dray.cli.access.backup_target import add_target_flags
+from dray.cli.access.passphrase import add_passphrase_flag, read_passphrase
+from dray.cli.command_line.arguments import add_format_flag
+from dray.cli.context import Context
+from dray.cli.exit_status import ExitCode
+
+if TYPE_CHECKING:
+    from dray.client import Client
+    from dray.views import BackupCredentials, BackupTargetSpec
+
+__all__ = ["add_arguments", "run"]
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the actions and their arguments."""
+    actions: Any = parser.add_subparsers(
+        title="actions", metavar="ACTION", dest="action", required=True
+    )
+    adding = actions.add_parser("add", help="create or open a repository, and add it as a target")
+    listing = actions.add_parser("ls", help="list the targets")
+    add_format_flag(listing)
+    saving = actions.add_parser("save-cluster", help="back up the cluster's state to a target now")
+    removing = actions.add_parser("rm", help="remove a target from the cluster; its backups stay")
+    for action in (adding, saving, removing):
+        action.add_argument("name", metavar="NAME", help="the target's name")
+    adding.add_argument(
+        "url",
+        metavar="URL",
+        help="s3://BUCKET/PREFIX, s3:https://HOST/BUCKET, sftp://USER@HOST/PATH, node://NODE/PATH, "
+        "or a directory that every node has mounted",
+    )
+    add_passphrase_flag(adding)
+    add_target_flags(adding)
+    schedule = adding.add_mutually_exclusive_group()
+    schedule.add_argument(
+        "--cluster-schedule",
+        default="@daily",
+        metavar="SCHEDULE",
+        help="when the cluster's state is backed up there, in UTC (default: @daily)",
+    )
+    schedule.add_argument(
+        "--no-cluster-backup", action="store_true", help="do not back up the cluster's state there"
+    )
+    adding.add_argument(
+        "--cluster-keep",
+        type=int,
+        default=14,
+        metavar="COUNT",
+        help="how many backups of the cluster's state are kept (default: 14)",
+    )
+    adding.add_argument("--replace", action="store_true", help="replace the target of this name")
+    removing.add_argument(
+        "--force", action="store_true", help="even if volumes are backed up to it"
+    )
+
+
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
+    """Run the chosen action."""
+    from dray.cli.connection import call_cluster
+    from dray.cli.views.backups import BackupTargetsView
+    from dray.clock import SystemClock
+
+    if args.action == "add":
+        spec, credentials = _read_target(args)
+        call_cluster(context, lambda client: _add_target(client, context, args, spec, credentials))
+    elif args.action == "ls":
+        reply = call_cluster(context, lambda client: client.list_backup_targets())
+        context.print_result(BackupTargetsView(reply.targets, SystemClock().unix_s()))
+    elif args.action == "rm":
+        call_cluster(
+            context, lambda client: client.remove_backup_target(args.name, force=args.force)
+        )
+        print(f"{args.name}: removed; its backups stay where they are", file=context.out)
+    else:
+        call_cluster(context, lambda client: _save_cluster(client, context, args.name))
+    return ExitCode.CONVERGED
+
+
+def _read_target(args: argparse.Namespace) -> tuple[BackupTargetSpec, BackupCredentials]:
+    from dray.cli.access.backup_target import read_target_access
+    from dray.restic.location import parse_location
+    from dray.views import BackupCredentials, BackupTargetSpec
+
+    parse_location(args.url)  # before asking for anything
+    schedule = "" if args.no_cluster_backup else _normalize_schedule(args.cluster_schedule)
+    access = read_target_access(args, args.url, read_passphrase(args.passphrase_file, is_new=True))
+    return BackupTargetSpec(args.url, schedule, args.cluster_keep), BackupCredentials(
+        access.password,
+        access.s3_access_key,
+        access.s3_secret_key,
+        access.s3_region,
+        access.ca_certificates,
+        access.ssh_key,
+        access.known_hosts,
+    )
+
+
+def _normalize_schedule(text: str) -> str:
+    """Return a schedule with its interval in seconds; the scheduler validates it."""
+    from dray.units import parse_duration
+
+    keyword, _, duration = text.strip().partition(" ")
+    return f"@every {parse_duration(duration.strip()):.0f}s" if keyword == "@every" else text
+
+
+async def _add_target(
+    client: Client,
+    context: Context,
+    args: argparse.Namespace,
+    spec: BackupTargetSpec,
+    credentials: BackupCredentials,
+) -> None:
+    from dray.cli.console.transfer import TransferDisplay
+
+    with TransferDisplay(context, args.name) as display:
+        async for reply in client.set_backup_target(
+            args.name, spec, credentials, replace=args.replace
+        ):
+            display.show(reply.progress)
+            if reply.summary:
+                print(f"{args.name}: {reply.summary} at {spec.url}", file=context.out)
+    context.warn("keep the passphrase outside the cluster: nothing else opens these backups")
+
+
+async def _save_cluster(client: Client, context: Context, name: str) -> None:
+    from dray.cli.console.transfer import TransferDisplay
+    from dray.cli.views.backups import format_saved
+
+    with TransferDisplay(context, name) as display:
+        async for reply in client.back_up_cluster(name):
+            display.show(reply.progress)
+            if reply.saved is not None:
+                print(f"the cluster's state: {format_saved(reply.saved)}", file=context.out)
+                if reply.saved.warning:
+                    context.warn(f"warning: {reply.saved.warning}")

@@ -1,0 +1,207 @@
+"""Formats backup targets, backups, and the protection of volumes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from dray.cli.views.tables import Table
+from dray.cli.views.text import format_age, format_size, format_timestamp
+
+if TYPE_CHECKING:
+    from dray.views import (
+        Backup,
+        BackupTarget,
+        ProtectedVolume,
+        RunHistory,
+        SavedBackup,
+        TransferProgress,
+    )
+
+__all__ = [
+    "BackupTargetsView",
+    "BackupsView",
+    "format_backup",
+    "format_progress",
+    "format_protection",
+    "format_saved",
+    "list_protection_warnings",
+    "protection_to_json",
+]
+
+SHORT_ID_LENGTH: Final = 8  # as restic shows
+
+
+def format_progress(progress: TransferProgress) -> str:
+    """Return a step with its bytes: "uploading 1.2 GiB of 3.0 GiB"."""
+    text = progress.step
+    if progress.done_bytes or progress.total_bytes:
+        text += f" {format_size(progress.done_bytes)}"
+    return f"{text} of {format_size(progress.total_bytes)}" if progress.total_bytes else text
+
+
+def format_backup(backup: Backup) -> str:
+    """Return a backup's id, time and size."""
+    size = "" if backup.size_bytes is None else f", {format_size(backup.size_bytes)}"
+    other = ", made by another cluster" if backup.is_of_other_cluster else ""
+    when = format_timestamp(backup.unix_s)
+    return f"backup {backup.backup_id[:SHORT_ID_LENGTH]} ({when}{size}{other})"
+
+
+def format_saved(saved: SavedBackup) -> str:
+    """Return what a new backup is and what it cost."""
+    pause = f"; paused for {saved.paused_s * 1000:.0f} ms" if saved.paused_s else ""
+    added = format_size(saved.added_bytes)
+    return f"{format_backup(saved.backup)} is on {saved.backup.target}; {added} new{pause}"
+
+
+def _format_history(history: RunHistory, now_s: float) -> str:
+    last_s = history.succeeded_unix_s
+    age = f"{format_age(last_s, now_s)} ago" if last_s else "none yet"
+    return f"{age}, FAILING" if history.problem else age
+
+
+def format_protection(volume: ProtectedVolume, now_s: float) -> str:
+    """Return the cell of `volume ls`: "offsite, 3h ago, verified 2d ago"."""
+    parts = [volume.target, _format_history(volume.backups, now_s)]
+    if volume.verifications.problem:
+        parts.append("verification FAILED")
+    elif volume.verifications.succeeded_unix_s:
+        parts.append(f"verified {_format_history(volume.verifications, now_s)}")
+    if volume.running is not None:
+        parts.append(format_progress(volume.running))
+    return ", ".join(parts)
+
+
+def list_protection_warnings(volumes: Sequence[ProtectedVolume]) -> Iterator[str]:
+    """Yield the causes of what `format_protection` marks."""
+    for volume in volumes:
+        name = f"{volume.project}/{volume.volume}"
+        if volume.backups.problem:
+            yield f"{name} is not backed up: {volume.backups.problem}"
+        if volume.verifications.problem:
+            yield f"the backup of {name} is not verified: {volume.verifications.problem}"
+        if volume.warning:
+            yield f"{name}: {volume.warning}"
+
+
+def _history_to_json(history: RunHistory) -> dict[str, object]:
+    return {
+        "last_success": format_timestamp(history.succeeded_unix_s),
+        "failures": history.failures,
+        "problem": history.problem,
+    }
+
+
+def protection_to_json(volume: ProtectedVolume) -> dict[str, object]:
+    """Return a volume's backup policy and results."""
+    return {
+        "target": volume.target,
+        "schedule": volume.schedule,
+        **_history_to_json(volume.backups),
+        "warning": volume.warning,
+        "verification": _history_to_json(volume.verifications),
+        "running": format_progress(volume.running) if volume.running else "",
+    }
+
+
+@dataclass(frozen=True, slots=True)
+class BackupTargetsView:
+    """Backup targets by name; `now_s` is the wall clock."""
+
+    targets: Sequence[BackupTarget]
+    now_s: float
+
+    def table(self) -> Table:
+        """Return one row per target."""
+        rows = tuple(
+            (
+                target.name,
+                target.spec.url if target.spec else "",
+                str(target.volume_count) if target.spec else "",
+                self._describe_cluster_backups(target),
+                "; ".join(filter(None, (target.cluster_backups.problem, target.problem))),
+            )
+            for target in self.targets
+        )
+        columns = ("NAME", "URL", "VOLUMES", "CLUSTER BACKUP", "NOTE")
+        return Table(columns, rows, has_notes_column=True)
+
+    def _describe_cluster_backups(self, target: BackupTarget) -> str:
+        if target.spec is None:
+            return ""
+        is_off = not target.spec.cluster_schedule and not target.cluster_backups.succeeded_unix_s
+        return "off" if is_off else _format_history(target.cluster_backups, self.now_s)
+
+    def to_json(self) -> object:
+        """Return one object per target."""
+        return [
+            {
+                "name": target.name,
+                "url": target.spec.url if target.spec else "",
+                "volumes": target.volume_count,
+                "cluster_backup": {
+                    "schedule": target.spec.cluster_schedule if target.spec else "",
+                    **_history_to_json(target.cluster_backups),
+                },
+                "problem": target.problem,
+            }
+            for target in self.targets
+        ]
+
+
+@dataclass(frozen=True, slots=True)
+class BackupsView:
+    """The backups of a project, oldest first; `now_s` is the wall clock."""
+
+    project: str
+    backups: Sequence[Backup]
+    now_s: float
+
+    def table(self) -> Table:
+        """Return one row per backup."""
+        rows = tuple(
+            (
+                backup.backup_id[:SHORT_ID_LENGTH],
+                f"{self.project}/{backup.volume}",
+                format_timestamp(backup.unix_s),
+                format_age(backup.unix_s, self.now_s),
+                "" if backup.size_bytes is None else format_size(backup.size_bytes),
+                backup.node,
+                backup.target,
+                _describe_origin(backup),
+            )
+            for backup in self.backups
+        )
+        return Table(
+            ("ID", "VOLUME", "TIME", "AGE", "SIZE", "NODE", "TARGET", "NOTE"),
+            rows,
+            has_notes_column=True,
+            optional_columns=("TARGET", "NODE", "AGE"),
+        )
+
+    def to_json(self) -> object:
+        """Return one object per backup."""
+        return [
+            {
+                "id": backup.backup_id,
+                "project": self.project,
+                "volume": backup.volume,
+                "time": format_timestamp(backup.unix_s),
+                "size_bytes": backup.size_bytes,
+                "node": backup.node,
+                "target": backup.target,
+                "is_before_restore": backup.is_before_restore,
+                "is_of_other_cluster": backup.is_of_other_cluster,
+            }
+            for backup in self.backups
+        ]
+
+
+def _describe_origin(backup: Backup) -> str:
+    notes = (
+        "replaced by a restore" if backup.is_before_restore else "",
+        "of another cluster" if backup.is_of_other_cluster else "",
+    )
+    return ", ".join(filter(None, notes))

@@ -1,0 +1,69 @@
+"""A cluster and its data come back on a new host from a backup target and its passphrase."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from tests.e2e.machines import machines
+from tests.lab.fixtures import LabFactory
+from tests.lab.wait import wait_for
+
+COMPOSE: Final = """
+name: shop
+services:
+  db:
+    image: dray-test/busybox:1
+    command: [sleep, 1d]
+    stop_grace_period: 0s
+    volumes: ["data:/data"]
+    secrets: [password]
+    deploy: {update_config: {monitor: 0s}}
+volumes:
+  data: {x-dray: {backup: {to: offsite}}}
+secrets:
+  password: {file: /run/password}
+"""
+
+
+@pytest.mark.timeout(400)
+def test_all_nodes_are_lost(lab_factory: LabFactory, tmp_path: Path) -> None:
+    """The steps of docs/guides/disaster-recovery.md; a replaced volume is saved first."""
+    lab = lab_factory(2)
+    old, new = lab.hosts
+    (tmp_path / "passphrase").write_text("correct horse battery\n")
+    target = (str(tmp_path / "repository"), "--passphrase-file", str(tmp_path / "passphrase"))
+    with machines(lab) as made:
+        made.dray(old, "init", "--advertise", old.address)
+        made.dray(old, "backup-target", "add", "offsite", *target, "--cluster-schedule", "@yearly")
+        old.exec(["tee", "/run/compose.yaml"], stdin_text=COMPOSE)
+        old.exec(["tee", "/run/password"], stdin_text="secret\n")
+        made.dray(old, "up", "-f", "/run/compose.yaml", "--timeout", "60s")
+        made.dray(old, "exec", "shop/db", "sh", "-c", "echo kept >/data/word")
+        made.dray(old, "volume", "backup", "shop/data")
+        made.dray(old, "backup-target", "save-cluster", "offsite")
+        old.power_off()
+
+        made.dray(new, "restore", "--from", *target, "--address", new.address)
+        made.dray(new, "init", "--advertise", new.address)
+        made.dray(new, "node", "rm", "--force", old.name)
+        restore = ("volume", "restore", "shop", "--at", "latest", "--yes")
+        assert "shop/data is restored on host2" in made.dray(new, *restore)
+        read = ("exec", "shop/db", "cat", "/data/word", "/run/secrets/password")
+        wait_for(
+            lambda: made.dray(new, *read, check=False) == "kept\nsecret\n",
+            "the service has its data",
+            deadline_s=60.0,
+        )
+
+        made.dray(new, "exec", "shop/db", "sh", "-c", "echo later >/data/word")
+        made.dray(new, "stop", "shop/db", "--timeout", "60s")
+        assert "the present data is in backup" in made.dray(new, *restore)
+        *_, replaced = made.json(new, "volume", "backups", "shop/data")
+        made.dray(
+            new, "volume", "restore", "shop/data", "--at", replaced["id"], "--into", "new", "-y"
+        )
+        made.dray(new, "volume", "cp", "new/data:/word", "/run/word")
+        assert new.exec(["cat", "/run/word"]).stdout == "later\n"
