@@ -1,0 +1,1 @@
+"""Measures backups of databases under writes; see `__main__`."""
