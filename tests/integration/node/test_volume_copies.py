@@ -25,7 +25,7 @@ from dray.node.volumes import staging
 from dray.node.volumes.directories import new_staging_path, old_data_path, resolve_volume_directory
 from dray.node.volumes.transfers import VolumeTransfers
 from dray.node.volumes.tree import FileTree, write_chattr_flags
-from dray.views import VolumeTarget
+from dray.views import CopyOptions, CopyVolumeResponse, TaskTarget, VolumeTarget
 from tests.builders import CLUSTER_ID
 from tests.fakes.engine import FakeEngine
 from tests.fakes.runtime import FakeRuntime
@@ -63,6 +63,15 @@ class Cluster:
         async with contextlib.aclosing(pieces):
             async for piece in pieces:
                 yield piece
+
+    async def copy_volume(self, project, volume, source_node, node):
+        """Pass a volume from one node to another, as the leader does."""
+        old = VolumeTarget(source_node, volume, project)
+        new = VolumeTarget(node, volume, project, is_emptied=True, is_new=True)
+        reading = self.copy_from_task(CopyOptions(TaskTarget(), "/.", volume=old, is_exact=True))
+        async with contextlib.aclosing(reading) as archive:
+            await self.copy_to_task(CopyOptions(TaskTarget(), "/.", volume=new), archive)
+        yield CopyVolumeResponse()
 
     async def copy_to_task(self, options, archive):
         """Replace a volume."""
