@@ -91,7 +91,7 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "leave": "remove this node from its cluster",
         "dev": "run a one-node cluster for development",
         "backup": "save the state of the cluster to an encrypted file",
-        "backup-target": "add and list the places to which volumes and the cluster are backed up",
+        "backup-target": "manage the places where backups are stored",
         "restore": "restore a cluster from a backup",
         "recover-admin": "log in as an admin, as root on a manager",
         "recover-quorum": "continue with this manager after losing quorum",
