@@ -64,7 +64,8 @@ _PATTERN_BY_FAILURE: Final = {
     Failure.UNREACHABLE: r"connection (refused|reset|closed|lost|timed out|already closed)"
     r"|no such host|no route to host|network is unreachable|could not resolve|i/o timeout"
     r"|dial tcp|broken pipe|handshake timeout|timeout, server|unable to start the sftp session"
-    r"|ssh command exited|error talking http to rclone|service unavailable|bad gateway",
+    r"|ssh command exited|error talking http to rclone|service unavailable|bad gateway"
+    r'|(post|put|get|head|delete) "https?://[^"]*": ',  # Go's HTTP client got no response
     Failure.DAMAGED: r"ciphertext verification failed|invalid data returned|is damaged|wrong data"
     r"|not found in (repository|index)|unknown blob|hash does not match|unexpected content"
     r"|nonce is invalid|invalid file size|file is too short|config file has zero size"
