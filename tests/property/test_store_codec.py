@@ -23,7 +23,7 @@ from dray.model import (
     TaskAssignment,
 )
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId, id_text
-from dray.scheduler.store.core import keys, records
+from dray.scheduler.store.core import backup_records, keys, records
 from dray.scheduler.store.core.assignments import pack_assignment, unpack_assignment
 from dray.scheduler.store.core.codec import (
     RECORD_CLASSES,
@@ -89,7 +89,7 @@ def _field(hint: typing.Any, proto: FieldDescriptor) -> st.SearchStrategy[typing
         return IDS
     hint = getattr(hint, "__supertype__", hint)
     if dataclasses.is_dataclass(hint):
-        is_record = hint.__module__ == records.__name__
+        is_record = hint.__module__ in (records.__name__, backup_records.__name__)
         name = typing.cast("type", hint).__name__
         return record_values(hint) if is_record else model_values(name)
     if isinstance(hint, type) and issubclass(hint, enum.Enum):
@@ -139,7 +139,7 @@ def test_every_kind_of_value_comes_back_as_it_was(kind: KeyKind, data: st.DataOb
     value: StoredValue
     if cls is Assignment:
         value = data.draw(assignments())
-    elif cls.__module__ == records.__name__:
+    elif cls.__module__ in (records.__name__, backup_records.__name__):
         value = data.draw(record_values(cls))
     else:
         value = typing.cast("StoredValue", data.draw(model_values(cls.__name__)))
@@ -148,7 +148,8 @@ def test_every_kind_of_value_comes_back_as_it_was(kind: KeyKind, data: st.DataOb
 
 def test_records_and_messages_mirror_each_other() -> None:
     """Every class of `records` has a message and the other way round."""
-    assert set(records.__all__) == set(records_pb2.DESCRIPTOR.message_types_by_name)
+    names = {*records.__all__, *backup_records.__all__}
+    assert names == set(records_pb2.DESCRIPTOR.message_types_by_name)
 
 
 @given(
