@@ -13,6 +13,7 @@ from dray.model import (
     Affinity,
     AffinityTarget,
     Autoscale,
+    BackupPolicy,
     ConfigSpec,
     ConstraintOp,
     ContainerSpec,
@@ -199,6 +200,7 @@ def test_every_field_has_a_row_and_every_row_is_tried() -> None:
         }
     assert used == set(CHANGE_RULES_BY_PATH)
     own_tests = {
+        "backups",
         "name",
         "services.mode.kind",
         "services.ports.takes_over",
@@ -260,6 +262,17 @@ def test_another_name_is_another_thing(path: str) -> None:
     assert not after & before
     assert not before & _tasks(cluster)
     assert "shop_data" in cluster.volumes()
+
+
+def test_a_backup_policy_replaces_no_task():
+    cluster = Cluster()
+    cluster.apply(PROJECT)
+    assert cluster.settle("shop") == ""
+    before = _tasks(cluster)
+    assert cluster.apply(replace(PROJECT, backups=(BackupPolicy("data", "offsite"),)))
+    assert cluster.settle("shop") == ""
+    assert cluster.snapshot().projects["shop"].spec.backups
+    assert _tasks(cluster) == before
 
 
 def test_another_name_of_a_project_is_another_project() -> None:
