@@ -12,6 +12,7 @@ from typing import Final, TypeAlias
 
 from dray.addresses import HostPort
 from dray.cluster.backup_jobs import BackupJob, RepositoryDirectory
+from dray.cluster.replication import ReplicaSession
 from dray.model import (
     Assignment,
     AttemptReport,
@@ -411,6 +412,7 @@ class OpenRelay:
     project_images: ProjectImageRequest | None = None
     backup: BackupJob | None = None
     serve_repository: RepositoryDirectory | None = None
+    replicas: ReplicaSession | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["API_PORT", "GOSSIP_PORT", "PEER_PORT", "STORE_PORT", "TUNNEL_PORT"]
+__all__ = ["API_PORT", "GOSSIP_PORT", "LEASE_PORT", "PEER_PORT", "STORE_PORT", "TUNNEL_PORT"]
 
 API_PORT: Final = 7400
 GOSSIP_PORT: Final = 7401
@@ -14,3 +14,5 @@ STORE_PORT: Final = 7404
 """Client port of managed etcd; not 2379, where a packaged etcd may be listening."""
 PEER_PORT: Final = 7405
 """Peer port of managed etcd."""
+LEASE_PORT: Final = 7407
+"""UDP port on which witnesses renew the write leases of replicated volumes."""

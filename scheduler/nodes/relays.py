@@ -14,10 +14,11 @@ from typing import Any, Final
 
 import grpc
 
-from dray.api.v1 import backup_pb2, node_pb2, stream_pb2
+from dray.api.v1 import backup_pb2, node_pb2, replication_pb2, stream_pb2
 from dray.clock import Clock
 from dray.cluster.backup_jobs import BackupReport, TunnelData
 from dray.cluster.node_messages import OpenRelay, PullProgress
+from dray.cluster.replication import ReplicaCommand, ReplicaReport
 from dray.convert import error_from_proto, from_proto, to_proto
 from dray.errors import PermissionDenied, ResourceExhausted, Unavailable
 from dray.names import ID_BYTES, NodeId, id_text
@@ -101,6 +102,9 @@ class NodeRelay:
         elif isinstance(message, TunnelData):
             tunnel = to_proto(message, backup_pb2.TunnelData)
             await self._write(node_pb2.RelayResponse(tunnel=tunnel))
+        elif isinstance(message, ReplicaCommand):
+            command = to_proto(message, replication_pb2.ReplicaCommand)
+            await self._write(node_pb2.RelayResponse(replica=command))
         else:
             exec_input = to_proto(message, stream_pb2.ExecInput)
             await self._write(node_pb2.RelayResponse(exec_input=exec_input))
@@ -235,5 +239,7 @@ def _decode_output(kind: str | None, request: node_pb2.RelayRequest) -> RelayOut
             return from_proto(request.backup, BackupReport, name="backup")
         case "tunnel":
             return from_proto(request.tunnel, TunnelData, name="tunnel")
+        case "replica":
+            return from_proto(request.replica, ReplicaReport, name="replica")
         case _:
             return None

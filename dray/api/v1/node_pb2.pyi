@@ -23,6 +23,7 @@ Rules
 
 from collections import abc as _abc
 from dray.api.v1 import backup_pb2 as _backup_pb2
+from dray.api.v1 import replication_pb2 as _replication_pb2
 from dray.api.v1 import spec_pb2 as _spec_pb2
 from dray.api.v1 import state_pb2 as _state_pb2
 from dray.api.v1 import stream_pb2 as _stream_pb2
@@ -1718,6 +1719,7 @@ class OpenRelay(_message.Message):
     PROJECT_IMAGES_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
     SERVE_REPOSITORY_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
     relay_id: _builtins.bytes
     """Random, 16 bytes; names the relay and is the proof that it was asked for. Used once."""
     @_builtins.property
@@ -1790,6 +1792,10 @@ class OpenRelay(_message.Message):
     def serve_repository(self) -> _backup_pb2.RepositoryDirectory:
         """Serve a restic repository to another node, and carry what both sides send."""
 
+    @_builtins.property
+    def replicas(self) -> _replication_pb2.ReplicaSession:
+        """Execute commands for replicated volumes."""
+
     def __init__(
         self,
         *,
@@ -1811,12 +1817,13 @@ class OpenRelay(_message.Message):
         project_images: Global___ProjectImageRequest | None = ...,
         backup: _backup_pb2.BackupJob | None = ...,
         serve_repository: _backup_pb2.RepositoryDirectory | None = ...,
+        replicas: _replication_pb2.ReplicaSession | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "project_images", b"project_images", "purpose", b"purpose", "remove_storage", b"remove_storage", "save_image", b"save_image", "serve_repository", b"serve_repository", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "project_images", b"project_images", "purpose", b"purpose", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "serve_repository", b"serve_repository", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "project_images", b"project_images", "purpose", b"purpose", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "save_image", b"save_image", "serve_repository", b"serve_repository", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "project_images", b"project_images", "purpose", b"purpose", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "serve_repository", b"serve_repository", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage", "inspect_images", "save_image", "project_images", "backup", "serve_repository"]  # noqa: Y015
+    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage", "inspect_images", "save_image", "project_images", "backup", "serve_repository", "replicas"]  # noqa: Y015
     _WhichOneofArgType_purpose: _TypeAlias = _typing.Literal["purpose", b"purpose"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_purpose) -> _WhichOneofReturnType_purpose | None: ...
 
@@ -1885,6 +1892,7 @@ class RelayRequest(_message.Message):
     IMAGE_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
     TUNNEL_FIELD_NUMBER: _builtins.int
+    REPLICA_FIELD_NUMBER: _builtins.int
     archive: _builtins.bytes
     """A piece of a tar archive or of a connection, at most 64 KiB."""
     @_builtins.property
@@ -1943,6 +1951,10 @@ class RelayRequest(_message.Message):
     def tunnel(self) -> _backup_pb2.TunnelData:
         """What restic sends to a repository on another node."""
 
+    @_builtins.property
+    def replica(self) -> _replication_pb2.ReplicaReport:
+        """The response to a command for replicated volumes."""
+
     def __init__(
         self,
         *,
@@ -1961,12 +1973,13 @@ class RelayRequest(_message.Message):
         image: _stream_pb2.ImageInfo | None = ...,
         backup: _backup_pb2.BackupReport | None = ...,
         tunnel: _backup_pb2.TunnelData | None = ...,
+        replica: _replication_pb2.ReplicaReport | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "storage", b"storage", "tunnel", b"tunnel", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "replica", b"replica", "storage", b"storage", "tunnel", b"tunnel", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "storage", b"storage", "tunnel", b"tunnel", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "replica", b"replica", "storage", b"storage", "tunnel", b"tunnel", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "log_lines", "log_notice", "exec_output", "archive", "members", "dns", "end", "pull", "storage", "removed", "usage", "image", "backup", "tunnel"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "log_lines", "log_notice", "exec_output", "archive", "members", "dns", "end", "pull", "storage", "removed", "usage", "image", "backup", "tunnel", "replica"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -2072,6 +2085,7 @@ class RelayResponse(_message.Message):
     ARCHIVE_FIELD_NUMBER: _builtins.int
     ARCHIVE_END_FIELD_NUMBER: _builtins.int
     TUNNEL_FIELD_NUMBER: _builtins.int
+    REPLICA_FIELD_NUMBER: _builtins.int
     archive: _builtins.bytes
     """A piece of a tar archive or of a connection, at most 64 KiB."""
     archive_end: _builtins.bool
@@ -2086,6 +2100,10 @@ class RelayResponse(_message.Message):
     def tunnel(self) -> _backup_pb2.TunnelData:
         """What a repository on another node sends to restic."""
 
+    @_builtins.property
+    def replica(self) -> _replication_pb2.ReplicaCommand:
+        """A command for replicated volumes."""
+
     def __init__(
         self,
         *,
@@ -2093,12 +2111,13 @@ class RelayResponse(_message.Message):
         archive: _builtins.bytes = ...,
         archive_end: _builtins.bool = ...,
         tunnel: _backup_pb2.TunnelData | None = ...,
+        replica: _replication_pb2.ReplicaCommand | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "archive_end", b"archive_end", "exec_input", b"exec_input", "message", b"message", "tunnel", b"tunnel"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "archive_end", b"archive_end", "exec_input", b"exec_input", "message", b"message", "replica", b"replica", "tunnel", b"tunnel"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "archive_end", b"archive_end", "exec_input", b"exec_input", "message", b"message", "tunnel", b"tunnel"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "archive_end", b"archive_end", "exec_input", b"exec_input", "message", b"message", "replica", b"replica", "tunnel", b"tunnel"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["exec_input", "archive", "archive_end", "tunnel"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["exec_input", "archive", "archive_end", "tunnel", "replica"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 

@@ -14,6 +14,7 @@ from typing import Protocol, TypeAlias
 from dray.addresses import HostPort
 from dray.cluster.backup_jobs import BackupReport, TunnelData
 from dray.cluster.node_messages import OpenRelay, PullProgress
+from dray.cluster.replication import ReplicaCommand, ReplicaReport
 from dray.model import (
     AttemptReport,
     Epoch,
@@ -145,7 +146,7 @@ class Leadership(Protocol):
 
 # --- relays ---
 
-RelayInput: TypeAlias = ExecInput | TunnelData | bytes
+RelayInput: TypeAlias = ExecInput | TunnelData | ReplicaCommand | bytes
 """What goes to the node: input of a command, or a piece of a tar archive or a connection."""
 
 RelayOutput: TypeAlias = (
@@ -161,6 +162,7 @@ RelayOutput: TypeAlias = (
     | UsageHistory
     | BackupReport
     | TunnelData
+    | ReplicaReport
     | bytes
 )
 """What comes from the node; bytes are a piece of a tar archive, or of a connection."""
