@@ -7,7 +7,7 @@ the tables below.
 Presence: a field of the model whose absence differs from zero (it may be None, or its default is
 not zero) is `optional` on the wire and always sent when it has a value; any other is sent unless it
 is zero. An absent field gets the model's default; one without a default gets zero, or is refused
-where there is no zero (ids, enumerations, messages).
+where there is no zero (ids, enumerations, messages). `_OMITTED_DEFAULTS` lists the exceptions.
 """
 
 from __future__ import annotations
@@ -86,6 +86,12 @@ _SCALAR_CONVERTERS: Final = {
 }
 # String pairs that are not maps: order matters, or keys may repeat.
 _ORDERED_PAIR_FIELDS: Final = frozenset({("ContainerSpec", "extra_hosts"), ("Endpoint", "aliases")})
+# Defaults that are not sent, and so can never change. These fields were added to a message that is
+# stored and that older schedulers check for unknown fields: a spec without them keeps its bytes.
+_OMITTED_DEFAULTS: Final[dict[tuple[str, str], object]] = {
+    ("VolumeSpec", "copies"): 1,
+    ("VolumeSpec", "replication_interval_s"): 15.0,
+}
 # Values of absent fields without a default; ids, enumerations and messages have no zero.
 _ZERO_VALUES_BY_TYPE: Final = {str: "", int: 0, float: 0.0, bool: False, bytes: b""}
 _PASSTHROUGH_TYPES: Final = (str, int, bool, bytes)
@@ -247,11 +253,12 @@ def _message_class(cls: type[Any]) -> type[Message]:
 
 @dataclass(frozen=True, slots=True)
 class _FieldCodec:
-    """How one field is converted: its name, its converter, and whether zero is sent."""
+    """How one field is converted: its name, its converter, and which values are not sent."""
 
     name: str
     converter: FieldConverter
     has_presence: bool
+    omitted_default: object
 
 
 @dataclass(frozen=True, slots=True)
@@ -282,6 +289,8 @@ class _Codec:
             name = field_codec.name
             item = getattr(value, name)
             if item is None or (not item and not field_codec.has_presence):
+                continue
+            if field_codec.omitted_default is not None and item == field_codec.omitted_default:
                 continue
             try:
                 arguments[name] = field_codec.converter.encode(item)
@@ -338,6 +347,7 @@ def _build_codec(cls: type[Any]) -> _Codec:
                 zeros[field.name] = zero
         else:
             _assert_default_is_encodable(field.default, proto)
+            assert rows[-1].omitted_default in (None, field.default), proto.full_name
     readers = {
         proto: (
             field_codec.name,
@@ -375,8 +385,9 @@ def _build_field_codec(
         cls,
         proto.full_name,
     )
+    omitted_default = _OMITTED_DEFAULTS.get((cls.__name__, proto.name))
     # Interned, because keyword arguments are matched by identity first.
-    return _FieldCodec(sys.intern(proto.name), kind, proto.has_presence)
+    return _FieldCodec(sys.intern(proto.name), kind, proto.has_presence, omitted_default)
 
 
 def _field_converter(

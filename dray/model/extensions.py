@@ -277,6 +277,8 @@ class ServiceExtensions:
         canary: How canary updates move the traffic; None: task by task.
         failover_delay_s: How long a node must be down before its tasks are replaced; None: the
             cluster's delay.
+        volume_loss_max_s: It fails over to a replica of its volumes automatically if at most this
+            much is lost, up to 7 days; 0: never. With a duration, `volume_loss` is WAIT.
     """
 
     singleton: bool = False
@@ -298,3 +300,4 @@ class ServiceExtensions:
     run: JobRun | None = None
     canary: Canary | None = None
     failover_delay_s: float | None = None
+    volume_loss_max_s: float = 0.0

@@ -124,6 +124,8 @@ class VolumeSpec:
         driver_opts: Options of the driver.
         labels: Labels of the volume.
         shared_with: Patterns of the other projects that may use it.
+        copies: Number of nodes that hold its data, including the one that uses it, 1 to 5.
+        replication_interval_s: How often a snapshot is sent to the replicas, 5 s to 24 h.
     """
 
     key: str
@@ -133,6 +135,8 @@ class VolumeSpec:
     driver_opts: StringMap = ()
     labels: StringMap = ()
     shared_with: tuple[str, ...] = ()
+    copies: int = 1
+    replication_interval_s: float = 15.0
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ project with its configs and secrets at most 4 MiB.
 
 An absent message field means that all its fields are absent, an absent enum the value named at
 the field. Senders set every `optional` field that has a value, also when it is the default:
-defaults are for senders that do not know the field.
+defaults are for senders that do not know the field. Exceptions are stated at the field.
 """
 
 from collections import abc as _abc
@@ -1555,6 +1555,7 @@ class ServiceExtensions(_message.Message):
     RUN_FIELD_NUMBER: _builtins.int
     CANARY_FIELD_NUMBER: _builtins.int
     FAILOVER_DELAY_S_FIELD_NUMBER: _builtins.int
+    VOLUME_LOSS_MAX_S_FIELD_NUMBER: _builtins.int
     singleton: _builtins.bool
     """At most one copy at any time, whatever fails."""
     priority: _builtins.int
@@ -1586,6 +1587,10 @@ class ServiceExtensions(_message.Message):
     failover_delay_s: _builtins.float
     """How long a node must be down before its tasks are replaced, 0 to 86,400 s. Absent: the
     cluster's delay. From `wire_minor` 8 on.
+    """
+    volume_loss_max_s: _builtins.float
+    """It fails over to a replica of its volumes automatically if at most this much is lost, up to
+    604,800 s. Absent: never. With a duration, `volume_loss` is WAIT, so an older leader waits.
     """
     @_builtins.property
     def affinities(self) -> _containers.RepeatedCompositeFieldContainer[Global___Affinity]:
@@ -1633,10 +1638,11 @@ class ServiceExtensions(_message.Message):
         run: Global___JobRun | None = ...,
         canary: Global___Canary | None = ...,
         failover_delay_s: _builtins.float | None = ...,
+        volume_loss_max_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "rebalance", b"rebalance", "run", b"run", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "affinities", b"affinities", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "ingress", b"ingress", "missed", b"missed", "overlap", b"overlap", "policy", b"policy", "preempt", b"preempt", "priority", b"priority", "rebalance", b"rebalance", "run", b"run", "schedule", b"schedule", "schedule_timezone", b"schedule_timezone", "session_affinity", b"session_affinity", "singleton", b"singleton", "tolerations", b"tolerations", "unavailable_max", b"unavailable_max", "volume_loss", b"volume_loss"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "affinities", b"affinities", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "ingress", b"ingress", "missed", b"missed", "overlap", b"overlap", "policy", b"policy", "preempt", b"preempt", "priority", b"priority", "rebalance", b"rebalance", "run", b"run", "schedule", b"schedule", "schedule_timezone", b"schedule_timezone", "session_affinity", b"session_affinity", "singleton", b"singleton", "tolerations", b"tolerations", "unavailable_max", b"unavailable_max", "volume_loss", b"volume_loss", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__failover_delay_s: _TypeAlias = _typing.Literal["failover_delay_s"]  # noqa: Y015
     _WhichOneofArgType__failover_delay_s: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s"]  # noqa: Y015
@@ -3136,6 +3142,8 @@ class VolumeSpec(_message.Message):
     DRIVER_OPTS_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
     SHARED_WITH_FIELD_NUMBER: _builtins.int
+    COPIES_FIELD_NUMBER: _builtins.int
+    REPLICATION_INTERVAL_S_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     """The key under `volumes:`."""
     name: _builtins.str
@@ -3144,6 +3152,12 @@ class VolumeSpec(_message.Message):
     """It must exist; never made or removed by this project."""
     driver: _builtins.str
     """Volume driver; empty: "local"."""
+    copies: _builtins.int
+    """Number of nodes that hold its data, including the one that uses it, 1 to 5. Absent: 1, which
+    is not sent.
+    """
+    replication_interval_s: _builtins.float
+    """How often a snapshot is sent to the replicas, 5 to 86,400 s. Absent: 15, which is not sent."""
     @_builtins.property
     def driver_opts(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
         """Options of the driver."""
@@ -3166,12 +3180,21 @@ class VolumeSpec(_message.Message):
         driver_opts: _abc.Iterable[_types_pb2.StringPair] | None = ...,
         labels: _abc.Iterable[_types_pb2.StringPair] | None = ...,
         shared_with: _abc.Iterable[_builtins.str] | None = ...,
+        copies: _builtins.int | None = ...,
+        replication_interval_s: _builtins.float | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_copies", b"_copies", "_replication_interval_s", b"_replication_interval_s", "copies", b"copies", "replication_interval_s", b"replication_interval_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["driver", b"driver", "driver_opts", b"driver_opts", "external", b"external", "key", b"key", "labels", b"labels", "name", b"name", "shared_with", b"shared_with"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_copies", b"_copies", "_replication_interval_s", b"_replication_interval_s", "copies", b"copies", "driver", b"driver", "driver_opts", b"driver_opts", "external", b"external", "key", b"key", "labels", b"labels", "name", b"name", "replication_interval_s", b"replication_interval_s", "shared_with", b"shared_with"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__copies: _TypeAlias = _typing.Literal["copies"]  # noqa: Y015
+    _WhichOneofArgType__copies: _TypeAlias = _typing.Literal["_copies", b"_copies"]  # noqa: Y015
+    _WhichOneofReturnType__replication_interval_s: _TypeAlias = _typing.Literal["replication_interval_s"]  # noqa: Y015
+    _WhichOneofArgType__replication_interval_s: _TypeAlias = _typing.Literal["_replication_interval_s", b"_replication_interval_s"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__copies) -> _WhichOneofReturnType__copies | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__replication_interval_s) -> _WhichOneofReturnType__replication_interval_s | None: ...
 
 Global___VolumeSpec: _TypeAlias = VolumeSpec  # noqa: Y015
 
