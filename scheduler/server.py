@@ -550,6 +550,7 @@ class Server:
         self._add_syncs(supervisor, term)
         assert self._api is not None
         supervisor.add("volume backups", partial(self._api.backups.run_schedule, term.fence))
+        supervisor.add("replication", partial(self._api.replication.run, term.fence, term.epoch))
         self._add_store_maintenance(supervisor, parts, term)
         loading = asyncio.create_task(asyncio.to_thread(_import_numpy), name="load arrays")
         try:

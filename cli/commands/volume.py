@@ -42,21 +42,23 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     copy.add_argument("source", metavar="SOURCE", help=f"PATH, or {_VOLUME_METAVAR}:PATH")
     copy.add_argument("target", metavar="TARGET", help=f"PATH, or {_VOLUME_METAVAR}:PATH")
     save, restore = _add_backup_actions(actions)
-    move = actions.add_parser(
-        "move", help="move a volume to another node, with its services; stop them first"
-    )
+    move = actions.add_parser("move", help="move a volume to another node, with its services")
     move.add_argument("volume", metavar=_VOLUME_METAVAR)
     move.add_argument("target", metavar="NODE", help="node to move it to")
     recover = actions.add_parser(
-        "recover", help="abandon a volume's lost copy, or choose the current copy"
+        "recover", help="replace a volume's lost copy by a replica, a stale copy or an empty one"
     )
     recover.add_argument("volume", metavar=_VOLUME_METAVAR)
-    recover.add_argument(
+    replacement = recover.add_mutually_exclusive_group()
+    replacement.add_argument(
         "--from",
         dest="source",
         default="",
         metavar="NODE",
-        help="use the stale copy on this node; default: start with an empty volume",
+        help="use the replica or stale copy on this node; default: the newest replica",
+    )
+    replacement.add_argument(
+        "--empty", action="store_true", help="start empty, as a volume without replicas does"
     )
     remove = actions.add_parser("rm", help="remove volumes with their data")
     remove.add_argument("volumes", nargs="+", metavar=_VOLUME_METAVAR)
@@ -170,7 +172,11 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 async def _list_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import open_client
     from dray.cli.storage.core import list_node_volumes
-    from dray.cli.storage.inventory import fetch_inventory, fetch_protected_volumes
+    from dray.cli.storage.inventory import (
+        fetch_inventory,
+        fetch_protected_volumes,
+        fetch_replicated_volumes,
+    )
     from dray.cli.views.backups import list_protection_warnings
     from dray.cli.views.storage import VolumesView
     from dray.clock import SystemClock
@@ -179,11 +185,16 @@ async def _list_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
     async with open_client(context) as client:
         inventory = await fetch_inventory(client, args.nodes, with_sizes=args.size)
         protected = await fetch_protected_volumes(client, project)
+        replicated = await fetch_replicated_volumes(client, project)
     storage = inventory.storage_by_node
+    replicated = [volume for volume in replicated if not args.nodes or volume.node in storage]
     protected = [volume for volume in protected if not args.nodes or volume.node in storage]
-    volumes = list_node_volumes(storage, project, is_all=args.all, protected=protected)
+    volumes = list_node_volumes(
+        storage, project, is_all=args.all, protected=protected, replicated=replicated
+    )
     context.print_result(VolumesView(volumes, SystemClock().unix_s()))
-    for line in (*inventory.skipped_node_messages, *list_protection_warnings(protected)):
+    degraded = (f"{v.project}/{v.volume}: {v.problem}" for v in replicated if v.problem)
+    for line in (*inventory.skipped_node_messages, *list_protection_warnings(protected), *degraded):
         context.warn(f"warning: {line}")
     return ExitCode.CONVERGED
 
@@ -383,11 +394,15 @@ async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.console.transfer import TransferDisplay
     from dray.cli.storage.core import find_volumes_by_name
     from dray.cli.storage.inventory import fetch_inventory
+    from dray.cli.storage.replicas import find_replicated_volume, move_replicated_volume
     from dray.cli.storage.volume_copies import copy_volume, remove_volume_copy
     from dray.client import Write
     from dray.errors import FailedPrecondition
 
     async with open_client(context) as client:
+        if replicated := await find_replicated_volume(client, args.volume):
+            await move_replicated_volume(client, context, replicated, args.target)
+            return ExitCode.CONVERGED
         source, volume = await _find_one_volume(client, context, args, args.volume, is_sure=True)
         if not volume.project:
             raise UsageError(f"{args.volume} belongs to no project: copy it by `dray volume cp`")

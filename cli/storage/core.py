@@ -12,7 +12,7 @@ from dray.images import full_name, reference_for_copied_image
 from dray.views import StoredVolume
 
 if TYPE_CHECKING:
-    from dray.views import ProtectedVolume, StorageAnswer, StoredImage
+    from dray.views import ProtectedVolume, ReplicatedVolume, StorageAnswer, StoredImage
 
 __all__ = [
     "UNTAGGED_NAME",
@@ -52,11 +52,12 @@ class ClusterImage:
 
 @dataclass(frozen=True, slots=True)
 class NodeVolume:
-    """A volume, the node that has it, and its backups; None: it has no backup policy."""
+    """A volume, the node that has it, its backups and its replicas; None: it has none."""
 
     node: str
     volume: StoredVolume
     protection: ProtectedVolume | None = None
+    replication: ReplicatedVolume | None = None
 
 
 def group_images_by_tag(
@@ -96,6 +97,7 @@ def list_node_volumes(
     *,
     is_all: bool = False,
     protected: Iterable[ProtectedVolume] = (),
+    replicated: Iterable[ReplicatedVolume] = (),
 ) -> list[NodeVolume]:
     """Return the nodes' volumes, those of projects first.
 
@@ -105,18 +107,24 @@ def list_node_volumes(
         is_all: Include anonymous volumes.
         protected: The volumes with a backup policy. Bind mounts, and the volumes of nodes that do
             not respond, are listed from these alone.
+        replicated: The replicated volumes, which are listed in the same way.
     """
-    unlisted = {(item.node, item.project, item.name): item for item in protected if item.node}
-    placed = [
-        NodeVolume(node, volume, unlisted.pop((node, volume.project, volume.name), None))
+    backups = {(item.node, item.project, item.name): item for item in protected if item.node}
+    replicas = {(item.node, item.project, item.name): item for item in replicated}
+    volumes = {
+        (node, volume.project, volume.name): volume
         for node, storage in nodes.items()
         for volume in storage.volumes
         if project in ("", volume.project) and (is_all or not is_anonymous(volume))
-    ]
-    for item in unlisted.values():
+    }
+    for key in (*backups, *replicas):
+        item = backups.get(key) or replicas[key]
         driver = "bind" if item.name.startswith("/") else ""
-        volume = StoredVolume(item.name, driver, item.project, item.volume)
-        placed.append(NodeVolume(item.node, volume, item))
+        volumes.setdefault(key, StoredVolume(item.name, driver, item.project, item.volume))
+    placed = [
+        NodeVolume(key[0], volume, backups.get(key), replicas.get(key))
+        for key, volume in volumes.items()
+    ]
     return sorted(
         placed,
         key=lambda item: (not item.volume.project, volume_display_name(item.volume), item.node),

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Awaitable, Collection, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from dray.cli.exit_status import UsageError
 from dray.errors import DrayError, ErrorCode
@@ -13,10 +13,16 @@ from dray.model import NodeCondition
 
 if TYPE_CHECKING:
     from dray.client import Client
-    from dray.views import ProtectedVolume, StorageAnswer
+    from dray.views import ProtectedVolume, ReplicatedVolume, StorageAnswer
 
-__all__ = ["StorageInventory", "fetch_inventory", "fetch_protected_volumes"]
+__all__ = [
+    "StorageInventory",
+    "fetch_inventory",
+    "fetch_protected_volumes",
+    "fetch_replicated_volumes",
+]
 
+_T = TypeVar("_T")
 CONCURRENT_REQUESTS_MAX: Final = 16
 _REACHABLE_CONDITIONS: Final = (NodeCondition.READY, NodeCondition.ISOLATED)
 
@@ -69,11 +75,23 @@ async def fetch_inventory(
 
 
 async def fetch_protected_volumes(client: Client, project: str) -> Sequence[ProtectedVolume]:
-    """Return the volumes with a backup policy; managers of an earlier release have none."""
+    """Return the volumes with a backup policy."""
+    response = await _unless_unsupported(client.list_protected_volumes(project))
+    return response.volumes if response else ()
+
+
+async def fetch_replicated_volumes(client: Client, project: str) -> Sequence[ReplicatedVolume]:
+    """Return the replicated volumes."""
+    response = await _unless_unsupported(client.list_replicated_volumes(project))
+    return response.volumes if response else ()
+
+
+async def _unless_unsupported(call: Awaitable[_T]) -> _T | None:
+    """Return a call's response; None from managers of an earlier release."""
     try:
-        return (await client.list_protected_volumes(project)).volumes
+        return await call
     except DrayError as error:
         # A tenant gets an empty list of another project's volumes, not an error.
         if error.code not in (ErrorCode.UNIMPLEMENTED, ErrorCode.PERMISSION_DENIED):
             raise
-        return ()
+        return None

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from dray.cli.connection import open_client, print_warnings
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.storage.replicas import find_replicated_volume, recover_from_replica
 from dray.client import Write
 
 if TYPE_CHECKING:
@@ -20,7 +21,7 @@ __all__ = ["recover_volume", "select_volume_copies"]
 async def recover_volume(
     args: argparse.Namespace, context: Context, confirm: Callable[[str], None]
 ) -> ExitCode:
-    """Give up the lost copy of a volume, or choose the current one.
+    """Replace the lost copy of a volume by a replica, give it up, or choose the current one.
 
     Args:
         args: The arguments.
@@ -32,6 +33,11 @@ async def recover_volume(
     if not project or not volume:
         raise UsageError(f"{name} is not PROJECT/VOLUME", hint="see `dray volume ls`")
     async with open_client(context) as client:
+        replicated = None if args.empty else await find_replicated_volume(client, name)
+        holders = [replica.node for replica in replicated.replicas] if replicated else []
+        if replicated and holders and source in ("", *holders):
+            await recover_from_replica(client, context, replicated, source, confirm)
+            return ExitCode.CONVERGED
         plan = await client.recover_volume(project, volume, Write(dry_run=True), node=source)
         if not source:
             if plan.stale_nodes:

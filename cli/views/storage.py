@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.storage.core import UNTAGGED_NAME, group_images_by_tag, volume_display_name
 from dray.cli.views.backups import format_protection, protection_to_json
+from dray.cli.views.replicas import format_replication, replication_to_json
 from dray.cli.views.tables import Table
 from dray.cli.views.text import format_age, format_size, format_timestamp, pluralize
 from dray.cluster.anonymous_volumes import parse_anonymous_key
@@ -100,12 +101,13 @@ class VolumesView:
                 format_age(placed.volume.created_unix_s, self.now_s),
                 placed.volume.driver,
                 self._describe_protection(placed),
+                format_replication(placed.replication, self.now_s) if placed.replication else "",
                 _describe_users(placed.volume, nodes_by_mount),
             )
             for placed in self.volumes
         )
         return Table(
-            ("VOLUME", "NODE", "SIZE", "AGE", "DRIVER", "BACKUP", "USED BY"),
+            ("VOLUME", "NODE", "SIZE", "AGE", "DRIVER", "BACKUP", "REPLICAS", "USED BY"),
             rows,
             has_notes_column=True,
             optional_columns=("DRIVER", "AGE"),
@@ -132,6 +134,9 @@ class VolumesView:
                 "generation": placed.volume.generation,
                 "is_stale": placed.volume.is_stale,
                 "backup": protection_to_json(placed.protection) if placed.protection else None,
+                "replication": replication_to_json(placed.replication)
+                if placed.replication
+                else None,
             }
             for placed in self.volumes
         ]

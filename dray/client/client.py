@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from dray import views
 from dray.api.v1 import cluster_pb2, node_pb2, spec_pb2, state_pb2, types_pb2
-from dray.client.backups import BackupCalls
 from dray.client.large import ChunkedProjectCalls, split_into_apply_requests
+from dray.client.replicas import ReplicaCalls
 from dray.client.unary import Write
 from dray.convert import PAGE_ITEMS_MAX, from_proto, to_proto
 from dray.errors import DrayError, ErrorCode, InvalidCompose, ResourceExhausted
@@ -48,7 +48,7 @@ _V = TypeVar("_V")
 _DEFAULT_WRITE: Final = Write()
 
 
-class Client(BackupCalls, ChunkedProjectCalls):
+class Client(ReplicaCalls, ChunkedProjectCalls):
     """A client of one cluster.
 
     Use it from one event loop. Close it with `close`, or use it as a context manager.

@@ -227,6 +227,8 @@ class SyncClient:
     restore_volume = _blocking_stream(Client.restore_volume)
     verify_backup = _blocking_stream(Client.verify_backup)
     copy_volume = _blocking_stream(Client.copy_volume)
+    list_replicated_volumes = _blocking_call(Client.list_replicated_volumes)
+    promote_replica = _blocking_stream(Client.promote_replica)
     list_revisions = _blocking_call(Client.list_revisions)
     diff_revisions = _blocking_call(Client.diff_revisions)
     revert_service = _blocking_call(Client.revert_service)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, get_args
 
-from dray.api.v1 import backup_pb2, node_pb2, replication_pb2
+from dray.api.v1 import backup_pb2, node_pb2
 from dray.cluster.node_messages import Down, Up
 from dray.convert.codec import OneofConverter, from_bytes, from_proto, parse, register, to_bytes
 from dray.convert.fields import LIST_ITEMS_MAX
@@ -26,7 +26,6 @@ __all__ = [
 
 register(node_pb2.DESCRIPTOR)
 register(backup_pb2.DESCRIPTOR)
-register(replication_pb2.DESCRIPTOR)
 
 NODE_TO_LEADER_CONVERTER: Final = OneofConverter[Up, node_pb2.SessionRequest](
     node_pb2.SessionRequest, get_args(Up)

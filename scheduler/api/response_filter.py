@@ -39,6 +39,7 @@ _PROJECT_BY_TYPE: Final[Mapping[str, Callable[[Any], str]]] = {
     "RouteStatus": lambda route: route.service.project,
     "StoredVolume": lambda volume: volume.project,
     "ProtectedVolume": lambda volume: volume.project,
+    "ReplicatedVolume": lambda volume: volume.project,
     "SlotUsage": lambda usage: usage.slot.project,
     "DnsEndpoint": lambda entry: entry.endpoint.slot.project,
 }

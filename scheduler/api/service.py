@@ -29,6 +29,7 @@ from dray.scheduler.api.reads.jobs import list_jobs
 from dray.scheduler.api.reads.node_queries import FORWARDED_QUERY_TIMEOUT_S, NodeQueryHandlers
 from dray.scheduler.api.reads.preview import DryRunPlanner
 from dray.scheduler.api.rebalancing import RebalancingHandlers
+from dray.scheduler.api.replication import ReplicationService
 from dray.scheduler.api.secrets_keys import SecretsKeyHandlers
 from dray.scheduler.api.streams.relayed import StreamHandlers
 from dray.scheduler.api.streams.watch import WatchHandler
@@ -71,6 +72,7 @@ class ClusterService:
         )
         self.syncs = SyncHandlers(environment, states, writes, deployer)
         self.backups = BackupService(environment, states, writes, self._stream_handlers)
+        self.replication = ReplicationService(environment, states, self._stream_handlers)
         self._unary_rpcs = (
             UnaryRpc("ApplyCompose", partial(apply_compose, deployer), authorizes_project=True),
             UnaryRpc("GetProject", self._large_projects.get_project, prefers_leader=True),
@@ -78,6 +80,7 @@ class ClusterService:
             *_state_rpcs(reads, writes),
             *_sync_rpcs(self.syncs),
             *self.backups.unary_rpcs,
+            *self.replication.unary_rpcs,
             *_diagnostic_rpcs(environment, states, previews),
             *_membership_rpcs(admission),
             *DeployKeyHandlers(environment, states, writes).list_rpcs(),
@@ -108,6 +111,7 @@ class ClusterService:
             "ListStorage": streams.list_storage,
             "RemoveStorage": streams.remove_storage,
             **self.backups.stream_handlers,
+            **self.replication.stream_handlers,
         }
         handlers = {name: self._build_handler(name, serve) for name, serve in behaviours.items()}
         generic = grpc.method_handlers_generic_handler(SERVICE_NAME, handlers)

@@ -17,6 +17,7 @@ MODULE_LINES_MAX: Final = (
 SUPERVISORS: Final = frozenset(
     {
         ("scheduler/planning/catch.py", "call_catching_errors"),
+        ("scheduler/replication/loop.py", "_execute"),
         ("scheduler/sync/worker.py", "run"),
         ("scheduler/volume_backups/loop.py", "_execute"),
     }

@@ -9105,3 +9105,249 @@ class CopyVolumeResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___CopyVolumeResponse: _TypeAlias = CopyVolumeResponse  # noqa: Y015
+
+@_typing.final
+class Replica(_message.Message):
+    """A node that receives a volume's snapshots."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: _builtins.int
+    AGE_S_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
+    """Its name."""
+    age_s: _builtins.float
+    """Age of its newest snapshot. Absent: it has none, or the leader has not heard of one."""
+    def __init__(
+        self,
+        *,
+        node: _builtins.str = ...,
+        age_s: _builtins.float | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_age_s", b"_age_s", "age_s", b"age_s"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_age_s", b"_age_s", "age_s", b"age_s", "node", b"node"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__age_s: _TypeAlias = _typing.Literal["age_s"]  # noqa: Y015
+    _WhichOneofArgType__age_s: _TypeAlias = _typing.Literal["_age_s", b"_age_s"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__age_s) -> _WhichOneofReturnType__age_s | None: ...
+
+Global___Replica: _TypeAlias = Replica  # noqa: Y015
+
+@_typing.final
+class ReplicatedVolume(_message.Message):
+    """A volume with `x-dray.copies`, or one that is being converted back."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROJECT_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    COPIES_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    IS_FAILOVER_ARMED_FIELD_NUMBER: _builtins.int
+    ACTIVITY_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Its project."""
+    volume: _builtins.str
+    """Its key in the Compose file."""
+    name: _builtins.str
+    """Docker's name of it."""
+    node: _builtins.str
+    """The node with the copy that is in use."""
+    copies: _builtins.int
+    """How many copies it should have, including that one."""
+    is_failover_armed: _builtins.bool
+    """It would fail over by itself if its node were lost now."""
+    activity: _builtins.str
+    """What is being done with it, apart from the regular snapshots; empty: nothing."""
+    problem: _builtins.str
+    """Why it is less protected than it should be; empty: it is not."""
+    @_builtins.property
+    def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___Replica]:
+        """The others."""
+
+    def __init__(
+        self,
+        *,
+        project: _builtins.str = ...,
+        volume: _builtins.str = ...,
+        name: _builtins.str = ...,
+        node: _builtins.str = ...,
+        copies: _builtins.int = ...,
+        replicas: _abc.Iterable[Global___Replica] | None = ...,
+        is_failover_armed: _builtins.bool = ...,
+        activity: _builtins.str = ...,
+        problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["activity", b"activity", "copies", b"copies", "is_failover_armed", b"is_failover_armed", "name", b"name", "node", b"node", "problem", b"problem", "project", b"project", "replicas", b"replicas", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReplicatedVolume: _TypeAlias = ReplicatedVolume  # noqa: Y015
+
+@_typing.final
+class ListReplicatedVolumesRequest(_message.Message):
+    """Asks for the replicated volumes."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Only those of this project; empty: all."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        project: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListReplicatedVolumesRequest: _TypeAlias = ListReplicatedVolumesRequest  # noqa: Y015
+
+@_typing.final
+class ListReplicatedVolumesResponse(_message.Message):
+    """The replicated volumes."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    VOLUMES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """Who answers."""
+
+    @_builtins.property
+    def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicatedVolume]:
+        """Sorted by project and name."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        volumes: _abc.Iterable[Global___ReplicatedVolume] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "volumes", b"volumes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListReplicatedVolumesResponse: _TypeAlias = ListReplicatedVolumesResponse  # noqa: Y015
+
+@_typing.final
+class PromoteReplicaRequest(_message.Message):
+    """Makes a replica the copy in use, together with the other volumes of its services."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    IS_RECOVERY_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Name of the project."""
+    volume: _builtins.str
+    """The volume's key in the file, or its Docker name."""
+    node: _builtins.str
+    """The node, by name or id; empty: the best holder."""
+    is_recovery: _builtins.bool
+    """The copy in use is lost, and so are the writes that the replica lacks. Otherwise the volume
+    moves without loss, to any node.
+    """
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written; only `dry_run` applies."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        project: _builtins.str = ...,
+        volume: _builtins.str = ...,
+        node: _builtins.str = ...,
+        is_recovery: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_recovery", b"is_recovery", "node", b"node", "project", b"project", "volume", b"volume", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PromoteReplicaRequest: _TypeAlias = PromoteReplicaRequest  # noqa: Y015
+
+@_typing.final
+class PromoteReplicaResponse(_message.Message):
+    """Progress, or the result."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROGRESS_FIELD_NUMBER: _builtins.int
+    VOLUMES_FIELD_NUMBER: _builtins.int
+    PREVIOUS_NODE_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    AGE_S_FIELD_NUMBER: _builtins.int
+    LOSS_MAX_S_FIELD_NUMBER: _builtins.int
+    previous_node: _builtins.str
+    """Name of the node that had the copy in use."""
+    node: _builtins.str
+    """Name of the node that has it now."""
+    age_s: _builtins.float
+    """Of a recovery: the age of the replica."""
+    loss_max_s: _builtins.float
+    """Of a recovery: at most this many seconds of writes are lost. Absent: the previous node may
+    still be writing.
+    """
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """Who answers."""
+
+    @_builtins.property
+    def progress(self) -> _backup_pb2.TransferProgress:
+        """Absent: this is the result; of a dry run, the plan."""
+
+    @_builtins.property
+    def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The volumes, as PROJECT/KEY."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        progress: _backup_pb2.TransferProgress | None = ...,
+        volumes: _abc.Iterable[_builtins.str] | None = ...,
+        previous_node: _builtins.str = ...,
+        node: _builtins.str = ...,
+        age_s: _builtins.float = ...,
+        loss_max_s: _builtins.float | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_loss_max_s", b"_loss_max_s", "header", b"header", "loss_max_s", b"loss_max_s", "progress", b"progress"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_loss_max_s", b"_loss_max_s", "age_s", b"age_s", "header", b"header", "loss_max_s", b"loss_max_s", "node", b"node", "previous_node", b"previous_node", "progress", b"progress", "volumes", b"volumes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__loss_max_s: _TypeAlias = _typing.Literal["loss_max_s"]  # noqa: Y015
+    _WhichOneofArgType__loss_max_s: _TypeAlias = _typing.Literal["_loss_max_s", b"_loss_max_s"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__loss_max_s) -> _WhichOneofReturnType__loss_max_s | None: ...
+
+Global___PromoteReplicaResponse: _TypeAlias = PromoteReplicaResponse  # noqa: Y015

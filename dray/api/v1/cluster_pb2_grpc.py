@@ -365,6 +365,16 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.CopyVolumeRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.CopyVolumeResponse.FromString,
                 _registered_method=True)
+        self.ListReplicatedVolumes = channel.unary_unary(
+                '/dray.api.v1.ClusterService/ListReplicatedVolumes',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListReplicatedVolumesRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListReplicatedVolumesResponse.FromString,
+                _registered_method=True)
+        self.PromoteReplica = channel.unary_stream(
+                '/dray.api.v1.ClusterService/PromoteReplica',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.PromoteReplicaRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.PromoteReplicaResponse.FromString,
+                _registered_method=True)
         self.RemoveStorage = channel.unary_stream(
                 '/dray.api.v1.ClusterService/RemoveStorage',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveStorageRequest.SerializeToString,
@@ -946,6 +956,20 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListReplicatedVolumes(self, request, context):
+        """Lists the replicated volumes, with the ages of their replicas.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PromoteReplica(self, request, context):
+        """Moves a replicated volume with its services, or recovers a lost one from a replica.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RemoveStorage(self, request, context):
         """Removes images, volumes and what is kept for builds from a node's engine.
         """
@@ -1425,6 +1449,16 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.CopyVolume,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.CopyVolumeRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.CopyVolumeResponse.SerializeToString,
+            ),
+            'ListReplicatedVolumes': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListReplicatedVolumes,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListReplicatedVolumesRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListReplicatedVolumesResponse.SerializeToString,
+            ),
+            'PromoteReplica': grpc.unary_stream_rpc_method_handler(
+                    servicer.PromoteReplica,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.PromoteReplicaRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.PromoteReplicaResponse.SerializeToString,
             ),
             'RemoveStorage': grpc.unary_stream_rpc_method_handler(
                     servicer.RemoveStorage,
@@ -3315,6 +3349,60 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/CopyVolume',
             dray_dot_api_dot_v1_dot_cluster__pb2.CopyVolumeRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.CopyVolumeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListReplicatedVolumes(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/ListReplicatedVolumes',
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListReplicatedVolumesRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListReplicatedVolumesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PromoteReplica(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/PromoteReplica',
+            dray_dot_api_dot_v1_dot_cluster__pb2.PromoteReplicaRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.PromoteReplicaResponse.FromString,
             options,
             channel_credentials,
             insecure,

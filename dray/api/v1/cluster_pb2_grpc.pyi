@@ -197,6 +197,10 @@ class ClusterServiceStub:
     """Runs a service's health check on a restored backup."""
     CopyVolume: _grpc.UnaryStreamMultiCallable[_cluster_pb2.CopyVolumeRequest, _cluster_pb2.CopyVolumeResponse]
     """Copies a volume from one node to another; `MoveVolume` then makes the copy the current one."""
+    ListReplicatedVolumes: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListReplicatedVolumesRequest, _cluster_pb2.ListReplicatedVolumesResponse]
+    """Lists the replicated volumes, with the ages of their replicas."""
+    PromoteReplica: _grpc.UnaryStreamMultiCallable[_cluster_pb2.PromoteReplicaRequest, _cluster_pb2.PromoteReplicaResponse]
+    """Moves a replicated volume with its services, or recovers a lost one from a replica."""
     RemoveStorage: _grpc.UnaryStreamMultiCallable[_cluster_pb2.RemoveStorageRequest, _cluster_pb2.RemoveStorageResponse]
     """Removes images, volumes and what is kept for builds from a node's engine."""
     Join: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.JoinRequest, _cluster_pb2.JoinResponse]
@@ -393,6 +397,10 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Runs a service's health check on a restored backup."""
     CopyVolume: _aio.UnaryStreamMultiCallable[_cluster_pb2.CopyVolumeRequest, _cluster_pb2.CopyVolumeResponse]  # type: ignore[assignment]
     """Copies a volume from one node to another; `MoveVolume` then makes the copy the current one."""
+    ListReplicatedVolumes: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListReplicatedVolumesRequest, _cluster_pb2.ListReplicatedVolumesResponse]  # type: ignore[assignment]
+    """Lists the replicated volumes, with the ages of their replicas."""
+    PromoteReplica: _aio.UnaryStreamMultiCallable[_cluster_pb2.PromoteReplicaRequest, _cluster_pb2.PromoteReplicaResponse]  # type: ignore[assignment]
+    """Moves a replicated volume with its services, or recovers a lost one from a replica."""
     RemoveStorage: _aio.UnaryStreamMultiCallable[_cluster_pb2.RemoveStorageRequest, _cluster_pb2.RemoveStorageResponse]  # type: ignore[assignment]
     """Removes images, volumes and what is kept for builds from a node's engine."""
     Join: _aio.UnaryUnaryMultiCallable[_cluster_pb2.JoinRequest, _cluster_pb2.JoinResponse]  # type: ignore[assignment]
@@ -982,6 +990,22 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_cluster_pb2.CopyVolumeResponse], _abc.AsyncIterator[_cluster_pb2.CopyVolumeResponse]]:
         """Copies a volume from one node to another; `MoveVolume` then makes the copy the current one."""
+
+    @_abc_1.abstractmethod
+    def ListReplicatedVolumes(
+        self,
+        request: _cluster_pb2.ListReplicatedVolumesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ListReplicatedVolumesResponse, _abc.Awaitable[_cluster_pb2.ListReplicatedVolumesResponse]]:
+        """Lists the replicated volumes, with the ages of their replicas."""
+
+    @_abc_1.abstractmethod
+    def PromoteReplica(
+        self,
+        request: _cluster_pb2.PromoteReplicaRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.PromoteReplicaResponse], _abc.AsyncIterator[_cluster_pb2.PromoteReplicaResponse]]:
+        """Moves a replicated volume with its services, or recovers a lost one from a replica."""
 
     @_abc_1.abstractmethod
     def RemoveStorage(

@@ -48,6 +48,7 @@ from dray.scheduler.api.reads.paging import Page, Paginator
 from dray.scheduler.ingress.core.status import certificate_warnings
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.reconcile.damage import describe_corrupt_record
+from dray.scheduler.replication.core.health import list_replication_problems
 from dray.scheduler.volume_backups.core.status import list_backup_problems
 from dray.views import (
     DiffRevisionsResponse,
@@ -356,7 +357,8 @@ def _cluster_problems(state: ClusterState) -> tuple[str, ...]:
         describe_corrupt_record(state.snapshot, key) for key in sorted(state.snapshot.damaged)
     )
     others = state.leader_state.problems if state.leader_state else ()
-    return tuple(islice(chain(damaged, others, list_backup_problems(state.snapshot)), PROBLEMS_MAX))
+    data = chain(list_replication_problems(state.snapshot), list_backup_problems(state.snapshot))
+    return tuple(islice(chain(damaged, others, data), PROBLEMS_MAX))
 
 
 def _leader_status(leader: LeaderInfo | None) -> LeaderStatus | None:

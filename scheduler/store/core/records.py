@@ -24,6 +24,7 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId
+from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.views import (
     DeployKey,
     JoinToken,
@@ -385,6 +386,7 @@ class VolumePin:
         stale_copies: Replaced copies that may still exist, oldest first.
         is_given_up: A user has given up the current copy while its node was lost.
         is_removed: The current copy no longer exists: the next task starts with an empty one.
+        replication: None: this copy was never replicated.
     """
 
     project: str
@@ -398,6 +400,12 @@ class VolumePin:
     stale_copies: tuple[VolumeCopy, ...] = ()
     is_given_up: bool = False
     is_removed: bool = False
+    replication: VolumeReplication | None = None
+
+    @property
+    def is_held(self) -> bool:
+        """Whether no task may use it, because it is being converted or moved."""
+        return self.replication is not None and self.replication.is_held
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,6 +12,7 @@ older scheduler must read it after a downgrade by one release.
 from collections import abc as _abc
 from dray.api.v1 import backup_pb2 as _backup_pb2
 from dray.api.v1 import cluster_pb2 as _cluster_pb2
+from dray.api.v1 import replication_pb2 as _replication_pb2
 from dray.api.v1 import spec_pb2 as _spec_pb2
 from dray.api.v1 import state_pb2 as _state_pb2
 from google.protobuf import descriptor as _descriptor
@@ -659,6 +660,7 @@ class VolumePin(_message.Message):
     STALE_COPIES_FIELD_NUMBER: _builtins.int
     IS_GIVEN_UP_FIELD_NUMBER: _builtins.int
     IS_REMOVED_FIELD_NUMBER: _builtins.int
+    REPLICATION_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     volume: _builtins.str
@@ -685,6 +687,10 @@ class VolumePin(_message.Message):
     def stale_copies(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeCopy]:
         """Replaced copies that may still exist, oldest first, at most 64."""
 
+    @_builtins.property
+    def replication(self) -> Global___VolumeReplication:
+        """Absent: this copy was never replicated."""
+
     def __init__(
         self,
         *,
@@ -699,16 +705,107 @@ class VolumePin(_message.Message):
         stale_copies: _abc.Iterable[Global___VolumeCopy] | None = ...,
         is_given_up: _builtins.bool = ...,
         is_removed: _builtins.bool = ...,
+        replication: Global___VolumeReplication | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "generation", b"generation"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "generation", b"generation", "replication", b"replication"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "export", b"export", "generation", b"generation", "is_given_up", b"is_given_up", "is_made", b"is_made", "is_removed", b"is_removed", "node_id", b"node_id", "node_name", b"node_name", "project", b"project", "since_unix_s", b"since_unix_s", "stale_copies", b"stale_copies", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "export", b"export", "generation", b"generation", "is_given_up", b"is_given_up", "is_made", b"is_made", "is_removed", b"is_removed", "node_id", b"node_id", "node_name", b"node_name", "project", b"project", "replication", b"replication", "since_unix_s", b"since_unix_s", "stale_copies", b"stale_copies", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__generation: _TypeAlias = _typing.Literal["generation"]  # noqa: Y015
     _WhichOneofArgType__generation: _TypeAlias = _typing.Literal["_generation", b"_generation"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__generation) -> _WhichOneofReturnType__generation | None: ...
 
 Global___VolumePin: _TypeAlias = VolumePin  # noqa: Y015
+
+@_typing.final
+class ReplicaPromotion(_message.Message):
+    """The record that a replica took over from an earlier copy of a volume."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GENERATION_FIELD_NUMBER: _builtins.int
+    LINEAGE_FIELD_NUMBER: _builtins.int
+    SNAPSHOT_ID_FIELD_NUMBER: _builtins.int
+    LEASES_FIELD_NUMBER: _builtins.int
+    generation: _builtins.int
+    """Of the earlier copy."""
+    lineage: _builtins.str
+    """Of the earlier copy."""
+    snapshot_id: _builtins.str
+    """Its snapshot that became the next copy."""
+    @_builtins.property
+    def leases(self) -> _containers.RepeatedCompositeFieldContainer[_replication_pb2.WriteLease]:
+        """Its leases. No witness renews them, so they keep its node from writing."""
+
+    def __init__(
+        self,
+        *,
+        generation: _builtins.int = ...,
+        lineage: _builtins.str = ...,
+        snapshot_id: _builtins.str = ...,
+        leases: _abc.Iterable[_replication_pb2.WriteLease] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "leases", b"leases", "lineage", b"lineage", "snapshot_id", b"snapshot_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReplicaPromotion: _TypeAlias = ReplicaPromotion  # noqa: Y015
+
+@_typing.final
+class VolumeReplication(_message.Message):
+    """The replication state of a volume's current copy."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IS_POOLED_FIELD_NUMBER: _builtins.int
+    HOLDERS_FIELD_NUMBER: _builtins.int
+    LEASES_FIELD_NUMBER: _builtins.int
+    PROMOTIONS_FIELD_NUMBER: _builtins.int
+    IS_HELD_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    ADDRESSES_FIELD_NUMBER: _builtins.int
+    is_pooled: _builtins.bool
+    """The copy is in its node's storage pool."""
+    is_held: _builtins.bool
+    """No task may use the volume: it is being converted or moved."""
+    problem: _builtins.str
+    """Why it is less protected than it should be; empty: it is not."""
+    @_builtins.property
+    def holders(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """The nodes that receive its snapshots."""
+
+    @_builtins.property
+    def leases(self) -> _containers.RepeatedCompositeFieldContainer[_replication_pb2.WriteLease]:
+        """The leases that its node may be enforcing, oldest first."""
+
+    @_builtins.property
+    def promotions(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaPromotion]:
+        """The earlier copies that it continues, oldest first, at most 16."""
+
+    @_builtins.property
+    def addresses(self) -> _containers.RepeatedCompositeFieldContainer[_replication_pb2.WitnessAddress]:
+        """Where the witnesses of `leases` were last seen."""
+
+    def __init__(
+        self,
+        *,
+        is_pooled: _builtins.bool = ...,
+        holders: _abc.Iterable[_builtins.bytes] | None = ...,
+        leases: _abc.Iterable[_replication_pb2.WriteLease] | None = ...,
+        promotions: _abc.Iterable[Global___ReplicaPromotion] | None = ...,
+        is_held: _builtins.bool = ...,
+        problem: _builtins.str = ...,
+        addresses: _abc.Iterable[_replication_pb2.WitnessAddress] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "holders", b"holders", "is_held", b"is_held", "is_pooled", b"is_pooled", "leases", b"leases", "problem", b"problem", "promotions", b"promotions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VolumeReplication: _TypeAlias = VolumeReplication  # noqa: Y015
 
 @_typing.final
 class VolumeCopy(_message.Message):

@@ -265,6 +265,7 @@ def test_another_name_is_another_thing(path: str) -> None:
 
 
 def test_a_backup_policy_replaces_no_task():
+    """The policy is stored with the project, and the tasks stay."""
     cluster = Cluster()
     cluster.apply(PROJECT)
     assert cluster.settle("shop") == ""

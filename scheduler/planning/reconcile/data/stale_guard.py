@@ -2,7 +2,7 @@
 
 A pin records which node has the current copy. A service is planned with the volumes of the revision
 that it is updated to, but a task may keep an older one. So each task is checked here against the
-pins of its own revision.
+pins of its own revision. No task runs on a volume that is held for a move or a conversion.
 """
 
 from __future__ import annotations
@@ -40,7 +40,10 @@ class StaleCopyGuard:
         self._projects_to_check = {
             pin.project
             for pin in context.snapshot.volume_pins.values()
-            if pin.stale_copies or pin.is_removed or is_node_down_or_removed(context, pin.node_id)
+            if pin.stale_copies
+            or pin.is_removed
+            or pin.is_held
+            or is_node_down_or_removed(context, pin.node_id)
         }
         self._pins_cache: dict[tuple[ServiceKey, ServiceRevision, int], list[VolumePin]] = {}
 
@@ -56,6 +59,16 @@ class StaleCopyGuard:
         others = [item for item in stale if item.task.task_id not in ending]
         plan.stop_actions += stop_or_forget_tasks(
             context, others, ActionReason.STALE_DATA, is_singleton=is_singleton
+        )
+        ending |= {item.task.task_id for item in stale}
+        paused = [
+            item
+            for items in held
+            for item in items
+            if item.task.task_id not in ending and self._uses_held_volume(item)
+        ]
+        plan.stop_actions += stop_or_forget_tasks(
+            context, paused, ActionReason.VOLUME_HELD, is_singleton=is_singleton
         )
         stale_ids = {item.task.task_id for item in stale}
         begins = (
@@ -80,11 +93,18 @@ class StaleCopyGuard:
             )
         )
 
+    def _uses_held_volume(self, item: AssignedTask) -> bool:
+        slot = item.task.slot
+        pins = self._volume_pins_of_slot(slot.service_key, item.task.service_revision, slot.slot)
+        return any(pin.is_held for pin in pins)
+
     def _restrict_to_data_nodes(self, action: Action) -> Action | None:
         """Return a new task with the nodes that its data allows; None: there are none."""
         assert isinstance(action, CreateTask | MoveTask), action
         context, key, slot = self._context, action.slot.service_key, action.slot.slot
         pins = self._volume_pins_of_slot(key, action.service_revision, slot)
+        if any(pin.is_held for pin in pins):
+            return None
         released = pins_to_restart_empty(context, key, pins, slot)
         homes: set[NodeId | None] = {pin.node_id for pin in pins if pin not in released}
         homes = (homes | {action.pinned_to}) - {None}

@@ -52,6 +52,7 @@ from dray.scheduler.planning.reconcile.data.copies import (
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.templates.swarm import (
     PlaceholderValues,
@@ -531,10 +532,17 @@ def _unavailable_volume_notes(
     """Yield the notes of a service whose data is out of reach."""
     subject = f"{service.project}/{service.service}"
     for pin in pins:
-        if is_node_down_or_removed(context, pin.node_id) and not pin.is_given_up:
+        replication = pin.replication or VolumeReplication()
+        if replication.is_held:
+            label = volume_display_name(context.snapshot, pin)
+            yield StatusNote(subject, f"waits while volume {label} is moved or converted")
+        elif is_node_down_or_removed(context, pin.node_id) and not pin.is_given_up:
             label = volume_display_name(context.snapshot, pin)
             message = f"{service.service} needs volume {label}, {_describe_location(context, pin)}"
-            if _accepts_volume_loss(context, service):
+            if replication.holders:
+                names = ", ".join(map(context.node_name, replication.holders))
+                message += f"; {replication.problem or f'it is replicated to {names}'}"
+            elif _accepts_volume_loss(context, service):
                 other = _service_refusing_volume_loss(context, service, pin, 0)
                 message += (
                     f"; {other.service} shares its volumes and does not accept their loss"
@@ -542,6 +550,10 @@ def _unavailable_volume_notes(
                     else f"; it starts empty if the node stays down for {VOLUME_LOSS_GRACE_S:.0f} s"
                 )
             yield StatusNote(subject, f"{message}. Options: {RECOVER_COMMAND} {label}")
+        elif context.is_drained(pin.node_id) and replication.is_pooled:
+            if replication.problem:  # otherwise it is about to move
+                label = volume_display_name(context.snapshot, pin)
+                yield StatusNote(subject, f"volume {label}: {replication.problem}")
         elif context.is_drained(pin.node_id):
             name = context.node_name(pin.node_id)
             label = volume_display_name(context.snapshot, pin)

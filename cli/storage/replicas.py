@@ -1,0 +1,91 @@
+"""Implements `dray volume move` and `dray volume recover` for replicated volumes."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from dray.cli.console.transfer import TransferDisplay
+from dray.cli.storage.inventory import fetch_replicated_volumes
+from dray.cli.views.replicas import format_loss
+from dray.client import Write
+from dray.errors import DrayError, ErrorCode, PeerMisbehaved
+
+if TYPE_CHECKING:
+    from dray.cli.context import Context
+    from dray.client import Client
+    from dray.views import PromoteReplicaResponse, ReplicatedVolume
+
+__all__ = ["find_replicated_volume", "move_replicated_volume", "recover_from_replica"]
+
+
+async def find_replicated_volume(client: Client, name: str) -> ReplicatedVolume | None:
+    """Return the replicated volume PROJECT/KEY, or with that Docker name; None: there is none."""
+    project, _, key = name.rpartition("/")
+    if "/" in project or not key:  # a bind mount
+        return None
+    for volume in await fetch_replicated_volumes(client, project):
+        if volume.name == key or (project and volume.volume == key):
+            return volume
+    return None
+
+
+async def move_replicated_volume(
+    client: Client, context: Context, volume: ReplicatedVolume, node: str
+) -> None:
+    """Move a volume while its services run; they stop for the last changes only."""
+    result = await _promote(client, context, volume, node, Write(), is_recovery=False)
+    for name in result.volumes:
+        print(f"{name} is on {result.node} now", file=context.out)
+    print(f"its services start there; `dray ps -p {volume.project}` shows them", file=context.out)
+
+
+async def recover_from_replica(
+    client: Client,
+    context: Context,
+    volume: ReplicatedVolume,
+    node: str,
+    confirm: Callable[[str], None],
+) -> None:
+    """Show what the best replica, or that on a node, lacks; ask; and promote it."""
+    try:
+        plan = await _promote(client, context, volume, node, Write(dry_run=True), is_recovery=True)
+    except DrayError as error:
+        if error.code is ErrorCode.NOT_FOUND:
+            name = f"{volume.project}/{volume.volume}"
+            error.hint = f"restore a backup, or start empty: `dray volume recover {name} --empty`"
+        raise
+    if plan.loss_max_s is None:
+        context.warn(
+            f"warning: no lease has stopped {plan.previous_node}: unless it is switched off or has "
+            "lost the volume, its services may still be writing"
+        )
+    names = ", ".join(plan.volumes)
+    confirm(f"Use the replica of {names} on {plan.node}, and lose {format_loss(plan)}?")
+    result = await _promote(client, context, volume, plan.node, Write(), is_recovery=True)
+    print(f"{names} is on {result.node} now, without {format_loss(result)}", file=context.out)
+    print(f"no copy was deleted; `dray ps -p {volume.project}` shows the tasks", file=context.out)
+
+
+async def _promote(
+    client: Client,
+    context: Context,
+    volume: ReplicatedVolume,
+    node: str,
+    write: Write,
+    *,
+    is_recovery: bool,
+) -> PromoteReplicaResponse:
+    responses = client.promote_replica(
+        volume.project, volume.name, write, node=node, is_recovery=is_recovery
+    )
+    result = None
+    with TransferDisplay(context, f"{volume.project}/{volume.volume}") as display:
+        async with contextlib.aclosing(responses):
+            async for response in responses:
+                display.show(response.progress)
+                result = response if response.progress is None else result
+    if result is None:
+        raise PeerMisbehaved("the leader sent no result", hint="see `dray volume ls`")
+    return result

@@ -1,0 +1,1 @@
+"""Decides where replicas go, who witnesses a write lease, and when a replica takes over."""

@@ -1,0 +1,285 @@
+"""Starts the rounds, failovers, moves, conversions and repairs that are due, during one term."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import Counter
+from collections.abc import Awaitable, Callable, Hashable, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from dray.clock import sleep_in_step
+from dray.errors import DrayError, Unavailable
+from dray.names import NodeId
+from dray.scheduler.replication.core import leases, promotion
+from dray.scheduler.replication.core.groups import VolumeGroup
+from dray.scheduler.replication.core.health import (
+    GRACE_S,
+    HolderHealth,
+    describe_problem_change,
+    find_problem,
+)
+from dray.scheduler.replication.core.holders import choose_holders
+from dray.scheduler.replication.core.nodes import ClusterView
+from dray.scheduler.replication.lease_sync import LeaseSync
+from dray.scheduler.replication.node_cleanup import NodeCleanup
+from dray.scheduler.replication.operations import Operations, Postponed
+from dray.scheduler.replication.rounds import run_round
+from dray.scheduler.replication.term import Change, Term
+
+__all__ = ["ReplicationLoop"]
+
+POLL_INTERVAL_S: Final = 0.5
+IDLE_POLL_INTERVAL_S: Final = 2.0  # while the cluster has no replicated volume
+RECONNECT_GRACE_S: Final = 5.0  # of a term: until then, a silent witness or holder is not replaced
+RETRY_INTERVAL_S: Final = 5.0
+RETRY_AFTER_STOP_S: Final = 3_600.0  # of an operation that failed after it had stopped services
+REFUSALS_UNTIL_REPLACED: Final = 4
+# Of each kind at once; they bound the leader's relays, and those of one node.
+_RUNNING_MAX: Final = {"round": 24, "leases": 16, "clean-up": 4, "state": 16, "operation": 32}
+
+
+class ReplicationLoop:
+    """The replication of one term.
+
+    Attributes:
+        operations: Also serves users' calls.
+    """
+
+    def __init__(self, term: Term) -> None:
+        """Store the dependencies."""
+        self._term = term
+        self._clock = term.clock
+        self._began_s = term.clock.monotonic_s()
+        self._lease_sync = LeaseSync(term)
+        self._cleanup = NodeCleanup(term)
+        self.operations = Operations(term, self._lease_sync)
+        self._running: dict[tuple[str, Hashable], asyncio.Task[None]] = {}
+        self._has_seen_groups = False
+
+    async def run(self) -> None:
+        """Poll until cancelled."""
+        try:
+            while True:
+                interval_s = POLL_INTERVAL_S if self._has_seen_groups else IDLE_POLL_INTERVAL_S
+                with contextlib.suppress(DrayError):  # the mirror resyncs, or the term ends
+                    self._poll(self._term.view())
+                await sleep_in_step(self._clock, interval_s)
+        finally:
+            tasks = list(self._running.values())
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _start(self, kind: str, subject: Hashable, work: Callable[[], Awaitable[object]]) -> None:
+        """Start a piece of work, unless it runs already, or too many of its kind do."""
+        key = (kind, subject)
+        if (
+            key not in self._running
+            and sum(k == kind for k, _ in self._running) < _RUNNING_MAX[kind]
+        ):
+            task = asyncio.create_task(self._execute(key, work), name=f"replication {kind}")
+            self._running[key] = task
+            task.add_done_callback(lambda _: self._running.pop(key))
+
+    async def _execute(
+        self, key: tuple[str, Hashable], work: Callable[[], Awaitable[object]]
+    ) -> None:
+        log = self._term.environment.log
+        try:
+            await work()
+        except DrayError as error:  # it is retried, and a lasting failure becomes a problem
+            log.info("replication step failed", step=key[0], subject=str(key[1]), error=str(error))
+        except Exception as error:
+            log.error("replication step crashed", step=key[0], subject=str(key[1]), exc_info=error)
+            await self._clock.sleep(RETRY_INTERVAL_S)
+
+    def _poll(self, view: ClusterView) -> None:
+        groups = self._term.list_groups(view.snapshot)
+        self._has_seen_groups |= bool(groups)
+        self.operations.forget_other_groups(groups)
+        self._poll_nodes(view)
+        load = Counter(node_id for group in groups for node_id in group.holders)
+        for group in groups:
+            changed, events = self._plan_state(view, group, load)
+            if events or changed != list(group.volumes):
+                build = partial(self._plan_state, load=load)
+                self._start("state", group.key, partial(self._term.commit, group, build))
+            if not self.operations.activity_of(group):
+                self._start_operation(view, group)
+        self._start_rounds(view, groups)
+
+    def _poll_nodes(self, view: ClusterView) -> None:
+        """Visit the nodes that may have leases or replicas, also from before this term."""
+        pins = view.snapshot.volume_pins.values()
+        stale = {copy.node_id for pin in pins if pin.replication for copy in pin.stale_copies}
+        node_ids = list(
+            filter(view.is_connected, view.snapshot.nodes if self._has_seen_groups else stale)
+        )
+        for node_id in self._lease_sync.list_due_nodes(view, node_ids):
+            self._start("leases", node_id, partial(self._lease_sync.sync, node_id))
+        for node_id in self._cleanup.list_due_nodes(view, node_ids):
+            self._start("clean-up", node_id, partial(self._cleanup.clean_up, node_id))
+
+    # ---- holders, leases and problems
+
+    def _plan_state(self, view: ClusterView, group: VolumeGroup, load: Counter[NodeId]) -> Change:
+        """Return a group's volumes with the state that they should have now."""
+        health, now_s = self.operations.health_of(group), self._clock.monotonic_s()
+        is_claimed = bool(self.operations.activity_of(group))
+        is_settled = view.is_connected(group.node_id) and now_s - self._began_s >= RECONNECT_GRACE_S
+        holders = group.holders
+        if is_settled and group.replicated and not is_claimed:
+            failing = [
+                node_id
+                for node_id, holder in health.holders.items()
+                if holder.holder_failures >= REFUSALS_UNTIL_REPLACED
+            ]
+            holders = choose_holders(
+                view, group, synced=health.synced, failing=failing, load_by_node=load
+            )
+        witnesses = None
+        is_revoked = any(lease.is_revoked for v in group.volumes for lease in v.state.leases)
+        if is_settled or (is_revoked and view.is_connected(group.node_id)):
+            unreachable = self._lease_sync.list_unreachable(group.node_id)
+            witnesses = leases.choose_witnesses(view, group, holders, unreachable)
+        if group.loss_max_s and not all(leases.is_armed(v.state.leases) for v in group.volumes):
+            health.unarmed_since_s = health.unarmed_since_s or now_s
+        else:
+            health.unarmed_since_s = None
+        health.lease_error = self._lease_sync.error_of(group.node_id)
+        problem = find_problem(view, group, health, now_s)
+        volumes, events = [], []
+        for volume in group.volumes:
+            state = replace(
+                volume.state,
+                holders=holders if volume in group.replicated else volume.state.holders,
+                is_held=volume.state.is_held and is_claimed,
+            )
+            if witnesses is not None:
+                secret = self._term.environment.random_bytes(32)
+                renewed = leases.with_witnesses(state.leases, witnesses, secret)
+                addresses = leases.list_addresses(view, renewed, state.addresses)
+                state = replace(state, leases=renewed, addresses=addresses)
+            if problem is not None and (event := describe_problem_change(volume, problem)):
+                state = replace(state, problem=problem)
+                events.append(event)
+            volumes.append(volume.with_state(state))
+        return volumes, events
+
+    # ---- rounds
+
+    def _start_rounds(self, view: ClusterView, groups: Sequence[VolumeGroup]) -> None:
+        """Start the rounds that are due, longest waiting first; end those that cannot finish."""
+        now_s, due, wanted = self._clock.monotonic_s(), [], set()
+        for group in groups:
+            health = self.operations.health_of(group)
+            for node_id in group.holders if group.replicated else ():
+                if view.is_lost(node_id) or view.is_lost(group.node_id):
+                    health.holders.setdefault(node_id, HolderHealth()).is_synced = False
+                    continue
+                wanted.add((group.key, group.node_id, node_id))
+                due_at_s = health.holders.get(node_id, HolderHealth()).due_at_s
+                if (
+                    now_s >= due_at_s
+                    and view.is_connected(node_id)
+                    and view.is_connected(group.node_id)
+                    and not any(volume.pin.is_held for volume in group.volumes)
+                    and not self.operations.lock_round(group, node_id).locked()
+                ):
+                    due.append((due_at_s, group, node_id))
+        for (kind, subject), task in self._running.items():
+            if kind == "round" and subject not in wanted:
+                task.cancel()
+        for _, group, node_id in sorted(due, key=lambda item: item[0]):
+            subject = (group.key, group.node_id, node_id)
+            self._start("round", subject, partial(self._run_round, group, node_id))
+
+    async def _run_round(self, group: VolumeGroup, node_id: NodeId) -> None:
+        async with self.operations.lock_round(group, node_id):
+            group, health = (
+                self._term.refresh(self._term.view(), group),
+                self.operations.health_of(group),
+            )
+            await run_round(self._term, group, node_id, health, _ignore)
+
+    # ---- operations
+
+    def _start_operation(self, view: ClusterView, group: VolumeGroup) -> None:
+        health, is_connected = self.operations.health_of(group), view.is_connected(group.node_id)
+        work: Callable[[VolumeGroup], Awaitable[None]]
+        if promotion.is_failover_due(view, group):
+            activity, work = "failing over", self._fail_over
+        elif is_connected and any(volume.needs_conversion for volume in group.volumes):
+            activity, work = "converting", self._convert
+        elif is_connected and view.is_drained(group.node_id):
+            activity, work = "leaving its drained node", self._move
+        else:
+            if is_connected:
+                health.operation, health.operation_problem = "", ""
+            return
+        if activity != health.operation or self._clock.monotonic_s() >= health.operation_due_at_s:
+            health.operation = activity
+            self._start("operation", group.key, partial(self._run_operation, group, activity, work))
+
+    async def _run_operation(
+        self, group: VolumeGroup, activity: str, work: Callable[[VolumeGroup], Awaitable[None]]
+    ) -> None:
+        with self.operations.claim(group, activity):
+            await work(group)
+
+    def _postpone(self, group: VolumeGroup, problem: str, delay_s: float) -> None:
+        """Record why an operation did not happen, and when it is retried."""
+        health = self.operations.health_of(group)
+        pin = self._term.view().snapshot.volume_pins.get(group.key)
+        if pin is not None and pin.is_held:
+            delay_s = RETRY_AFTER_STOP_S
+        health.operation_problem = problem
+        health.operation_due_at_s = self._clock.monotonic_s() + delay_s
+
+    async def _fail_over(self, group: VolumeGroup) -> None:
+        operations, view = self.operations, self._term.view()
+        try:
+            stopped_s = await operations.stop_writers(group)
+            takeover = (
+                stopped_s
+                if isinstance(stopped_s, str)
+                else await operations.find_takeover(group, group.holders, stopped_s)
+            )
+            if isinstance(takeover, str):
+                reason = takeover
+            elif not (reason := promotion.explain_excess_loss(view, group, takeover)):
+                await operations.fail_over(group, takeover, "")
+                return
+        except Unavailable as error:  # mostly the lease, which is about to expire
+            if view.seconds_in_condition(group.node_id) < GRACE_S:
+                return
+            reason = error.message
+        except DrayError as error:
+            reason = str(error)
+        is_new_term = self._clock.monotonic_s() - self._began_s < RECONNECT_GRACE_S
+        if not is_new_term and self._term.view().is_lost(group.node_id):
+            self._postpone(group, f"it has not failed over: {reason}", RETRY_INTERVAL_S)
+
+    async def _convert(self, group: VolumeGroup) -> None:
+        try:
+            await self.operations.convert(group)
+        except Postponed:
+            self._postpone(group, "", RETRY_INTERVAL_S)
+        except DrayError as error:
+            self._postpone(group, f"it was not converted: {error}", GRACE_S)
+
+    async def _move(self, group: VolumeGroup) -> None:
+        operations = self.operations
+        try:
+            await operations.move(group, operations.choose_destination(group, None), _ignore, "")
+        except Postponed:
+            self._postpone(group, "", RETRY_INTERVAL_S)
+        except DrayError as error:
+            self._postpone(group, f"it stays on its drained node: {error}", RETRY_INTERVAL_S)
+
+
+def _ignore(_: object) -> None:
+    """Drop the progress of work that nobody watches."""
