@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 import secrets
 import shutil
+import subprocess
 from pathlib import Path
 from typing import Final
 
-__all__ = ["wrap_in_systemd_scope"]
+__all__ = ["start_detached", "wrap_in_systemd_scope"]
 
 OWN_CGROUP_FILE: Final = Path("/proc/self/cgroup")  # "0::/system.slice/dray-node.service"
+START_TIMEOUT_S: Final = 10.0
 
 
 def wrap_in_systemd_scope(
@@ -34,3 +37,18 @@ def wrap_in_systemd_scope(
     properties = ("--property=DefaultDependencies=no", "--property=CPUWeight=1000")
     unit = f"--unit={name}-{secrets.token_hex(4)}"
     return (tool, *options, *properties, unit, f"--description={description}", "--", *command)
+
+
+def start_detached(command: tuple[str, ...], name: str, description: str) -> bool:
+    """Run a command that daemonizes, in a scope if possible; return whether it succeeded. Blocks.
+
+    Args:
+        command: The command.
+        name: The prefix of the scope's unit name.
+        description: The scope's description.
+    """
+    for candidate in dict.fromkeys((wrap_in_systemd_scope(command, name, description), command)):
+        with contextlib.suppress(OSError, subprocess.SubprocessError):
+            subprocess.run(candidate, check=True, stdin=subprocess.DEVNULL, timeout=START_TIMEOUT_S)
+            return True
+    return False

@@ -6,7 +6,6 @@ import contextlib
 import fcntl
 import json
 import os
-import subprocess
 import sys
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -19,14 +18,13 @@ from dray.names import TaskId
 from dray.node.agent.disk.atomic_files import make_directory, read_file, write_file
 from dray.node.guard import process
 from dray.node.resources.proc_files import read_boot_id
-from dray.node.systemd_scope import wrap_in_systemd_scope
+from dray.node.systemd_scope import start_detached
 
 __all__ = ["Guard", "GuardedTask"]
 
 SYSTEMD_SCOPE_DESCRIPTION: Final = (
     "dray: stops singletons whose lease expires, even if the node daemon is down"
 )
-START_TIMEOUT_S: Final = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,12 +119,5 @@ class Guard:
 
     def _start_process(self) -> None:
         command = (sys.executable, "-I", "-S", process.__file__, str(self._directory))
-        for candidate in dict.fromkeys(
-            (wrap_in_systemd_scope(command, "dray-guard", SYSTEMD_SCOPE_DESCRIPTION), command)
-        ):
-            with contextlib.suppress(OSError, subprocess.SubprocessError):
-                subprocess.run(
-                    candidate, check=True, stdin=subprocess.DEVNULL, timeout=START_TIMEOUT_S
-                )
-                return
-        raise Unavailable("cannot start the singleton guard", retryable=True)
+        if not start_detached(command, "dray-guard", SYSTEMD_SCOPE_DESCRIPTION):
+            raise Unavailable("cannot start the singleton guard", retryable=True)

@@ -27,6 +27,7 @@ __all__ = [
     "DEADLINES_FILE_NAME",
     "LOCK_FILE_NAME",
     "STOP_GRACE_S",
+    "daemonize",
     "find_due_signals",
     "main",
     "signal_container",
@@ -155,7 +156,7 @@ def _enforce_deadlines(path: str) -> None:
         )
 
 
-def _daemonize() -> None:
+def daemonize() -> None:
     """Daemonize, and exempt this process from the OOM killer."""
     if os.fork():
         os._exit(0)
@@ -181,7 +182,7 @@ def main(directory: str) -> None:
         except BlockingIOError:
             return
         if not is_in_background:
-            _daemonize()  # after locking, so the caller can rely on the lock
+            daemonize()  # after locking, so the caller can rely on the lock
             is_in_background = True
         _enforce_deadlines(path)
         fcntl.flock(lock, fcntl.LOCK_UN)  # then the file is read again: it may be a new one
