@@ -69,6 +69,12 @@ from dray.node.agent.tasks.platforms import PlatformChecker, read_emulated_archi
 from dray.node.agent.tasks.task_runner import TaskRunner
 from dray.node.agent.tasks.task_steps import TaskStepExecutor
 from dray.node.agent.tasks.task_table import ChangeSignal, TaskTable
+from dray.node.agent.tasks.write_leases import (
+    LEASE_POLL_INTERVAL_S,
+    NullFence,
+    VolumeFence,
+    WriteLeaseGate,
+)
 from dray.node.agent.volume_removal import VolumeRemover
 from dray.node.core.usable_endpoints import has_ready_endpoint
 from dray.node.dns.core.resolver import RECORD_TTL_S
@@ -138,6 +144,7 @@ class AgentDependencies:
     """None: no image is copied from other nodes."""
     wait_for_dns: Callable[[], Awaitable[None]] | None = None
     """Returns once the node's DNS server can answer a new task; None: it always can."""
+    fence: VolumeFence = field(default_factory=NullFence)
 
 
 class Agent:
@@ -162,6 +169,7 @@ class Agent:
         self._container_excused = ChangeSignal()
         self.log_reader_counts = LogReaderCounts()
         self.job_logs = JobLogStore(parts.disk.path / "outputs", parts.runtime)
+        self._write_leases = WriteLeaseGate(parts.fence)
         self.steps = TaskStepExecutor(
             parts.runtime,
             parts.network,
@@ -174,6 +182,7 @@ class Agent:
             parts.docker_sockets,
             self._retain_job_log,
             parts.fetch_peer_image,
+            self._write_leases,
         )
         self.singletons = SingletonLeaseManager(
             self.tasks, parts.singleton_guard, self.get_attempt_spec, parts.clock, parts.log
@@ -366,6 +375,9 @@ class Agent:
         state = self.tasks.states[task_id]
         dependencies = drop_unrelated_jobs(entry.depends_on, state, self.tasks.group_by_service())
         while True:
+            while reason := await self._write_leases.describe_wait(self.get_attempt_spec(state)):
+                self.tasks.set_wait_reason(task_id, reason)
+                await self._clock.sleep(LEASE_POLL_INTERVAL_S)
             number = self.tasks.changed.version
             reason = find_unmet_dependency(
                 dependencies, state.slot.project, self.tasks.group_by_service()
@@ -424,8 +436,17 @@ class Agent:
         """Return whether a container may start now; a singleton's is guarded from then on."""
         if work.attempt == 1 and self._parts.wait_for_dns is not None:  # a restart is no new client
             await self._parts.wait_for_dns()
+        if self._write_leases.has_stop_signal(work):
+            self._update_stop_signals()
         return not work.spec_entry.singleton or await self.singletons.register_with_guard(
             work.task.task_id
+        )
+
+    def _update_stop_signals(self) -> None:
+        self._write_leases.set_containers(
+            (state.container_id, self.get_attempt_spec(state))
+            for state in self.tasks.states.values()
+            if state.container_id and not state.has_attempt_ended
         )
 
     def has_lease_expired(self, task_id: TaskId) -> bool:
@@ -484,6 +505,7 @@ class Agent:
             await self._adopt_containers()
             stored.cancel()
             self._has_adopted_containers = True
+            self._update_stop_signals()
             await self.singletons.claim_running_slots()
             self._task_group = group
             try:
@@ -549,6 +571,9 @@ class Agent:
         newest = find_newest_containers(
             self._filter_task_containers(await self._call_with_retry(others)), self.tasks.states
         )
+        fenced_ids = await self._write_leases.filter_stopped(
+            [container.container_id for container in newest.values()]
+        )
         now = self.tasks.now()
         for task_id in {*self.tasks.states, *newest}:
             known = self.tasks.states.get(task_id)
@@ -569,6 +594,7 @@ class Agent:
                     now,
                     is_reboot=self._has_host_rebooted,
                     has_lapsed=self.singletons.has_lease_expired(task_id),
+                    is_fenced=container is not None and container.container_id in fenced_ids,
                 )
             assert state is not None, task_id
             if known is None:

@@ -100,6 +100,7 @@ def adopt_task(
     *,
     is_reboot: bool,
     has_lapsed: bool = False,
+    is_fenced: bool = False,
 ) -> TaskState | None:
     """Return a task's current state, or None if it has no stored state and no container.
 
@@ -110,6 +111,7 @@ def adopt_task(
         now: The time.
         is_reboot: Whether the host has rebooted since the state was written.
         has_lapsed: Whether it is a singleton whose lease has expired meanwhile.
+        is_fenced: Whether the container was stopped because a volume's write lease expired.
     """
     if state is None:
         return None if container is None else _state_from_container(container, now)
@@ -123,7 +125,9 @@ def adopt_task(
         if state.state is AttemptState.CREATING:  # a start does not wait for the disk
             state = replace(state, state=AttemptState.STARTING)
         ended = replace(
-            make_exit_event(container, is_reboot=is_reboot), has_lease_expired=has_lapsed
+            make_exit_event(container, is_reboot=is_reboot),
+            has_lease_expired=has_lapsed,
+            is_fenced=is_fenced,
         )
         return apply_event(replace(state, container_id=container.container_id), ended, rules, now)
     return _adopt_live_container(state, container, rules, now)

@@ -171,6 +171,7 @@ class ContainerExited:
         report_delay_s: Seconds between the exit and this event, spent finding the cause.
         has_lease_expired: It is a singleton that was killed because its lease expired, which does
             not count as a failure either.
+        is_fenced: It was stopped because a volume's write lease expired; not a failure either.
     """
 
     exit_code: int | None
@@ -180,11 +181,12 @@ class ContainerExited:
     detail: str = ""
     report_delay_s: float = 0.0
     has_lease_expired: bool = False
+    is_fenced: bool = False
 
     @property
     def is_caused_by_task(self) -> bool:
         """Whether the task itself caused the exit, so that its restart policy counts it."""
-        return not (self.is_reboot or self.has_lease_expired)
+        return not (self.is_reboot or self.has_lease_expired or self.is_fenced)
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,9 +238,15 @@ class StepRejected:
 
 @dataclass(frozen=True, slots=True)
 class StepFailed:
-    """The step could not be executed (Docker unreachable …), through no fault of the task."""
+    """The step could not be executed (Docker unreachable …), through no fault of the task.
+
+    Attributes:
+        reason: Why, for users.
+        retry_delay_s: Until it is repeated; None: exponential back-off.
+    """
 
     reason: str
+    retry_delay_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -416,6 +424,9 @@ _SCALED_TO_ZERO_REASON: Final = "scaled to zero until a client connects"
 _REBOOT_REASON: Final = "the node was rebooted"
 _LEASE_EXPIRED_REASON: Final = (
     "its singleton lease expired: the leader was unreachable for too long"
+)
+_FENCED_REASON: Final = (
+    "it was stopped because the write lease of its volume expired: the witnesses did not respond"
 )
 _COMMAND_BY_STATE: Final[Mapping[AttemptState, CommandKind]] = MappingProxyType(
     {
@@ -684,6 +695,8 @@ def _describe_exit(event: ContainerExited) -> str:
         return _REBOOT_REASON
     if event.has_lease_expired:
         return _LEASE_EXPIRED_REASON
+    if event.is_fenced:
+        return _FENCED_REASON
     if event.oom_killed:
         return "it was killed: out of memory (raise its memory limit, or reduce its memory use)"
     if event.error:
@@ -754,7 +767,11 @@ def _on_step_failed(
     reason = event.reason if isinstance(event, StepFailed) else event.refused.message
     has_deadline = state.deadline_at_s is not None
     deadline_at_s = now.monotonic_s + START_DEADLINE_S if has_deadline else None
-    return replace(_schedule_retry(state, reason, now), deadline_at_s=deadline_at_s)
+    retry = replace(_schedule_retry(state, reason, now), deadline_at_s=deadline_at_s)
+    if isinstance(event, StepFailed) and event.retry_delay_s is not None:
+        wait_until_at_s = now.monotonic_s + event.retry_delay_s
+        return replace(retry, tries=state.tries, wait_until_at_s=wait_until_at_s)
+    return retry
 
 
 def _schedule_retry(state: TaskState, reason: str, now: ClockReading) -> TaskState:

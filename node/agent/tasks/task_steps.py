@@ -39,6 +39,7 @@ from dray.node.agent.core.task import (
     HookFailed,
     ImageReady,
     RestartRules,
+    StepFailed,
     StepRejected,
     TaskEvent,
     TaskState,
@@ -51,6 +52,7 @@ from dray.node.agent.tasks.docker_sockets import API_NOT_SERVED_WARNING, DockerS
 from dray.node.agent.tasks.hooks import run_hook, stop_gracefully
 from dray.node.agent.tasks.images import PeerImageFetcher, TaskImageProvider, can_use_local_image
 from dray.node.agent.tasks.platforms import PlatformChecker
+from dray.node.agent.tasks.write_leases import LEASE_POLL_INTERVAL_S, NullFence, WriteLeaseGate
 from dray.node.core.volumes import VolumePlan, plan_volumes
 from dray.node.interfaces import AttachRefused, NodeNetwork, TaskNetworkAttachment
 from dray.node.runtime.core.output_tail import OUTPUT_BYTES_MAX, format_output_tail
@@ -177,6 +179,7 @@ class TaskStepExecutor:
         docker_sockets: DockerSockets | None = None,
         retain_job_log: Callable[[AttemptSpec, str], Awaitable[None]] | None = None,
         peer_image: PeerImageFetcher | None = None,
+        write_leases: WriteLeaseGate | None = None,
     ) -> None:
         """Make the steps.
 
@@ -192,7 +195,9 @@ class TaskStepExecutor:
             docker_sockets: What containers get that mount Docker's socket; None: the engine's own.
             retain_job_log: Called with each container of a task that is forgotten, before it goes.
             peer_image: Fetches an image from another node; None: none is copied.
+            write_leases: Those of replicated volumes; None: no volume is fenced.
         """
+        self._write_leases = write_leases or WriteLeaseGate(NullFence())
         self._images = TaskImageProvider(runtime, contents, peer_image)
         self._anonymous_volumes = AnonymousVolumeManager(
             runtime, self._images, services.list_slot_tasks, on_volume_created
@@ -446,6 +451,16 @@ class TaskStepExecutor:
         """Start the container and run its post_start hooks."""
         if not await self._context.authorize_container_start(work):
             return StepRejected(Refused(RefusalKind.OTHER, NO_LEASE_REASON, retryable=True))
+        if reason := await self._write_leases.describe_wait(work):
+            return StepFailed(reason, LEASE_POLL_INTERVAL_S)
+        event = await self._start_container(work, state)
+        has_failed = isinstance(event, StepRejected | HookFailed)
+        if has_failed and await self._write_leases.has_stopped(work, state.container_id):
+            await self._runtime.stop(state.container_id, signal="", grace_s=0.0)
+            return ContainerExited(None, is_fenced=True)
+        return event
+
+    async def _start_container(self, work: AttemptSpec, state: TaskState) -> TaskEvent:
         result = await self._runtime.start(state.container_id)
         if isinstance(result, Refused) and self._context.has_lease_expired(work.task.task_id):
             result = Refused(
@@ -494,7 +509,10 @@ class TaskStepExecutor:
         if container is None:
             return ContainerGone()
         has_lapsed = self._context.has_lease_expired(work.task.task_id)
-        ended = replace(make_exit_event(container), has_lease_expired=has_lapsed)
+        is_fenced = await self._write_leases.has_stopped(work, container_id)
+        ended = replace(
+            make_exit_event(container), has_lease_expired=has_lapsed, is_fenced=is_fenced
+        )
         if (
             ended.exit_code
             and container.finished_unix_s - container.started_unix_s < PLATFORM_CRASH_WINDOW_S
