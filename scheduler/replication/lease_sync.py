@@ -116,7 +116,10 @@ class LeaseSync:
             wanted = self._build_assignments(view).get(node_id, LeaseAssignment())
             state.sent = (view.boot_number_of(node_id), wanted)
             assignment = replace(
-                wanted, epoch=int(term.epoch), revision=view.snapshot.revision, to_revoke=to_revoke
+                wanted,
+                epoch=term.epoch_number,
+                revision=view.snapshot.revision,
+                to_revoke=to_revoke,
             )
             command = ReplicaCommand(ReplicaAction.ASSIGN_LEASES, leases=assignment)
             try:

@@ -41,7 +41,7 @@ class Term:
         """Begin a term; `fence` holds while it lasts."""
         self.environment = environment
         self.clock = environment.clock
-        self.epoch = epoch
+        self.epoch_number = (epoch.generation << 48) + epoch.create_revision  # in the same order
         self._fence = fence
         self._write_lock = asyncio.Lock()
         self._groups: list[VolumeGroup] = []
