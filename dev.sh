@@ -10,7 +10,7 @@ readonly HOSTS=(docker etcd etcdctl ip nft iptables conntrack busybox docker-reg
 readonly MACHINES=(qemu-system-x86_64 tcc mke2fs ssh ip busybox mmdebstrap debian-keyring)
 readonly COMPILERS=(tcc musl gcc) # to resolve names as on Alpine, and to shift the soak test's clocks
 readonly PROXIES=(caddy pebble)
-readonly BACKUPS=(restic rclone ssh sshd)
+readonly BACKUPS=(restic rclone ssh sshd btrfs)
 
 help() {
   cat <<'TEXT'
@@ -82,6 +82,7 @@ packages_of() {
     ps) echo procps ;;
     nsenter) echo util-linux ;;
     qemu-system-x86_64) echo qemu-system-x86 ;;
+    btrfs) echo btrfs-progs ;;
     mke2fs) echo e2fsprogs ;;
     ssh) echo openssh-client ;;
     sshd) echo openssh-server ;;

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
-from tests.lab import engine, network, releases
+from tests.lab import engine, loops, network, releases
 from tests.lab.errors import LabError
 from tests.lab.inside import ENGINE_ENDED, LAYERED, OWN_DISK
 from tests.lab.network import Direction
@@ -305,7 +305,9 @@ class Host:
         with self.lab.changed_cuts() as record:
             record.cuts = record.cuts.power(self.index, on=False)
         process = self.lab.record().hosts.get(self.index)
+        loop_devices = {}
         if process is not None and process.is_alive:
+            loop_devices = loops.list_pool_devices(process.pid)
             os.kill(
                 process.pid, signal.SIGKILL
             )  # PID 1 of its namespace: the kernel kills the rest
@@ -315,6 +317,7 @@ class Host:
         self.reap()
         self.lab.cgroups.remove(self.name)
         self.lab.switch.unplug(self.index)
+        loops.wait_until_detached(loop_devices)
 
     def reap(self) -> None:
         """Collect the ended keeper process, and let go of the engine's client."""

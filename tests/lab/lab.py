@@ -14,7 +14,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import IO
 
-from tests.lab import network
+from tests.lab import loops, network
 from tests.lab.audit import Traces
 from tests.lab.cgroups import CgroupTree
 from tests.lab.errors import LabError, LabUnavailable
@@ -203,9 +203,14 @@ class Lab:
         if not self.directory.exists() and not self.cgroups.left():
             return
         traces = Traces.of(self.number, self.directory, self.cgroups)
+        loop_devices = {}
+        for host in self._hosts.values():
+            with contextlib.suppress(LabError, OSError):  # it is off
+                loop_devices |= loops.list_pool_devices(host.init_pid)
         self.cgroups.kill()
         for host in self._hosts.values():
             host.reap()
+        loops.wait_until_detached(loop_devices)
         if self._switch_holder is not None:
             self._switch_holder.wait()
             self._switch_holder = None

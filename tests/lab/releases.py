@@ -37,6 +37,7 @@ DOCKER_29: Final = "docker29"  # sid with upstream's Docker; made on request onl
 # The default of a new installation, which the lab's storage driver would switch off.
 DOCKER_29_SETTINGS: Final = {"features": {"containerd-snapshotter": True}}
 PACKAGES: Final = (
+    "btrfs-progs",
     *("conntrack", "docker.io", "etcd-client", "etcd-server", "iproute2", "iptables", "kmod"),
     *("libstdc++6", "mount", "netbase", "nftables", "procps", "python3", "tmux", "ufw"),
 )
