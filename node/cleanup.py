@@ -16,6 +16,7 @@ from typing import Final
 
 from dray.addresses import HostPort
 from dray.clock import SystemClock
+from dray.daemon.log import get_logger
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import TaskSpecEntry
 from dray.names import ClusterId
@@ -29,9 +30,11 @@ from dray.node.core.volumes import LABEL_VOLUME_CLUSTER
 from dray.node.dns.handover import kill_previous_server
 from dray.node.network.docker_network import DockerNetworkClient
 from dray.node.network.linux import removal
-from dray.node.runtime.docker.adapter import DockerRuntime
 from dray.node.runtime.interface import Runtime
 from dray.node.settings import NodeSettings
+from dray.node.volumes.pool.departure import finish_changes, release_pool
+from dray.node.volumes.pool.pool import POOL_DIRECTORY, Pool
+from dray.node.volumes.pool.runtime import PoolRuntime
 from dray.tls import TlsFiles
 
 __all__ = [
@@ -64,6 +67,7 @@ class NodeInstallation:
         data_dir: The daemon's data directory.
         run_dir: Its run directory, on tmpfs.
         engine_socket: Socket of the Docker Engine.
+        pool: The directory that it was given for replicated volumes, if any.
     """
 
     node_id: str
@@ -75,6 +79,7 @@ class NodeInstallation:
     data_dir: Path
     run_dir: Path
     engine_socket: Path
+    pool: Path | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,6 +124,7 @@ def read_installation(variables: Mapping[str, str], file: Path) -> NodeInstallat
         data_dir=settings.data_dir,
         run_dir=settings.run_dir,
         engine_socket=Path(settings.docker_host.removeprefix("unix://")),
+        pool=settings.pool,
     )
 
 
@@ -134,7 +140,8 @@ async def clean_up(
         DrayError: Docker or a tool on the host failed.
     """
     lock = await asyncio.to_thread(_lock_data_directory, installation.data_dir)
-    runtime = DockerRuntime(installation.engine_socket)
+    pool = Pool(installation.data_dir / POOL_DIRECTORY, installation.pool, None, get_logger("pool"))
+    runtime = PoolRuntime(installation.engine_socket, pool)
     networks = DockerNetworkClient(installation.engine_socket)
     try:
         remains = CleanupResult()
@@ -144,6 +151,11 @@ async def clean_up(
                 runtime, cluster_id, DataDirectory(installation.data_dir)
             )
             remains = await _clean_up_volumes(runtime, cluster_id, count, remove=remove_volumes)
+        elif await pool.exists() and pool.is_in_file:
+            raise FailedPrecondition(
+                f"{pool.directory} may hold volumes of a cluster that this host has no record of",
+                hint="unmount it, move it elsewhere, and run the command again",
+            )
         await networks.remove()
         await asyncio.to_thread(kill_previous_server, installation.run_dir / "names")
         await asyncio.to_thread(removal.remove_host_network_config)
@@ -200,20 +212,20 @@ async def stop_and_remove_containers(
 
 
 async def _clean_up_volumes(
-    runtime: Runtime, cluster_id: ClusterId, containers: int, *, remove: bool
+    runtime: PoolRuntime, cluster_id: ClusterId, containers: int, *, remove: bool
 ) -> CleanupResult:
-    """Count the cluster's volumes, or remove them.
+    """Remove the cluster's volumes, or keep them outside of the data directory.
 
     Raises:
-        FailedPrecondition: One is in use.
+        FailedPrecondition: One is in use, or cannot be moved out of the pool.
     """
-    names = [
-        volume.name for volume in await runtime.list_volumes((LABEL_VOLUME_CLUSTER, cluster_id))
-    ]
-    if not remove:
-        return CleanupResult(containers, tuple(names))
-    for name in names:
-        refused = await runtime.remove_volume(name)
+    await finish_changes(runtime)
+    label = (LABEL_VOLUME_CLUSTER, cluster_id)
+    removed = await runtime.list_volumes(label) if remove else ()
+    for volume in removed:
+        refused = await runtime.remove_volume(volume.name)
         if refused is not None:
-            raise FailedPrecondition(f"volume {name} was not removed: {refused.message}")
-    return CleanupResult(containers, (), len(names))
+            raise FailedPrecondition(f"volume {volume.name} was not removed: {refused.message}")
+    await release_pool(runtime, cluster_id, keep_replicas=not remove)
+    kept = tuple(volume.name for volume in await runtime.list_volumes(label))
+    return CleanupResult(containers, kept, len(removed))

@@ -98,6 +98,16 @@ class NodeSettings(DaemonSettings):
         description="Memory that tasks never get, such as 512MiB; by default 5 % of the host. "
         "With less, the daemon and Docker can run out of memory.",
     )
+    pool: Annotated[FilePath | None, FlagOptions(metavar="DIR")] = Field(
+        None,
+        description="Directory on btrfs for replicated volumes; by default they are in a file in "
+        "the data directory. Do not change it while the node has replicated volumes.",
+    )
+    pool_size: SizeBytes | None = Field(
+        None,
+        description="Size up to which the file for replicated volumes grows, such as 50GiB; by "
+        "default it grows while a tenth of its disk stays free.",
+    )
     drain_on_stop_s: DurationS = Field(
         0.0,
         ge=0.0,

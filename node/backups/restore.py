@@ -14,6 +14,7 @@ from dray.errors import FailedPrecondition, NotFound
 from dray.machine.disk_space import free_bytes_min
 from dray.node.backups.context import JobContext
 from dray.node.backups.health_check import check_restored_data
+from dray.node.volumes.pool.backups import locate_scratch
 from dray.node.volumes.staging import sync_file_system
 
 __all__ = ["restore_volume", "verify_backups"]
@@ -54,6 +55,7 @@ async def verify_backups(context: JobContext, job: VerificationJob) -> str:
             near = ""
             with contextlib.suppress(NotFound):
                 near = await context.volumes.locate_data("", source.name)
+                near = await locate_scratch(context.runtime, source.name, near)
             parent = await stack.enter_async_context(context.scratch.create(near))
             directories[source.name] = await _download(context, source.snapshot_id, parent)
         context.begin_step("running the health check")

@@ -21,6 +21,7 @@ from dray.errors import DrayError, FailedPrecondition, NotFound
 from dray.node.agent.tasks.hooks import execute_hook
 from dray.node.backups.context import JobContext
 from dray.node.volumes.capture import CaptureSource, capture_directories
+from dray.node.volumes.pool.backups import find_pool, locate_disk, locate_scratch, open_snapshot
 
 __all__ = ["back_up_volumes"]
 
@@ -49,13 +50,18 @@ async def back_up_volumes(context: JobContext, job: VolumeBackupJob) -> None:
                 for source, directory in directories.items():
                     await _upload(context, source, directory, unix_s=now_s)
             return
-        copies = {
-            source: CaptureSource(
-                directory,
-                f"{await stack.enter_async_context(context.scratch.create(directory))}/data",
-            )
-            for source, directory in directories.items()
-        }
+        source, directory = next(iter(directories.items()))
+        if len(directories) == 1 and (pool := await find_pool(context.runtime, source.name)):
+            async with _run_hooks_around(context, job):
+                snapshot = await stack.enter_async_context(open_snapshot(pool, source.name))
+                now_s = context.clock.unix_s()
+            await _upload(context, source, directory, now_s, snapshot)
+            return
+        copies = {}
+        for source, directory in directories.items():
+            near = await locate_scratch(context.runtime, source.name, directory)
+            parent = await stack.enter_async_context(context.scratch.create(near))
+            copies[source] = CaptureSource(directory, f"{parent}/data")
         async with _run_hooks_around(context, job):
             result = await capture_directories(
                 list(copies.values()),
@@ -116,7 +122,8 @@ async def _upload(
     )
     tags = (*source.tags, format_size_tag(summary.size_bytes))
     snapshot = StoredSnapshot(summary.snapshot_id, unix_s, context.node_name, tags)
-    warning = await context.describe_shared_disk(directory)
+    disk = await locate_disk(context.runtime, source.name, directory)
+    warning = await context.describe_shared_disk(disk)
     saved = SavedSnapshot(source.name, snapshot, summary.added_bytes, paused_s, warning)
     await context.send(BackupReport(saved=saved))
 

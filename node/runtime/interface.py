@@ -829,6 +829,14 @@ class Runtime(Protocol):
         """Return the mounts of all running or paused containers, dray's or not, sorted by name."""
         ...
 
+    async def find_volume(self, name: str) -> Volume | None:
+        """Return a volume with the labels that it was created with; None: there is none."""
+        ...
+
+    async def remove_engine_volume(self, name: str) -> Refused | None:
+        """Like `remove_volume`, but data and snapshots in the node's pool stay."""
+        ...
+
     async def volume_exists(self, name: str) -> bool:
         """Return whether a volume of that name is on this node."""
         ...

@@ -29,7 +29,7 @@ from dray.node.volumes.directories import (
 from dray.views import VolumeTarget
 from dray.volume_archive.entries import MANIFEST_HEADER
 
-__all__ = ["VolumeTransfers", "remove_directory"]
+__all__ = ["VolumeTransfers", "copy_directory", "remove_directory"]
 
 CHUNK_BYTES: Final = 65_536
 _CANCELLED_TIMEOUT_S: Final = 2.0  # for cleaning up; the daemon may be stopping
@@ -270,6 +270,27 @@ class VolumeTransfers:
         """Raise `FailedPrecondition` if a container mounts a volume or a directory."""
         if users := await self._list_mounting_containers(name):
             raise FailedPrecondition(f"{', '.join(users)} uses volume {name}", hint="stop it first")
+
+
+async def copy_directory(source: str, target: str) -> None:
+    """Create a verified copy of a directory with all metadata, and flush it to disk.
+
+    Raises:
+        DrayError: It failed. The caller removes what there is of the copy.
+    """
+    location = _VolumeLocation(source)
+
+    async def read_archive() -> AsyncGenerator[bytes, None]:
+        async with _run_worker("archive", location) as reader:
+            assert reader.stdout is not None
+            while piece := await reader.stdout.read(CHUNK_BYTES):
+                yield piece
+
+    async with (
+        _run_worker("stage", location, target) as writer,
+        contextlib.aclosing(read_archive()) as archive,
+    ):
+        await _write_worker_stdin(writer, archive)
 
 
 async def remove_directory(path: str) -> None:

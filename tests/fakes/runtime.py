@@ -587,6 +587,15 @@ class FakeRuntime:
         listed = [_mounts(container, engine) for container in running]
         return tuple(sorted(listed, key=lambda mounts: mounts.name))
 
+    async def find_volume(self, name: str) -> Volume | None:
+        """Return a volume; None: there is none."""
+        engine = await self._get_engine()
+        return _volume(engine, name) if name in engine.volumes else None
+
+    async def remove_engine_volume(self, name: str) -> Refused | None:
+        """Remove a volume; the fake has no pool."""
+        return await self.remove_volume(name)
+
     async def volume_exists(self, name: str) -> bool:
         """Return whether a volume of that name is on this node."""
         return name in (await self._get_engine()).volumes

@@ -646,7 +646,7 @@ class DockerRuntime:
 
     async def ensure_volume(self, request: VolumeRequest) -> Refused | None:
         """Create a volume if it does not exist, or has no data and was made with other options."""
-        volume: Volume | Refused | None = await self._find_volume(request.name)
+        volume: Volume | Refused | None = await self.find_volume(request.name)
         if isinstance(volume, Volume) and needs_recreation(volume, request):
             async with (
                 self._volume_recreate_lock
@@ -658,7 +658,7 @@ class DockerRuntime:
 
     async def _remove_if_outdated(self, request: VolumeRequest) -> Volume | Refused | None:
         """Return a volume unless it is outdated; then remove it."""
-        volume = await self._find_volume(request.name)
+        volume = await self.find_volume(request.name)
         if volume is not None and needs_recreation(volume, request):
             return await self.remove_volume(request.name)
         return volume
@@ -695,7 +695,7 @@ class DockerRuntime:
 
     async def volume_exists(self, name: str) -> bool:
         """Return whether a volume of that name is on this node."""
-        return await self._find_volume(name) is not None
+        return await self.find_volume(name) is not None
 
     async def list_volumes(self, label: tuple[str, str]) -> tuple[Volume, ...]:
         """Return the volumes with this label and value, sorted by name."""
@@ -714,6 +714,10 @@ class DockerRuntime:
 
     async def remove_volume(self, name: str) -> Refused | None:
         """Remove a volume with its data; refused while a container mounts it."""
+        return await self.remove_engine_volume(name)
+
+    async def remove_engine_volume(self, name: str) -> Refused | None:
+        """Like `remove_volume`, but data and snapshots in the node's pool stay."""
         refused = await self._delete(f"/volumes/{quote_path_segment(name)}")
         return refused or await self._delete(
             f"/volumes/{quote_path_segment(label_volume_name(name))}"
@@ -730,7 +734,8 @@ class DockerRuntime:
             )
         return None
 
-    async def _find_volume(self, name: str) -> Volume | None:
+    async def find_volume(self, name: str) -> Volume | None:
+        """Return a volume with the labels that it was created with; None: there is none."""
         details = await self._get_or_none(f"/volumes/{quote_path_segment(name)}")
         return None if details is None else volume_from_json(details)
 

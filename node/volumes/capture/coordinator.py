@@ -18,7 +18,7 @@ from dray.node.volumes.capture.pauses import PauseRegistry
 from dray.node.volumes.capture.users import find_users
 from dray.units import format_duration
 
-__all__ = ["CaptureResult", "CaptureSource", "capture_directories"]
+__all__ = ["CaptureResult", "CaptureSource", "capture_directories", "locate_writers"]
 
 FINAL_PASSES_MAX: Final = 3  # a final pass is repeated if a writer was not paused throughout
 _WORKER_COMMAND: Final = (
@@ -106,6 +106,22 @@ async def capture_directories(
     )
 
 
+async def locate_writers(
+    runtime: Runtime, pauses: PauseRegistry, directories: Sequence[str], data_root: str
+) -> tuple[list[Container], dict[str, str]]:
+    """Return the containers that can write to a directory, and their cgroups by name."""
+    users = await find_users(runtime, directories, data_root, writers_only=True)
+    writers, cgroups = [], {}
+    for user in users:
+        container = await runtime.inspect(user.container_id)
+        if container is None or not container.pid:
+            continue
+        if cgroup := await asyncio.to_thread(pauses.find_cgroup, container):
+            writers.append(container)
+            cgroups[container.name] = cgroup
+    return writers, cgroups
+
+
 @dataclass(frozen=True, slots=True)
 class _Capture:
     """What the final passes of one capture share."""
@@ -137,17 +153,7 @@ class _Capture:
         return result
 
     async def _locate_writers(self) -> tuple[list[Container], dict[str, str]]:
-        """Return the containers that can write to a source, and their cgroups by name."""
-        users = await find_users(self.runtime, self.directories, self.data_root, writers_only=True)
-        writers, cgroups = [], {}
-        for user in users:
-            container = await self.runtime.inspect(user.container_id)
-            if container is None or not container.pid:
-                continue
-            if cgroup := await asyncio.to_thread(self.pauses.find_cgroup, container):
-                writers.append(container)
-                cgroups[container.name] = cgroup
-        return writers, cgroups
+        return await locate_writers(self.runtime, self.pauses, self.directories, self.data_root)
 
     async def _copy_while_frozen(
         self, freezer: Freezer, cgroups: dict[str, str], details: dict[str, object]

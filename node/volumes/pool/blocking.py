@@ -1,0 +1,107 @@
+"""Runs the pool's blocking calls and programs, and turns their failures into `DrayError`s."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import os
+import shutil
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Final, ParamSpec, TypeVar
+
+from dray.errors import DrayError, FailedPrecondition, ResourceExhausted
+
+__all__ = ["FULL_HINT", "call", "find_program", "run_program", "run_to_end"]
+
+FULL_HINT: Final = "free disk space on the node, raise its --pool-size, or remove volumes"
+_ERROR_BYTES_MAX: Final = 2_000
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+
+
+async def run_to_end(work: Awaitable[_T]) -> _T:
+    """Delay a cancellation until short work has ended, so that the caller's locks cover it."""
+    task = asyncio.ensure_future(work)
+    try:
+        return await asyncio.shield(task)
+    except asyncio.CancelledError:
+        await asyncio.gather(task, return_exceptions=True)
+        raise
+
+
+async def call(function: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T:
+    """Call a blocking function in a thread.
+
+    Raises:
+        DrayError: It failed with an `OSError`.
+    """
+    try:
+        return await run_to_end(asyncio.to_thread(function, *args, **kwargs))
+    except OSError as error:
+        place = f" at {error.filename}" if error.filename else ""
+        raise _to_error(f"the storage pool failed{place}: {error.strerror or error}") from error
+
+
+def find_program(name: str) -> str:
+    """Return the path of a program of btrfs-progs. Blocks.
+
+    Raises:
+        FailedPrecondition: It is not installed.
+    """
+    if path := shutil.which(name) or shutil.which(name, path="/usr/sbin:/sbin"):
+        return path
+    raise FailedPrecondition(
+        f"replicated volumes need the program {name}, which this node lacks",
+        hint="apt install btrfs-progs",
+    )
+
+
+@contextlib.asynccontextmanager
+async def run_program(name: str, *arguments: str) -> AsyncIterator[asyncio.subprocess.Process]:
+    """Run a program, and wait for it when the block ends; if the block fails it is killed.
+
+    Raises:
+        DrayError: The program failed.
+    """
+    path, pipe = await call(find_program, name), asyncio.subprocess.PIPE
+    try:
+        process = await asyncio.create_subprocess_exec(
+            path, *arguments, stdin=pipe, stdout=pipe, stderr=pipe, env={"LC_ALL": "C"}
+        )
+    except OSError as error:
+        raise FailedPrecondition(f"cannot start {name}: {error.strerror}") from error
+    assert process.stdin is not None
+    assert process.stdout is not None
+    assert process.stderr is not None
+    errors = asyncio.create_task(_read_tail(process.stderr), name=f"errors of {name}")
+    try:
+        yield process
+        process.stdin.close()
+        await _read_tail(process.stdout)
+        await process.wait()
+    except BaseException:
+        with contextlib.suppress(ProcessLookupError):
+            process.kill()
+        process.stdin.close()
+        await asyncio.gather(_read_tail(process.stdout), process.wait(), errors)
+        raise
+    lines = (await errors).splitlines()
+    if process.returncode:
+        causes = [line.removeprefix("ERROR: ") for line in lines if line.startswith("ERROR: ")]
+        cause = "; ".join(causes or lines[-1:]) or f"exit status {process.returncode}"
+        command = f"{name} {arguments[0]}" if name == "btrfs" else name
+        raise _to_error(f"{command} failed: {cause}")
+
+
+async def _read_tail(stream: asyncio.StreamReader) -> str:
+    tail = b""
+    while piece := await stream.read(65_536):
+        tail = (tail + piece)[-_ERROR_BYTES_MAX:]
+    return tail.decode(errors="replace")
+
+
+def _to_error(message: str) -> DrayError:
+    if os.strerror(errno.ENOSPC) in message:
+        return ResourceExhausted(message, hint=FULL_HINT)
+    return FailedPrecondition(message)

@@ -1,0 +1,152 @@
+"""Calls the ioctls of btrfs, as `linux/btrfs.h` defines them. All functions block."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import struct
+import uuid
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from dray.node.volumes.staging import sync_file_system
+
+__all__ = [
+    "Subvolume",
+    "create_snapshot",
+    "create_subvolume",
+    "delete_subvolume",
+    "grow_to_device",
+    "is_btrfs",
+    "is_unchanged",
+    "measure_space",
+    "read_subvolume",
+    "sync",
+    "sync_directory",
+]
+
+_RESIZE: Final = 0x50009403
+_SUBVOL_CREATE: Final = 0x5000940E
+_SNAP_DESTROY: Final = 0x5000940F
+_SNAP_CREATE_V2: Final = 0x50009417
+_FS_INFO: Final = 0x8400941F
+_GET_SUBVOL_INFO: Final = 0x81F8943C
+_SUBVOL_RDONLY: Final = 2  # of `_SNAP_CREATE_V2`
+_ROOT_SUBVOL_RDONLY: Final = 1  # of `_GET_SUBVOL_INFO`
+_VOL_ARGS: Final = struct.Struct("=q4088s")
+_VOL_ARGS_V2: Final = struct.Struct("=q8xQ32x4040s")
+_SUBVOL_INFO: Final = struct.Struct("=288xQ16s16s16sQ152x")
+
+
+@dataclass(frozen=True, slots=True)
+class Subvolume:
+    """The identity and state of a subvolume.
+
+    Attributes:
+        uuid: Its identity.
+        parent_uuid: That of the subvolume that it is a snapshot of.
+        is_received: A `btrfs receive` has completed it, and it is read-only.
+        ctransid: The transaction that last changed a file; a snapshot inherits it.
+    """
+
+    uuid: str
+    parent_uuid: str
+    is_received: bool
+    ctransid: int
+
+
+def create_subvolume(path: Path) -> None:
+    """Create an empty subvolume."""
+    _ioctl(path.parent, _SUBVOL_CREATE, _VOL_ARGS.pack(0, os.fsencode(path.name)))
+
+
+def create_snapshot(source: Path, path: Path, *, is_read_only: bool) -> None:
+    """Create a snapshot, which includes all earlier writes and is on the disk afterwards."""
+    with _open_directory(source) as descriptor:
+        flags = _SUBVOL_RDONLY if is_read_only else 0
+        arguments = _VOL_ARGS_V2.pack(descriptor, flags, os.fsencode(path.name))
+        _ioctl(path.parent, _SNAP_CREATE_V2, arguments)
+
+
+def delete_subvolume(path: Path) -> None:
+    """Delete a subvolume; the kernel frees its space in the background."""
+    _ioctl(path.parent, _SNAP_DESTROY, _VOL_ARGS.pack(0, os.fsencode(path.name)))
+
+
+def read_subvolume(path: Path) -> Subvolume | None:
+    """Return a subvolume as of the last transaction commit; None: there is none."""
+    try:
+        info = _ioctl(path, _GET_SUBVOL_INFO, bytes(_SUBVOL_INFO.size))
+    except FileNotFoundError:
+        return None
+    flags, own, parent, received, ctransid = _SUBVOL_INFO.unpack(info)
+    is_received = any(received) and bool(flags & _ROOT_SUBVOL_RDONLY)
+    return Subvolume(own.hex(), parent.hex(), is_received, ctransid)
+
+
+def is_unchanged(writable: Path, snapshot: Path) -> bool:
+    """Return whether one subvolume was made from the other, and still equals it. `sync` first."""
+    first, second = read_subvolume(writable), read_subvolume(snapshot)
+    if first is None or second is None:
+        return False
+    is_related = first.uuid == second.parent_uuid or second.uuid == first.parent_uuid
+    return is_related and first.ctransid == second.ctransid
+
+
+def grow_to_device(mount_point: Path) -> None:
+    """Let a file system use its whole device."""
+    _ioctl(mount_point, _RESIZE, _VOL_ARGS.pack(0, b"max"))
+
+
+def is_btrfs(directory: Path) -> bool:
+    """Return whether a directory exists and is on btrfs."""
+    try:
+        _ioctl(directory, _FS_INFO, bytes(1024))
+    except OSError:
+        return False
+    return True
+
+
+def measure_space(directory: Path) -> tuple[int, int]:
+    """Return the total and the free bytes; writes that are still in the page cache count."""
+    fsid = uuid.UUID(bytes=_ioctl(directory, _FS_INFO, bytes(1024))[16:32])
+    cached_bytes = 0
+    with contextlib.suppress(OSError):  # mixed block groups have another name
+        cached_bytes = int(Path(f"/sys/fs/btrfs/{fsid}/allocation/data/bytes_may_use").read_text())
+    status = os.statvfs(directory)
+    free_bytes = status.f_bavail * status.f_frsize - cached_bytes
+    return status.f_blocks * status.f_frsize, max(free_bytes, 0)
+
+
+def sync(directory: Path) -> None:
+    """Write everything in a directory's file system to the disk."""
+    with _open_directory(directory) as descriptor:
+        sync_file_system(descriptor)
+
+
+def sync_directory(directory: Path) -> None:
+    """Write a directory's entries to the disk."""
+    with _open_directory(directory) as descriptor:
+        os.fsync(descriptor)
+
+
+def _ioctl(directory: Path, request: int, arguments: bytes) -> bytes:
+    buffer = bytearray(arguments)
+    with _open_directory(directory) as descriptor:
+        try:
+            fcntl.ioctl(descriptor, request, buffer)
+        except OSError as error:
+            raise OSError(error.errno, error.strerror, str(directory)) from error
+    return bytes(buffer)
+
+
+@contextlib.contextmanager
+def _open_directory(path: Path) -> Iterator[int]:
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)

@@ -1,0 +1,299 @@
+"""Creates, mounts and grows a node's storage pool.
+
+volumes/NAME/data              the files of a volume; NAME is a subvolume
+owners/NAME                    its project, key and lineage
+snapshots/NAME/ID/subvolume    a read-only snapshot, with its record beside it
+incoming/NAME                  the subvolume that a recorded change will put in place
+staging/RANDOM                 unfinished or discarded; removed unless it is in use
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import secrets
+import shutil
+import weakref
+from collections import Counter
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Final
+
+from dray.daemon.log import Logger
+from dray.errors import DrayError, FailedPrecondition, ResourceExhausted
+from dray.machine.disk_space import free_bytes_min
+from dray.node.volumes.pool import btrfs, image
+from dray.node.volumes.pool.blocking import FULL_HINT, call, find_program, run_program
+
+__all__ = ["POOL_DIRECTORY", "Pool"]
+
+POOL_DIRECTORY: Final = "pool"  # in the data directory
+_MIB: Final = 1024**2
+INITIAL_BYTES: Final = 1024 * _MIB
+SIZE_BYTES_MIN: Final = 256 * _MIB
+HEADROOM_BYTES_MIN: Final = 512 * _MIB  # with less free space the file grows
+HEADROOM_BYTES_MAX: Final = 8192 * _MIB
+RESERVE_BYTES_MIN: Final = 64 * _MIB  # for containers; snapshots and receives leave it free
+RESERVE_BYTES_MAX: Final = 2048 * _MIB
+DISK_FREE_FRACTION: Final = 0.1  # of the outer disk, which a pool without a set size leaves free
+POLL_INTERVAL_S: Final = 1.0
+BUSY_POLL_INTERVAL_S: Final = 0.1  # while free space falls fast
+RETRY_INTERVAL_S: Final = 5.0
+_STEP_BYTES: Final = 16 * _MIB
+_SUBVOLUME_INODE: Final = 256
+_DIRECTORIES: Final = ("owners", "snapshots", "incoming", "staging", "volumes")
+
+
+class Pool:
+    """A node's pool: a directory on btrfs that it is given, or a file that it mounts.
+
+    Attributes:
+        directory: Holds the file, its mount point, and the records of unfinished changes.
+        root: The pool's top directory. Valid after `exists`.
+        log: The daemon's log.
+        readers: How many sends read each snapshot.
+        has_unfinished_changes: Set when a change of a volume may have been interrupted.
+    """
+
+    def __init__(
+        self, directory: Path, given: Path | None, size_bytes: int | None, log: Logger
+    ) -> None:
+        """Store the settings; `size_bytes` limits the file."""
+        self.directory = directory.absolute()
+        self.root = self.directory / "mount"
+        self.log = log
+        self.readers: Counter[Path] = Counter()
+        self.has_unfinished_changes = asyncio.Event()
+        self._given = given.absolute() if given else None
+        self._size_bytes_max = size_bytes
+        self._image = self.directory / "pool.img"
+        self._lock = asyncio.Lock()  # for creating, mounting and growing
+        self._is_open = False
+        self._was_opened = asyncio.Event()
+        self._staging_in_use: set[Path] = set()
+        self._has_leftovers = True
+        self._volume_locks: weakref.WeakValueDictionary[str, asyncio.Lock] = (
+            weakref.WeakValueDictionary()
+        )
+
+    @property
+    def is_in_file(self) -> bool:
+        """Whether the pool is a file in `directory`. Valid after `exists`."""
+        return self.root != self._given
+
+    def get_subvolume(self, name: str) -> Path:
+        """Return the path of a volume's writable copy."""
+        return self.root / "volumes" / name
+
+    def get_data_directory(self, name: str) -> Path:
+        """Return the directory that containers mount. The fence depends on the end of this path."""
+        return self.get_subvolume(name) / "data"
+
+    def get_volume_lock(self, name: str) -> asyncio.Lock:
+        """Return the lock that is held while a volume is created, replaced or removed."""
+        return self._volume_locks.setdefault(name, asyncio.Lock())
+
+    async def run(self) -> None:
+        """Mount an existing pool, then keep free space in it, until cancelled."""
+        problem, previous_bytes = "", 0
+        while True:
+            try:
+                if not await self.open():
+                    await self._was_opened.wait()
+                await self._sweep()
+                free_bytes = await self.ensure_space()
+            except DrayError as error:
+                if error.message != problem:
+                    self.log.warning("storage pool has a problem", error=str(error))
+                problem = error.message
+                await asyncio.sleep(RETRY_INTERVAL_S)
+                continue
+            is_busy = previous_bytes - free_bytes > _STEP_BYTES // 4
+            problem, previous_bytes = "", free_bytes
+            await asyncio.sleep(BUSY_POLL_INTERVAL_S if is_busy else POLL_INTERVAL_S)
+
+    async def exists(self) -> bool:
+        """Return whether the node has a pool or is given one, mounted or not."""
+        if self._is_open or await call(self._image.exists):
+            return True  # a file takes precedence: Docker volumes refer to its mount point
+        self.root = self._given or self.root
+        return self._given is not None
+
+    async def open(self) -> bool:
+        """Make an existing pool ready for use; return whether there is one.
+
+        Raises:
+            DrayError: It cannot be mounted.
+        """
+        if self._is_open and await call((self.root / "volumes").is_dir):
+            return True
+        if not await self.exists():
+            return False
+        async with self._lock:
+            if not await call(self._mount):
+                return False
+        if self._given and self.is_in_file:
+            self.log.warning(
+                "--pool is ignored while the pool's file exists", file=str(self._image)
+            )
+        self._is_open = True
+        self._was_opened.set()
+        return True
+
+    async def create(self, data_bytes: int = 0) -> None:
+        """Open the pool, after creating a missing one with space for that much data.
+
+        Raises:
+            DrayError: This node can have no pool.
+        """
+        await call(find_program, "btrfs")
+        if await self.open():
+            return
+        async with self._lock:
+            if not await self.exists():
+                await self._create_image(INITIAL_BYTES + 2 * data_bytes)
+            await call(self._make_directories)
+        await self.open()
+
+    async def close(self) -> None:
+        """Unmount the pool's file. A daemon that stops does not: containers still need it."""
+        async with self._lock:
+            self._is_open = False
+            self._was_opened.clear()
+            await call(image.unmount, self.directory / "mount")
+
+    async def ensure_space(self, data_bytes: int = 0) -> int:
+        """Grow the pool if new data would leave it short of space; return its free bytes.
+
+        Raises:
+            ResourceExhausted: The data would take the space that is reserved for containers.
+        """
+        async with self._lock:
+            total_bytes, free_bytes = await call(btrfs.measure_space, self.root)
+            headroom_bytes = min(max(total_bytes // 4, HEADROOM_BYTES_MIN), HEADROOM_BYTES_MAX)
+            if self.is_in_file and free_bytes - data_bytes < headroom_bytes:
+                with contextlib.suppress(ResourceExhausted):  # what is left may suffice
+                    await call(self._grow, 2 * headroom_bytes + data_bytes - free_bytes)
+                total_bytes, free_bytes = await call(btrfs.measure_space, self.root)
+        reserve_bytes = min(max(total_bytes // 10, RESERVE_BYTES_MIN), RESERVE_BYTES_MAX)
+        if free_bytes - data_bytes < reserve_bytes:
+            state = f"has no space for {data_bytes // _MIB} MiB" if data_bytes else "is nearly full"
+            raise ResourceExhausted(
+                f"the storage pool of {total_bytes // _MIB} MiB {state}, and cannot grow",
+                hint=FULL_HINT,
+            )
+        return free_bytes
+
+    @contextlib.asynccontextmanager
+    async def stage(self) -> AsyncIterator[Path]:
+        """Give an empty directory, which is removed with its subvolumes unless it was renamed."""
+        path = self.root / "staging" / secrets.token_hex(8)
+        self._staging_in_use.add(path)
+        try:
+            await call(path.mkdir)
+            yield path
+        finally:
+            try:
+                await call(_remove_staging, path)
+            except DrayError:  # such as a snapshot that is still being sent
+                self._has_leftovers = True
+            finally:
+                self._staging_in_use.discard(path)
+
+    async def discard(self, path: Path) -> None:
+        """Remove a subvolume, or a directory with subvolumes, in one durable step."""
+        if await call(path.exists):
+            async with self.stage() as staging:
+                await call(path.rename, staging / "discarded")
+                await call(btrfs.sync_directory, path.parent)
+
+    async def _sweep(self) -> None:
+        if not self._has_leftovers:
+            return
+        self._has_leftovers = False
+        for path in await call(lambda: list((self.root / "staging").iterdir())):
+            if path not in self._staging_in_use:
+                try:
+                    await call(_remove_staging, path)
+                except DrayError:
+                    self._has_leftovers = True
+
+    def _mount(self) -> bool:
+        if not self.is_in_file:
+            if not btrfs.is_btrfs(self.root):
+                raise FailedPrecondition(
+                    f"the storage pool {self.root} is not a directory on btrfs",
+                    hint="mount its file system, or correct the node's --pool",
+                )
+            return (self.root / "volumes").is_dir()
+        if not os.path.ismount(self.root):
+            image.mount(self._image, self.root)
+        with contextlib.suppress(OSError):  # finishes a growth that a crash has interrupted
+            image.expand(self._image, self.root)
+        self._make_directories()
+        return True
+
+    def _make_directories(self) -> None:
+        if self.is_in_file and not os.path.ismount(self.root):
+            return
+        for name in _DIRECTORIES:
+            (self.root / name).mkdir(0o700, exist_ok=True)
+
+    async def _create_image(self, wanted_bytes: int) -> None:
+        """Create the file under another name, so that only one that can be mounted counts."""
+        partial = self._image.with_name(f"new-{self._image.name}")
+        await call(image.unmount, self.root)
+        await call(image.create_file, partial)
+        try:
+            size_bytes = await call(self._limit_size, 0, wanted_bytes)
+            if size_bytes < SIZE_BYTES_MIN:
+                raise ResourceExhausted(
+                    f"there is no space for a storage pool of {SIZE_BYTES_MIN // _MIB} MiB in "
+                    f"{self.directory}",
+                    hint="free disk space on the node, or set its --pool-size",
+                )
+            await call(os.truncate, partial, size_bytes)
+            # A second copy of the metadata in the same file would slow down every commit.
+            async with run_program("mkfs.btrfs", "-q", "-K", "-m", "single", str(partial)):
+                pass
+            await call(image.allocate, partial, 0, size_bytes)
+            await call(image.mount, partial, self.root)
+            await call(image.unmount, self.root)
+            await call(partial.rename, self._image)
+            await call(btrfs.sync_directory, self.directory)
+            await call(btrfs.sync_directory, self.directory.parent)
+        finally:
+            await call(partial.unlink, missing_ok=True)
+        self.log.info("storage pool created", file=str(self._image), size_bytes=size_bytes)
+
+    def _grow(self, added_bytes: int) -> None:
+        size_bytes = self._image.stat().st_size
+        new_bytes = self._limit_size(size_bytes, size_bytes + added_bytes)
+        if new_bytes > size_bytes:
+            image.allocate(self._image, size_bytes, new_bytes)
+        if max(new_bytes, size_bytes) - btrfs.measure_space(self.root)[0] >= _STEP_BYTES:
+            image.expand(self._image, self.root)
+            self.log.info("storage pool grown", size_bytes=max(new_bytes, size_bytes))
+
+    def _limit_size(self, size_bytes: int, wanted_bytes: int) -> int:
+        """Return the size nearest to the wanted one that the setting and the outer disk allow."""
+        disk = shutil.disk_usage(self.directory)
+        if self._size_bytes_max is None:
+            allowed_bytes = size_bytes + disk.free - int(disk.total * DISK_FREE_FRACTION)
+        else:
+            spare_bytes = disk.free - free_bytes_min(disk.total)
+            allowed_bytes = min(self._size_bytes_max, size_bytes + spare_bytes)
+        return min(wanted_bytes, allowed_bytes) // _STEP_BYTES * _STEP_BYTES
+
+
+def _remove_staging(path: Path) -> None:
+    with contextlib.suppress(FileNotFoundError):
+        if path.is_symlink() or not path.is_dir():
+            path.unlink()
+        elif path.stat().st_ino == _SUBVOLUME_INODE:
+            btrfs.delete_subvolume(path)
+        else:
+            for child in list(path.iterdir()):
+                _remove_staging(child)
+            path.rmdir()

@@ -1,0 +1,91 @@
+"""Extends the Docker adapter, so that pooled volumes are read, measured and removed like others."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+from dray.errors import DrayError, FailedPrecondition, ResourceExhausted
+from dray.node.runtime.docker.adapter import DockerRuntime
+from dray.node.runtime.interface import RefusalKind, Refused
+from dray.node.volumes.pool.blocking import call
+from dray.node.volumes.pool.changes import lock_volumes
+from dray.node.volumes.pool.engine_volumes import EngineVolumes
+from dray.node.volumes.pool.pool import Pool
+from dray.node.volumes.pool.records import list_changes
+from dray.node.volumes.pool.replacement import Replacements
+from dray.node.volumes.pool.sizes import measure_directory
+from dray.views import StorageAnswer
+
+__all__ = ["PoolRuntime"]
+
+SIZES_TIMEOUT_S: Final = 10.0  # for all pooled volumes; the others have no size then
+
+
+class PoolRuntime(DockerRuntime):
+    """The Docker Engine of a node that may have a pool.
+
+    Attributes:
+        pool: The node's pool.
+    """
+
+    def __init__(self, socket_path: Path, pool: Pool, **options: Any) -> None:
+        """Take the options of `DockerRuntime`."""
+        super().__init__(socket_path, **options)
+        self.pool = pool
+        self._engine_volumes = EngineVolumes(pool, self)
+
+    async def is_pooled(self, name: str) -> bool:
+        """Return whether a volume is in the pool, which is then open."""
+        return (
+            await self.pool.exists()
+            and self._engine_volumes.is_pooled(await self.find_volume(name))
+            and await self.pool.open()
+        )
+
+    async def find_volume_directory(self, name: str) -> str:
+        """Return the directory of a volume's files, in the engine or the pool; empty: neither."""
+        if await self.is_pooled(name):
+            return str(self.pool.get_data_directory(name))
+        return await super().find_volume_directory(name)
+
+    @contextlib.asynccontextmanager
+    async def open_volume(self, name: str) -> AsyncIterator[str]:
+        """Give the id of a container that has a volume, after mounting the pool if it is in it."""
+        await self.is_pooled(name)
+        async with super().open_volume(name) as container_id:
+            yield container_id
+
+    async def list_storage(self, *, with_sizes: bool) -> StorageAnswer:
+        """Return all images and volumes of the engine."""
+        storage = await super().list_storage(with_sizes=with_sizes)
+        if not with_sizes or not await self.pool.exists():
+            return storage
+        sizes: dict[str, int | None] = dict.fromkeys(await self._engine_volumes.list_pooled())
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(SIZES_TIMEOUT_S):
+                for name in sizes:
+                    with contextlib.suppress(DrayError):
+                        directory = self.pool.get_data_directory(name)
+                        sizes[name] = await measure_directory(str(directory))
+        volumes = tuple(
+            replace(volume, size_bytes=sizes.get(volume.name, volume.size_bytes))
+            for volume in storage.volumes
+        )
+        return replace(storage, volumes=volumes)
+
+    async def remove_volume(self, name: str) -> Refused | None:
+        """Remove a volume with its data and snapshots; refused while a container mounts it."""
+        try:
+            if await self.is_pooled(name) or name in await call(list_changes, self.pool):
+                async with lock_volumes(self.pool, self, [name]):
+                    if await self.is_pooled(name):
+                        await Replacements(self.pool, self).remove(name)
+                        return None
+        except (FailedPrecondition, ResourceExhausted) as error:
+            return Refused(RefusalKind.OTHER, error.message, retryable=error.retryable)
+        return await super().remove_volume(name)

@@ -1,0 +1,191 @@
+"""Stores, lists, sends, receives and removes the read-only snapshots of a pool.
+
+A snapshot is a directory with a subvolume and a record. It is completed in the staging area, and
+counts once it has been renamed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import json
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Final
+
+from dray.errors import FailedPrecondition, NotFound
+from dray.node.volumes.pool import btrfs
+from dray.node.volumes.pool.blocking import call, run_program
+from dray.node.volumes.pool.pool import Pool
+from dray.utils.atomic_files import write_file
+
+__all__ = ["SUBVOLUME", "SnapshotRecord", "Snapshots"]
+
+SUBVOLUME: Final = "subvolume"
+PIECE_BYTES_MAX: Final = 65_536
+SPACE_CHECK_INTERVAL_BYTES: Final = 8 * 1024**2
+_RECORD: Final = "record.json"
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotRecord:
+    """Whose a snapshot is, and a time at or before which it was taken."""
+
+    project: str
+    key: str
+    lineage: str
+    boot_id: str
+    boottime_s: float
+    unix_s: float
+
+    def compute_age_s(self, boot_id: str, boottime_s: float, unix_s: float) -> float:
+        """Return its greatest possible age; only after a reboot it depends on the wall clock."""
+        if boot_id == self.boot_id:
+            return max(boottime_s - self.boottime_s, 0.0)
+        return max(unix_s - self.unix_s, boottime_s)
+
+
+class Snapshots:
+    """The snapshots of an open pool."""
+
+    def __init__(self, pool: Pool) -> None:
+        """Store the pool."""
+        self._pool = pool
+
+    def get_directory(self, name: str) -> Path:
+        """Return the directory of a volume's snapshots."""
+        return self._pool.root / "snapshots" / name
+
+    def get_subvolume(self, name: str, snapshot_id: str) -> Path:
+        """Return the path of a snapshot's files."""
+        return self.get_directory(name) / snapshot_id / SUBVOLUME
+
+    async def list_names(self) -> list[str]:
+        """Return the volumes that may have snapshots."""
+        return await call(os.listdir, self._pool.root / "snapshots")
+
+    async def read_records(self, name: str) -> dict[str, SnapshotRecord]:
+        """Return a volume's snapshots by id."""
+        return await call(_read_records, self.get_directory(name))
+
+    async def publish(
+        self, staging: Path, name: str, snapshot_id: str, record: SnapshotRecord
+    ) -> None:
+        """Turn a staging directory whose subvolume is on the disk into a snapshot."""
+        await call(write_file, staging / _RECORD, json.dumps(asdict(record)).encode())
+        async with self._pool.get_volume_lock(f"snapshots/{name}"):
+            await call(_rename_durably, staging, self.get_directory(name) / snapshot_id)
+
+    async def send(
+        self, name: str, snapshot_id: str, parent_id: str, write: Callable[[bytes], Awaitable[None]]
+    ) -> None:
+        """Write a snapshot as a stream; with a parent, only the difference.
+
+        Raises:
+            NotFound: The snapshot or the parent is missing.
+        """
+        path = self.get_subvolume(name, snapshot_id)
+        parents = [self.get_subvolume(name, parent_id)] if parent_id else []
+        async with self.hold([path, *parents]):
+            options = ("-p", str(parents[0])) if parents else ()
+            async with run_program("btrfs", "send", *options, str(path)) as process:
+                assert process.stdout is not None
+                while piece := await process.stdout.read(PIECE_BYTES_MAX):
+                    await write(piece)
+
+    async def receive(
+        self, name: str, snapshot_id: str, record: SnapshotRecord, stream: AsyncIterator[bytes]
+    ) -> None:
+        """Store a stream as a snapshot, unless there is one with that id."""
+        if snapshot_id in await self.read_records(name):
+            async for _ in stream:
+                continue
+            return
+        await self._pool.ensure_space()
+        async with self._pool.stage() as staging:
+            async with run_program("btrfs", "receive", "--chroot", str(staging)) as process:
+                assert process.stdin is not None
+                unchecked_bytes = 0
+                async for piece in stream:
+                    try:
+                        process.stdin.write(piece)
+                        await process.stdin.drain()
+                    except ConnectionError:  # it reports the cause
+                        break
+                    unchecked_bytes += len(piece)
+                    if unchecked_bytes >= SPACE_CHECK_INTERVAL_BYTES:
+                        unchecked_bytes = 0
+                        await self._pool.ensure_space()
+            await call(_check_received, staging)
+            await call(btrfs.sync, staging)
+            await self.publish(staging, name, snapshot_id, record)
+
+    @contextlib.asynccontextmanager
+    async def hold(self, subvolumes: list[Path]) -> AsyncIterator[None]:
+        """Keep `remove` away from snapshots.
+
+        Raises:
+            NotFound: One is missing.
+        """
+        self._pool.readers.update(subvolumes)
+        try:
+            for path in subvolumes:
+                name, snapshot_id = path.parts[-3:-1]
+                async with self._pool.get_volume_lock(f"snapshots/{name}"):
+                    if not await call(path.exists):
+                        raise NotFound(f"volume {name} has no snapshot {snapshot_id} on this node")
+            yield
+        finally:
+            for path in subvolumes:
+                self._pool.readers[path] -= 1
+                if not self._pool.readers[path]:
+                    del self._pool.readers[path]
+
+    async def remove(self, name: str, snapshot_ids: Iterable[str]) -> None:
+        """Remove those snapshots that exist and are not held."""
+        async with self._pool.get_volume_lock(f"snapshots/{name}"):
+            for snapshot_id in snapshot_ids:
+                if (path := self.get_subvolume(name, snapshot_id)) not in self._pool.readers:
+                    await self._pool.discard(path.parent)
+            await call(_remove_if_empty, self.get_directory(name))
+
+    async def remove_all(self, name: str) -> None:
+        """Remove a volume's snapshots; the space of one that is being sent is freed later."""
+        async with self._pool.get_volume_lock(f"snapshots/{name}"):
+            await self._pool.discard(self.get_directory(name))
+
+
+def _read_records(directory: Path) -> dict[str, SnapshotRecord]:
+    records = {}
+    with contextlib.suppress(FileNotFoundError):
+        for path in directory.iterdir():
+            with contextlib.suppress(FileNotFoundError):  # it is being removed
+                records[path.name] = SnapshotRecord(**json.loads((path / _RECORD).read_bytes()))
+    return records
+
+
+def _rename_durably(staging: Path, path: Path) -> None:
+    if path.exists():  # a concurrent command has stored the same snapshot
+        return
+    path.parent.mkdir(exist_ok=True)
+    staging.rename(path)
+    btrfs.sync_directory(path.parent)
+
+
+def _remove_if_empty(directory: Path) -> None:
+    try:
+        directory.rmdir()
+    except OSError as error:
+        if error.errno not in (errno.ENOENT, errno.ENOTEMPTY):
+            raise
+
+
+def _check_received(staging: Path) -> None:
+    path = staging / SUBVOLUME
+    is_alone = os.listdir(staging) == [SUBVOLUME] and not path.is_symlink()
+    subvolume = btrfs.read_subvolume(path) if is_alone else None
+    data = path / "data"
+    if subvolume is None or not subvolume.is_received or data.is_symlink() or not data.is_dir():
+        raise FailedPrecondition("the stream does not contain one complete snapshot of a volume")

@@ -1,0 +1,385 @@
+"""Executes the leader's commands for replicated volumes on a node's pool."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from typing import Final, assert_never
+
+from dray.clock import Clock
+from dray.cluster.replication import (
+    PoolSnapshot,
+    PoolVolume,
+    ReplicaAction,
+    ReplicaCommand,
+    ReplicaReport,
+    ReplicaVolume,
+)
+from dray.daemon.log import Logger
+from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound
+from dray.model import is_in_engine
+from dray.names import ClusterId
+from dray.node.core.volumes import LABEL_VOLUME_PROJECT, build_volume_request
+from dray.node.resources.proc_files import read_boot_id
+from dray.node.runtime.interface import Runtime, Volume, VolumeRequest
+from dray.node.volumes.capture import PauseRegistry
+from dray.node.volumes.pool import records
+from dray.node.volumes.pool.blocking import call
+from dray.node.volumes.pool.changes import lock_volumes
+from dray.node.volumes.pool.conversion import Conversions
+from dray.node.volumes.pool.engine_volumes import EngineVolumes
+from dray.node.volumes.pool.instant import snapshot_together
+from dray.node.volumes.pool.pool import Pool
+from dray.node.volumes.pool.replacement import Replacements
+from dray.node.volumes.pool.snapshots import SUBVOLUME, SnapshotRecord, Snapshots
+from dray.node.volumes.pool.validation import check_command, check_volume_name
+from dray.node.volumes.transfers import VolumeTransfers
+
+__all__ = ["ReplicaStore"]
+
+RECOVERY_RETRY_INTERVAL_S: Final = 5.0
+DEFAULT_SUFFIX: Final = "kept"
+
+
+class ReplicaStore:
+    """A node's replicated volumes and their snapshots."""
+
+    def __init__(
+        self,
+        pool: Pool,
+        runtime: Runtime,
+        transfers: VolumeTransfers,
+        pauses: PauseRegistry,
+        clock: Clock,
+        log: Logger,
+        on_volumes_changed: Callable[[], None],
+    ) -> None:
+        """Store the dependencies; `on_volumes_changed` is called when Docker volumes may have."""
+        self._pool = pool
+        self._runtime = runtime
+        self._transfers = transfers
+        self._pauses = pauses
+        self._clock = clock
+        self._log = log
+        self._on_volumes_changed = on_volumes_changed
+        self._engine = EngineVolumes(pool, runtime)
+        self._snapshots = Snapshots(pool)
+        self._replacements = Replacements(pool, runtime)
+        self._conversions = Conversions(pool, runtime)
+
+    async def run(self) -> None:
+        """Finish or undo the changes that a crash or a failure has interrupted, until cancelled."""
+        pending = self._pool.has_unfinished_changes
+        while True:
+            pending.clear()
+            for name in await call(records.list_changes, self._pool):
+                try:
+                    async with lock_volumes(self._pool, self._runtime, [name]):
+                        self._on_volumes_changed()
+                except DrayError as error:
+                    self._log.warning("volume change not finished", volume=name, error=str(error))
+                    pending.set()
+            if pending.is_set():
+                await self._clock.sleep(RECOVERY_RETRY_INTERVAL_S)
+            await pending.wait()
+
+    async def execute(
+        self,
+        command: ReplicaCommand,
+        *,
+        cluster_id: ClusterId,
+        opened_boottime_s: float,
+        read: Callable[[], AsyncIterator[bytes]],
+        write: Callable[[bytes], Awaitable[None]],
+    ) -> ReplicaReport:
+        """Execute a command, and return the state of its volumes. Any command may be repeated.
+
+        Args:
+            command: Any but ASSIGN_LEASES.
+            cluster_id: For the labels of created volumes.
+            opened_boottime_s: RECEIVE: the snapshot was taken after this time.
+            read: RECEIVE: returns the stream, which raises if it is cut.
+            write: SEND: takes each piece of the stream.
+
+        Raises:
+            DrayError: The command failed. No data is lost.
+        """
+        check_command(command)
+        has_pool = await self._pool.open()
+        kept_keys, paused_s = list[str](), 0.0
+        match command.action:
+            case ReplicaAction.INSPECT:
+                pass
+            case ReplicaAction.PREPARE:
+                await self._prepare(command.volumes)
+            case ReplicaAction.MOVE_INTO_POOL | ReplicaAction.MOVE_OUT_OF_POOL:
+                await self._convert(command)
+            case ReplicaAction.SNAPSHOT:
+                paused_s = await self._take_snapshots(command)
+            case ReplicaAction.SEND:
+                name = command.volumes[0].spec.name
+                await self._snapshots.send(name, command.snapshot_id, command.parent_id, write)
+            case ReplicaAction.RECEIVE:
+                (volume,) = command.volumes
+                record = await self._build_record(volume, opened_boottime_s)
+                if not has_pool:
+                    await self._engine.check_supported()
+                    await self._pool.create()
+                await self._snapshots.receive(volume.spec.name, command.snapshot_id, record, read())
+            case ReplicaAction.PRUNE:
+                for volume in command.volumes if has_pool else ():
+                    await self._snapshots.remove(volume.spec.name, command.remove_ids)
+            case ReplicaAction.CLONE:
+                kept_keys = await self._clone(command, cluster_id)
+            case ReplicaAction.DEMOTE:
+                kept_keys = await self._demote(command, cluster_id) if has_pool else []
+            case ReplicaAction.ASSIGN_LEASES:
+                raise InvalidRequest("the storage pool holds no leases")
+            case _:
+                assert_never(command.action)
+        volumes = await self._inspect(command.volumes)
+        return ReplicaReport(
+            volumes, kept_volumes=tuple(filter(None, kept_keys)), paused_s=paused_s
+        )
+
+    async def prepare_for_task(
+        self,
+        requests: Sequence[VolumeRequest],
+        replicated_names: Collection[str],
+        mounted_names: Collection[str],
+    ) -> None:
+        """Create a task's new replicated volumes, and make those that it mounts ready.
+
+        If the node can have no pool, the new volumes are left to be created as plain ones.
+
+        Raises:
+            DrayError: A volume is in a pool that cannot be mounted, or is half converted.
+        """
+        wanted = [request for request in requests if request.name in replicated_names]
+        names = {*mounted_names, *(request.name for request in requests)}
+        if not names or not (await self._pool.exists() or wanted):
+            return
+        async with lock_volumes(self._pool, self._runtime, names):
+            volumes = {name: await self._runtime.find_volume(name) for name in names}
+            if any(map(self._engine.is_pooled, volumes.values())):
+                await self._pool.open()
+            for request in wanted:
+                if volumes[request.name] is None and await self._try_to_create_pool(request):
+                    await self._replacements.create(request.name, dict(request.labels))
+                    self._on_volumes_changed()
+
+    async def _try_to_create_pool(self, request: VolumeRequest) -> bool:
+        if not is_in_engine(request.driver, request.driver_opts):
+            return False
+        try:
+            check_volume_name(request.name)
+            await self._engine.check_supported()
+            await self._pool.create()
+            await self._pool.ensure_space()
+        except DrayError as error:
+            if error.retryable:  # the engine is down
+                raise
+            self._log.warning("volume is not replicated", volume=request.name, error=str(error))
+            return False
+        return True
+
+    async def _inspect(self, volumes: Sequence[ReplicaVolume]) -> tuple[PoolVolume, ...]:
+        named = {volume.spec.name: volume for volume in volumes}
+        if not await self._pool.open():
+            return tuple(PoolVolume(name, v.project, v.spec.key) for name, v in named.items())
+        names = list(named)
+        if not names:
+            writable = await call(os.listdir, self._pool.root / "volumes")
+            names = sorted({*writable, *await self._snapshots.list_names()})
+        owners = {name: await call(records.read_owner, self._pool, name) for name in names}
+        pooled = await self._engine.list_pooled() if any(owners.values()) else {}
+        stored = {name: await self._snapshots.read_records(name) for name in names}
+        now = await call(read_boot_id), self._clock.boottime_s(), self._clock.unix_s()
+        result = []
+        for name, owner in owners.items():
+            ordered = sorted(stored[name].items(), key=lambda item: -item[1].compute_age_s(*now))
+            if name in named:
+                project, key = named[name].project, named[name].spec.key
+            elif known := owner or (ordered[-1][1] if ordered else None):
+                project, key = known.project, known.key
+            else:
+                continue
+            snapshots = tuple(
+                PoolSnapshot(snapshot_id, record.lineage, record.compute_age_s(*now))
+                for snapshot_id, record in ordered
+                if record.project == project
+            )
+            is_writable = owner is not None and owner.project == project and name in pooled
+            result.append(PoolVolume(name, project, key, is_writable, snapshots))
+        return tuple(result)
+
+    async def _prepare(self, volumes: Sequence[ReplicaVolume]) -> None:
+        names = [volume.spec.name for volume in volumes]
+        async with lock_volumes(self._pool, self._runtime, names):
+            existing = [await self._require_volume(volume) for volume in volumes]
+        for name in names:
+            with self._transfers.lock(name, is_exclusive=True):
+                pass
+        for stored in (await self._runtime.list_storage(with_sizes=False)).volumes:
+            # Tasks are listed as PROJECT/SERVICE.SLOT; the leader stops them.
+            foreign = [user for user in stored.users if "/" not in user]
+            if stored.name in names and foreign:
+                raise FailedPrecondition(
+                    f"{', '.join(foreign)} uses volume {stored.name}, and is not a task",
+                    hint="remove that container first, even if it has stopped",
+                )
+        if pooled := [volume for volume in existing if self._engine.is_pooled(volume)]:
+            await self._conversions.check_space_in_engine(pooled)
+        if plain := [volume for volume in existing if volume not in pooled]:
+            await self._conversions.make_space_in_pool(plain)
+
+    async def _convert(self, command: ReplicaCommand) -> None:
+        async with self._change(command.volumes):
+            for volume in [await self._require_volume(volume) for volume in command.volumes]:
+                is_pooled = self._engine.is_pooled(volume)
+                if command.action is ReplicaAction.MOVE_INTO_POOL:
+                    if not is_pooled:
+                        await self._conversions.move_in(volume)
+                elif is_pooled:
+                    await self._conversions.move_out(volume)
+                elif await self._pool.open():
+                    await self._snapshots.remove_all(volume.name)
+
+    async def _take_snapshots(self, command: ReplicaCommand) -> float:
+        snapshot_id, names = command.snapshot_id, sorted(v.spec.name for v in command.volumes)
+        async with contextlib.AsyncExitStack() as stack:
+            for name in names:
+                await stack.enter_async_context(self._pool.get_volume_lock(f"taking/{name}"))
+            # The volumes' locks are released early: a pause waits for tasks, which wait for them.
+            async with lock_volumes(self._pool, self._runtime, names):
+                for volume in command.volumes:
+                    stack.enter_context(self._transfers.lock(volume.spec.name))
+                    if not self._engine.is_pooled(await self._require_volume(volume)):
+                        raise FailedPrecondition(
+                            f"volume {volume.spec.name} is not in this node's storage pool"
+                        )
+            taken = [n for n in names if snapshot_id in await self._snapshots.read_records(n)]
+            if taken == names:
+                return 0.0
+            for name in taken:  # of an interrupted command, and so of another instant
+                await self._snapshots.remove(name, [snapshot_id])
+                if snapshot_id in await self._snapshots.read_records(name):
+                    raise FailedPrecondition(f"snapshot {snapshot_id} of {name} is being sent")
+            await self._pool.ensure_space()
+            staged = {name: await stack.enter_async_context(self._pool.stage()) for name in names}
+            targets = {self._pool.get_subvolume(n): path / SUBVOLUME for n, path in staged.items()}
+            started_boottime_s = self._clock.boottime_s()
+            paused_s = await snapshot_together(targets, self._runtime, self._pauses)
+            for volume in command.volumes:
+                name, record = (
+                    volume.spec.name,
+                    await self._build_record(volume, started_boottime_s),
+                )
+                await self._snapshots.publish(staged[name], name, snapshot_id, record)
+        return paused_s
+
+    async def _clone(self, command: ReplicaCommand, cluster_id: ClusterId) -> list[str]:
+        async with self._change(command.volumes) as kept_keys:
+            pending = [volume for volume in command.volumes if not await self._is_cloned(volume)]
+            sources = [
+                self._snapshots.get_subvolume(command.source or v.spec.name, command.snapshot_id)
+                for v in pending
+            ]
+            async with self._snapshots.hold(sources):
+                plain = []
+                for volume in pending:
+                    if (existing := await self._find_volume(volume)) is None:
+                        continue
+                    directory = str(self._pool.get_data_directory(existing.name))
+                    if not self._engine.is_pooled(existing):
+                        plain.append(existing)
+                        directory = await self._conversions.locate(existing.name)
+                    await self._engine.check_not_mounted(existing.name, directory)
+                for existing in plain:
+                    await self._conversions.move_in(existing)
+                for volume, source in zip(pending, sources, strict=True):
+                    kept_key = await self._replacements.create(
+                        volume.spec.name,
+                        _build_labels(volume, cluster_id),
+                        snapshot=source,
+                        lineage=volume.lineage,
+                        suffix=command.suffix or DEFAULT_SUFFIX,
+                    )
+                    kept_keys.append(kept_key)
+        return kept_keys
+
+    async def _is_cloned(self, volume: ReplicaVolume) -> bool:
+        name = volume.spec.name
+        owner = await call(records.read_owner, self._pool, name)
+        if owner is None or (owner.project, owner.lineage) != (volume.project, volume.lineage):
+            return False
+        if not self._engine.is_pooled(await self._runtime.find_volume(name)):
+            raise FailedPrecondition(
+                f"the Docker volume {name} was removed from this node; its data is still in "
+                f"{self._pool.get_data_directory(name)}"
+            )
+        return True
+
+    async def _demote(self, command: ReplicaCommand, cluster_id: ClusterId) -> list[str]:
+        async with self._change(command.volumes) as kept_keys:
+            pending = []
+            for volume in command.volumes:
+                name = volume.spec.name
+                owner = await call(records.read_owner, self._pool, name)
+                existing = await self._runtime.find_volume(name)
+                if self._engine.is_pooled(existing):
+                    await self._find_volume(volume)
+                elif existing is not None or owner is None or owner.project != volume.project:
+                    continue
+                await self._engine.check_not_mounted(name, str(self._pool.get_data_directory(name)))
+                pending.append(volume)
+            for volume in pending:
+                kept_key = await self._replacements.retire(
+                    volume.spec.name,
+                    _build_labels(volume, cluster_id),
+                    command.suffix or DEFAULT_SUFFIX,
+                    [command.snapshot_id] if command.snapshot_id else [],
+                )
+                kept_keys.append(kept_key)
+        return kept_keys
+
+    @contextlib.asynccontextmanager
+    async def _change(self, volumes: Sequence[ReplicaVolume]) -> AsyncIterator[list[str]]:
+        """Keep tasks, transfers and other changes away from volumes; see `lock_volumes`."""
+        names = [volume.spec.name for volume in volumes]
+        try:
+            async with lock_volumes(self._pool, self._runtime, names) as kept_keys:
+                with contextlib.ExitStack() as stack:
+                    for name in names:
+                        stack.enter_context(self._transfers.lock(name, is_exclusive=True))
+                    yield kept_keys
+        finally:
+            self._on_volumes_changed()
+
+    async def _find_volume(self, volume: ReplicaVolume) -> Volume | None:
+        """Return the Docker volume; raise `FailedPrecondition` if it is not the project's."""
+        existing = await self._runtime.find_volume(volume.spec.name)
+        if existing and dict(existing.labels).get(LABEL_VOLUME_PROJECT) != volume.project:
+            raise FailedPrecondition(
+                f"volume {existing.name} on this node does not belong to project {volume.project}"
+            )
+        return existing
+
+    async def _require_volume(self, volume: ReplicaVolume) -> Volume:
+        if (existing := await self._find_volume(volume)) is None:
+            raise NotFound(
+                f"project {volume.project} has no volume {volume.spec.name} on this node"
+            )
+        return existing
+
+    async def _build_record(self, volume: ReplicaVolume, boottime_s: float) -> SnapshotRecord:
+        unix_s = self._clock.unix_s() - (self._clock.boottime_s() - boottime_s)
+        boot_id = await call(read_boot_id)
+        return SnapshotRecord(
+            volume.project, volume.spec.key, volume.lineage, boot_id, boottime_s, unix_s
+        )
+
+
+def _build_labels(volume: ReplicaVolume, cluster_id: ClusterId) -> dict[str, str]:
+    return dict(build_volume_request(volume.spec, volume.project, cluster_id).labels)
