@@ -1,0 +1,213 @@
+"""Snapshots travel between real btrfs pools, and copies take over without losing data."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from dray.errors import (
+    FailedPrecondition,
+    InvalidRequest,
+    NotFound,
+    ResourceExhausted,
+    Unavailable,
+)
+from dray.node.volumes.pool import blocking
+from dray.node.volumes.pool.engine_volumes import LABEL_POOL
+from dray.node.volumes.pool.pool import Pool
+from dray.node.volumes.pool.snapshots import SnapshotRecord
+from tests.integration.runtime.pool_node import DB, LOG, MIB, Node, a_volume, find_device, open_node
+
+SECOND = a_volume(lineage="second")
+
+
+def list_ids(report) -> list[str]:
+    """Return the snapshots of a report's only volume."""
+    (volume,) = report.volumes
+    return [snapshot.snapshot_id for snapshot in volume.snapshots]
+
+
+async def run(*command: object, check: bool = True) -> str:
+    """Run a program, and return its output."""
+    arguments = list(map(str, command))
+    done = await asyncio.to_thread(subprocess.run, arguments, capture_output=True, check=check)
+    return done.stdout.decode()
+
+
+async def test_failover_and_back(tmp_path: Path) -> None:
+    """Streams stay incremental in every direction, and only diverged data is kept."""
+    async with (
+        open_node(tmp_path / "a") as a,
+        open_node(tmp_path / "b") as b,
+        open_node(tmp_path / "c") as c,
+    ):
+        large = os.urandom(MIB)
+        await a.create()
+        await a.write(large, file="large")
+        await run("cp", "--reflink=always", await a.locate() / "large", await a.locate() / "twin")
+        for _ in range(2):
+            assert list_ids(await a.do("SNAPSHOT", snapshot_id="s1")) == ["s1"]
+        for replica in (b, b, c):
+            (volume,) = (await replica.receive("s1", await a.send("s1"))).volumes
+            assert (volume.is_writable, volume.snapshots[0].lineage) == (False, "first")
+        await a.write(b"diverged")
+
+        assert (await b.do("CLONE", SECOND, snapshot_id="s1")).volumes[0].is_writable
+        await b.write(b"new")
+        await run("cp", "--reflink=always", await b.locate() / "large", await b.locate() / "third")
+        assert (await b.do("CLONE", SECOND, snapshot_id="s1")).kept_volumes == ()
+        await b.do("SNAPSHOT", SECOND, snapshot_id="s2")
+        assert len(stream := await b.send("s2", "s1")) < MIB // 10
+        for replica in (a, c):
+            assert list_ids(await replica.receive("s2", stream)) == ["s1", "s2"]
+
+        report = await a.do("DEMOTE", snapshot_id="s1", suffix="lost")
+        assert (report.kept_volumes, list_ids(report)) == (("db.lost",), ["s1", "s2"])
+        assert await a.read("shop_db.lost") == b"diverged"
+        for _ in range(2):
+            assert (await b.do("DEMOTE", snapshot_id="s2", suffix="lost")).kept_volumes == ()
+        assert await b.list_volumes() == await b.list_directory("volumes") == []
+
+        for lineage, kept in (("third", ()), ("fourth", ()), ("fifth", ("db.lost-2",))):
+            report = await a.do("CLONE", a_volume(lineage=lineage), snapshot_id="s2", suffix="lost")
+            assert report.kept_volumes == kept
+            assert (await a.read(), await a.read(file="third")) == (b"new", large)
+            if lineage == "fourth":
+                await a.write(b"NEW")
+        await a.do("CLONE", a_volume("fork"), snapshot_id="s2", source="shop_db")
+        assert await a.read("shop_fork") == b"new"
+        with pytest.raises(NotFound):
+            await c.do("CLONE", SECOND, a_volume("other"), snapshot_id="s2")
+        assert list_ids(await c.do("PRUNE", remove_ids=("s1", "s2", "unknown"))) == []
+        assert await c.list_directory("volumes", "snapshots", "staging") == []
+
+
+async def test_cut_and_slow_streams(tmp_path: Path) -> None:
+    """Only a whole stream counts, and a stalled one holds up nothing but its own removal."""
+    async with open_node(tmp_path / "a") as a, open_node(tmp_path / "b") as b:
+        await a.create()
+        await a.write(os.urandom(2 * MIB))
+        await a.do("SNAPSHOT", snapshot_id="s1")
+        stream = await a.send("s1")
+        with pytest.raises(Unavailable):
+            await b.receive("s1", stream, Unavailable("cut"))
+        for length in (0, MIB, len(stream) - 10):  # the last command has 10 bytes
+            with pytest.raises(FailedPrecondition):
+                await b.receive("s1", stream[:length])
+        assert await b.list_directory("snapshots", "staging") == []
+
+        has_started = asyncio.Event()
+
+        async def stall(_: bytes) -> None:
+            has_started.set()
+            await asyncio.Future()
+
+        sending = asyncio.create_task(a.do("SEND", snapshot_id="s1", write=stall))
+        await has_started.wait()
+        await a.do("SNAPSHOT", snapshot_id="s2")
+        await a.do("CLONE", SECOND, snapshot_id="s1")
+        assert list_ids(await a.do("PRUNE", remove_ids=("s1", "s2"))) == ["s1"]
+        sending.cancel()
+        await asyncio.wait([sending])
+        assert list_ids(await a.do("PRUNE", remove_ids=("s1",))) == []
+
+
+async def test_a_full_pool(tmp_path: Path) -> None:
+    """It leaves the last space to containers, survives `fstrim`, and grows once it may."""
+    async with open_node(tmp_path, size_bytes=256 * MIB) as node:
+        await node.create()
+        await node.do("SNAPSHOT", snapshot_id="s1")
+        image = node.pool.directory / "pool.img"
+        await run("fstrim", node.pool.root, check=False)
+        assert (await asyncio.to_thread(image.stat)).st_blocks * 512 >= 256 * MIB
+        free_bytes = await node.pool.ensure_space()
+        await run("fallocate", "-l", free_bytes - 40 * MIB, await node.locate() / "filler")
+        with pytest.raises(ResourceExhausted):
+            await node.do("SNAPSHOT", snapshot_id="s2")
+        with pytest.raises(ResourceExhausted):
+            await node.receive("s2", await node.send("s1"))
+        await node.write(bytes(MIB))
+
+        restarted = Node(Pool(node.pool.directory, None, 512 * MIB, LOG), node.runtime)
+        assert list_ids(await restarted.do("SNAPSHOT", snapshot_id="s2")) == ["s1", "s2"]
+        assert (await asyncio.to_thread(image.stat)).st_blocks * 512 >= 512 * MIB
+
+
+async def test_one_loop_device(tmp_path: Path) -> None:
+    """A pool that is still mounted elsewhere is not attached again; leftovers go at the start."""
+    async with open_node(tmp_path) as node:
+        await node.create()
+        await run("btrfs", "subvolume", "create", node.pool.root / "staging/left")
+        device = await asyncio.to_thread(find_device, node.pool)
+        await run("mount", "--mkdir", device, tmp_path / "other")
+        try:
+            await node.pool.close()
+            pool = Pool(node.pool.directory, None, 512 * MIB, LOG)
+            loop = asyncio.create_task(pool.run())
+            await pool.open()
+            while await node.list_directory("staging"):
+                await asyncio.sleep(0.01)
+            loop.cancel()
+            await asyncio.wait([loop])
+            assert await asyncio.to_thread(find_device, pool) == device
+            given = Node(Pool(tmp_path / "none", pool.root / "owners", None, LOG), node.runtime)
+            await given.create(a_volume("given"))
+            assert list_ids(await given.do("SNAPSHOT", a_volume("given"), snapshot_id="g")) == ["g"]
+        finally:
+            await run("umount", tmp_path / "other")
+    assert await run("losetup", "--associated", tmp_path / "pool/pool.img") == ""
+
+
+async def test_a_node_without_a_pool(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its volumes stay plain, and commands create nothing."""
+    monkeypatch.setattr(blocking.shutil, "which", lambda *_, **__: None)
+    async with open_node(tmp_path) as node:
+        await node.create()
+        assert LABEL_POOL not in dict((await node.runtime.find_volume("shop_db")).labels)
+        for action in ("INSPECT", "PRUNE", "DEMOTE"):
+            assert not (await node.do(action)).volumes[0].is_writable
+        with pytest.raises(FailedPrecondition, match="apt install btrfs-progs"):
+            await node.receive("s1", b"")
+        with pytest.raises(FailedPrecondition):
+            await node.do("SNAPSHOT", snapshot_id="s1")
+        for volume, snapshot_id in ((a_volume("../x"), "s1"), (DB, "../s1"), (DB, "")):
+            with pytest.raises(InvalidRequest):
+                await node.do("CLONE", volume, snapshot_id=snapshot_id)
+        with pytest.raises(FailedPrecondition, match="not a directory on btrfs"):
+            await Pool(tmp_path / "pool", Path("/proc"), None, LOG).open()
+        assert await asyncio.to_thread(os.listdir, tmp_path) == []
+
+
+def test_age_survives_clock_jumps() -> None:
+    """Within a boot the wall clock is ignored; after a reboot the age is at least the uptime."""
+    record = SnapshotRecord("shop", "db", "first", "boot-1", 100.0, 5_000.0)
+    assert record.compute_age_s("boot-1", 130.0, 0.0) == 30.0
+    assert record.compute_age_s("boot-2", 20.0, 5_600.0) == 600.0
+    assert record.compute_age_s("boot-2", 20.0, 0.0) == 20.0
+
+
+def test_a_power_cut_of_a_lab_host(engine_host) -> None:
+    """Its loop device goes, and the pool mounts again with its data."""
+    host, _ = engine_host
+    code = (
+        "import asyncio, pathlib; from dray.daemon.log import get_logger\n"
+        "from dray.node.volumes.pool.pool import Pool\n"
+        "pool = Pool(pathlib.Path('/var/lib/dray/pool'), None, 256 << 20, get_logger('test'))\n"
+        "asyncio.run(pool.create())"
+    )
+    file = "/var/lib/dray/pool/mount/file"
+    host.exec([sys.executable, "-c", code])
+    host.exec(["touch", file])
+    device = host.exec(["findmnt", "-no", "SOURCE", Path(file).parent]).stdout.strip()
+    backing_file = Path("/sys/block", Path(device).name, "loop/backing_file")
+    before = backing_file.read_text()
+    host.power_off()
+    assert not backing_file.exists() or backing_file.read_text() != before
+    host.boot()
+    host.exec([sys.executable, "-c", code])
+    host.exec(["test", "-e", file])

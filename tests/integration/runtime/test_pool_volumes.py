@@ -1,0 +1,260 @@
+"""Pooled volumes work with a real engine like others, and their changes survive interruptions."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import os
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from dray.cluster.backup_jobs import BackupSource, VolumeBackupJob
+from dray.errors import FailedPrecondition, NotFound
+from dray.node.backups.context import JobContext
+from dray.node.backups.save import back_up_volumes
+from dray.node.backups.scratch import ScratchDirectories
+from dray.node.runtime.interface import Refused
+from dray.node.volumes.pool import conversion, records, replacement
+from dray.node.volumes.pool.departure import release_pool
+from dray.node.volumes.pool.engine_volumes import LABEL_POOL, EngineVolumes
+from dray.views import TransferProgress, VolumeTarget
+from tests.contract.runtime.rig import DockerRig, Program, running
+from tests.fakes.engine import FakeProgram
+from tests.integration.runtime.pool_node import (
+    CLUSTER_ID,
+    DB,
+    LOG,
+    Node,
+    a_volume,
+    mount_of,
+    open_node,
+)
+from tests.integration.runtime.test_capture_containers import find_cgroup_from_outside, wait_until
+
+WAL = a_volume("wal")
+TARGET = VolumeTarget("", "shop_db", "shop")
+# The second volume is never ahead of the first, nor more than one step behind it.
+COUNTS = Program(("sh", "-c", "while :; do echo >>/data/n; echo >>/wal/n; done"), FakeProgram())
+
+
+async def test_existing_features(rig: DockerRig, tmp_path: Path) -> None:
+    """The image's files, listing, archives, restores and removal work as on a plain volume."""
+    async with open_node(tmp_path, rig) as node:
+        await node.create()
+        user = await node.run_shell("echo old >/etc/file", mount_of(target="/etc"))
+        assert await node.read(file="passwd")
+        (listed,) = (await node.runtime.list_storage(with_sizes=True)).volumes
+        assert (listed.project, listed.key, listed.users) == ("shop", "db", ("shop/web.3",))
+        assert listed.size_bytes
+        await node.do("SNAPSHOT", snapshot_id="s1")
+        assert isinstance(await node.runtime.remove_volume("shop_db"), Refused)
+        await node.runtime.remove(user)
+
+        archive = [piece async for piece in node.transfers.read(TARGET, is_manifest=False)]
+        await node.write(b"new")
+
+        async def read_archive():
+            for piece in archive:
+                yield piece
+
+        await node.transfers.replace(TARGET, CLUSTER_ID, read_archive())
+        async with node.runtime.open_volume("shop_db") as helper:
+            api = rig.host.docker.api
+            target = (await asyncio.to_thread(api.inspect_container, helper))["Mounts"][0]
+            chunks, _ = await asyncio.to_thread(api.get_archive, helper, target["Destination"])
+            assert b"old\n" in await asyncio.to_thread(b"".join, chunks)
+
+        await node.runtime.remove_engine_volume("shop_db")
+        with pytest.raises(NotFound):
+            await node.do("SNAPSHOT", snapshot_id="s2")
+        await node.create()
+        assert await node.read("shop_db.orphaned") == b"old\n"
+        assert await asyncio.to_thread(os.listdir, await node.locate()) == []
+        for name in await node.list_volumes():
+            assert await node.runtime.remove_volume(name) is None
+        assert await node.list_directory("volumes", "snapshots", "staging", "incoming") == []
+
+
+async def test_running_writers(rig: DockerRig, tmp_path: Path) -> None:
+    """Snapshots and backups of two volumes are of one instant; a used volume is not replaced."""
+    async with open_node(tmp_path, rig) as node:
+        node.pauses.find_cgroup = find_cgroup_from_outside
+        await node.create(DB)
+        await node.create(WAL)
+        request = rig.request(COUNTS, mounts=(mount_of(DB), mount_of(WAL, "/wal")))
+        writer = await running(node.runtime, request)
+        await wait_until((await node.locate("shop_wal") / "n").exists)
+        report = await node.do("SNAPSHOT", DB, WAL, snapshot_id="s1")
+        assert report.paused_s > 0
+        assert (await node.do("SNAPSHOT", snapshot_id="s2")).paused_s == 0
+        assert [paused_s for _, paused_s in await back_up(node, "shop_db")] == [0]
+        (first, paused_s), (second, _) = await back_up(node, "shop_db", "shop_wal")
+        assert paused_s > 0
+        assert first - second in (0, 1)
+        await node.do("PREPARE")
+        clones = a_volume("db", "second"), a_volume("wal", "second")
+        for action in ("CLONE", "DEMOTE", "MOVE_OUT_OF_POOL"):
+            with pytest.raises(FailedPrecondition, match="uses volume"):
+                await node.do(action, *clones, snapshot_id="s1")
+
+        await asyncio.to_thread(rig.host.docker.api.kill, writer)
+        await node.runtime.wait(writer)
+        report = await node.do("CLONE", *clones, snapshot_id="s1", suffix="old")
+        assert report.kept_volumes == ("db.old", "wal.old")
+        count = len(await node.read(file="n"))
+        assert count - len(await node.read("shop_wal", "n")) in (0, 1)
+        await node.run_shell(f"test $(wc -c </data/n) = {count}")
+
+
+async def back_up(node: Node, *names: str) -> list[tuple[int, float]]:
+    """Run a backup job; return the size of each volume's file, and the pause."""
+    sizes, reports = [], []
+
+    async def upload(directory: str, **_: object):
+        sizes.append(await asyncio.to_thread(os.path.getsize, f"{directory}/n"))
+        return SimpleNamespace(snapshot_id="id", size_bytes=0, added_bytes=0)
+
+    async def send(report) -> None:
+        reports.append(report.saved.paused_s)
+
+    context = JobContext(
+        *(SimpleNamespace(pauses=node.pauses), node.runtime, node.transfers),
+        *(ScratchDirectories(node.pool.directory.with_name("scratch"), LOG), node.clock),
+        SimpleNamespace(back_up=upload, list_snapshots=lambda _: asyncio.sleep(0)),
+        *("n1", "", send, TransferProgress("connecting")),
+    )
+    await back_up_volumes(context, VolumeBackupJob("shop", tuple(map(BackupSource, names)), 10.0))
+    return list(zip(sizes, reports, strict=True))
+
+
+class Crash(BaseException):
+    """Ends a command like SIGKILL: no handler of the pool catches it."""
+
+
+class Crashes:
+    """Interrupts a command after its n-th durable step."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.steps_left = -1
+        for owner, name in (
+            (records, "write_change"),
+            (conversion, "_rename"),
+            (replacement.Replacements, "move"),
+            (EngineVolumes, "ensure"),
+            (EngineVolumes, "remove"),
+        ):
+            monkeypatch.setattr(owner, name, self._wrap(getattr(owner, name)))
+
+    def _wrap(self, step):
+        def count() -> None:
+            self.steps_left -= 1
+            if not self.steps_left:
+                raise Crash
+
+        def run_blocking(*arguments):
+            step(*arguments)
+            count()
+
+        async def run(*arguments, **options):
+            await step(*arguments, **options)
+            count()
+
+        return run if asyncio.iscoroutinefunction(step) else run_blocking
+
+    async def interrupt(self, node: Node, step: int, command) -> bool:
+        """Return whether a command was interrupted; then start a task, as a new daemon would."""
+        self.steps_left = step
+        try:
+            await command
+        except Crash:
+            await node.store.prepare_for_task([], [], ["shop_db"])
+            return True
+        finally:
+            self.steps_left = -1
+        return False
+
+
+async def copy_quickly(source: str, target: str) -> None:
+    """Stand in for the two workers, whose start would take most of the test's time."""
+    await (await asyncio.create_subprocess_exec("cp", "-a", source, target)).wait()
+
+
+async def remove_quickly(path: str) -> None:
+    """Stand in for the worker that removes a directory."""
+    await (await asyncio.create_subprocess_exec("rm", "-rf", path)).wait()
+
+
+async def test_interrupted_changes(
+    rig: DockerRig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a crash at any step the volume has its data, and the command can be repeated."""
+    monkeypatch.setattr(conversion, "copy_directory", copy_quickly)
+    monkeypatch.setattr(conversion, "remove_directory", remove_quickly)
+    crashes = Crashes(monkeypatch)
+    async with open_node(tmp_path, rig) as node:
+        await node.create(is_replicated=False)
+        await node.write(b"data")
+        for step in itertools.count(1):
+            was_interrupted = False
+            for action in ("MOVE_INTO_POOL", "MOVE_OUT_OF_POOL"):
+                was_interrupted |= await crashes.interrupt(node, step, node.do(action))
+                assert (await node.list_volumes(), await node.read()) == (["shop_db"], b"data")
+                report = await node.do(action)
+                assert report.volumes[0].is_writable == (action == "MOVE_INTO_POOL")
+            assert await node.list_directory("volumes", "incoming") == []
+            if not was_interrupted:
+                break
+        assert step > 7
+
+        await node.do("MOVE_INTO_POOL")
+        await node.do("SNAPSHOT", snapshot_id="s1")
+        for step in itertools.count(1):
+            await node.write(b"diverged")
+            clone = a_volume(lineage=str(step))
+            command = node.do("CLONE", clone, snapshot_id="s1")
+            was_interrupted = await crashes.interrupt(node, step, command)
+            assert await node.read() in (b"data", b"diverged")
+            await node.do("CLONE", clone, snapshot_id="s1")
+            assert await node.list_volumes() == ["shop_db", "shop_db.kept"]
+            assert (await node.read(), await node.read("shop_db.kept")) == (b"data", b"diverged")
+            await node.runtime.remove_volume("shop_db.kept")
+            if not was_interrupted:
+                break
+
+
+async def test_conversion_and_leaving(rig: DockerRig, tmp_path: Path) -> None:
+    """Metadata survives both directions, and a node that leaves keeps all data in plain volumes."""
+    async with open_node(tmp_path, rig) as node:
+        await node.create(is_replicated=False)
+        script = "echo data >/data/file; chown -R 70:71 /data; chmod 700 /data"
+        await node.runtime.remove(await node.run_shell(script))
+        foreign = await asyncio.to_thread(
+            rig.host.docker.containers.create,
+            rig.request().spec.image.reference,
+            "true",
+            volumes=["shop_db:/data"],
+        )
+        for action in ("PREPARE", "MOVE_INTO_POOL"):
+            with pytest.raises(FailedPrecondition, match=foreign.name):
+                await node.do(action)
+        await asyncio.to_thread(foreign.remove)
+        with pytest.raises(FailedPrecondition, match="does not belong"):
+            await node.do("MOVE_INTO_POOL", a_volume(project="other"))
+        await node.do("PREPARE")
+
+        await node.create(WAL)
+        await node.write(b"replica", "shop_wal")
+        await node.do("SNAPSHOT", WAL, snapshot_id="s1")
+        await node.do("CLONE", snapshot_id="s1", source="shop_wal", suffix="old")
+        await node.do("DEMOTE", WAL, DB, snapshot_id="s1")
+        await node.runtime.remove_volume("shop_db.kept")
+        await release_pool(node.runtime, CLUSTER_ID, keep_replicas=True)
+        assert await node.list_volumes() == ["shop_db.old", "shop_wal.replica"]
+        assert LABEL_POOL not in dict((await node.runtime.find_volume("shop_db.old")).labels)
+        assert await asyncio.to_thread(os.listdir, node.pool.root) == []
+        assert await node.read("shop_wal.replica") == b"replica"
+        assert await node.read("shop_db.old") == b"data\n"
+        status = await asyncio.to_thread(os.stat, await node.locate("shop_db.old"))
+        assert (status.st_uid, status.st_gid, status.st_mode & 0o777) == (70, 71, 0o700)
