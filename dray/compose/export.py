@@ -84,9 +84,11 @@ _COMPOSE_KEYS_BY_FIELD: Final = {
     "pid_mode": "pid",
     "replicas_max": "max",
     "replicas_min": "min",
+    "replication_interval_s": "every",
     "requests_target": "requests",
     "stop_grace_s": "stop_grace_period",
     "uts_mode": "uts",
+    "volume_loss_max_s": "volume_loss",
 }
 
 
@@ -95,7 +97,7 @@ def export_project(project: ProjectSpec) -> _Config:
     services = {service.name: _export_service(service) for service in project.services}
     sections = {
         "networks": {network.key: _export_network(network) for network in project.networks},
-        "volumes": {volume.key: _export_resource(volume) for volume in project.volumes},
+        "volumes": {volume.key: _export_volume(volume) for volume in project.volumes},
         "configs": _export_configs_or_secrets(project.configs),
         "secrets": _export_configs_or_secrets(project.secrets),
     }
@@ -193,6 +195,14 @@ def _export_resource(
 ) -> _Config:
     extensions = {"x-dray": {"shared_with": list(entry.shared_with)}} if entry.shared_with else {}
     return _export_fields(entry, "key", "shared_with", *excluded) | extensions
+
+
+def _export_volume(volume: VolumeSpec) -> _Config:
+    exported = _export_resource(volume)
+    for key in ("copies", "every"):
+        if key in exported:
+            exported.setdefault("x-dray", {})[key] = exported.pop(key)
+    return exported
 
 
 def _add_backup(policy: BackupPolicy, services: _Config, volumes: _Config) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 from dataclasses import replace
 from typing import Final
 
@@ -59,12 +60,16 @@ def convert_to_project(read_result: ReadResult, request: LoadRequest) -> Convers
     """Convert the canonical config to a project, for both `load` and `dray config`."""
     canonical, redact = read_result.canonical, read_result.redactor.redact
     assert canonical is not None
+    directory = request.project_directory or posixpath.dirname(request.files[0])
     converted = to_project(
         canonical,
         allow_ignored=request.allow_ignored,
         awaited=canonical.jobs_awaited_by_disabled,
         is_stack=canonical.is_stack,
         disabled=canonical.disabled_services,
+        is_local_path=lambda path: (
+            path in canonical.local_sources or f"{path}/".startswith(posixpath.join(directory, ""))
+        ),
     )
     return replace(
         converted,

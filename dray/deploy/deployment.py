@@ -26,6 +26,7 @@ from dray.deploy.mount_check import resolve_local_mounts
 from dray.deploy.overwritten import warn_about_overwritten_changes, warn_if_changed_by_others
 from dray.deploy.redaction import hide_values
 from dray.deploy.removed import retry_after_removal
+from dray.deploy.replication_notes import list_replication_notes
 from dray.deploy.selection import apply_scale_overrides, select_services
 from dray.deploy.source import build_source, describe_source_change
 from dray.errors import DrayError, InvalidCompose, NotFound
@@ -143,6 +144,10 @@ class Deployment:
         kept = {change.service for change in response.services if change.kind is ChangeKind.KEPT}
         for note in list_backup_notes(
             self._deployed, self.loaded.project, kept, is_confidential=is_confidential
+        ):
+            output.warn(note)
+        for note in list_replication_notes(
+            self._deployed, self.loaded.project, is_confidential=is_confidential
         ):
             output.warn(note)
         if not self._options.dry_run:

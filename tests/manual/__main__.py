@@ -30,6 +30,7 @@ TABLES: Final[Mapping[str, Callable[[], str]]] = {
     "settings.node": settings.of_node,
     "settings.scheduler": settings.of_scheduler,
     "x-dray.backup": xdray.of_backup,
+    "x-dray.replication": xdray.of_replication,
     "x-dray.project": xdray.of_project,
     "x-dray.service": xdray.of_service,
 }

@@ -44,6 +44,8 @@ _OF_RESOURCE: Final = {
     "ipam_driver": "ipam.driver",
     "ipam_pools": "ipam.config",
     "shared_with": "x-dray.shared_with",
+    "copies": "x-dray.copies",
+    "replication_interval_s": "x-dray.every",
 }
 
 

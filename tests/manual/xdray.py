@@ -8,6 +8,7 @@ from dray.compose.changes.effects import TaskImpact
 from dray.compose.schema.xdray_keys import (
     BACKUP_KEYS,
     PROJECT_KEYS,
+    REPLICATION_KEYS,
     SERVICE_KEYS,
     KeySpec,
     XDrayValueKind,
@@ -30,6 +31,11 @@ def of_backup() -> str:
     """Return the keys of `backup`; `after` has the same keys as `before`."""
     lines = (line[:3] for line in _lines("", BACKUP_KEYS) if not line[0].startswith("`after."))
     return table(("key", "value", "meaning"), lines)
+
+
+def of_replication() -> str:
+    """Return the keys of a replicated volume."""
+    return table(("key", "value", "meaning"), (line[:3] for line in _lines("", REPLICATION_KEYS)))
 
 
 def _table(words: tuple[KeySpec, ...]) -> str:
@@ -71,6 +77,8 @@ def _takes(word: KeySpec) -> str:
             return _range(word) + needed
         case XDrayValueKind.CHOICE:
             return " or ".join(f"`{choice}`" for choice in word.choices) + needed
+        case XDrayValueKind.CHOICE_OR_DURATION:
+            return ", ".join(f"`{choice}`" for choice in word.choices) + " or a duration"
         case XDrayValueKind.STRING:
             return "a string" + needed
         case XDrayValueKind.SIZE:

@@ -26,7 +26,9 @@ from dray.model import (
     ProjectSpec,
     PublishedPort,
     PublishMode,
+    ServiceExtensions,
     ServiceSpec,
+    VolumeSpec,
 )
 from dray.units import format_bytes, format_cpus, format_duration
 
@@ -38,6 +40,7 @@ __all__ = [
     "compose_path_of",
     "diff_backups",
     "diff_projects",
+    "diff_replication",
 ]
 
 _DISPLAYED_VALUE_LENGTH_MAX: Final = 60  # characters of a value in a change
@@ -114,6 +117,10 @@ _COMPOSE_KEYS_BY_BACKUP_FIELD: Final = {
     "is_consistent": "consistent",
     "hook_timeout_s": "hook_timeout",
 }
+_COMPOSE_PATHS_BY_REPLICATION_FIELD: Final = {
+    "copies": "x-dray.copies",
+    "replication_interval_s": "x-dray.every",
+}
 _ROUTE_ADDRESS_FIELDS: Final = frozenset({"scheme", "host", "path", "port"})
 _COMPOSE_PATHS_BY_MODEL_PATH: Final = {
     "task.container.image.reference": "image",
@@ -180,6 +187,7 @@ _COMPOSE_PATHS_BY_MODEL_PATH: Final = {
     "dray.affinities": "x-dray.affinity",
     "dray.failover_delay_s": "x-dray.failover_delay",
     "dray.schedule_timezone": "x-dray.schedule.timezone",
+    "dray.volume_loss_max_s": "x-dray.volume_loss",
     "dray": "x-dray",
 }
 
@@ -226,6 +234,12 @@ def diff_backups(before: Sequence[BackupPolicy], after: Sequence[BackupPolicy]) 
     return changes
 
 
+def diff_replication(before: VolumeSpec, after: VolumeSpec) -> list[Change]:
+    """Return the changes of a volume's `copies` and `every`."""
+    changes = _diff_section("volumes", (before,), (after,))
+    return [change for _, field, change in changes if field in _COMPOSE_PATHS_BY_REPLICATION_FIELD]
+
+
 def _service_diff(old: ServiceSpec, new: ServiceSpec, used: list[Change]) -> ServiceDiff | None:
     prefix = f"services.{new.name}"
     replacing, updating = list(used), list[Change]()
@@ -235,6 +249,8 @@ def _service_diff(old: ServiceSpec, new: ServiceSpec, used: list[Change]) -> Ser
         old = dataclasses.replace(old, image_pin=new.image_pin)
     for field, change in _diff_values(old, new, ""):
         shown = dataclasses.replace(change, path=f"{prefix}.{change.path}".rstrip("."))
+        if change.path == "x-dray.volume_loss":  # one key for two fields
+            shown = Change(shown.path, _format_volume_loss(old.dray), _format_volume_loss(new.dray))
         (replacing if _replaces_tasks(f"services.{field}") else updating).append(shown)
     if replacing:
         return ServiceDiff(
@@ -243,6 +259,12 @@ def _service_diff(old: ServiceSpec, new: ServiceSpec, used: list[Change]) -> Ser
     if updating:
         return ServiceDiff(new.name, ServiceEffect.UPDATED, _deduplicate_by_path(updating))
     return None
+
+
+def _format_volume_loss(extensions: ServiceExtensions) -> str:
+    if extensions.volume_loss_max_s:
+        return _format_field("volume_loss_max_s", extensions.volume_loss_max_s)
+    return _format_value(extensions.volume_loss)
 
 
 def _image_digest_change(old: ServiceSpec, new: ServiceSpec) -> Change | None:
@@ -331,7 +353,8 @@ def _diff_section(
             yield key, "key", Change(path, "", "there")
         else:
             for field, change in _diff_values(old[key], new[key], "", str):
-                located = dataclasses.replace(change, path=f"{path}.{change.path}")
+                below = _COMPOSE_PATHS_BY_REPLICATION_FIELD.get(field, change.path)
+                located = dataclasses.replace(change, path=f"{path}.{below}")
                 yield key, field, _hide_content(located) if change.path == "content" else located
 
 

@@ -96,6 +96,9 @@ CHANGE_RULES_BY_PATH: Final[dict[str, ChangeRule]] = {
     "services.dray.volume_loss": ChangeRule(
         TaskImpact.IN_PLACE, "also for data that is already lost"
     ),
+    "services.dray.volume_loss_max_s": ChangeRule(
+        TaskImpact.IN_PLACE, "also for data that is already lost"
+    ),
     "services.dray.session_affinity": ChangeRule(TaskImpact.IN_PLACE, "open connections stay"),
     "services.dray.schedule": _APPLIES_TO_NEW_TASKS,
     "services.dray.schedule_timezone": _APPLIES_TO_NEW_TASKS,
@@ -139,6 +142,12 @@ CHANGE_RULES_BY_PATH: Final[dict[str, ChangeRule]] = {
     "volumes.driver_opts": _FIXED_AT_VOLUME_CREATION,
     "volumes.shared_with": _APPLIES_TO_OTHER_PROJECTS,
     "volumes.labels": _FIXED_AT_VOLUME_CREATION,
+    "volumes.copies": ChangeRule(
+        TaskImpact.IN_PLACE, "from 1 to more or back, they stop later while the data is copied"
+    ),
+    "volumes.replication_interval_s": ChangeRule(
+        TaskImpact.IN_PLACE, "applies to the next snapshot"
+    ),
     "configs.key": _RENAME_REPLACES_TASKS,
     "configs.name": _RENAME_REPLACES_TASKS,
     "configs.external": _REPLACES_TASKS,

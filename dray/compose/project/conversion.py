@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import chain
 from typing import Final
@@ -13,6 +13,7 @@ from dray.compose.project.containers.placeholders import flag_templated_services
 from dray.compose.project.contradictions import report_contradictions
 from dray.compose.project.extensions import xdray
 from dray.compose.project.extensions.backups import with_backups
+from dray.compose.project.extensions.replication import report_replication_problems
 from dray.compose.project.files import (
     convert_config,
     convert_secret,
@@ -79,6 +80,7 @@ def to_project(
     awaited: frozenset[str] = frozenset(),
     is_stack: bool = False,
     disabled: Collection[str] = (),
+    is_local_path: Callable[[str], bool] = lambda _: False,
 ) -> ConversionResult:
     """Return the project spec, with all errors and all unsupported or ignored keys.
 
@@ -92,6 +94,7 @@ def to_project(
             enables.
         is_stack: A service that no active profile enables has a `deploy:`.
         disabled: The services that no active profile enables.
+        is_local_path: Whether a bind mount's source is on this host, so `dray up` may copy it.
     """
     rewrite = rewrite_references(canonical.config)
     canonical = _RewrittenConfigView(canonical, rewrite.config)
@@ -106,6 +109,7 @@ def to_project(
     root = ConfigCursor(state, rewrite.config)
     project, builds = _convert_project(root, awaited, is_stack=is_stack)
     project = with_backups(root, project, disabled)
+    report_replication_problems(root, project, is_local_path)
     refused += _find_unread_keys(state, refused)
     ignored = [finding for finding in all_findings if not finding.is_unsupported]
     kept = [

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
-from dray.compose.project.extensions.xdray import convert_shared_with
+from dray.compose.project.extensions.xdray import X_DRAY_KEY, convert_shared_with
 from dray.compose.project.networks import is_external
 from dray.compose.project.reader import ConfigCursor
 from dray.compose.types import CONFIG_OR_SECRET_BYTES_MAX
@@ -23,7 +24,7 @@ _CONTENT_SOURCE_KEYS: Final = ("file", "environment", "content")
 
 def convert_volume(key: str, cursor: ConfigCursor, project: str) -> VolumeSpec:
     """Return one named volume of the project."""
-    return VolumeSpec(
+    volume = VolumeSpec(
         key=key,
         name=cursor.child("name").as_str() or f"{project}_{key}",
         external=is_external(cursor),
@@ -31,6 +32,16 @@ def convert_volume(key: str, cursor: ConfigCursor, project: str) -> VolumeSpec:
         driver=cursor.child("driver").as_str(),
         driver_opts=cursor.child("driver_opts").as_string_map(),
         labels=cursor.child("labels").as_string_map(),
+    )
+    extensions = cursor.child(X_DRAY_KEY)  # `convert_shared_with` has validated its keys
+    if not extensions.is_set or extensions.path in cursor.state.error_paths_and_ancestors:
+        return volume
+    return replace(
+        volume,
+        copies=extensions.child("copies").as_int(volume.copies),
+        replication_interval_s=extensions.child("every").as_duration_s(
+            volume.replication_interval_s
+        ),
     )
 
 

@@ -171,6 +171,10 @@ class _SchemaBuilder:
                 return {
                     "anyOf": [{"enum": list(key_spec.choices)}, dict(_INTERPOLATED_STRING_SCHEMA)]
                 }
+            case XDrayValueKind.CHOICE_OR_DURATION:
+                duration: Schema = {"type": "string", "pattern": "^[0-9.]"}
+                choice: Schema = {"enum": list(key_spec.choices)}
+                return {"anyOf": [choice, duration, dict(_INTERPOLATED_STRING_SCHEMA)]}
             case XDrayValueKind.SIZE:
                 return {"type": ["string", "integer"], "minimum": 0}
             case XDrayValueKind.STRING_LIST:

@@ -16,12 +16,14 @@ __all__ = [
     "BACKUPS_KEPT_MAX",
     "BACKUP_KEYS",
     "CANARY_KEYS",
+    "COPIES_MAX",
     "GPU_KEYS",
     "INGRESS_KEYS",
     "LIST_LENGTH_MAX",
     "MOUNT_KEYS",
     "PRIORITY_MAX",
     "PROJECT_KEYS",
+    "REPLICATION_KEYS",
     "RESOURCE_KEYS_BY_SECTION",
     "RESOURCE_SECTIONS",
     "SCHEDULE_KEYS",
@@ -37,6 +39,7 @@ X_DRAY_KEY: Final = "x-dray"
 X_DRAY_VERSION: Final = 1  # of the vocabulary
 PRIORITY_MAX: Final = 1000  # either side of zero
 BACKUPS_KEPT_MAX: Final = 1000  # of one volume
+COPIES_MAX: Final = 5  # of one volume, including the one in use
 LIST_LENGTH_MAX: Final = 64  # rules in one list: each costs a pass over the nodes
 
 
@@ -61,6 +64,7 @@ class XDrayValueKind(enum.Enum):
     """A string or a list of strings; with `nested_keys`, also a mapping."""
     VARIABLES = 14
     """Environment variables: a mapping, or a list of NAME=VALUE."""
+    CHOICE_OR_DURATION = 15
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +77,7 @@ class KeySpec:
         description: A one-sentence description.
         minimum: Least number (WHOLE, NUMBER, WHOLES).
         maximum: Greatest number.
-        choices: What may be written (CHOICE).
+        choices: What may be written (CHOICE, CHOICE_OR_DURATION).
         nested_keys: Its nested keys (MAPPING, TEXT_OR_MAPPING, RULES).
         required: Whether the mapping around it must have it.
     """
@@ -426,9 +430,23 @@ _BACKUP_KEY: Final = KeySpec(
     "backup", XDrayValueKind.MAPPING, "Back up the data on a schedule.", nested_keys=BACKUP_KEYS
 )
 MOUNT_KEYS: Final = (_BACKUP_KEY,)
+REPLICATION_KEYS: Final = (
+    KeySpec(
+        "copies",
+        XDrayValueKind.INTEGER,
+        "How many nodes hold the data, including the one that uses it; 1 by default.",
+        minimum=1,
+        maximum=COPIES_MAX,
+    ),
+    KeySpec(
+        "every",
+        XDrayValueKind.STRING,
+        "How often a snapshot is sent to the replicas, 5s to 24h; 15s by default.",
+    ),
+)
 RESOURCE_KEYS_BY_SECTION: Final[dict[str, tuple[KeySpec, ...]]] = {
     "networks": _SHARING_KEYS,
-    "volumes": (*_SHARING_KEYS, _BACKUP_KEY),
+    "volumes": (*_SHARING_KEYS, _BACKUP_KEY, *REPLICATION_KEYS),
     "configs": (*_SHARING_KEYS, _DECRYPT_KEY),
     "secrets": (*_SHARING_KEYS, _DECRYPT_KEY, _COMMAND_KEY),
 }
@@ -481,9 +499,9 @@ SERVICE_KEYS: Final = (
     ),
     KeySpec(
         "volume_loss",
-        XDrayValueKind.CHOICE,
-        "When the node with its volume is lost: wait for it, or accept the loss and "
-        "start with an empty one.",
+        XDrayValueKind.CHOICE_OR_DURATION,
+        "When the node with its volume is lost: wait for it, accept the loss and start with an "
+        "empty one, or fail over to a replica if at most this much is lost: 1m; at most 168h.",
         choices=("wait", "accept"),
     ),
     KeySpec(

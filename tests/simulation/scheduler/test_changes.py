@@ -136,6 +136,7 @@ VALUES: Final[dict[str, Any]] = {
     "networks.enable_ipv6": True,
     "networks.labels": LABELS,
     "volumes.name": "other",
+    "volumes.copies": 2,
     "volumes.external": True,
     "volumes.driver": "other",
     "volumes.driver_opts": LABELS,
@@ -206,6 +207,8 @@ def test_every_field_has_a_row_and_every_row_is_tried() -> None:
         "services.ports.takes_over",
         "services.dray.canary",
         "services.dray.singleton",
+        "services.dray.volume_loss_max_s",
+        "volumes.replication_interval_s",
     }
     assert {*VALUES, *RENAMED, *NOT_CARRIED_OUT, *own_tests} == set(CHANGE_RULES_BY_PATH)
 
@@ -265,7 +268,7 @@ def test_another_name_is_another_thing(path: str) -> None:
 
 
 def test_a_backup_policy_replaces_no_task():
-    """The policy is stored with the project, and the tasks stay."""
+    """It is stored with the project."""
     cluster = Cluster()
     cluster.apply(PROJECT)
     assert cluster.settle("shop") == ""
@@ -273,6 +276,20 @@ def test_a_backup_policy_replaces_no_task():
     assert cluster.apply(replace(PROJECT, backups=(BackupPolicy("data", "offsite"),)))
     assert cluster.settle("shop") == ""
     assert cluster.snapshot().projects["shop"].spec.backups
+    assert _tasks(cluster) == before
+
+
+@pytest.mark.parametrize(
+    "path", ["services.dray.volume_loss_max_s", "volumes.replication_interval_s"]
+)
+def test_the_durations_of_replication_replace_no_task(path):
+    """Both need a replicated volume."""
+    cluster, replicated = Cluster(), _with(PROJECT, ["volumes", "copies"], 2)
+    cluster.apply(replicated)
+    assert cluster.settle("shop") == ""
+    before = _tasks(cluster)
+    assert cluster.apply(_with(replicated, path.split("."), 60.0))
+    assert cluster.settle("shop") == ""
     assert _tasks(cluster) == before
 
 

@@ -14,6 +14,7 @@ from dray.compose.checks.backups import (
     normalize_volume,
 )
 from dray.compose.project.containers.health import convert_environment
+from dray.compose.project.extensions.replication import report_replication_on_mount
 from dray.compose.project.extensions.schedule import (
     expand_shorthand,
     parse_schedule,
@@ -79,6 +80,8 @@ def _find_in_mounts(root: ConfigCursor) -> Iterator[tuple[str, ConfigCursor]]:
             extensions = mount.child(X_DRAY_KEY)
             extensions.mark_as_read()
             cursor = extensions.child("backup")
+            if report_replication_on_mount(mount):
+                continue
             if not validate_keys(extensions, MOUNT_KEYS) or not cursor.is_set:
                 continue
             source = mount.child("source").as_str()

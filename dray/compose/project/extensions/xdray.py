@@ -42,7 +42,7 @@ from dray.model import (
     VolumeLoss,
 )
 from dray.model.extensions import FAILOVER_DELAY_MAX_S
-from dray.units import parse_bytes
+from dray.units import parse_bytes, parse_duration
 
 __all__ = [
     "X_DRAY_KEY",
@@ -64,6 +64,7 @@ _TAINT_EFFECTS: Final = {
     "no_execute": TaintEffect.NO_EXECUTE,
 }
 _REBALANCE_MODES: Final = {mode.name.lower(): mode for mode in RebalanceMode}
+_VOLUME_LOSSES: Final = {loss.name.lower(): loss for loss in VolumeLoss}
 _AFFINITY_TARGETS: Final = {
     "service": AffinityTarget.SERVICE,
     "service_label": AffinityTarget.SERVICE_LABEL,
@@ -107,6 +108,8 @@ def convert_service_extensions(service: ConfigCursor) -> ServiceExtensions:
     if not cursor.is_set or not validate_keys(cursor, SERVICE_KEYS):
         return ServiceExtensions()
     timing = schedule_from_x_dray(cursor.child("schedule"))
+    loss = cursor.child("volume_loss")
+    loss_choice = _VOLUME_LOSSES.get(loss.as_str("wait"))
     extensions = ServiceExtensions(
         singleton=cursor.child("singleton").as_bool(),
         priority=cursor.child("priority").as_int(),
@@ -119,7 +122,7 @@ def convert_service_extensions(service: ConfigCursor) -> ServiceExtensions:
         tolerations=tuple(
             _convert_toleration(item) for item in cursor.child("tolerations").items()
         ),
-        volume_loss=VolumeLoss[(cursor.child("volume_loss").as_str() or "wait").upper()],
+        volume_loss=loss_choice or VolumeLoss.WAIT,
         session_affinity=SessionAffinity[
             (cursor.child("session_affinity").as_str() or "none").upper()
         ],
@@ -132,6 +135,7 @@ def convert_service_extensions(service: ConfigCursor) -> ServiceExtensions:
         missed=timing.missed,
         canary=convert_canary(cursor),
         failover_delay_s=cursor.child("failover_delay").as_optional_duration_s(),
+        volume_loss_max_s=0.0 if loss_choice else loss.as_duration_s(),
     )
     _check_consistency(service, cursor, extensions)
     return extensions
@@ -217,11 +221,8 @@ def _check_value(cursor: ConfigCursor, key_spec: KeySpec) -> None:
                 cursor.report_load_error(f"must be true or false, not {value!r}")
         case XDrayValueKind.INTEGER | XDrayValueKind.NUMBER:
             _check_number(cursor, key_spec)
-        case XDrayValueKind.CHOICE:
-            if value not in key_spec.choices:
-                cursor.report_load_error(
-                    f"{value!r} is not a valid choice", f"write {' or '.join(key_spec.choices)}"
-                )
+        case XDrayValueKind.CHOICE | XDrayValueKind.CHOICE_OR_DURATION:
+            _check_choice(cursor, key_spec)
         case XDrayValueKind.STRING:
             if not isinstance(value, str) or not value:
                 cursor.report_load_error(f"must be a string, not {value!r}")
@@ -246,6 +247,24 @@ def _check_value(cursor: ConfigCursor, key_spec: KeySpec) -> None:
                 cursor.report_load_error(f"must be a string or a mapping, not {value!r}")
         case XDrayValueKind.STRING_OR_MAPPING_LIST:
             _check_rule_list(cursor, key_spec)
+
+
+def _check_choice(cursor: ConfigCursor, key_spec: KeySpec) -> None:
+    value, hint = cursor.value, f"write {' or '.join(key_spec.choices)}"
+    if value in key_spec.choices:
+        return
+    if key_spec.kind is XDrayValueKind.CHOICE_OR_DURATION:
+        if _is_positive_duration(value):
+            return
+        hint += ", or a duration above zero, such as 1m"
+    cursor.report_load_error(f"{value!r} is not a valid choice", hint)
+
+
+def _is_positive_duration(value: object) -> bool:
+    try:
+        return isinstance(value, str) and parse_duration(value) > 0
+    except DrayError:
+        return False
 
 
 def _check_number(cursor: ConfigCursor, key_spec: KeySpec) -> None:

@@ -131,10 +131,12 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     ),
     model.IpamPool: _classify("subnet ip_range gateway aux_addresses"),
     model.VolumeSpec: _classify(
-        "key external shared_with",
+        "key external shared_with replication_interval_s",
         name=_judge_with("name", values.judge_volume_name),
         driver=_require_each("driver", "volume_driver", "local"),
         driver_opts=_judge_with("driver_opts", values.judge_volume_options),
+        # Replicas take disk space on other nodes, and create a pool there.
+        copies=_Rule("x-dray.copies", lambda *_: [Forbidden("a replicated volume")]),
         labels=_LABELS,
     ),
     model.ConfigSpec: _classify(
@@ -278,7 +280,8 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     ),
     model.ServiceExtensions: _classify(
         "singleton policy tolerations volume_loss session_affinity schedule schedule_timezone "
-        "unavailable_max autoscale rebalance ingress overlap missed run canary failover_delay_s",
+        "unavailable_max autoscale rebalance ingress overlap missed run canary failover_delay_s "
+        "volume_loss_max_s",
         priority=_require_if("x-dray.priority", "priority", lambda priority: priority > 0),
         preempt=_require("x-dray.preempt", "preempt"),
         affinities=_judge_with("x-dray.affinity", values.judge_affinities),

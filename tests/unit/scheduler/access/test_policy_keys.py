@@ -119,7 +119,12 @@ ITEM_BY_KEY = {
     "x-dray.tolerations*": "toleration",
 }  # fmt: skip
 # No item allows these.
-FORBIDDEN_KEYS = ("volumes.*.x-dray.backup.consistent", f"{SERVICE}volumes[].x-dray")
+FORBIDDEN_KEYS = (
+    "volumes.*.x-dray.copies",
+    "volumes.*.x-dray.every",  # `every` needs `copies`
+    "volumes.*.x-dray.backup.consistent",
+    f"{SERVICE}volumes[].x-dray",
+)
 
 
 def is_below(path, parent):

@@ -129,7 +129,7 @@ def test_a_later_file_overrides_keys_and_replaces_hooks(override, expected):
 MOUNTER = "web: {image: web, volumes: ['data:/data%s'], deploy: {mode: %s}}"
 REFUSED = {
     "did you mean keep?": build_file("kepe: 3"),
-    "copies: is not a key": build_file().replace("{backup:", "{copies: 2, backup:"),
+    "mirrors: is not a key": build_file().replace("{backup:", "{mirrors: 2, backup:"),
     "needs to": build_file().replace("to: offsite,", "keep: 1"),
     "not the name of a backup target": build_file().replace("offsite", "Off/site"),
     "outside 1 to 1000": build_file("keep: 0"),

@@ -326,6 +326,13 @@ _FRONT: Final = {"name": "shop_front", "ipam": {"config": [{"subnet": "10.5.0.0/
 TOP: Final[dict[str, _Case]] = {
     "x-dray.gang": ({}, {"x-dray": {"gang": True}}),
     **{
+        f"volumes.*.x-dray.{key}": (
+            {"volumes": {"a": {"x-dray": {"copies": 2}}}},
+            {"volumes": {"a": {"x-dray": {"copies": 2, key: value}}}},
+        )
+        for key, value in {"copies": 3, "every": "1m"}.items()
+    },
+    **{
         f"{kind}.*.{key}": (
             {kind: {"a": entry}},
             {kind: {"a": entry | {"x-dray": {"shared_with": ["blog"]}}}},
