@@ -19,12 +19,14 @@ def build_rollback_spec(older: ServiceSpec, newest: ServiceSpec) -> ServiceSpec:
     """Return an older specification as a revert deploys it.
 
     The restart counter never decreases, or no task would be replaced. `volume_loss: accept` is not
-    restored: the user who removed it no longer accepts data loss.
+    restored: the user who removed it no longer accepts data loss. For the same reason, a duration
+    is never restored or raised.
     """
     is_same_tag = older.task.container.image == newest.task.container.image
     if older.image_pin is None and is_same_tag and older.has_pin_of(newest):
         older = replace(older, image_pin=newest.image_pin)  # it ran that image before it was pinned
-    extensions = older.dray
+    loss_max_s = min(older.dray.volume_loss_max_s, newest.dray.volume_loss_max_s)
+    extensions = replace(older.dray, volume_loss_max_s=loss_max_s)
     if newest.dray.volume_loss is not VolumeLoss.ACCEPT:
         extensions = replace(extensions, volume_loss=newest.dray.volume_loss)
     return replace(older, task=replace(older.task, force=newest.task.force), dray=extensions)

@@ -3,6 +3,7 @@
 Services, configs, networks and volume definitions go back; services that it created are removed.
 Secrets keep their values, because the old ones may be revoked, and volumes keep their data.
 Backup policies go back too, but one that it added stays, and `keep` is never lowered.
+Volumes keep their `copies` and `every`.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from dray.names import check_project_name
 from dray.scheduler.api.core.lookup import find_project, revisions_of
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.api.writes.core.projects import ApplyRequest, apply_project
+from dray.scheduler.api.writes.core.rules.replication import with_current_replication
 from dray.scheduler.store.core.records import ServiceUndo
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ChangeKind, RevertProjectResponse, ServiceChange
@@ -48,8 +50,9 @@ def revert_project(snapshot: Snapshot, project: str, call: WriteContext) -> Draf
     targets = {entry.service: _revert_target(snapshot, project, entry) for entry in entries}
     specs = tuple(_reverted_spec(snapshot, entry, targets[entry.service]) for entry in entries)
     created = (entry.service for entry in undo.services if not entry.service_revision)
+    volumes = with_current_replication(undo.parts.volumes, record.spec.volumes)
     wanted = ApplyRequest(
-        replace(undo.parts, services=specs),
+        replace(undo.parts, services=specs, volumes=volumes),
         undo.contents,
         is_partial=True,
         removed_paths=frozenset(f"services.{name}" for name in created),
@@ -120,7 +123,8 @@ def _reverted_spec(snapshot: Snapshot, entry: ServiceUndo, target: ServiceRecord
     """Return what a service goes back to; scaling since the apply is not undone."""
     newest = snapshot.services.get(ServiceKey(target.project, entry.service))
     if newest is None:
-        return replace(target.spec, dray=replace(target.spec.dray, volume_loss=VolumeLoss.WAIT))
+        waiting = replace(target.spec.dray, volume_loss=VolumeLoss.WAIT, volume_loss_max_s=0.0)
+        return replace(target.spec, dray=waiting)
     spec, mode = build_rollback_spec(target.spec, newest.spec), newest.spec.mode
     keeps_replicas = mode.replicas != entry.replicas or spec.is_stopped
     return spec.scaled(mode.replicas) if keeps_replicas and spec.mode.kind is mode.kind else spec

@@ -55,6 +55,7 @@ from dray.scheduler.api.writes.core.rules.checks import (
 from dray.scheduler.api.writes.core.rules.contents import without_services_and_contents
 from dray.scheduler.api.writes.core.rules.image_pins import with_image_pins
 from dray.scheduler.api.writes.core.rules.published_ports import assign_published_ports
+from dray.scheduler.api.writes.core.rules.replication import check_replication_conflicts
 from dray.scheduler.api.writes.core.rules.undo import build_undo_record
 from dray.scheduler.api.writes.core.rules.volumes import resolve_volume_names
 from dray.scheduler.api.writes.core.transaction import ReplyMaker, ServiceEdit, project_draft
@@ -166,6 +167,8 @@ def apply_project(
         edits[name] = ServiceEdit(ChangeKind.REMOVED if name in removed else ChangeKind.KEPT)
     kept = [before[name].spec for name in sorted(absent - removed)]
     merged = _merge_record_spec(record, spec, wanted, others, kept)
+    if wanted.reverted_from is None:
+        check_replication_conflicts(record, before, merged.volumes, spec.services, kept)
     after = dataclasses.replace(
         record or ProjectRecord(spec),
         spec=merged,

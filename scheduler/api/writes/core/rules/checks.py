@@ -17,6 +17,7 @@ from dray.model import JOB_KINDS, ONLY_BY_HAND, MountKind, ProjectSpec, ServiceS
 from dray.model.extensions import FAILOVER_DELAY_MAX_S
 from dray.names import check_project_name, check_service_name
 from dray.scheduler.api.writes.core.rules.backups import check_backups
+from dray.scheduler.api.writes.core.rules.replication import check_replication_values
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.store.core.snapshot import Snapshot
 
@@ -50,6 +51,7 @@ def check_project(spec: ProjectSpec, beside: Collection[str] | None = None) -> N
                     f"has {len(entry.content)} bytes; the limit is {CONTENT_BYTES_MAX}",
                 )
     check_backups(spec)
+    check_replication_values(spec)
     names = None if beside is None else {*beside, *(service.name for service in spec.services)}
     for refused in chain(find_unsupported(spec), find_contradictions(spec, names)):
         field = ".".join(map(str, refused.path))
