@@ -28,6 +28,7 @@ from dray.node.agent.shutdown import stop_without_agent
 from dray.node.backups.health_check import remove_leftover_containers
 from dray.node.core.volumes import LABEL_VOLUME_CLUSTER
 from dray.node.dns.handover import kill_previous_server
+from dray.node.fence import stop_fence
 from dray.node.network.docker_network import DockerNetworkClient
 from dray.node.network.linux import removal
 from dray.node.runtime.interface import Runtime
@@ -157,6 +158,7 @@ async def clean_up(
                 hint="unmount it, move it elsewhere, and run the command again",
             )
         await networks.remove()
+        await asyncio.to_thread(stop_fence, installation.run_dir)
         await asyncio.to_thread(kill_previous_server, installation.run_dir / "names")
         await asyncio.to_thread(removal.remove_host_network_config)
         await asyncio.to_thread(shutil.rmtree, installation.run_dir, ignore_errors=True)

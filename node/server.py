@@ -11,7 +11,7 @@ import asyncio
 import math
 import random
 import secrets
-from collections.abc import AsyncGenerator, Callable, Mapping
+from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -58,6 +58,8 @@ from dray.node.agent.session.stream import Session, SessionDependencies, Session
 from dray.node.agent.tasks.contents import Content, ContentFileStore, ContentSource
 from dray.node.agent.tasks.docker_sockets import DockerSockets
 from dray.node.agent.tasks.images import PeerImageFetcher
+from dray.node.agent.tasks.task_steps import VolumePreparer
+from dray.node.agent.tasks.write_leases import NullFence
 from dray.node.certificate.files import CertificateStore
 from dray.node.certificate.renewal import CertificateRenewer
 from dray.node.certificate.scheduler_client import SchedulerCertificateClient
@@ -67,6 +69,7 @@ from dray.node.dns.core.config import ServerConfig
 from dray.node.dns.core.resolv_conf import DNS_PORT, render_container_resolv_conf
 from dray.node.dns.core.zone import ZoneConfig
 from dray.node.dns.service import HandoverPaths, NodeDns
+from dray.node.fence import Fence
 from dray.node.gossip.core.config import NodeIdentity as GossipIdentity
 from dray.node.gossip.core.interface import GossipAddress
 from dray.node.gossip.io.service import GossipConfig, GossipService
@@ -84,10 +87,12 @@ from dray.node.rejoin import rejoin
 from dray.node.resources.engine_changes import report_engine_changes
 from dray.node.resources.gpus import NvidiaGpus
 from dray.node.resources.monitor import HostMonitor
-from dray.node.runtime.docker.adapter import DockerRuntime
 from dray.node.runtime.docker.logins import read_node_login
-from dray.node.runtime.interface import Runtime
+from dray.node.runtime.interface import Runtime, VolumeRequest
 from dray.node.settings import NodeSettings
+from dray.node.volumes.pool.pool import POOL_DIRECTORY, Pool
+from dray.node.volumes.pool.runtime import PoolRuntime
+from dray.node.volumes.pool.store import ReplicaStore
 
 if TYPE_CHECKING:  # its package would stay in the daemon's memory
     from prometheus_client.registry import Collector
@@ -107,6 +112,7 @@ class _BaseComponents:
 
     disk: DataDirectory
     runtime: Runtime
+    pool: Pool
     faults: FaultRegistry
     clock: Clock
     rng: random.Random
@@ -145,10 +151,14 @@ class Server:
             await asyncio.to_thread(CertificateStore, files) if files is not None else None
         )
         socket_path = Path(settings.docker_host.removeprefix("unix://"))
-        runtime = DockerRuntime(socket_path, own_login=read_node_login)
+        pool = Pool(
+            settings.data_dir / POOL_DIRECTORY, settings.pool, settings.pool_size, self._log
+        )
+        runtime = PoolRuntime(socket_path, pool, own_login=read_node_login)
         base = _BaseComponents(
             disk,
             runtime,
+            pool,
             FaultRegistry(clock, self._log),
             clock,
             random.Random(secrets.randbits(64)),
@@ -279,6 +289,10 @@ class _Node:
             resolv_conf=_build_resolv_conf,
         )
         self._dns = self._make_dns()
+        self._fence = Fence(
+            *(settings.data_dir, settings.run_dir, identity.node_id, settings.advertise),
+            *(base.clock, base.log),
+        )
         self._agent = _make_agent(
             settings,
             base,
@@ -288,13 +302,15 @@ class _Node:
             self,
             self._stream_peer_image,
             self._dns,
+            self._fence,
+            self._prepare_volumes,
         )
         self._host_monitor = _make_host_monitor(
             settings, base, lambda: self._agent.container_ids, lambda: self._agent.tasks.states
         )
         self._proxy = self._make_proxy()
         self._proxy_requests = AccessLogTailer(settings.run_dir, self._gossip.view, base.clock)
-        self._relays = self._make_relays()
+        self._relays, self._replicas = self._make_relays()
         self._session = self._make_session()
         self._certificate_renewer = self._make_renewal()
         self._supervisor = LoopSupervisor(clock=base.clock, rng=base.rng, log=base.log)
@@ -317,7 +333,7 @@ class _Node:
             staying=HandoverPaths(self._settings.run_dir / "names", BRIDGE_PORTS_PATH),
         )
 
-    def _make_relays(self) -> RelayServer:
+    def _make_relays(self) -> tuple[RelayServer, ReplicaStore]:
         base = self._base
         parts = RelayDependencies(
             self._agent,
@@ -328,10 +344,17 @@ class _Node:
             self._identity,
             base.clock,
             base.log,
+            base.pool,
+            self._fence,
         )
-        return RelayServer(
-            parts, base.session_settings.certificate, insecure=self._settings.insecure
-        )
+        assert parts.replicas is not None
+        certificate = base.session_settings.certificate
+        return RelayServer(parts, certificate, insecure=self._settings.insecure), parts.replicas
+
+    async def _prepare_volumes(
+        self, new: Sequence[VolumeRequest], replicated: Collection[str], mounted: Collection[str]
+    ) -> None:
+        await self._replicas.prepare_for_task(new, replicated, mounted)
 
     def _make_session(self) -> Session:
         base = self._base
@@ -430,6 +453,9 @@ class _Node:
         add("session", self._session.run)
         add("clones", self._stop_if_clone)
         add("relays", self._relays.run)
+        add("fence", self._fence.run)
+        add("pool", self._base.pool.run)
+        add("volume-changes", self._replicas.run)
         if self._certificate_renewer is not None:
             add("certificate", self._certificate_renewer.run)
         add("machine", self._host_monitor.run)
@@ -592,6 +618,8 @@ def _make_agent(
     source: ContentSource,
     peer: PeerImageFetcher | None = None,
     dns: NodeDns | None = None,
+    fence: Fence | None = None,
+    prepare_volumes: VolumePreparer | None = None,
 ) -> Agent:
     contents = ContentFileStore(
         source,
@@ -611,6 +639,8 @@ def _make_agent(
         singleton_guard=Guard(settings.run_dir / "singletons"),
         fetch_peer_image=peer,
         wait_for_dns=None if dns is None else dns.wait_for_handover,
+        fence=fence or NullFence(),
+        prepare_volumes=prepare_volumes,
     )
     return Agent(
         AgentSettings(identity.node_id, settings.name, settings.advertise, settings.restart_wait_s),

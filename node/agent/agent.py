@@ -67,7 +67,7 @@ from dray.node.agent.tasks.engine_outage import EngineOutageMonitor
 from dray.node.agent.tasks.images import PeerImageFetcher
 from dray.node.agent.tasks.platforms import PlatformChecker, read_emulated_architectures
 from dray.node.agent.tasks.task_runner import TaskRunner
-from dray.node.agent.tasks.task_steps import TaskStepExecutor
+from dray.node.agent.tasks.task_steps import TaskStepExecutor, VolumePreparer
 from dray.node.agent.tasks.task_table import ChangeSignal, TaskTable
 from dray.node.agent.tasks.write_leases import (
     LEASE_POLL_INTERVAL_S,
@@ -145,6 +145,8 @@ class AgentDependencies:
     wait_for_dns: Callable[[], Awaitable[None]] | None = None
     """Returns once the node's DNS server can answer a new task; None: it always can."""
     fence: VolumeFence = field(default_factory=NullFence)
+    prepare_volumes: VolumePreparer | None = None
+    """None: the node has no storage pool."""
 
 
 class Agent:
@@ -183,6 +185,7 @@ class Agent:
             self._retain_job_log,
             parts.fetch_peer_image,
             self._write_leases,
+            parts.prepare_volumes,
         )
         self.singletons = SingletonLeaseManager(
             self.tasks, parts.singleton_guard, self.get_attempt_spec, parts.clock, parts.log

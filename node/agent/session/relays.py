@@ -20,6 +20,7 @@ from dray.api.v1 import node_pb2, node_pb2_grpc, stream_pb2
 from dray.clock import Clock
 from dray.cluster.backup_jobs import BackupJob, RepositoryDirectory
 from dray.cluster.node_messages import MembersQuery, OpenRelay
+from dray.cluster.replication import ReplicaSession
 from dray.convert import CHUNK_BYTES_MAX, error_to_proto, from_proto, to_proto
 from dray.daemon.log import Logger
 from dray.errors import (
@@ -40,6 +41,7 @@ from dray.node.agent.session.backup_relay import BackupRelay
 from dray.node.agent.session.image_fetch import prefetch_image
 from dray.node.agent.session.image_queries import export_image, inspect_images
 from dray.node.agent.session.port_forward import connect_to_container_port
+from dray.node.agent.session.replica_relay import ReplicaRelay
 from dray.node.agent.session.reports import to_pull_progress_message
 from dray.node.agent.session.storage import remove_storage, split_storage_listing
 from dray.node.agent.session.stream import LeaderConnection
@@ -47,6 +49,7 @@ from dray.node.backups.jobs import BackupJobs
 from dray.node.backups.tunnel import serve_repository
 from dray.node.certificate.files import CertificateStore
 from dray.node.dns.service import NodeDns
+from dray.node.fence import Fence
 from dray.node.interfaces import Discovery
 from dray.node.resources.core.usage_history import UsageRecorder
 from dray.node.runtime.interface import (
@@ -57,6 +60,8 @@ from dray.node.runtime.interface import (
     Runtime,
 )
 from dray.node.runtime.project_images import ImageStore, ProjectImages
+from dray.node.volumes.pool.pool import Pool
+from dray.node.volumes.pool.store import ReplicaStore
 from dray.node.volumes.spool import spool_chunks
 from dray.node.volumes.transfers import VolumeTransfers
 from dray.tls import client_channel
@@ -107,8 +112,10 @@ class RelayDependencies:
         identity: Identity,
         clock: Clock,
         log: Logger,
+        pool: Pool | None = None,
+        fence: Fence | None = None,
     ) -> None:
-        """Hold the parts."""
+        """Hold the parts; without a pool and a fence, the node replicates no volumes."""
         self.agent = agent
         self.runtime = runtime
         self.discovery = discovery
@@ -119,6 +126,16 @@ class RelayDependencies:
         self.log = log
         self.volume_transfers = VolumeTransfers(runtime, log)
         self.backup_jobs = BackupJobs(agent, runtime, self.volume_transfers, clock, log)
+        self.fence = fence
+        self.replicas = pool and ReplicaStore(
+            pool,
+            runtime,
+            self.volume_transfers,
+            agent.pauses,
+            clock,
+            log,
+            agent.volumes_changed.notify,
+        )
 
 
 class RelayServer:
@@ -178,6 +195,7 @@ class _Relay:
         self._parts = parts
         self._call = call
         self._copied_bytes = 0
+        self._opened_boottime_s = parts.clock.boottime_s()
         self._read_task: asyncio.Task[None] | None = None  # cancelling a read would end the call
 
     async def run(self, message: node_pb2.OpenRelay) -> None:
@@ -263,11 +281,19 @@ class _Relay:
                     await self._run_until_closed(
                         self._forward_socket_output(reader), self._forward_socket_input(writer)
                     )
+            case OpenRelay(replicas=ReplicaSession()) if self._parts.replicas and self._parts.fence:
+                await self._serve_replica_commands(self._parts.replicas, self._parts.fence)
             case _:
                 raise Unimplemented(
                     "this node's version of dray does not support this request",
                     hint="upgrade the node",
                 )
+
+    async def _serve_replica_commands(self, store: ReplicaStore, fence: Fence) -> None:
+        cluster_id = self._parts.agent.cluster_id
+        assert cluster_id is not None
+        relay = ReplicaRelay(self._call, store, fence, cluster_id, self._opened_boottime_s)
+        await self._run_until_closed(relay.run_commands(), relay.read_input())
 
     async def _send(self, **message: Any) -> None:
         await self._call.write(node_pb2.RelayRequest(**message))

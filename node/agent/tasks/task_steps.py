@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -68,10 +68,11 @@ from dray.node.runtime.interface import (
     Refused,
     Runtime,
     StartResult,
+    VolumeRequest,
 )
 from dray.templates.swarm import expand_file_content
 
-__all__ = ["LOG_TAIL_LINES", "CopySource", "StepContext", "TaskStepExecutor"]
+__all__ = ["LOG_TAIL_LINES", "CopySource", "StepContext", "TaskStepExecutor", "VolumePreparer"]
 
 DRAIN_POLL_INTERVAL_S: Final = 0.25  # between two counts of a draining container's connections
 LOG_TAIL_LINES: Final = 5
@@ -79,6 +80,11 @@ LOG_TAIL_TIMEOUT_S: Final = 2.0  # of a container that is not restarted
 LOG_TAIL_QUICK_TIMEOUT_S: Final = 0.5  # of one that is; reading usually takes about 10 ms
 NO_LEASE_REASON: Final = "waits for the leader, which is unreachable: a singleton needs a lease"
 PLATFORM_CRASH_WINDOW_S: Final = 5.0  # a program for another processor fails at once, if it does
+
+VolumePreparer = Callable[
+    [Sequence[VolumeRequest], Collection[str], Collection[str]], Awaitable[None]
+]
+"""`ReplicaStore.prepare_for_task`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,6 +186,7 @@ class TaskStepExecutor:
         retain_job_log: Callable[[AttemptSpec, str], Awaitable[None]] | None = None,
         peer_image: PeerImageFetcher | None = None,
         write_leases: WriteLeaseGate | None = None,
+        prepare_volumes: VolumePreparer | None = None,
     ) -> None:
         """Make the steps.
 
@@ -196,7 +203,9 @@ class TaskStepExecutor:
             retain_job_log: Called with each container of a task that is forgotten, before it goes.
             peer_image: Fetches an image from another node; None: none is copied.
             write_leases: Those of replicated volumes; None: no volume is fenced.
+            prepare_volumes: Creates replicated volumes; None: all are plain.
         """
+        self._prepare_volumes = prepare_volumes
         self._write_leases = write_leases or WriteLeaseGate(NullFence())
         self._images = TaskImageProvider(runtime, contents, peer_image)
         self._anonymous_volumes = AnonymousVolumeManager(
@@ -372,6 +381,14 @@ class TaskStepExecutor:
         )
         if isinstance(plan, Refused):
             return plan
+        if self._prepare_volumes is not None:
+            replicated = {spec.name for spec in work.project_parts.volumes if spec.copies > 1}
+            try:
+                await self._prepare_volumes(plan.to_create, replicated, plan.required_names)
+            except DrayError as error:
+                if error.retryable:
+                    raise
+                return Refused(RefusalKind.OTHER, str(error), retryable=True)
         for name in plan.required_names:
             if not await self._runtime.volume_exists(name):
                 return Refused(

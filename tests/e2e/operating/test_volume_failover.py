@@ -1,0 +1,124 @@
+"""A volume is converted, moved by a drain, and failed over with its service."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import pytest
+
+from tests.e2e.machines import machines
+from tests.lab.wait import wait_for
+
+COMPOSE: Final = """
+name: shop
+services:
+  db:
+    image: dray-test/busybox:1
+    command: [sleep, 1d]
+    init: true
+    volumes: ["data:/data"]
+    x-dray: {%s}
+    deploy:
+      placement: {constraints: [node.role == worker]}
+      update_config: {monitor: 0s}
+volumes:
+  data: {x-dray: {%s}}
+"""
+
+
+class Shop:
+    """The project, driven from the manager."""
+
+    def __init__(self, made):
+        self.made = made
+        self.manager = made.lab.host(1)
+
+    def dray(self, *arguments, check=True):
+        """Run a command."""
+        return self.made.dray(self.manager, *arguments, check=check)
+
+    def up(self, service_keys="", volume_keys=""):
+        """Apply the file with these keys of x-dray."""
+        text = COMPOSE % (service_keys, volume_keys)
+        self.manager.exec(["tee", "/run/compose.yaml"], stdin_text=text)
+        self.dray("up", "-f", "/run/compose.yaml", "--timeout", "60s")
+
+    def volumes(self):
+        """Return the current copies and the kept ones, by key."""
+        listed = self.made.json(self.manager, "volume", "ls")
+        return {item["key"]: item for item in listed if not item["is_stale"]}
+
+    def wait_until_armed(self, other_than=None):
+        """Return the host of the volume, once it would fail over."""
+
+        def find():
+            volume = self.volumes().get("data", {})
+            is_armed = (volume.get("replication") or {}).get("is_failover_armed")
+            return is_armed and volume["node"] != other_than and volume["node"]
+
+        name = wait_for(find, "the volume would fail over", deadline_s=90.0, poll_s=1.0)
+        return next(host for host in self.made.lab.hosts if host.name == name)
+
+    def wait_for_words(self, *words):
+        """Wait until the service runs, and its file has exactly these lines."""
+        wait_for(
+            lambda: (
+                self.dray("exec", "shop/db", "cat", "/data/words", check=False).split() == [*words]
+            ),
+            f"the service has {words}",
+            deadline_s=60.0,
+            poll_s=1.0,
+        )
+
+    def append(self, word):
+        """Write a line."""
+        self.dray("exec", "shop/db", "sh", "-c", f"echo {word} >>/data/words")
+
+
+def list_writers(host):
+    """Return the running containers of the service."""
+    return host.exec(["docker", "ps", "-q", "--filter", "volume=shop_data"]).stdout.split()
+
+
+@pytest.mark.timeout(400)
+def test_data_outlives_its_node(lab_factory):
+    """The steps of docs/guides/replicated-volumes.md."""
+    lab = lab_factory(3)
+    with machines(lab) as made:
+        made.form(1)
+        shop = Shop(made)
+        shop.up()
+        shop.append("plain")
+        shop.up("volume_loss: 1m", "copies: 2, every: 5s")
+        first = shop.wait_until_armed()
+        shop.wait_for_words("plain")
+
+        shop.append("drained")
+        shop.dray("node", "drain", first.name)
+        second = shop.wait_until_armed(other_than=first.name)
+        shop.wait_for_words("plain", "drained")
+        shop.dray("node", "activate", first.name)
+        assert "is not lost" in shop.dray("volume", "recover", "shop/data", "-y", check=False)
+
+        [writer] = list_writers(second)
+        second.cut()
+        second.exec(["docker", "exec", writer, "sh", "-c", "echo diverged >>/data/words"])
+        wait_for(lambda: list_writers(first), "the service fails over", deadline_s=60.0)
+        assert not list_writers(second)
+        shop.wait_for_words("plain", "drained")
+        assert f"failed over from {second.name} to {first.name}; at most" in shop.dray("events")
+
+        second.heal()
+        wait_for(lambda: "data.diverged-2" in shop.volumes(), "the writes are kept", deadline_s=60)
+        shop.dray("volume", "cp", "shop/data.diverged-2:/words", "/run/words")
+        assert shop.manager.exec(["tail", "-1", "/run/words"]).stdout == "diverged\n"
+        shop.dray("volume", "rm", "shop/data.diverged-2", "-y")
+
+        shop.up()
+        wait_for(
+            lambda: not shop.volumes().get("data", {"replication": True})["replication"],
+            "the volume is converted back",
+            deadline_s=60.0,
+        )
+        shop.wait_for_words("plain", "drained")
+        assert not list_writers(second)
