@@ -68,7 +68,6 @@ _API_DESCRIPTORS: Final[dict[str, Descriptor]] = {
     **backup_pb2.DESCRIPTOR.message_types_by_name,
     **cluster_pb2.DESCRIPTOR.message_types_by_name,
     **node_pb2.DESCRIPTOR.message_types_by_name,
-    **replication_pb2.DESCRIPTOR.message_types_by_name,
     **stream_pb2.DESCRIPTOR.message_types_by_name,
     **types_pb2.DESCRIPTOR.message_types_by_name,
     "GossipMember": node_pb2.Member.DESCRIPTOR,
@@ -78,7 +77,9 @@ VIEW_DESCRIPTORS: Final[dict[str, Descriptor]] = {
     name: _API_DESCRIPTORS[name] for name in dir(views) if name in _API_DESCRIPTORS
 }
 # Those of other packages, by the name of their class.
-_REGISTERED_DESCRIPTORS: Final[dict[str, Descriptor]] = {}
+_REGISTERED_DESCRIPTORS: Final[dict[str, Descriptor]] = {
+    **replication_pb2.DESCRIPTOR.message_types_by_name  # in nodes' messages and in stored records
+}
 _ID_TYPES: Final = frozenset({ClusterId, NodeId, RequestId, SchedulerId, TaskId})
 _SCALAR_CONVERTERS: Final = {
     str: fields.STRING,
