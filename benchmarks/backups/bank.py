@@ -10,10 +10,12 @@ import importlib
 import random
 import sqlite3
 import sys
+import time
 from pathlib import Path
 from typing import Any, Final
 
 ACCOUNTS: Final = 100_000
+THINK_TIME_S: Final = 0.004  # leaves two cores enough time for the backups themselves
 CHECK: Final = (
     "SELECT 'sound=' || CASE WHEN sum(balance) = 0 AND sum(moves) = 2 * (SELECT count(*) FROM"
     " ledger) THEN sum(moves) / 2 ELSE -1 END FROM accounts"
@@ -57,6 +59,7 @@ def main(kind: str, action: str = "write") -> None:
             )
         cursor.execute(f"INSERT INTO ledger VALUES ({amount}, '')")  # noqa: S608
         connection.commit()
+        time.sleep(THINK_TIME_S)
         if number % 20 == 0:
             Path("/tmp/count").write_text(str(number))  # noqa: S108
             Path("/tmp/count").replace("/tmp/commits")  # noqa: S108
