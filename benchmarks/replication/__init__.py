@@ -1,0 +1,1 @@
+"""Fails databases over under writes; see `__main__`."""
