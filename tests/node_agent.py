@@ -36,6 +36,7 @@ from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.null_adapters import NullDiscovery, SingleDockerNetwork
 from dray.node.agent.singletons import NullGuard, SingletonGuard
 from dray.node.agent.tasks.contents import Content, ContentFileStore
+from dray.node.agent.tasks.write_leases import NullFence, VolumeFence
 from dray.node.runtime.interface import Runtime
 
 CLUSTER = ClusterId(id_text(b"c" * 16))
@@ -112,6 +113,7 @@ class Rig:
         self.revision = 0
         self.discovery = NullDiscovery()
         self.guard: SingletonGuard = NullGuard()
+        self.fence: VolumeFence = NullFence()
         self.agent: Agent
         self.running: asyncio.Task[None]
 
@@ -132,6 +134,7 @@ class Rig:
             read_emulated_architectures=lambda: self.emulated,
             singleton_guard=self.guard,
             wait_for_dns=self.wait_for_dns,
+            fence=self.fence,
         )
         settings = AgentSettings(NODE, "n1", "127.0.0.1", self.restart_wait_s)
         return Agent(settings, parts)
