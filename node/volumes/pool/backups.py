@@ -24,7 +24,7 @@ async def find_pool(runtime: Runtime, name: str) -> Pool | None:
 async def locate_scratch(runtime: Runtime, name: str, directory: str) -> str:
     """Return the path beside which temporary copies of a volume go; they are not replicated."""
     pool = await find_pool(runtime, name)
-    return directory if pool is None else str(pool.root / "scratch")
+    return directory if pool is None else str(pool.root / "scratch/copy")
 
 
 async def locate_disk(runtime: Runtime, name: str, directory: str) -> str:

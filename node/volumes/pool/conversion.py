@@ -118,8 +118,8 @@ class Conversions:
         elif change.kind is ChangeKind.COPY_IN:
             if await call(os.path.exists, moved := change.plain_directory + _MOVED_SUFFIX):
                 await call(_rename, moved, change.plain_directory)
-            await call(records.remove_change, self._pool, change.name)
             await self._pool.discard(self._replacements.get_incoming(change.name))
+            await call(records.remove_change, self._pool, change.name)
         elif self._engine.is_pooled(await self._runtime.find_volume(change.name)):
             await self._undo_move_out(change)
         else:

@@ -4,6 +4,7 @@ volumes/NAME/data              the files of a volume; NAME is a subvolume
 owners/NAME                    its project, key and lineage
 snapshots/NAME/ID/subvolume    a read-only snapshot, with its record beside it
 incoming/NAME                  the subvolume that a recorded change will put in place
+scratch                        a subvolume for the temporary copies of backups
 staging/RANDOM                 unfinished or discarded; removed unless it is in use
 """
 
@@ -202,7 +203,7 @@ class Pool:
                 self._staging_in_use.discard(path)
 
     async def discard(self, path: Path) -> None:
-        """Remove a subvolume, or a directory with subvolumes, in one durable step."""
+        """Remove a writable subvolume, or a directory with subvolumes, in one durable step."""
         if await call(path.exists):
             async with self.stage() as staging:
                 await call(path.rename, staging / "discarded")
@@ -229,6 +230,8 @@ class Pool:
             return (self.root / "volumes").is_dir()
         if not os.path.ismount(self.root):
             image.mount(self._image, self.root)
+            with contextlib.suppress(OSError):  # a backup's own clean-up may run before the mount
+                (self.root / "scratch").rename(self.root / "staging" / secrets.token_hex(8))
         with contextlib.suppress(OSError):  # finishes a growth that a crash has interrupted
             image.expand(self._image, self.root)
         self._make_directories()
@@ -237,6 +240,8 @@ class Pool:
     def _make_directories(self) -> None:
         if self.is_in_file and not os.path.ismount(self.root):
             return
+        if not (self.root / "scratch").exists():
+            btrfs.create_subvolume(self.root / "scratch")
         for name in _DIRECTORIES:
             (self.root / name).mkdir(0o700, exist_ok=True)
 

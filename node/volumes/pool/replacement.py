@@ -102,7 +102,8 @@ class Replacements:
             else:
                 await self._pool.discard(path)
         kept_key = ""
-        if change.kept_name and await call(self._pool.get_subvolume(change.kept_name).exists):
+        kept = self._pool.get_subvolume(change.kept_name) if change.kept_name else None
+        if kept is not None and await call(kept.exists):
             await self._engine.ensure(change.kept_name, change.kept_labels, is_pooled=True)
             kept_key = change.kept_labels[LABEL_VOLUME_KEY]
             self._pool.log.warning("data of a volume kept", volume=name, kept=change.kept_name)
@@ -136,8 +137,8 @@ class Replacements:
         return await self.finish(change)
 
     async def _undo(self, change: Change) -> None:
-        await call(records.remove_change, self._pool, change.name)
         await self._pool.discard(self.get_incoming(change.name))
+        await call(records.remove_change, self._pool, change.name)
 
     async def plan_keeping(
         self, change: Change, labels: Mapping[str, str], suffix: str, equal_ids: Sequence[str]

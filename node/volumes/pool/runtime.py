@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from dray.errors import DrayError, FailedPrecondition, ResourceExhausted
+from dray.errors import DeadlineExceeded, DrayError, Unavailable
 from dray.node.runtime.docker.adapter import DockerRuntime
 from dray.node.runtime.interface import RefusalKind, Refused
 from dray.node.volumes.pool.blocking import call
@@ -86,6 +86,8 @@ class PoolRuntime(DockerRuntime):
                     if await self.is_pooled(name):
                         await Replacements(self.pool, self).remove(name)
                         return None
-        except (FailedPrecondition, ResourceExhausted) as error:
+        except (Unavailable, DeadlineExceeded):  # the engine
+            raise
+        except DrayError as error:
             return Refused(RefusalKind.OTHER, error.message, retryable=error.retryable)
         return await super().remove_volume(name)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -189,25 +188,3 @@ def test_age_survives_clock_jumps() -> None:
     assert record.compute_age_s("boot-1", 130.0, 0.0) == 30.0
     assert record.compute_age_s("boot-2", 20.0, 5_600.0) == 600.0
     assert record.compute_age_s("boot-2", 20.0, 0.0) == 20.0
-
-
-def test_a_power_cut_of_a_lab_host(engine_host) -> None:
-    """Its loop device goes, and the pool mounts again with its data."""
-    host, _ = engine_host
-    code = (
-        "import asyncio, pathlib; from dray.daemon.log import get_logger\n"
-        "from dray.node.volumes.pool.pool import Pool\n"
-        "pool = Pool(pathlib.Path('/var/lib/dray/pool'), None, 256 << 20, get_logger('test'))\n"
-        "asyncio.run(pool.create())"
-    )
-    file = "/var/lib/dray/pool/mount/file"
-    host.exec([sys.executable, "-c", code])
-    host.exec(["touch", file])
-    device = host.exec(["findmnt", "-no", "SOURCE", Path(file).parent]).stdout.strip()
-    backing_file = Path("/sys/block", Path(device).name, "loop/backing_file")
-    before = backing_file.read_text()
-    host.power_off()
-    assert not backing_file.exists() or backing_file.read_text() != before
-    host.boot()
-    host.exec([sys.executable, "-c", code])
-    host.exec(["test", "-e", file])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
+import sys
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -258,3 +259,25 @@ async def test_conversion_and_leaving(rig: DockerRig, tmp_path: Path) -> None:
         assert await node.read("shop_db.old") == b"data\n"
         status = await asyncio.to_thread(os.stat, await node.locate("shop_db.old"))
         assert (status.st_uid, status.st_gid, status.st_mode & 0o777) == (70, 71, 0o700)
+
+
+def test_a_power_cut_of_a_lab_host(engine_host) -> None:
+    """Its loop device goes, and the pool mounts again with its data."""
+    host, _ = engine_host
+    code = (
+        "import asyncio, pathlib; from dray.daemon.log import get_logger\n"
+        "from dray.node.volumes.pool.pool import Pool\n"
+        "pool = Pool(pathlib.Path('/var/lib/dray/pool'), None, 256 << 20, get_logger('test'))\n"
+        "asyncio.run(pool.create())"
+    )
+    file = "/var/lib/dray/pool/mount/file"
+    host.exec([sys.executable, "-c", code])
+    host.exec(["touch", file])
+    device = host.exec(["findmnt", "-no", "SOURCE", Path(file).parent]).stdout.strip()
+    backing_file = Path("/sys/block", Path(device).name, "loop/backing_file")
+    before = backing_file.read_text()
+    host.power_off()
+    assert not backing_file.exists() or backing_file.read_text() != before
+    host.boot()
+    host.exec([sys.executable, "-c", code])
+    host.exec(["test", "-e", file])
