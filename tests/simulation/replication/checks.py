@@ -1,0 +1,191 @@
+"""Checks the promises of replication against what really happened on the simulated nodes."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from dray.model import Event
+from dray.names import NodeId
+from dray.scheduler.replication.core.groups import lineage_of
+from dray.scheduler.store.core.codec import decode_as
+from dray.scheduler.store.core.keys import KeyKind, prefix_of
+from dray.scheduler.store.core.records import EventBatch, VolumePin
+from dray.scheduler.store.interface import Committed, Txn
+from dray.units import parse_duration
+from tests.simulation.replication.node import KILL_DELAY_S
+from tests.simulation.replication.pool import Volume, Writes
+
+if TYPE_CHECKING:
+    from tests.simulation.replication.node import SimNode
+    from tests.simulation.replication.world import World
+
+LEASES_MAX = 9
+SNAPSHOTS_MAX = 24  # of one volume on one node, while faults last
+_PINS, _EVENTS = prefix_of(KeyKind.VOLUME), prefix_of(KeyKind.EVENT)
+
+
+def measure_loss_s(copy: Writes, acknowledged: Writes) -> float | None:
+    """Return the time from the first missing write to the last; None: it is not a prefix."""
+    if copy == acknowledged:
+        return 0.0
+    if not copy:
+        return acknowledged[-1][1] - acknowledged[0][0]
+    last = len(copy) - 1
+    if last >= len(acknowledged) or copy[:last] != acknowledged[:last]:
+        return None
+    (first_s, copied_s), (started_s, stopped_s) = copy[last], acknowledged[last]
+    if first_s != started_s or copied_s > stopped_s:
+        return None
+    return acknowledged[-1][1] - (copied_s if copied_s < stopped_s else acknowledged[last + 1][0])
+
+
+class Checker:
+    """The observer of one world.
+
+    Attributes:
+        violations: Each starts with its kind and a colon.
+        pins: As the store has them.
+        may_writer_stop: False: the present fault must not stop the writer.
+    """
+
+    def __init__(self, world: World) -> None:
+        """Start without writes."""
+        self._world = world
+        self.violations: list[str] = []
+        self.counts: Counter[str] = Counter()
+        self.pins: dict[str, VolumePin] = {}
+        self.may_writer_stop = True
+        self._acknowledged: Writes = ()  # by the current copy
+        self._all_writes: dict[float, float] = {}
+        self._unfenced: set[NodeId] = set()  # a user has recovered from them without a lease
+
+    @property
+    def home(self) -> SimNode:
+        """The node of the current copy."""
+        return self._world.nodes[self.pins[self._world.volume_names[0]].node_id]
+
+    def fail(self, violation: str) -> None:
+        """Record a violation."""
+        self._world.trace("VIOLATION", violation)
+        self.violations.append(f"{violation} (at {self._world.loop.time():.1f} s)")
+
+    def note_start(self, node: SimNode) -> None:
+        """Check a writer that starts."""
+        self._world.trace(node.name, "starts its writer")
+        if node is not self.home:
+            if node.node_id not in self._unfenced:
+                self.fail(f"two writers: {node.name} starts on a replaced copy")
+        elif any(node.pool.volumes[name].writes != self._acknowledged for name in self.pins):
+            self.fail(f"wrong data: {node.name} starts without the current copy's writes")
+
+    def note_writes(self, node: SimNode, writes: Writes) -> None:
+        """Record that a writer has acknowledged writes."""
+        self._all_writes.update(writes[-1:])
+        if node is self.home:
+            self._acknowledged = writes
+
+    def note_stop(self, node: SimNode, cause: str) -> None:
+        """Check a writer that stops."""
+        self._world.trace(node.name, "stops its writer:", cause)
+        if not self.may_writer_stop:
+            self.fail(f"needless stop: the writer on {node.name}, by {cause}")
+
+    def note_commit(self, txn: Txn, _: Committed | None = None) -> None:
+        """Check a transaction at the moment at which it is applied."""
+        data, keys = self._world.data, [operation.key for operation in txn.operations]
+        pins = [decode_as(data.item(key), VolumePin) for key in keys if key.startswith(_PINS)]
+        if any(pin.generation != self.pins.get(pin.volume, pin).generation for pin in pins):
+            batches = (decode_as(data.item(k), EventBatch) for k in keys if k.startswith(_EVENTS))
+            events = [event for batch in batches for event in batch.events]
+            reasons = ("volume moved", "volume failed over")
+            self._check_promotion(pins, [event for event in events if event.reason in reasons][-1])
+        for pin in pins:
+            self._world.trace(pin)
+            self.pins[pin.volume] = pin
+            if pin.replication and len(pin.replication.leases) > LEASES_MAX:
+                self.fail(f"unbounded: {len(pin.replication.leases)} leases")
+
+    def _check_promotion(self, pins: list[VolumePin], event: Event) -> None:
+        world, old, new = self._world, self.home, self._world.nodes[pins[0].node_id]
+        world.trace(event.message)
+        old.flush()
+        is_move = event.reason == "volume moved"
+        self.counts["moves" if is_move else "recoveries" if event.by else "failovers"] += 1
+        bound = re.search(r"at most (\w+) of writes", event.message)
+        self._unfenced.discard(new.node_id)
+        if event.by and not is_move and not bound:
+            self._unfenced.add(old.node_id)
+        elif old.started_s is not None:
+            self.fail(f"two writers: {old.name} still writes, and {event.message}")
+        copies = {new.pool.volumes.get(name, Volume(None)).writes for name in self.pins}
+        if len(pins) != len(self.pins) or len(copies) != 1 or None in copies:
+            self.fail(f"wrong data: {new.name} lacks a volume, or has them from several instants")
+            return
+        (copy,) = copies
+        loss_s = measure_loss_s(copy, self._acknowledged)
+        if loss_s is None:
+            self.fail(f"wrong data: the copy on {new.name} is no prefix of the acknowledged writes")
+        elif is_move and copy != self._acknowledged:
+            self.fail(f"loss: {loss_s:.1f} s, and {event.message}")
+        elif bound and loss_s:
+            # The bound is measured by two drifting clocks, since the snapshot.
+            age_s = world.loop.time() - (self._acknowledged[-1][1] - loss_s)
+            limit_s = min(parse_duration(bound[1]), *(() if event.by else (world.loss_max_s,)), 1e9)
+            if loss_s > limit_s + 2 * world.drift * age_s + KILL_DELAY_S:
+                self.fail(f"loss: {loss_s:.1f} s, above {limit_s:g} s, and {event.message}")
+        self._acknowledged = copy
+
+    def check_disks(self) -> None:
+        """Check that every acknowledged write is still in a volume, and that snapshots are few."""
+        nodes = self._world.nodes.values()
+        for node in nodes:
+            node.flush()
+            if max(map(len, node.pool.snapshots.values()), default=0) > SNAPSHOTS_MAX:
+                self.fail(f"unbounded: snapshots on {node.name}")
+        for name in self.pins:
+            stored = {
+                span
+                for node in nodes
+                for other, volume in node.pool.volumes.items()
+                if other.partition(".")[0] == name
+                for span in volume.writes
+            }
+            if missing := self._all_writes.items() - stored:
+                self.fail(f"destroyed: no copy of {name} has all writes of {min(missing)}")
+
+    def list_unsettled(self) -> Iterator[str]:
+        """Yield what differs from the state that a cluster without faults must reach."""
+        world, home = self._world, self.home
+        if [node for node in world.nodes.values() if node.started_s is not None] != [home]:
+            yield "the writer does not run on the pinned node alone"
+        for name, pin in self.pins.items():
+            state = pin.replication
+            if state is None or state.is_held or state.problem:
+                yield f"it is held or has a problem: {state and state.problem}"
+                continue
+            if state.is_pooled != (world.copies > 1) or len(state.holders) != world.copies - 1:
+                yield f"it has {len(state.holders) + 1} of {world.copies} copies"
+            is_armed = world.loss_max_s and world.copies > 1
+            leases = [
+                x.is_acquired and not x.is_revoked and len(x.witnesses) > 1 for x in state.leases
+            ]
+            if leases != ([True] if is_armed else []):
+                yield "it lacks one acquired lease with several witnesses, or has a needless one"
+            for node in world.nodes.values():
+                yield from self._list_unsettled_on(node, name, pin)
+
+    def _list_unsettled_on(self, node: SimNode, name: str, pin: VolumePin) -> Iterator[str]:
+        snapshots, holders = node.pool.snapshots[name].values(), pin.replication.holders
+        is_home, is_holder = node is self.home, node.node_id in holders
+        if len(snapshots) > (2 * len(holders) + bool(holders) if is_home else 3 * is_holder):
+            yield f"{node.name} has {len(snapshots)} snapshots"
+        ages_s = [node.now_s() - s.dated_s for s in snapshots if s.lineage == lineage_of(pin)]
+        if is_holder and min(ages_s, default=1e9) > self._world.interval_s + 10.0:
+            yield f"{node.name} has no recent replica"
+        if not is_home and name in node.pool.volumes:
+            yield f"{node.name} has a replaced copy"
+        if len(node.keeper.report(0.0)) > len(self.pins):
+            yield f"{node.name} has obsolete leases"
