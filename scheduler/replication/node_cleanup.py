@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from dray.cluster.replication import ReplicaAction, ReplicaCommand
+from dray.cluster.replication import PoolVolume, ReplicaAction, ReplicaCommand
 from dray.errors import DrayError
 from dray.names import NodeId
 from dray.scheduler.replication.core.cleanup import plan_cleanup
@@ -26,9 +26,9 @@ _REMOVED_LINEAGES_MAX: Final = 10_000
 
 @dataclass(slots=True)
 class _NodeState:
-    """The boot number and the roles with which a node was last cleaned up."""
+    """The boot number, roles and promotion count with which a node was last cleaned up."""
 
-    seen: tuple[int, frozenset[tuple[VolumeKey, str]]] | None = None
+    seen: object = None
     due_at_s: float = 0.0
     failures: int = 0
 
@@ -63,25 +63,34 @@ class NodeCleanup:
         report = await term.execute(node_id, ReplicaCommand(ReplicaAction.INSPECT))
         is_done = True
         for stored in report.volumes:
-            commands = plan_cleanup(term.view(), node_id, stored, self._removed_lineages)
-            is_done &= commands is not None
+            if (commands := self._plan(node_id, stored)) == []:
+                continue
+            is_done = False  # a copy that was set aside leaves its snapshots
             try:
-                for command in commands or ():
-                    is_done = False  # a copy that was set aside leaves its snapshots
-                    result = await term.execute(node_id, command)
-                    kept = result.kept_volumes
-                    if command.action is ReplicaAction.CLONE:
-                        kept = (command.volumes[0].spec.key, *kept)
-                    await term.emit(describe_kept(term.view(), stored.project, node_id, kept))
+                if commands:
+                    await self._retire(node_id, stored)
             except DrayError as error:
                 term.environment.log.info("copy not retired", volume=stored.name, error=str(error))
         if is_done:
             state.failures, state.due_at_s = 0, term.clock.monotonic_s() + POLL_INTERVAL_S
 
-    def _describe(
-        self, view: ClusterView, node_id: NodeId
-    ) -> tuple[int, frozenset[tuple[VolumeKey, str]]]:
-        return view.boot_number_of(node_id), self._roles.get(node_id, frozenset())
+    def _plan(self, node_id: NodeId, stored: PoolVolume) -> list[ReplicaCommand] | None:
+        return plan_cleanup(self._term.view(), node_id, stored, self._removed_lineages)
+
+    async def _retire(self, node_id: NodeId, stored: PoolVolume) -> None:
+        """Plan again and execute, once no promotion can make this copy the current one."""
+        term = self._term
+        async with term.copy_locks[node_id, stored.project]:
+            await term.confirm_pin(VolumeKey(stored.project, stored.name))
+            for command in self._plan(node_id, stored) or ():
+                kept = (await term.execute(node_id, command)).kept_volumes
+                if command.action is ReplicaAction.CLONE:
+                    kept = (command.volumes[0].spec.key, *kept)
+                await term.emit(describe_kept(term.view(), stored.project, node_id, kept))
+
+    def _describe(self, view: ClusterView, node_id: NodeId) -> object:
+        roles = self._roles.get(node_id, frozenset())
+        return view.boot_number_of(node_id), roles, self._term.promotion_counts[node_id]
 
     def _read_pins(self, snapshot: Snapshot) -> None:
         """Note each node's roles, and the volumes that were removed since the last call."""

@@ -315,20 +315,17 @@ class Operations:
         term, node_id, snapshot_id = self.term, takeover.node_id, takeover.snapshot.snapshot_id
         volumes = tuple(v.for_node for v in promotion.promote_volumes(term.view(), group, takeover))
         clone = ReplicaCommand(ReplicaAction.CLONE, volumes, snapshot_id, suffix="diverged")
-        report = await term.execute(node_id, clone)
 
         def build(view: ClusterView, now: VolumeGroup) -> Change:
             kept = promotion.describe_kept(view, now.key.project, node_id, report.kept_volumes)
             return promotion.promote_volumes(view, now, takeover), [*describe(view, now), *kept]
 
-        try:
-            await term.commit(group, build)
-        except FailedPrecondition:
-            pins = term.view().snapshot.volume_pins
-            if all(v.key in pins and pins[v.key].node_id != node_id for v in group.volumes):
-                with contextlib.suppress(DrayError):  # otherwise it is listed as a stale copy
-                    await term.execute(node_id, replace(clone, action=ReplicaAction.DEMOTE))
-            raise
+        async with term.copy_locks[node_id, group.key.project]:
+            try:
+                report = await term.execute(node_id, clone)
+                await term.commit(group, build)
+            finally:
+                term.promotion_counts[node_id] += 1  # the clean-up removes an abandoned clone
 
 
 def _identify(group: VolumeGroup) -> tuple[VolumeKey, str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Final
@@ -21,7 +22,7 @@ from dray.scheduler.replication.core.nodes import ClusterView
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.replication_records import VolumeReplication
-from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.interface import Compare, Put
 
 __all__ = ["Change", "Term"]
@@ -35,13 +36,20 @@ Change = tuple[Sequence[GroupVolume], Sequence[EventDraft]]
 
 
 class Term:
-    """One leader term."""
+    """One leader term.
+
+    Attributes:
+        copy_locks: By node and project; held while a promotion or a clean-up changes its copies.
+        promotion_counts: The promotions that were attempted on each node.
+    """
 
     def __init__(self, environment: ApiEnvironment, fence: Compare, epoch: Epoch) -> None:
         """Begin a term; `fence` holds while it lasts."""
         self.environment = environment
         self.clock = environment.clock
         self.epoch_number = (epoch.generation << 48) + epoch.create_revision  # in the same order
+        self.copy_locks: defaultdict[tuple[NodeId, str], asyncio.Lock] = defaultdict(asyncio.Lock)
+        self.promotion_counts: Counter[NodeId] = Counter()
         self._fence = fence
         self._write_lock = asyncio.Lock()
         self._groups: list[VolumeGroup] = []
@@ -112,6 +120,19 @@ class Term:
             volumes, events = build(view, self.refresh(view, group))
             pins = [v.pin for v in volumes if v.pin != view.snapshot.volume_pins.get(v.key)]
             return [Put(volume_key(pin.project, pin.volume), encode(pin)) for pin in pins], events
+
+        await self._commit(build_puts)
+
+    async def confirm_pin(self, key: VolumeKey) -> None:
+        """Rewrite a pin as it is: the mirror then has it, and no ambiguous write can still land.
+
+        Raises:
+            DrayError: The mirror may be outdated, or another scheduler leads.
+        """
+
+        def build_puts(view: ClusterView) -> tuple[list[Put], Sequence[EventDraft]]:
+            pin = view.snapshot.volume_pins.get(key)
+            return [Put(volume_key(key.project, key.volume), encode(pin))] if pin else [], ()
 
         await self._commit(build_puts)
 
