@@ -14,6 +14,7 @@ from dray.cluster.replication import (
 from dray.model import VolumeSpec
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile.data.copies import stale_copy_on
+from dray.scheduler.replication.core.groups import lineage_of
 from dray.scheduler.replication.core.nodes import ClusterView
 from dray.scheduler.replication.core.snapshots import find_only_remnant
 from dray.scheduler.store.core.records import VolumePin
@@ -44,11 +45,27 @@ def plan_cleanup(
             for snapshot in stored.snapshots[-1:]
         )
         return [_remove_snapshots(stored)] if is_removed and not stored.is_writable else []
-    commands = [] if pin.node_id == node_id else list(_retire(view, pin, node_id, stored))
+    if pin.node_id == node_id:
+        return []
+    if _is_abandoned_clone(view, pin, node_id, stored):
+        volumes, newest_id = (_name_for_node(stored),), stored.snapshots[-1].snapshot_id
+        return [ReplicaCommand(ReplicaAction.DEMOTE, volumes, newest_id, suffix="unused")]
+    commands = list(_retire(view, pin, node_id, stored))
     is_present = (
         view.is_connected(pin.node_id) and pin.volume in view.observed.nodes[pin.node_id].volumes
     )
     return commands if is_present or not commands else None
+
+
+def _is_abandoned_clone(
+    view: ClusterView, pin: VolumePin, node_id: NodeId, stored: PoolVolume
+) -> bool:
+    """Return whether a replica was made writable for a promotion that was never committed."""
+    if not stored.is_writable or not stored.snapshots or pin.replication is None:
+        return False
+    lineages = {lineage_of(pin), *(item.lineage for item in pin.replication.promotions)}
+    is_replica = stored.snapshots[-1].lineage in lineages
+    return is_replica and stale_copy_on(view.snapshot, pin, node_id) is None
 
 
 def _retire(
