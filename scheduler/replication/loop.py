@@ -107,7 +107,9 @@ class ReplicationLoop:
             if events or changed != list(group.volumes):
                 build = partial(self._plan_state, load=load)
                 self._start("state", group.key, partial(self._term.commit, group, build))
-            if not self.operations.activity_of(group):
+            # A hold that nothing claims is released first; a new claim would keep it.
+            is_held = any(volume.pin.is_held for volume in group.volumes)
+            if not is_held and not self.operations.activity_of(group):
                 self._start_operation(view, group)
         self._start_rounds(view, groups)
 
