@@ -35,7 +35,8 @@ POLL_INTERVAL_S: Final = 0.5
 IDLE_POLL_INTERVAL_S: Final = 2.0  # while the cluster has no replicated volume
 RECONNECT_GRACE_S: Final = 5.0  # of a term: until then, a silent witness or holder is not replaced
 RETRY_INTERVAL_S: Final = 5.0
-RETRY_AFTER_STOP_S: Final = 3_600.0  # of an operation that failed after it had stopped services
+RETRY_AFTER_STOP_MIN_S: Final = 60.0  # of an operation that failed after it had stopped services
+RETRY_AFTER_STOP_MAX_S: Final = 3_600.0
 REFUSALS_UNTIL_REPLACED: Final = 4
 # Of each kind at once; they bound the leader's relays, and those of one node.
 _RUNNING_MAX: Final = {"round": 24, "leases": 16, "clean-up": 4, "state": 16, "operation": 32}
@@ -237,7 +238,8 @@ class ReplicationLoop:
         health = self.operations.health_of(group)
         pin = self._term.view().snapshot.volume_pins.get(group.key)
         if pin is not None and pin.is_held:
-            delay_s = RETRY_AFTER_STOP_S
+            delay_s = max(RETRY_AFTER_STOP_MIN_S, 2 * health.delay_after_stop_s)
+            delay_s = health.delay_after_stop_s = min(delay_s, RETRY_AFTER_STOP_MAX_S)
         health.operation_problem = problem
         health.operation_due_at_s = self._clock.monotonic_s() + delay_s
 

@@ -64,6 +64,7 @@ class GroupHealth:
         operation: The conversion, move or failover that was last tried; empty: none is due.
         operation_problem: Why it did not happen.
         operation_due_at_s: When the next one may be tried.
+        delay_after_stop_s: The last back-off of one that failed after stopping the services.
         unarmed_since_s: Since when it lacks the lease that a failover needs; None: it does not.
         lease_error: Why its node did not accept its leases.
     """
@@ -72,6 +73,7 @@ class GroupHealth:
     operation: str = ""
     operation_problem: str = ""
     operation_due_at_s: float = 0.0
+    delay_after_stop_s: float = 0.0
     unarmed_since_s: float | None = None
     lease_error: str = ""
 
