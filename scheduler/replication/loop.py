@@ -147,7 +147,8 @@ class ReplicationLoop:
         is_revoked = any(lease.is_revoked for v in group.volumes for lease in v.state.leases)
         if is_settled or (is_revoked and view.is_connected(group.node_id)):
             unreachable = self._lease_sync.list_unreachable(group.node_id)
-            witnesses = leases.choose_witnesses(view, group, holders, unreachable)
+            refusing = list(filter(self._lease_sync.error_of, unreachable))
+            witnesses = leases.choose_witnesses(view, group, holders, unreachable, refusing)
         if group.loss_max_s and not all(leases.is_armed(v.state.leases) for v in group.volumes):
             health.unarmed_since_s = health.unarmed_since_s or now_s
         else:

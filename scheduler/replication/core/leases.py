@@ -54,6 +54,7 @@ def choose_witnesses(
     group: VolumeGroup,
     holders: Collection[NodeId],
     unreachable: Collection[NodeId],
+    refusing: Collection[NodeId],
 ) -> tuple[NodeId, ...]:
     """Return the witnesses that a group should have; none if nothing would fail it over.
 
@@ -64,6 +65,7 @@ def choose_witnesses(
         group: The group.
         holders: Its holders, which are preferred: a failover needs one anyway.
         unreachable: Nodes that its renewals do not reach.
+        refusing: Nodes that did not accept their leases, and so could not revoke one.
     """
     nodes = view.snapshot.nodes
     managers = {node_id for node_id, record in nodes.items() if record.is_manager}
@@ -88,7 +90,11 @@ def choose_witnesses(
         and node not in unreachable
         and view.is_connected(node)
     )
-    return tuple(sorted((*kept, *(candidate[-1] for candidate in candidates[:missing]))))
+    chosen = [*kept, *(candidate[-1] for candidate in candidates[:missing])]
+    if len(chosen) % 2:  # one more does not raise the quorum, and counts as soon as it is reached
+        spare = (node for node in present if node not in chosen and node not in refusing)
+        chosen += list(filter(view.is_connected, spare))[:1]
+    return tuple(sorted(chosen))
 
 
 def with_witnesses(
