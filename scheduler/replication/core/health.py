@@ -135,7 +135,10 @@ def _list_failover_problems(
     elif health.unarmed_since_s is not None and now_s - health.unarmed_since_s > GRACE_S:
         cause = f"{view.name_of(group.node_id)} reaches no witness on UDP port {LEASE_PORT}"
         yield f"{prefix}: {health.lease_error or cause}"
-    elif health.synced and now_s - max(taken) + WRITE_LEASE_S > group.loss_max_s + GRACE_S:
+    elif (
+        health.synced
+        and now_s - max(taken, default=now_s) + WRITE_LEASE_S > group.loss_max_s + GRACE_S
+    ):
         yield f"{prefix}: sending a snapshot takes longer than volume_loss allows"
 
 
