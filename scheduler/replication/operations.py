@@ -115,6 +115,7 @@ class Operations:
             _refuse_if_busy(view, now)
             return [item.with_state(replace(item.state, is_held=True)) for item in now.volumes], ()
 
+        began_s = term.clock.monotonic_s()
         await term.commit(group, build)
         graces = (spec.task.container.stop_grace_s for spec in group.services.values())
         deadline_s = term.clock.monotonic_s() + 2 * max(graces, default=0.0) + STOP_MARGIN_S
@@ -122,6 +123,13 @@ class Operations:
             if term.clock.monotonic_s() > deadline_s or view.is_lost(group.node_id):
                 raise DeadlineExceeded(f"the services of {group.display_name} have not stopped")
             await term.clock.sleep(_POLL_INTERVAL_S)
+        # The planner forgets the tasks of a node that is down, although they may still run.
+        steady_s, elapsed_s = (
+            view.seconds_in_condition(group.node_id),
+            term.clock.monotonic_s() - began_s,
+        )
+        if view.is_lost(group.node_id) or steady_s + _POLL_INTERVAL_S < elapsed_s:
+            raise Unavailable(f"{view.name_of(group.node_id)} lost its connection meanwhile")
 
     # ---- conversion
 
