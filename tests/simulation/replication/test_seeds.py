@@ -1,0 +1,128 @@
+"""Replication keeps its promises under seeded faults, and the checks notice a broken rule."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from dray.scheduler.replication import operations
+from dray.scheduler.replication.core import leases, promotion
+from tests.simulation.replication import faults
+from tests.simulation.replication.pool import Pool
+from tests.simulation.replication.world import World, run_story
+
+SEEDS = 27
+
+
+@pytest.mark.parametrize("number", [*range(SEEDS), 37, 68, 93])
+def test_no_seed_has_a_violation(number: int) -> None:
+    """One writer, a bounded loss, no destroyed writes; afterwards everything is repaired."""
+    print(f"replay: python -m benchmarks.replication_seeds --seeds 1 --first {number} --history")
+    assert faults.run_seed(number).checker.violations == []
+
+
+def test_the_same_seed_is_the_same_run() -> None:
+    """Otherwise a failing seed could not be replayed."""
+    assert faults.run_seed(3).format_history() == faults.run_seed(3).format_history()
+
+
+async def start(world: World) -> None:
+    """Start three nodes with automatic failover."""
+    world.node_count, world.copies, world.loss_max_s, world.drift = 3, 2, 30.0, 0.0
+    await world.start()
+
+
+async def isolate_writer(world: World) -> None:
+    """The writer's node is cut off, and returns after the failover."""
+    await start(world)
+    await faults.isolate(world, world.checker.home, 25.0)
+    await world.settle()
+
+
+async def lose_writer_with_old_replica(world: World) -> None:
+    """The writer's node fails after a minute without snapshots."""
+    await start(world)
+    await faults.fill_pool(world, world.checker.home, 60.0)
+    await faults.cut_power(world, world.checker.home, 25.0)
+
+
+async def drain_writer(world: World) -> None:
+    """The writer's node is drained."""
+    await start(world)
+    await faults.drain(world, world.checker.home, 25.0)
+
+
+async def lose_witnesses_in_turn(world: World) -> None:
+    """One witness is unreachable for a while; later the other one fails."""
+    await start(world)
+    world.checker.may_writer_stop = False
+    _, second, third = world.nodes.values()
+    await faults.block_port(world, second, 35.0)
+    await asyncio.sleep(3.0)
+    await faults.cut_power(world, third, 25.0)
+
+
+async def lose_node_during_move(world: World) -> None:
+    """The node fails while its volumes are held, and the first attempts find no usable replica."""
+    await start(world)
+    home, *others = world.nodes.values()
+    world.set_drained(home, is_drained=True)
+    while not world.checker.pins[world.volume_names[0]].is_held:
+        await asyncio.sleep(0.05)
+    home.power_off()
+    world.stop_leader(world.leaders[-1])
+    await asyncio.sleep(12.0)
+    world.elect()
+    await asyncio.gather(*(faults.drain(world, node, 10.0) for node in others))
+    await faults.wait_for_takeover(world, faults.FAILOVER_TIMEOUT_S)
+
+
+async def lose_replica(world: World) -> None:
+    """The holder's snapshots disappear between two rounds."""
+    await start(world)
+    world.transfer_s = 1.0
+    for node in list(world.nodes.values())[1:]:
+        node.pool.snapshots.clear()
+    await world.settle()
+
+
+@pytest.mark.parametrize(
+    "story",
+    [
+        *(isolate_writer, lose_writer_with_old_replica, drain_writer),
+        *(lose_witnesses_in_turn, lose_node_during_move, lose_replica),
+    ],
+)
+def test_a_story_has_no_violation(story) -> None:
+    """These are too rare among the seeds, or are the baseline of `test_the_checks_bite`."""
+    assert run_story(1, story).checker.violations == []
+
+
+@pytest.mark.parametrize(
+    ("story", "owner", "name", "broken", "kind"),
+    [
+        (isolate_writer, leases, "measure_stopped_s", lambda *_: 0.0, "two writers"),
+        (lose_writer_with_old_replica, promotion, "explain_excess_loss", lambda *_: "", "loss"),
+        (drain_writer, operations, "list_group_tasks", lambda *_: [], "two writers"),
+        (
+            isolate_writer,
+            Pool,
+            "_set_aside",
+            lambda s, n, *_: [s.volumes.pop(n, 0)][:0],
+            "destroyed",
+        ),
+        (
+            lose_witnesses_in_turn,
+            leases,
+            "choose_witnesses",
+            lambda v, *_: (max(v.snapshot.nodes),),
+            "timeout",
+        ),
+    ],
+)
+def test_the_checks_bite(monkeypatch, story, owner, name, broken, kind) -> None:
+    """Each broken rule is reported as a violation of its kind."""
+    monkeypatch.setattr(owner, name, broken)
+    monkeypatch.setattr("tests.simulation.replication.world.SETTLE_TIMEOUT_S", 60.0)
+    assert run_story(1, story).checker.violations[0].startswith(kind)
