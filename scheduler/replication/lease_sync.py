@@ -99,7 +99,7 @@ class LeaseSync:
         """Return the reports of a group's witnesses; with `revoke`, after asking for that."""
         leases = [lease for volume in group.volumes for lease in volume.state.leases]
         to_revoke = tuple(lease.lease_id for lease in leases if revoke)
-        witnesses = {node_id for lease in leases for node_id in lease.witnesses}
+        witnesses = sorted({node_id for lease in leases for node_id in lease.witnesses})
         reports: dict[NodeId, dict[str, LeaseState]] = {}
 
         async def ask(node_id: NodeId) -> None:
