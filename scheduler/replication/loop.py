@@ -117,10 +117,9 @@ class ReplicationLoop:
     def _poll_nodes(self, view: ClusterView) -> None:
         """Visit the nodes that may have leases or replicas, also from before this term."""
         pins = view.snapshot.volume_pins.values()
-        stale = {copy.node_id for pin in pins if pin.replication for copy in pin.stale_copies}
-        node_ids = list(
-            filter(view.is_connected, view.snapshot.nodes if self._has_seen_groups else stale)
-        )
+        if not self._has_seen_groups and not any(pin.replication for pin in pins):
+            return
+        node_ids = list(filter(view.is_connected, view.snapshot.nodes))
         for node_id in self._lease_sync.list_due_nodes(view, node_ids):
             self._start("leases", node_id, partial(self._lease_sync.sync, node_id))
         for node_id in self._cleanup.list_due_nodes(view, node_ids):

@@ -54,12 +54,13 @@ async def drain_writer(world: World) -> None:
 
 
 async def lose_witnesses_in_turn(world: World) -> None:
-    """One witness is unreachable for a while; later the other one fails."""
+    """One witness is unreachable for a while; later the other one fails with the leader."""
     await start(world)
     world.checker.may_writer_stop = False
     _, second, third = world.nodes.values()
     await faults.block_port(world, second, 35.0)
     await asyncio.sleep(3.0)
+    world.stop_leader(world.leaders[-1])
     await faults.cut_power(world, third, 25.0)
 
 
@@ -71,10 +72,7 @@ async def lose_node_during_move(world: World) -> None:
     while not world.checker.pins[world.volume_names[0]].is_held:
         await asyncio.sleep(0.05)
     home.power_off()
-    world.stop_leader(world.leaders[-1])
-    await asyncio.sleep(12.0)
-    world.elect()
-    await asyncio.gather(*(faults.drain(world, node, 10.0) for node in others))
+    await asyncio.gather(*(faults.drain(world, node, 20.0) for node in others))
     await faults.wait_for_takeover(world, faults.FAILOVER_TIMEOUT_S)
 
 
@@ -87,11 +85,24 @@ async def lose_replica(world: World) -> None:
     await world.settle()
 
 
+async def convert_back_without_holder(world: World) -> None:
+    """The holder misses the end of the replication, and returns in a later term."""
+    await start(world)
+    holder = world.nodes[world.checker.pins[world.volume_names[0]].replication.holders[0]]
+    holder.power_off()
+    world.copies = 1
+    world.deploy()
+    await asyncio.sleep(15.0)
+    await faults.change_leader(world, holder, 1.0)
+    holder.power_on()
+    await world.settle()
+
+
 @pytest.mark.parametrize(
     "story",
     [
         *(isolate_writer, lose_writer_with_old_replica, drain_writer),
-        *(lose_witnesses_in_turn, lose_node_during_move, lose_replica),
+        *(lose_witnesses_in_turn, lose_node_during_move, lose_replica, convert_back_without_holder),
     ],
 )
 def test_a_story_has_no_violation(story) -> None:
