@@ -224,7 +224,7 @@ class ReplicationLoop:
                 health.operation, health.operation_problem = "", ""
             return
         if activity != health.operation or self._clock.monotonic_s() >= health.operation_due_at_s:
-            health.operation = activity
+            health.operation, health.operation_due_at_s = activity, 0.0
             self._start("operation", group.key, partial(self._run_operation, group, activity, work))
 
     async def _run_operation(
