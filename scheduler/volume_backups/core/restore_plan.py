@@ -31,6 +31,8 @@ from dray.scheduler.planning.reconcile.data.copies import (
     pin_volume_to_node,
     stale_copy_on,
 )
+from dray.scheduler.planning.reconcile.data.volumes import volume_name_for_slot
+from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.volume_backups.core.volumes import PolicyVolume, require_pin, strip_slot_suffix
 from dray.templates.swarm import could_expand_to, has_placeholders
@@ -91,11 +93,65 @@ def _is_written_by_project(snapshot: Snapshot, project: str, path: str) -> bool:
 
 def refuse_if_in_use(snapshot: Snapshot, nodes: NodeObservations, key: VolumeKey) -> None:
     """Raise `FailedPrecondition` if a task on a node that is not lost may write to a volume."""
-    users = services_mounting(snapshot, key)
+    users, owners = services_mounting(snapshot, key), _find_owner_slots(snapshot, key)
+    pin = snapshot.volume_pins.get(key)
     for node_id, assignment in snapshot.assignments.items() if users else ():
+        if is_node_lost(snapshot, nodes, node_id):
+            continue
+        # Replicas on one node may see the same directory, whichever of them it is pinned for.
+        is_visible = pin is not None and pin.node_id == node_id and key.volume.startswith("/")
         for task in assignment.tasks:
-            if task.slot.service_key in users and not is_node_lost(snapshot, nodes, node_id):
+            is_owner = not owners or task.slot.slot in owners
+            if task.slot.service_key in users and (is_owner or is_visible):
                 raise volume_in_use_error(task.slot.service_key)
+
+
+def _list_mount_sources(snapshot: Snapshot, key: VolumeKey) -> list[tuple[ServiceKey, str]]:
+    """Return the services that mount a volume, each with its name for it before expansion."""
+    record = snapshot.projects.get(key.project)
+    names = {spec.key: spec.name for spec in record.spec.volumes} if record else {}
+    return [
+        (service, source)
+        for service in services_mounting(snapshot, key)
+        for mount in snapshot.services[service].spec.task.container.mounts
+        if could_expand_to(
+            source := names.get(mount.source, mount.source), strip_slot_suffix(key.volume)
+        )
+    ]
+
+
+def _find_owner_slots(snapshot: Snapshot, key: VolumeKey) -> frozenset[int]:
+    """Return the slots whose own data a volume is; empty: it is shared, or that is unknown."""
+    name = strip_slot_suffix(key.volume)
+    if name != key.volume:
+        return frozenset({int(key.volume.rpartition("/")[2])})
+    if _list_sibling_directories(snapshot, key):
+        return frozenset({1})  # the first replica's directory has no suffix
+    sources = _list_mount_sources(snapshot, key)
+    if {service for service, _ in sources} != services_mounting(snapshot, key) or not all(
+        has_placeholders(source) for _, source in sources
+    ):
+        return frozenset()
+    # A stopped service has no replicas, so the name's numbers are candidates too.
+    numbers = {1, *map(int, re.findall(r"[0-9]{1,6}", name))}
+    return frozenset(
+        slot
+        for service, source in sources
+        for spec in (snapshot.services[service].spec,)
+        for slot in numbers.union(range(1, spec.mode.replicas + 1))
+        if volume_name_for_slot(source, service, spec, slot) == name
+    )
+
+
+def _list_sibling_directories(snapshot: Snapshot, key: VolumeKey) -> list[VolumePin]:
+    """Return the pins of the same path for other replicas, which each have it on their node."""
+    return [
+        pin
+        for other, pin in snapshot.volume_pins.items()
+        if other != key
+        and other.project == key.project
+        and strip_slot_suffix(other.volume) == strip_slot_suffix(key.volume)
+    ]
 
 
 def choose_restore_node(
@@ -109,18 +165,28 @@ def choose_restore_node(
         DrayError: The volume's services could not run there, or on any node.
     """
     services, keys = _find_related(snapshot, volume.key)
+    occupied = {
+        pin.node_id for pin in _list_sibling_directories(snapshot, volume.key) if not pin.is_removed
+    }
     if requested:
         node = find_node(snapshot, requested)
+        if node.node_id in occupied:
+            raise FailedPrecondition(
+                f"{volume.name_on_node} on {node.name} has the data of another replica",
+                hint="choose another node",
+            )
         check_placement(snapshot, services, node, nodes, action="restore")
         return node
     pins = [snapshot.volume_pins[key] for key in keys if key in snapshot.volume_pins]
     for pin in pins:
-        if not (pin.is_removed or pin.export or is_node_lost(snapshot, nodes, pin.node_id)):
+        is_usable = not (pin.is_removed or pin.export or pin.node_id in occupied)
+        if is_usable and not is_node_lost(snapshot, nodes, pin.node_id):
             return snapshot.nodes[pin.node_id]
     candidates = [
         node
         for node_id, node in snapshot.nodes.items()
         if node.availability is Availability.ACTIVE
+        and node_id not in occupied
         and (observed := nodes.get(node_id)) is not None
         and observed.condition is NodeCondition.READY
         and not observed.faults
@@ -132,10 +198,20 @@ def choose_restore_node(
             hint="see `dray node ls`, and check their placement constraints",
         )
 
-    def rank(node: NodeRecord) -> tuple[bool, int, str]:
+    # `max_replicas_per_node` may keep a replica off the nodes of the others.
+    replica_nodes = {
+        pin.node_id
+        for key, pin in snapshot.volume_pins.items()
+        if key.project == volume.key.project
+        and key not in keys
+        and services & services_mounting(snapshot, key)
+    }
+
+    def rank(node: NodeRecord) -> tuple[bool, bool, int, str]:
         assignment = snapshot.assignments.get(node.node_id)
         has_stale_copy = any(stale_copy_on(snapshot, pin, node.node_id) for pin in pins)
-        return has_stale_copy, len(assignment.tasks) if assignment else 0, node.name
+        task_count = len(assignment.tasks) if assignment else 0
+        return node.node_id in replica_nodes, has_stale_copy, task_count, node.name
 
     return min(candidates, key=rank)
 
@@ -149,27 +225,16 @@ def _find_related(
         for other in (key, *snapshot.volume_pins)
         if other.project == key.project
     }
-    keys = [key]
+    keys, owners = [key], _find_owner_slots(snapshot, key)
     for member in keys:  # it grows
         keys += [
             other
             for other in sorted(users)
             if other not in keys
             and users[other] & users[member]
-            and not _is_sibling_slot(snapshot, key, other)
+            and not (owners and owners.isdisjoint(_find_owner_slots(snapshot, other) or owners))
         ]
     return frozenset(service for member in keys for service in users[member]), keys
-
-
-def _is_sibling_slot(snapshot: Snapshot, one: VolumeKey, other: VolumeKey) -> bool:
-    """Return whether two volumes are the same mount of different replicas."""
-    record = snapshot.projects.get(one.project)
-    templates = [spec.name for spec in record.spec.volumes] if record else []
-    return any(
-        could_expand_to(name, strip_slot_suffix(one.volume))
-        and could_expand_to(name, strip_slot_suffix(other.volume))
-        for name in (*templates, strip_slot_suffix(one.volume))
-    )
 
 
 def _can_run(
