@@ -151,7 +151,7 @@ async def test_the_volumes_of_a_lost_node_are_restored_on_one_suitable_node():
             [plan] = await drain(root.restore_volume("shop", name, LATEST, Write(dry_run=True)))
             assert (plan.node, plan.previous_node, plan.is_previous_node_lost) == ("n4", "n2", True)
         last = (await drain(root.restore_volume("shop", "data", LATEST, node="n1")))[-1]
-        assert "shop/wal is still lost" in last.header.warnings[0]
+        assert "lost with n2: `dray volume restore shop/wal --at latest`" in last.header.warnings[0]
         assert (await drain(root.restore_volume("shop", "wal", LATEST)))[0].node == "n1"
         pin = made.first.mirror.snapshot.volume_pins[DATA]
         assert (pin.node_id, pin.is_made, pin.stale_copies[0].node_id) == (

@@ -89,7 +89,10 @@ def lost_volume_warnings(
     )
     for pin in islice(waiting, _LISTED_VOLUMES_MAX):
         label, node = volume_display_name(snapshot, pin), pinned_node_name(snapshot, pin)
-        yield f"volume {label} is still lost with {node}: `dray volume recover {label}`"
+        status = snapshot.backup_statuses.get(VolumeKey(project, pin.volume))
+        has_backup = status is not None and status.backups.succeeded_unix_s
+        command = f"restore {label} --at latest" if has_backup else f"recover {label}"
+        yield f"volume {label} is still lost with {node}: `dray volume {command}`"
 
 
 def _volume_pins_of(snapshot: Snapshot, project: str) -> list[VolumePin]:

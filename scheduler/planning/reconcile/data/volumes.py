@@ -549,7 +549,11 @@ def _unavailable_volume_notes(
                     if other
                     else f"; it starts empty if the node stays down for {VOLUME_LOSS_GRACE_S:.0f} s"
                 )
-            yield StatusNote(subject, f"{message}. Options: {RECOVER_COMMAND} {label}")
+            options = f"{RECOVER_COMMAND} {label}"
+            status = context.snapshot.backup_statuses.get(VolumeKey(pin.project, pin.volume))
+            if status is not None and status.backups.succeeded_unix_s and not replication.holders:
+                options = f"dray volume restore {label} --at latest, or {options} to start empty"
+            yield StatusNote(subject, f"{message}. Options: {options}")
         elif context.is_drained(pin.node_id) and replication.is_pooled:
             if replication.problem:  # otherwise it is about to move
                 label = volume_display_name(context.snapshot, pin)

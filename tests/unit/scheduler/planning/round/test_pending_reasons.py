@@ -21,8 +21,10 @@ from dray.scheduler.nodes.core.observations import ConditionChange
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
 from dray.scheduler.planning.round.events import node_condition_events, pending_reasons_and_events
 from dray.scheduler.planning.round.plan import plan_round
+from dray.scheduler.store.core.backup_records import BackupStatus
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.views import RunHistory
 from tests.builders import EPOCH, GIB, a_container, a_group, a_record, a_service, node_id
 from tests.unit.scheduler.planning.round.test_plan import Leader, asking
 
@@ -135,6 +137,19 @@ def test_a_task_whose_volume_is_on_a_lost_node_names_the_recovery_command() -> N
     assert pending_reason(leader, n2=DOWN) == (
         "db needs volume shop/shop_pgdata, which is on n2 (down). "
         "Options: dray volume recover shop/shop_pgdata"
+    )
+
+
+def test_a_lost_volume_with_a_backup_names_the_restore_first() -> None:
+    """The recovery command would start the database empty."""
+    leader = Leader(2, CAPACITY)
+    leader.ask(database(leader, 2))
+    status = BackupStatus("shop", "shop_pgdata", "s3://bucket", backups=RunHistory(5.0))
+    statuses = {VolumeKey("shop", status.volume): status}
+    leader.snapshot = replace(leader.snapshot, backup_statuses=statuses)
+    assert pending_reason(leader, n2=DOWN).endswith(
+        "Options: dray volume restore shop/shop_pgdata --at latest, "
+        "or dray volume recover shop/shop_pgdata to start empty"
     )
 
 
