@@ -7,7 +7,8 @@ import contextlib
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
 
-from dray.errors import FailedPrecondition
+from dray.errors import DrayError, FailedPrecondition
+from dray.restic.failures import Failure, has_failure
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.volume_backups.core.volumes import PolicyVolume
 from dray.views import TransferProgress
@@ -29,6 +30,7 @@ class Activity:
         users_by_target: The number of operations on each target, apart from expiry.
         expiry_tasks: The running expiries, by target. restic needs the repository to itself.
         changed_targets: Targets that got a backup after their last expiry began.
+        full_targets: Targets on which a backup ran out of space since they were last pruned.
     """
 
     def __init__(self) -> None:
@@ -37,6 +39,13 @@ class Activity:
         self.users_by_target: Counter[str] = Counter()
         self.expiry_tasks: dict[str, asyncio.Task[None]] = {}
         self.changed_targets: set[str] = set()
+        self.full_targets: set[str] = set()
+
+    def note_failure(self, target: str, error: DrayError) -> None:
+        """Request an expiry if a backup has filled its target; its partial upload stays there."""
+        if has_failure(error, Failure.TARGET_FULL):
+            self.changed_targets.add(target)
+            self.full_targets.add(target)
 
     @contextlib.asynccontextmanager
     async def claim(

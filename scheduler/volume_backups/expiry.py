@@ -42,7 +42,8 @@ async def expire_backups(operations: BackupOperations, target: BackupTargetRecor
         )
         history = target.expiries
         is_prune_due = abs(started_s - history.succeeded_unix_s) >= PRUNE_INTERVAL_S
-        frees_space = bool(history.failures) or (is_prune_due and bool(expired))
+        is_full = target.name in operations.activity.full_targets
+        frees_space = is_full or bool(history.failures) or (is_prune_due and bool(expired))
         steps = [
             ExpiryJob(tuple(expired[first : first + IDS_PER_JOB_MAX]))
             for first in range(0, len(expired), IDS_PER_JOB_MAX)
@@ -53,4 +54,5 @@ async def expire_backups(operations: BackupOperations, target: BackupTargetRecor
         await operations.results.record_expiry(target, error)
     else:
         if frees_space:
+            operations.activity.full_targets.discard(target.name)
             await operations.results.record_expiry(target, started_s)

@@ -87,6 +87,7 @@ class BackupOperations:
                 if any(member.name_on_node not in saved for member in group):
                     raise PeerMisbehaved(f"node {node.name} reported no backup")
             except DrayError as error:
+                self.activity.note_failure(target.name, error)
                 for member in group:
                     await self.results.record_backup(member, target.spec.url, error)
                 raise

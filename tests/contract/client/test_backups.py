@@ -22,6 +22,8 @@ from dray.model import (
     PlacementConstraint,
     VolumeSpec,
 )
+from dray.restic.failures import Failure, build_error
+from dray.restic.location import LocationKind
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import VolumePin
@@ -215,6 +217,21 @@ async def test_a_failure_is_shown_until_a_backup_succeeds():
         events = (await root.list_events()).events
         reasons = [event.reason for event in events if event.subject == "shop/data"]
         assert sorted(reasons) == ["backup failed", "backup recovered"]
+
+
+async def test_a_full_target_is_pruned_without_a_successful_backup(monkeypatch):
+    """Otherwise the partial upload keeps it full."""
+    monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
+    async with shop() as (_, root, nodes):
+
+        async def fill(job):
+            if job.back_up:
+                raise build_error(Failure.TARGET_FULL, "", job.url, LocationKind.S3)
+
+        nodes.before = fill
+        with pytest.raises(DrayError, match="is full"):
+            await drain(root.back_up_volume("shop", "data"))
+        await nodes.wait_for(lambda: any(j.expire and j.expire.frees_space for _, j in nodes.jobs))
 
 
 async def test_the_schedule_makes_backups_and_expires_old_ones(monkeypatch):
