@@ -25,7 +25,7 @@ from dray.scheduler.store.interface import Compare, Delete, Operation, Put
 from dray.scheduler.volume_backups.activity import VolumeBusy
 from dray.scheduler.volume_backups.cluster_state import ClusterStateBackups
 from dray.scheduler.volume_backups.core.history import is_due
-from dray.scheduler.volume_backups.core.status import find_status
+from dray.scheduler.volume_backups.core.status import find_status, list_missing_target_events
 from dray.scheduler.volume_backups.core.volumes import PolicyVolume, list_policy_volumes
 from dray.scheduler.volume_backups.expiry import expire_backups
 from dray.scheduler.volume_backups.operations import BackupOperations
@@ -71,6 +71,7 @@ class BackupLoop:
         self._started_unix_s: dict[tuple[str, ...], float] = {}
         self._changed_since_s: dict[str, float] = {}
         self._expiry_began_s: dict[str, float] = {}
+        self._warned: set[EventDraft] = set()
 
     async def run(self) -> None:
         """Poll until cancelled."""
@@ -82,11 +83,21 @@ class BackupLoop:
                     await sleep_in_step(self._clock, POLL_INTERVAL_S)
                     with contextlib.suppress(DrayError):  # the mirror resyncs, or the term ends
                         snapshot = operations.environment.mirror.snapshot
+                        await self._warn_of_missing_targets(snapshot)
                         if snapshot.backup_targets or snapshot.backup_statuses:
                             await operations.results.commit(self._list_status_changes)
                             await self._start_due_runs(group)
         finally:
             operations.results.fence = None
+
+    async def _warn_of_missing_targets(self, snapshot: Snapshot) -> None:
+        """Record an event for each policy without a target, once per term."""
+        events = list(list_missing_target_events(snapshot))
+        self._warned.intersection_update(events)
+        new = [event for event in events if event not in self._warned][:_STATUS_WRITES_MAX]
+        if new:
+            await self._operations.results.commit(lambda _: ((), new))
+            self._warned.update(new)
 
     def _list_status_changes(
         self, snapshot: Snapshot

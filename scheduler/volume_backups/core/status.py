@@ -6,7 +6,8 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
-from dray.model import ProjectSpec
+from dray.model import EventKind, EventLevel, ProjectSpec
+from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
 from dray.scheduler.store.core.backup_records import BackupStatus
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
@@ -18,6 +19,7 @@ __all__ = [
     "describe_targets",
     "find_status",
     "list_backup_problems",
+    "list_missing_target_events",
     "list_missing_target_warnings",
 ]
 
@@ -87,6 +89,20 @@ def list_missing_target_warnings(snapshot: Snapshot, project: ProjectSpec) -> It
         if policy.target not in snapshot.backup_targets:
             cause = _describe_missing_target(policy.target)
             yield f"{project.name}/{policy.volume} is not backed up: {cause}"
+
+
+def list_missing_target_events(snapshot: Snapshot) -> Iterator[EventDraft]:
+    """Yield a warning event for each policy that names no existing target."""
+    for project, record in snapshot.projects.items():
+        for policy in record.spec.backups:
+            if policy.target not in snapshot.backup_targets:
+                yield EventDraft(
+                    EventKind.VOLUME,
+                    EventLevel.WARNING,
+                    f"{project}/{policy.volume}",
+                    f"it is not backed up: {_describe_missing_target(policy.target)}",
+                    "backup target missing",
+                )
 
 
 def _describe_missing_target(name: str) -> str:

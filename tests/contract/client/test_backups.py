@@ -234,6 +234,19 @@ async def test_a_full_target_is_pruned_without_a_successful_backup(monkeypatch):
         await nodes.wait_for(lambda: any(j.expire and j.expire.frees_space for _, j in nodes.jobs))
 
 
+async def test_a_removed_target_is_one_warning_for_each_policy(monkeypatch):
+    """No backup is attempted any more, so none fails."""
+    monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
+    async with shop() as (_, root, _):
+        await root.remove_backup_target("s3", force=True)
+        subjects = []
+        async with asyncio.timeout(DEADLINE_S):
+            while not subjects:
+                events = (await root.list_events()).events
+                subjects = [e.subject for e in events if e.reason == "backup target missing"]
+        assert sorted(subjects) == ["shop/data", "shop/wal"]
+
+
 async def test_the_schedule_makes_backups_and_expires_old_ones(monkeypatch):
     """An hourly schedule, with a clock that jumps."""
     monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
