@@ -144,12 +144,19 @@ def volume_display_name(volume: StoredVolume) -> str:
 def find_volumes_by_name(
     name: str, nodes: Mapping[str, StorageAnswer]
 ) -> list[tuple[str, StoredVolume]]:
-    """Return the volumes with this display name or Docker name, each with its node."""
+    """Return the volumes with this display name or Docker name, each with its node.
+
+    Failing that, the Docker name may follow the project's: that names one replica's volume.
+    """
+    volumes = [(node, volume) for node, storage in nodes.items() for volume in storage.volumes]
     return [
         (node, volume)
-        for node, storage in nodes.items()
-        for volume in storage.volumes
+        for node, volume in volumes
         if name in (volume.name, volume_display_name(volume))
+    ] or [
+        (node, volume)
+        for node, volume in volumes
+        if volume.project and name == f"{volume.project}/{volume.name}"
     ]
 
 

@@ -95,7 +95,9 @@ class VolumesView:
         }
         rows = tuple(
             (
-                volume_display_name(placed.volume),
+                f"{placed.protection.project}/{placed.protection.volume}"
+                if placed.protection
+                else volume_display_name(placed.volume),
                 placed.node,
                 "" if placed.volume.size_bytes is None else format_size(placed.volume.size_bytes),
                 format_age(placed.volume.created_unix_s, self.now_s),

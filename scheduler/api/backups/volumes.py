@@ -28,7 +28,11 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.volume_backups.core import catalog, restore_plan
 from dray.scheduler.volume_backups.core.status import describe_protected_volumes
 from dray.scheduler.volume_backups.core.targets import find_target
-from dray.scheduler.volume_backups.core.volumes import PolicyVolume, find_policy_volume
+from dray.scheduler.volume_backups.core.volumes import (
+    PolicyVolume,
+    find_policy_volume,
+    refuse_if_per_replica,
+)
 from dray.scheduler.volume_backups.operations import BackupOperations
 from dray.scheduler.volume_backups.restore import RestorePlan, restore_on_node, save_replaced_data
 from dray.views import (
@@ -192,7 +196,15 @@ class VolumeBackupHandlers:
             TenantPolicy(snapshot, tenant, project).check_volume(volume.key.volume)
         if not is_path:
             NameOwnership(snapshot, project, user).check_volume_write(volume.key.volume)
+        refuse_if_per_replica(snapshot, volume)
         return volume
 
     def _find_target(self, volume: PolicyVolume, name: str) -> BackupTargetRecord:
-        return find_target(self._states.current().snapshot, name or volume.policy.target)
+        snapshot, name = self._states.current().snapshot, name or volume.policy.target
+        if not name and len(snapshot.backup_targets) > 1:
+            raise InvalidRequest(
+                f"{volume.display_name} has no backup policy, and there are several backup targets",
+                hint="check its name in `dray volume ls`, or name one of: "
+                + ", ".join(sorted(snapshot.backup_targets)),
+            )
+        return find_target(snapshot, name)

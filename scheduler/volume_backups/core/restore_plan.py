@@ -55,11 +55,6 @@ def describe_destination(
     refuse_if_unreadable(snapshot, project=project)
     if volume.pin is not None:
         require_pin(volume)
-    if has_placeholders(name):
-        raise InvalidRequest(
-            f"each replica has its own {volume.display_name}",
-            hint="name one as `dray volume backups` lists it",
-        )
     if name.startswith("/"):
         if is_everywhere(name) or not _is_written_by_project(snapshot, project, name):
             raise NotFound(f"no service of {project} writes to a bind mount of {name[:200]}")

@@ -5,9 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from dray.compose.checks.databases import find_database_mounts
-from dray.errors import FailedPrecondition, NotFound
+from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import (
     BackupPolicy,
     MountKind,
@@ -21,7 +22,7 @@ from dray.scheduler.api.core.lookup import services_of
 from dray.scheduler.planning.reconcile.data.volumes import volume_name_for_slot
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from dray.templates.swarm import could_expand_to
+from dray.templates.swarm import could_expand_to, has_placeholders
 
 __all__ = [
     "PolicyVolume",
@@ -31,9 +32,12 @@ __all__ = [
     "find_service_task",
     "group_with",
     "list_policy_volumes",
+    "refuse_if_per_replica",
     "require_pin",
     "strip_slot_suffix",
 ]
+
+_NAMES_SHOWN_MAX: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,6 +137,23 @@ def find_policy_volume(snapshot: Snapshot, project: str, volume: str) -> PolicyV
     pin = snapshot.volume_pins.get(VolumeKey(project, name))
     pin = None if pin is None or pin.is_removed else pin
     return PolicyVolume(VolumeKey(project, name), label, BackupPolicy(label, ""), pin)
+
+
+def refuse_if_per_replica(snapshot: Snapshot, volume: PolicyVolume) -> None:
+    """Raise `InvalidRequest` if a name stands for the volumes of several replicas."""
+    project, template = volume.key.project, volume.name_on_node
+    if has_placeholders(template):
+        names = sorted(
+            f"{project}/{key.volume}"
+            for key in snapshot.volume_pins
+            if key.project == project and could_expand_to(template, key.volume)
+        )
+        raise InvalidRequest(
+            f"each replica has its own {volume.display_name}",
+            hint=f"name one of: {', '.join(names[:_NAMES_SHOWN_MAX])}"
+            if names
+            else f"name one as `dray volume backups {project}` lists it",
+        )
 
 
 def require_pin(volume: PolicyVolume) -> VolumePin:

@@ -7,9 +7,11 @@ from types import SimpleNamespace
 import pytest
 
 from dray.cli.commands import volume
+from dray.cli.storage.core import find_volumes_by_name, list_node_volumes
+from dray.cli.views.storage import VolumesView
 from dray.errors import Unavailable
 from dray.model import NodeCondition
-from dray.views import Node
+from dray.views import Node, ProtectedVolume, StorageAnswer, StoredVolume
 from tests.builders import a_node
 
 
@@ -29,3 +31,13 @@ async def test_a_volume_may_be_on_a_node_that_was_not_asked(condition, reason):
     client = SimpleNamespace(list_nodes=list_nodes)
     with pytest.raises(Unavailable, match=f"did not respond: n1 is skipped: {reason}"):
         await volume._find_volumes(client, None, ["shop/pgdata"], ())
+
+
+def test_the_listed_name_of_a_replicas_volume_finds_it():
+    """All replicas' volumes have the same key, but each has its own backups."""
+    one, two = (StoredVolume(f"data-{slot}", project="shop", key="data") for slot in (1, 2))
+    nodes = {"n1": StorageAnswer(volumes=(one, two))}
+    protected = [ProtectedVolume("shop", v.name, v.name, "n1", "s3", "never") for v in (one, two)]
+    rows = VolumesView(list_node_volumes(nodes, protected=protected), 0.0).table().rows
+    assert [row[0] for row in rows] == ["shop/data-1", "shop/data-2"]
+    assert find_volumes_by_name("shop/data-2", nodes) == [("n1", two)]

@@ -23,6 +23,7 @@ from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.interface import Compare, CompareField, Put
+from dray.templates.swarm import could_expand_to
 from dray.views import MoveVolumeResponse
 
 __all__ = [
@@ -88,8 +89,16 @@ def move_volume(
     record = snapshot.projects.get(project)
     declared = [spec for spec in record.spec.volumes if not spec.external] if record else []
     moved = next((spec for spec in declared if spec.name == volume), None)
+    if moved is None and any(could_expand_to(spec.name, volume) for spec in declared):
+        raise FailedPrecondition(
+            f"{project}/{volume} belongs to one replica, and such a volume cannot be moved",
+            hint="stop its service, back it up with `dray volume backup`, and run "
+            f"`dray volume restore {project}/{volume} --at latest --node {target.name}`",
+        )
     if moved is None:
-        raise NotFound(f"project {project} has no volume {volume}", hint="see `dray volume ls`")
+        raise NotFound(
+            f"project {project} declares no volume {volume}", hint="see `dray volume ls`"
+        )
     NameOwnership(snapshot, project, call.user).check_volume_write(volume)
     if not is_in_engine(moved.driver, moved.driver_opts):
         raise FailedPrecondition(

@@ -7,15 +7,17 @@ from types import SimpleNamespace
 
 import pytest
 
-from dray.errors import FailedPrecondition
+from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import NodeCondition
+from dray.scheduler.api.writes.core.volume_moves import move_volume
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.volume_backups.core import restore_plan
-from dray.scheduler.volume_backups.core.volumes import find_policy_volume
+from dray.scheduler.volume_backups.core.volumes import find_policy_volume, refuse_if_per_replica
 from tests.builders import a_slot, a_snapshot, a_task, node_id
 from tests.unit.dray.compose.test_export import load_project
 from tests.unit.scheduler.api.test_backup_policies import Shop
+from tests.unit.scheduler.api.test_ownership import call_as
 
 VOLUMES = """
 services:
@@ -99,3 +101,17 @@ def test_a_directory_never_replaces_that_of_another_replica():
         choose(snapshot, observe(2), "/srv/db//2", "n1")
     with pytest.raises(FailedPrecondition, match="no ready node"):
         choose(snapshot, observe(2, 3), "/srv/db//2")
+
+
+def test_the_key_of_per_replica_volumes_is_refused_with_their_names():
+    """It names no single volume."""
+    snapshot = deploy(VOLUMES, NODE_BY_VOLUME)
+    refuse_if_per_replica(snapshot, find_policy_volume(snapshot, "shop", "data-2"))
+    with pytest.raises(InvalidRequest, match="name one of: shop/data-1, shop/data-2"):
+        refuse_if_per_replica(snapshot, find_policy_volume(snapshot, "shop", "data"))
+
+
+def test_a_refused_move_names_the_restore():
+    """The volume exists, although the project declares only its template."""
+    with pytest.raises(FailedPrecondition, match="restore shop/data-2 --at latest --node n3"):
+        move_volume(deploy(VOLUMES, NODE_BY_VOLUME), "shop", "data-2", "n3", call_as("root"))
