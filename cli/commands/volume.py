@@ -392,7 +392,11 @@ async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
 
     from dray.cli.connection import open_client
     from dray.cli.console.transfer import TransferDisplay
-    from dray.cli.storage.core import find_volumes_by_name
+    from dray.cli.storage.core import (
+        find_companion_volumes,
+        find_volumes_by_name,
+        volume_display_name,
+    )
     from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.storage.replicas import find_replicated_volume, move_replicated_volume
     from dray.cli.storage.volume_copies import copy_volume, remove_volume_copy
@@ -421,6 +425,8 @@ async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
                 or f"{args.target} has a volume of this name already"
             )
             raise FailedPrecondition(reason, hint="see `dray volume ls`")
+        on_source = (await fetch_inventory(client, [source.node])).storage_by_node.values()
+        left = [other for storage in on_source for other in find_companion_volumes(volume, storage)]
         target = dataclasses.replace(source, node=args.target)
         with TransferDisplay(context, args.volume) as display:
             await copy_volume(client, source, target, display.show)
@@ -432,6 +438,11 @@ async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
         print(f"{args.volume} is on {args.target} now", file=context.out, flush=True)
         if problem := await remove_volume_copy(client, source):
             context.warn(f"warning: the old copy stays on {source.node}: {problem}")
+    for name in map(volume_display_name, left):
+        context.warn(
+            f"warning: its service also needs {name}, which is still on {source.node}: "
+            f"`dray volume move {name} {args.target}`"
+        )
     return ExitCode.CONVERGED
 
 

@@ -19,6 +19,7 @@ __all__ = [
     "ClusterImage",
     "NodePrunePlan",
     "NodeVolume",
+    "find_companion_volumes",
     "find_volumes_by_name",
     "group_images_by_tag",
     "is_anonymous",
@@ -157,6 +158,18 @@ def find_volumes_by_name(
         (node, volume)
         for node, volume in volumes
         if volume.project and name == f"{volume.project}/{volume.name}"
+    ]
+
+
+def find_companion_volumes(volume: StoredVolume, storage: StorageAnswer) -> list[StoredVolume]:
+    """Return a node's other named volumes that a service needs together with one."""
+    return [
+        other
+        for other in storage.volumes
+        if other.name != volume.name
+        and not other.is_stale
+        and not set(other.mounted_by).isdisjoint(volume.mounted_by)
+        and parse_anonymous_key(other.key) is None
     ]
 
 

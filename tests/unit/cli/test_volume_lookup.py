@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from dray.cli.commands import volume
-from dray.cli.storage.core import find_volumes_by_name, list_node_volumes
+from dray.cli.storage.core import find_companion_volumes, find_volumes_by_name, list_node_volumes
 from dray.cli.views.storage import VolumesView
 from dray.errors import Unavailable
 from dray.model import NodeCondition
@@ -41,3 +41,17 @@ def test_the_listed_name_of_a_replicas_volume_finds_it():
     rows = VolumesView(list_node_volumes(nodes, protected=protected), 0.0).table().rows
     assert [row[0] for row in rows] == ["shop/data-1", "shop/data-2"]
     assert find_volumes_by_name("shop/data-2", nodes) == [("n1", two)]
+
+
+def test_a_move_finds_the_volumes_that_must_follow():
+    """A service cannot start while its volumes are on different nodes."""
+    data, wal, old, media = (
+        StoredVolume(f"shop_{key}", project="shop", key=key, mounted_by=(user,), is_stale=is_stale)
+        for key, user, is_stale in (
+            ("data", "shop/db (stopped)", False),
+            ("wal", "shop/db (stopped)", False),
+            ("old", "shop/db (stopped)", True),
+            ("media", "shop/web", False),
+        )
+    )
+    assert find_companion_volumes(data, StorageAnswer(volumes=(data, wal, old, media))) == [wal]
