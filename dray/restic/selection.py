@@ -7,16 +7,29 @@ import datetime
 import math
 import re
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, Protocol, TypeVar
 
 from dray.errors import InvalidRequest
-from dray.restic.snapshots import SNAPSHOT_ID_PATTERN, Snapshot
+from dray.restic.snapshots import SNAPSHOT_ID_PATTERN
 from dray.units import parse_duration
 
 __all__ = ["parse_moment", "select_snapshot"]
 
 _DAY_S: Final = 86_400
 _END_OF_DAY: Final = datetime.time(23, 59, 59)
+
+
+class _Dated(Protocol):
+    """A snapshot, as restic lists it or as a node reports it."""
+
+    @property
+    def snapshot_id(self) -> str: ...
+
+    @property
+    def unix_s(self) -> float: ...
+
+
+_Snapshot = TypeVar("_Snapshot", bound=_Dated)
 
 
 def parse_moment(text: str, now_unix_s: float) -> float | str:
@@ -52,7 +65,7 @@ def parse_moment(text: str, now_unix_s: float) -> float | str:
     )
 
 
-def select_snapshot(snapshots: Iterable[Snapshot], moment: float | str) -> Snapshot | None:
+def select_snapshot(snapshots: Iterable[_Snapshot], moment: float | str) -> _Snapshot | None:
     """Return the newest snapshot that is not after a time, or the one with an id prefix.
 
     Whole seconds are compared, so that a time copied from a listing selects its snapshot.

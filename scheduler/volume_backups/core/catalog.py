@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
@@ -10,6 +11,7 @@ from dray.cluster.backup_jobs import StoredSnapshot
 from dray.cluster.backup_tags import SnapshotKind, format_tags, parse_tags
 from dray.errors import InvalidRequest, NotFound
 from dray.model import ClusterRecord
+from dray.restic.selection import select_snapshot
 from dray.scheduler.volume_backups.core.volumes import PolicyVolume
 from dray.views import Backup, BackupSelection
 
@@ -91,12 +93,9 @@ def select_backup(
     matches = [(item, tags) for item, tags in tagged if tags.get("volume") == volume.label]
     hint = f"`dray volume backups {volume.display_name}` lists them"
     if wanted := selection.backup_id:
-        named = [item for item, _ in matches if item.snapshot_id.startswith(wanted)]
-        if len(named) > 1:
-            raise InvalidRequest(f"several backups begin with {wanted}", hint="give more digits")
-        if not named:
+        if (named := select_snapshot((item for item, _ in matches), wanted)) is None:
             raise NotFound(f"{volume.display_name} has no backup {wanted[:64]}", hint=hint)
-        return named[0]
+        return named
     sizes = Counter(tags.get("group") for _, tags in tagged)
     usable = [
         (item, tags)
@@ -110,12 +109,11 @@ def select_backup(
             f"several other clusters have backed up {volume.display_name} there",
             hint=f"choose a backup by its id; {hint}",
         )
-    until_s = selection.until_unix_s
-    early = [item for item, _ in usable if until_s is None or int(item.unix_s) <= until_s]
-    if not early:
+    until_s = math.inf if selection.until_unix_s is None else selection.until_unix_s
+    if (newest := select_snapshot((item for item, _ in usable), until_s)) is None:
         when = " at or before that time" if usable else ""
         raise NotFound(f"{volume.display_name} has no backup{when}", hint=hint if matches else "")
-    return early[-1]
+    return newest
 
 
 def find_group_member(
