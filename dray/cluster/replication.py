@@ -185,6 +185,8 @@ class ReplicaCommand:
         source: CLONE: Docker's name of the volume with the snapshot; empty: the volume itself.
         suffix: CLONE, DEMOTE: data that is replaced is kept as the volume NAME.SUFFIX.
         leases: ASSIGN_LEASES: the leases.
+        always_keeps: CLONE: replaced data is kept even if it equals a snapshot, which a round may
+            remove.
     """
 
     action: ReplicaAction
@@ -195,6 +197,7 @@ class ReplicaCommand:
     source: str = ""
     suffix: str = ""
     leases: LeaseAssignment | None = None
+    always_keeps: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -322,6 +322,7 @@ class ReplicaCommand(_message.Message):
     SOURCE_FIELD_NUMBER: _builtins.int
     SUFFIX_FIELD_NUMBER: _builtins.int
     LEASES_FIELD_NUMBER: _builtins.int
+    ALWAYS_KEEPS_FIELD_NUMBER: _builtins.int
     action: Global___ReplicaAction.ValueType
     """What to do."""
     snapshot_id: _builtins.str
@@ -332,6 +333,8 @@ class ReplicaCommand(_message.Message):
     """CLONE: Docker's name of the volume with the snapshot; empty: the volume itself."""
     suffix: _builtins.str
     """CLONE, DEMOTE: data that is replaced is kept as the volume NAME.SUFFIX."""
+    always_keeps: _builtins.bool
+    """CLONE: replaced data is kept even if it equals a snapshot, which a round may remove."""
     @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaVolume]:
         """The volumes."""
@@ -355,10 +358,11 @@ class ReplicaCommand(_message.Message):
         source: _builtins.str = ...,
         suffix: _builtins.str = ...,
         leases: Global___LeaseAssignment | None = ...,
+        always_keeps: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["leases", b"leases"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "leases", b"leases", "parent_id", b"parent_id", "remove_ids", b"remove_ids", "snapshot_id", b"snapshot_id", "source", b"source", "suffix", b"suffix", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "always_keeps", b"always_keeps", "leases", b"leases", "parent_id", b"parent_id", "remove_ids", b"remove_ids", "snapshot_id", b"snapshot_id", "source", b"source", "suffix", b"suffix", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -51,10 +51,11 @@ class Replacements:
         snapshot: Path | None = None,
         lineage: str = "",
         suffix: str = ORPHAN_SUFFIX,
+        always_keeps: bool = False,
     ) -> str:
         """Create a volume, empty or from a snapshot; return the key of any kept old data."""
         change = Change(ChangeKind.REPLACE, name, dict(labels), lineage)
-        equal_ids = list(await self._snapshots.read_records(name))
+        equal_ids = [] if always_keeps else list(await self._snapshots.read_records(name))
         change = await self.plan_keeping(change, labels, suffix, equal_ids)
         await self._pool.discard(self.get_incoming(name))
         async with self._pool.stage() as staging:

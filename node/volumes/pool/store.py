@@ -305,6 +305,7 @@ class ReplicaStore:
                         snapshot=source,
                         lineage=volume.lineage,
                         suffix=command.suffix or DEFAULT_SUFFIX,
+                        always_keeps=command.always_keeps,
                     )
                     kept_keys.append(kept_key)
         return kept_keys

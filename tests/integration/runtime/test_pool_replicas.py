@@ -86,6 +86,18 @@ async def test_failover_and_back(tmp_path: Path) -> None:
         assert await c.list_directory("volumes", "snapshots", "staging") == []
 
 
+async def test_a_revert_keeps_data_that_equals_a_later_snapshot(tmp_path: Path) -> None:
+    """The next rounds remove that snapshot."""
+    async with open_node(tmp_path) as node:
+        await node.create()
+        await node.do("SNAPSHOT", snapshot_id="release-1")
+        await node.write(b"later")
+        await node.do("SNAPSHOT", snapshot_id="round")
+        report = await node.do("CLONE", SECOND, snapshot_id="release-1", always_keeps=True)
+        assert report.kept_volumes == ("db.kept",)
+        assert await node.read("shop_db.kept") == b"later"
+
+
 async def test_cut_and_slow_streams(tmp_path: Path) -> None:
     """Only a whole stream counts, and a stalled one holds up nothing but its own removal."""
     async with open_node(tmp_path / "a") as a, open_node(tmp_path / "b") as b:
