@@ -55,6 +55,7 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
         "dray revert shop/web": "roll back to the last revision that worked",
         "dray revert shop/web 3": "roll back to revision 3",
         "dray revert -p shop": "undo the last `dray up` of shop",
+        "dray revert -p shop --with-data": "also undo its database migration",
     },
     "promote": {"dray promote shop/web": "give the new revision all the traffic"},
     "run": {
@@ -104,6 +105,7 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "volume verify": {"dray volume verify shop/pgdata": "check that the newest backup starts"},
     "volume move": {"dray volume move shop/pgdata n2": "move the volume of a stopped service"},
+    "volume fork": {"dray volume fork shop/pgdata staging": "give staging a copy of the data"},
     "volume recover": {
         "dray volume recover shop/pgdata --from n2": "use the stale copy on n2 for a lost volume"
     },

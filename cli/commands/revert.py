@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import argparse
+from typing import TYPE_CHECKING
 
 from dray.cli.command_line.arguments import add_format_flag, add_wait_flags, parse_revision
 from dray.cli.command_line.targets import add_project_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
+
+if TYPE_CHECKING:
+    from dray.views import RevertProjectDataResponse, RevertProjectResponse
 
 __all__ = ["add_arguments", "run"]
 
@@ -28,6 +32,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=parse_revision,
         help="default: the last different one that served; see `dray history`",
     )
+    parser.add_argument(
+        "--with-data",
+        action="store_true",
+        help="also return the project's replicated volumes to their data from before that `up`",
+    )
+    parser.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
     add_project_flags(parser)
     add_wait_flags(parser)
     add_format_flag(parser)
@@ -37,6 +47,11 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Revert the service or the project, and wait for it to converge."""
     import asyncio
 
+    if args.with_data and args.service is not None:
+        raise UsageError(
+            "--with-data reverts a whole project, because its services share the data",
+            hint="use `dray revert -p PROJECT --with-data`",
+        )
     revert = _revert_project if args.service is None else _revert_service
     return asyncio.run(revert(args, context))
 
@@ -58,6 +73,8 @@ async def _revert_service(args: argparse.Namespace, context: Context) -> ExitCod
 async def _revert_project(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.command_line.targets import project_from_flags
     from dray.cli.connection import open_client
+    from dray.cli.console.confirm import require_confirmation
+    from dray.cli.storage.snapshots import revert_with_data
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import report_changes_and_wait
 
@@ -69,10 +86,17 @@ async def _revert_project(args: argparse.Namespace, context: Context) -> ExitCod
             "undoes the last `dray up`",
         )
     async with open_client(context) as client:
-        reply = await client.revert_project(project)
+        reply: RevertProjectResponse | RevertProjectDataResponse
+        if args.with_data:
+            reply = await revert_with_data(
+                client, context, project, lambda text: require_confirmation(args, context, text)
+            )
+        else:
+            reply = await client.revert_project(project)
         kept = (
             f" ({', '.join(reply.kept_secrets[:_SECRETS_SHOWN_MAX])})" if reply.kept_secrets else ""
         )
-        context.warn(f"secrets{kept} stay at their current values, and so does the data in volumes")
+        data = "" if args.with_data else ", and so does the data in volumes"
+        context.warn(f"secrets{kept} stay at their current values{data}")
         view = ChangesView(project, reply.revision, reply.services)
         return await report_changes_and_wait(client, context, args, project, view)

@@ -1,4 +1,4 @@
-"""List the volumes of all nodes, and copy, back up, restore, move, recover or remove them."""
+"""List the volumes of all nodes, and copy, back up, restore, fork, move, recover or remove them."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from dray.cli.command_line.arguments import add_format_flag
+from dray.cli.console.confirm import require_confirmation
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
@@ -45,6 +46,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     move = actions.add_parser("move", help="move a volume to another node, with its services")
     move.add_argument("volume", metavar=_VOLUME_METAVAR)
     move.add_argument("target", metavar="NODE", help="node to move it to")
+    fork = actions.add_parser("fork", help="copy a replicated volume at once, while it is in use")
+    fork.add_argument("volume", metavar=_VOLUME_METAVAR)
+    fork.add_argument(
+        "target", metavar="PROJECT[/VOLUME]", help="the copy; its present data is kept"
+    )
     recover = actions.add_parser(
         "recover", help="replace a volume's lost copy by a replica, a stale copy or an empty one"
     )
@@ -62,7 +68,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     remove = actions.add_parser("rm", help="remove volumes with their data")
     remove.add_argument("volumes", nargs="+", metavar=_VOLUME_METAVAR)
-    for action in (restore, recover, remove):
+    for action in (restore, fork, recover, remove):
         action.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
     for action in (listing, copy, save, restore, move, remove):
         action.add_argument(
@@ -143,15 +149,19 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         from dray.cli.storage.recovery import recover_volume
 
         return asyncio.run(
-            recover_volume(args, context, lambda text: _require_confirmation(args, context, text))
+            recover_volume(args, context, lambda text: require_confirmation(args, context, text))
+        )
+    if args.action == "fork":
+        from dray.cli.storage.snapshots import fork_volume
+
+        return asyncio.run(
+            fork_volume(args, context, lambda text: require_confirmation(args, context, text))
         )
     if args.action in ("backups", "verify") or not getattr(args, "file", True):
         from dray.cli.storage.target_backups import run_backup_action
 
         return asyncio.run(
-            run_backup_action(
-                args, context, lambda text: _require_confirmation(args, context, text)
-            )
+            run_backup_action(args, context, lambda text: require_confirmation(args, context, text))
         )
     if any(getattr(args, name, None) for name in _BACKUP_TARGET_OPTIONS):
         raise UsageError(
@@ -371,7 +381,7 @@ async def _restore_volume(args: argparse.Namespace, context: Context) -> ExitCod
             )
         await check_node_supports_manifests(client, target)
         before = await asyncio.to_thread(_unused_backup_path, f"{volume.name}-before-restore")
-        _require_confirmation(
+        require_confirmation(
             args, context, f"Replace the data of {args.volume} on {target.node} by {size}?"
         )
         await back_up_volume(client, target, before)
@@ -466,7 +476,7 @@ async def _remove_volumes(args: argparse.Namespace, context: Context) -> ExitCod
                 )
         for node, volume in copies:
             print(removal_line(node, volume), file=context.err)
-        _require_confirmation(args, context, "Remove these volumes with all their data?")
+        require_confirmation(args, context, "Remove these volumes with all their data?")
         problems = 0
         for node, volume in copies:
             async for result in client.remove_storage(node, StorageRemoval(volumes=(volume.name,))):
@@ -474,23 +484,3 @@ async def _remove_volumes(args: argparse.Namespace, context: Context) -> ExitCod
                 what = f"stays: {result.problem}" if result.problem else "removed"
                 print(f"{volume_display_name(volume)} on {node} {what}", file=context.out)
     return ExitCode.REFUSED if problems else ExitCode.CONVERGED
-
-
-def _require_confirmation(args: argparse.Namespace, context: Context, question: str) -> None:
-    """Ask for confirmation before data is lost.
-
-    Raises:
-        UsageError: There is no terminal, and `--yes` was not given.
-        FailedPrecondition: The user declined.
-    """
-    import sys
-
-    from dray.cli.console.confirm import ask_yes_no
-    from dray.errors import FailedPrecondition
-
-    if args.yes:
-        return
-    if not sys.stdin.isatty():
-        raise UsageError("confirmation is needed, and this is not a terminal", hint="add --yes")
-    if not ask_yes_no(context, question):
-        raise FailedPrecondition("nothing was changed")

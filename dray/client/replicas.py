@@ -43,3 +43,30 @@ class ReplicaCalls(BackupCalls):
             is_recovery=is_recovery,
         )
         return self._stream_and_decode(request, views.PromoteReplicaResponse)
+
+    def fork_volume(
+        self, project: str, volume: str, write: Write = _DEFAULT_WRITE, *, source: tuple[str, str]
+    ) -> AsyncGenerator[views.ForkVolumeResponse, None]:
+        """Make a volume a copy of the replicated `source`, a project and its volume."""
+        request = cluster_pb2.ForkVolumeRequest(
+            write=self._encode_write_options(write),
+            project=project,
+            volume=volume,
+            source_project=source[0],
+            source_volume=source[1],
+        )
+        return self._stream_and_decode(request, views.ForkVolumeResponse)
+
+    async def snapshot_project(self, project: str) -> views.SnapshotProjectResponse:
+        """Take a snapshot of a project's replicated volumes; a revert uses only an apply's own."""
+        request = cluster_pb2.SnapshotProjectRequest(project=project)
+        return await self._call_and_decode(request, views.SnapshotProjectResponse)
+
+    def revert_project_data(
+        self, project: str, write: Write = _DEFAULT_WRITE, *, snapshot_id: str = ""
+    ) -> AsyncGenerator[views.RevertProjectDataResponse, None]:
+        """Undo the last apply of a project, with the data of its replicated volumes."""
+        request = cluster_pb2.RevertProjectDataRequest(
+            write=self._encode_write_options(write), project=project, snapshot_id=snapshot_id
+        )
+        return self._stream_and_decode(request, views.RevertProjectDataResponse)

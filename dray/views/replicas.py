@@ -6,12 +6,16 @@ from dataclasses import dataclass
 
 from dray.views.backups import TransferProgress
 from dray.views.header import NO_HEADER, ResponseHeader
+from dray.views.projects import ServiceChange
 
 __all__ = [
+    "ForkVolumeResponse",
     "ListReplicatedVolumesResponse",
     "PromoteReplicaResponse",
     "Replica",
     "ReplicatedVolume",
+    "RevertProjectDataResponse",
+    "SnapshotProjectResponse",
 ]
 
 
@@ -88,3 +92,61 @@ class PromoteReplicaResponse:
     node: str = ""
     age_s: float = 0.0
     loss_max_s: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ForkVolumeResponse:
+    """The result of a fork; of a dry run, the plan.
+
+    Attributes:
+        node: Name of the node with the source and the fork.
+        previous_node: Name of the node that had the destination's data; empty: none is recorded.
+        kept_volumes: The volumes in which replaced data is kept, as PROJECT/KEY.
+    """
+
+    header: ResponseHeader = NO_HEADER
+    node: str = ""
+    previous_node: str = ""
+    kept_volumes: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotProjectResponse:
+    """The snapshot of a project's replicated volumes, or why there is none.
+
+    Attributes:
+        snapshot_id: Its id; empty: none was taken.
+        problem: Why it failed; empty: it did not.
+    """
+
+    header: ResponseHeader = NO_HEADER
+    snapshot_id: str = ""
+    problem: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class RevertProjectDataResponse:
+    """Sent when a revert is stored, and again when the data is in place. A dry run sends one.
+
+    Attributes:
+        revision: The project's revision afterwards.
+        services: The services that the apply had changed, by name.
+        kept_secrets: Keys of the project's secrets, which keep their current values.
+        snapshot_id: The snapshot.
+        age_s: Its age.
+        volumes: The volumes that return to it, as PROJECT/KEY.
+        unchanged_volumes: The volumes and writable bind mounts that are not replicated.
+        kept_volumes: The volumes in which replaced data is kept, as PROJECT/KEY.
+        is_finished: The volumes have the snapshot's data.
+    """
+
+    header: ResponseHeader = NO_HEADER
+    revision: int = 0
+    services: tuple[ServiceChange, ...] = ()
+    kept_secrets: tuple[str, ...] = ()
+    snapshot_id: str = ""
+    age_s: float = 0.0
+    volumes: tuple[str, ...] = ()
+    unchanged_volumes: tuple[str, ...] = ()
+    kept_volumes: tuple[str, ...] = ()
+    is_finished: bool = False

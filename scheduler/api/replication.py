@@ -62,6 +62,11 @@ class ReplicationService:
             )
         }
 
+    @property
+    def operations(self) -> Operations | None:
+        """Return those of this term; None: this scheduler does not lead."""
+        return self._operations
+
     async def run(self, fence: Compare, epoch: Epoch) -> None:
         """Replicate until cancelled; `fence` holds while this scheduler leads."""
         loop = ReplicationLoop(Term(self._environment, fence, epoch))

@@ -34,6 +34,7 @@ from dray.scheduler.api.secrets_keys import SecretsKeyHandlers
 from dray.scheduler.api.streams.relayed import StreamHandlers
 from dray.scheduler.api.streams.watch import WatchHandler
 from dray.scheduler.api.syncs import SyncHandlers
+from dray.scheduler.api.volume_snapshots import VolumeSnapshotService
 from dray.scheduler.api.writes.commit import Committer
 from dray.scheduler.api.writes.handlers import WriteHandlers
 
@@ -73,6 +74,10 @@ class ClusterService:
         self.syncs = SyncHandlers(environment, states, writes, deployer)
         self.backups = BackupService(environment, states, writes, self._stream_handlers)
         self.replication = ReplicationService(environment, states, self._stream_handlers)
+        self._snapshots = VolumeSnapshotService(
+            environment, states, self._middleware, writes, self._stream_handlers, self.replication
+        )
+        writes.request_snapshot = self._snapshots.request_snapshot
         self._unary_rpcs = (
             UnaryRpc("ApplyCompose", partial(apply_compose, deployer), authorizes_project=True),
             UnaryRpc("GetProject", self._large_projects.get_project, prefers_leader=True),
@@ -81,6 +86,7 @@ class ClusterService:
             *_sync_rpcs(self.syncs),
             *self.backups.unary_rpcs,
             *self.replication.unary_rpcs,
+            *self._snapshots.unary_rpcs,
             *_diagnostic_rpcs(environment, states, previews),
             *_membership_rpcs(admission),
             *DeployKeyHandlers(environment, states, writes).list_rpcs(),
@@ -112,6 +118,7 @@ class ClusterService:
             "RemoveStorage": streams.remove_storage,
             **self.backups.stream_handlers,
             **self.replication.stream_handlers,
+            **self._snapshots.stream_handlers,
         }
         handlers = {name: self._build_handler(name, serve) for name, serve in behaviours.items()}
         generic = grpc.method_handlers_generic_handler(SERVICE_NAME, handlers)

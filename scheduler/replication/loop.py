@@ -26,6 +26,7 @@ from dray.scheduler.replication.core.nodes import ClusterView
 from dray.scheduler.replication.lease_sync import LeaseSync
 from dray.scheduler.replication.node_cleanup import NodeCleanup
 from dray.scheduler.replication.operations import Operations, Postponed
+from dray.scheduler.replication.releases import resume_revert
 from dray.scheduler.replication.rounds import run_round
 from dray.scheduler.replication.term import Change, Term
 
@@ -215,6 +216,8 @@ class ReplicationLoop:
         work: Callable[[VolumeGroup], Awaitable[None]]
         if promotion.is_failover_due(view, group):
             activity, work = "failing over", self._fail_over
+        elif is_connected and any(volume.pin.is_reverting for volume in group.volumes):
+            activity, work = "reverting its data", partial(resume_revert, self.operations)
         elif is_connected and any(volume.needs_conversion for volume in group.volumes):
             activity, work = "converting", self._convert
         elif is_connected and view.is_drained(group.node_id):

@@ -9351,3 +9351,255 @@ class PromoteReplicaResponse(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__loss_max_s) -> _WhichOneofReturnType__loss_max_s | None: ...
 
 Global___PromoteReplicaResponse: _TypeAlias = PromoteReplicaResponse  # noqa: Y015
+
+@_typing.final
+class ForkVolumeRequest(_message.Message):
+    """Asks for a writable copy of a replicated volume."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
+    SOURCE_PROJECT_FIELD_NUMBER: _builtins.int
+    SOURCE_VOLUME_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The destination's project, which need not exist."""
+    volume: _builtins.str
+    """The destination's key in the file, or its Docker name."""
+    source_project: _builtins.str
+    """The source's project."""
+    source_volume: _builtins.str
+    """The source's key in the file, or its Docker name."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written; `if_revision` does not apply."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        project: _builtins.str = ...,
+        volume: _builtins.str = ...,
+        source_project: _builtins.str = ...,
+        source_volume: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "source_project", b"source_project", "source_volume", b"source_volume", "volume", b"volume", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ForkVolumeRequest: _TypeAlias = ForkVolumeRequest  # noqa: Y015
+
+@_typing.final
+class ForkVolumeResponse(_message.Message):
+    """The result of a fork; of a dry run, the plan."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    PREVIOUS_NODE_FIELD_NUMBER: _builtins.int
+    KEPT_VOLUMES_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
+    """Name of the node with the source and the fork."""
+    previous_node: _builtins.str
+    """Name of the node that had the destination's data; empty: none is recorded."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """Who answers."""
+
+    @_builtins.property
+    def kept_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The volumes in which replaced data is kept, as PROJECT/KEY."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        node: _builtins.str = ...,
+        previous_node: _builtins.str = ...,
+        kept_volumes: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "kept_volumes", b"kept_volumes", "node", b"node", "previous_node", b"previous_node"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ForkVolumeResponse: _TypeAlias = ForkVolumeResponse  # noqa: Y015
+
+@_typing.final
+class SnapshotProjectRequest(_message.Message):
+    """Asks for a snapshot of a project's replicated volumes."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Name of the project."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        project: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SnapshotProjectRequest: _TypeAlias = SnapshotProjectRequest  # noqa: Y015
+
+@_typing.final
+class SnapshotProjectResponse(_message.Message):
+    """The snapshot, or why there is none."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    SNAPSHOT_ID_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    snapshot_id: _builtins.str
+    """Its id; empty: none was taken."""
+    problem: _builtins.str
+    """Why it failed; empty: it did not."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """Who answers."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        snapshot_id: _builtins.str = ...,
+        problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "problem", b"problem", "snapshot_id", b"snapshot_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SnapshotProjectResponse: _TypeAlias = SnapshotProjectResponse  # noqa: Y015
+
+@_typing.final
+class RevertProjectDataRequest(_message.Message):
+    """Asks to undo the last apply of a project, with the data of its replicated volumes."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    SNAPSHOT_ID_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Name of the project."""
+    snapshot_id: _builtins.str
+    """Refuse unless this is the snapshot that would be used; empty: any."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written. `if_revision` is the project's revision."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        project: _builtins.str = ...,
+        snapshot_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "snapshot_id", b"snapshot_id", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RevertProjectDataRequest: _TypeAlias = RevertProjectDataRequest  # noqa: Y015
+
+@_typing.final
+class RevertProjectDataResponse(_message.Message):
+    """Sent when the revert is stored, and again when the data is in place. A dry run sends one."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    KEPT_SECRETS_FIELD_NUMBER: _builtins.int
+    SNAPSHOT_ID_FIELD_NUMBER: _builtins.int
+    AGE_S_FIELD_NUMBER: _builtins.int
+    VOLUMES_FIELD_NUMBER: _builtins.int
+    UNCHANGED_VOLUMES_FIELD_NUMBER: _builtins.int
+    KEPT_VOLUMES_FIELD_NUMBER: _builtins.int
+    IS_FINISHED_FIELD_NUMBER: _builtins.int
+    revision: _builtins.int
+    """The project's revision afterwards."""
+    snapshot_id: _builtins.str
+    """The snapshot."""
+    age_s: _builtins.float
+    """Its age."""
+    is_finished: _builtins.bool
+    """The volumes have the snapshot's data."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """Who answers."""
+
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceChange]:
+        """The services that the apply had changed, by name."""
+
+    @_builtins.property
+    def kept_secrets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Keys of the project's secrets, which keep their current values."""
+
+    @_builtins.property
+    def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The volumes that return to it, as PROJECT/KEY."""
+
+    @_builtins.property
+    def unchanged_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The volumes and writable bind mounts that are not replicated, and stay as they are."""
+
+    @_builtins.property
+    def kept_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The volumes in which replaced data is kept, as PROJECT/KEY."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        revision: _builtins.int = ...,
+        services: _abc.Iterable[Global___ServiceChange] | None = ...,
+        kept_secrets: _abc.Iterable[_builtins.str] | None = ...,
+        snapshot_id: _builtins.str = ...,
+        age_s: _builtins.float = ...,
+        volumes: _abc.Iterable[_builtins.str] | None = ...,
+        unchanged_volumes: _abc.Iterable[_builtins.str] | None = ...,
+        kept_volumes: _abc.Iterable[_builtins.str] | None = ...,
+        is_finished: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_s", b"age_s", "header", b"header", "is_finished", b"is_finished", "kept_secrets", b"kept_secrets", "kept_volumes", b"kept_volumes", "revision", b"revision", "services", b"services", "snapshot_id", b"snapshot_id", "unchanged_volumes", b"unchanged_volumes", "volumes", b"volumes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RevertProjectDataResponse: _TypeAlias = RevertProjectDataResponse  # noqa: Y015

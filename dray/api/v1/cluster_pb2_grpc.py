@@ -375,6 +375,21 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.PromoteReplicaRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.PromoteReplicaResponse.FromString,
                 _registered_method=True)
+        self.ForkVolume = channel.unary_stream(
+                '/dray.api.v1.ClusterService/ForkVolume',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ForkVolumeRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ForkVolumeResponse.FromString,
+                _registered_method=True)
+        self.SnapshotProject = channel.unary_unary(
+                '/dray.api.v1.ClusterService/SnapshotProject',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SnapshotProjectRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SnapshotProjectResponse.FromString,
+                _registered_method=True)
+        self.RevertProjectData = channel.unary_stream(
+                '/dray.api.v1.ClusterService/RevertProjectData',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RevertProjectDataRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RevertProjectDataResponse.FromString,
+                _registered_method=True)
         self.RemoveStorage = channel.unary_stream(
                 '/dray.api.v1.ClusterService/RemoveStorage',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveStorageRequest.SerializeToString,
@@ -970,6 +985,27 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ForkVolume(self, request, context):
+        """Makes a volume a copy of a replicated one, on the same node.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SnapshotProject(self, request, context):
+        """Takes a snapshot of a project's replicated volumes. An apply calls it on the leader.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RevertProjectData(self, request, context):
+        """Undoes the last apply of a project, and returns its replicated volumes to their earlier data.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RemoveStorage(self, request, context):
         """Removes images, volumes and what is kept for builds from a node's engine.
         """
@@ -1459,6 +1495,21 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.PromoteReplica,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.PromoteReplicaRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.PromoteReplicaResponse.SerializeToString,
+            ),
+            'ForkVolume': grpc.unary_stream_rpc_method_handler(
+                    servicer.ForkVolume,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ForkVolumeRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ForkVolumeResponse.SerializeToString,
+            ),
+            'SnapshotProject': grpc.unary_unary_rpc_method_handler(
+                    servicer.SnapshotProject,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SnapshotProjectRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SnapshotProjectResponse.SerializeToString,
+            ),
+            'RevertProjectData': grpc.unary_stream_rpc_method_handler(
+                    servicer.RevertProjectData,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RevertProjectDataRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RevertProjectDataResponse.SerializeToString,
             ),
             'RemoveStorage': grpc.unary_stream_rpc_method_handler(
                     servicer.RemoveStorage,
@@ -3403,6 +3454,87 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/PromoteReplica',
             dray_dot_api_dot_v1_dot_cluster__pb2.PromoteReplicaRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.PromoteReplicaResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ForkVolume(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/ForkVolume',
+            dray_dot_api_dot_v1_dot_cluster__pb2.ForkVolumeRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.ForkVolumeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SnapshotProject(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/SnapshotProject',
+            dray_dot_api_dot_v1_dot_cluster__pb2.SnapshotProjectRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.SnapshotProjectResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RevertProjectData(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/RevertProjectData',
+            dray_dot_api_dot_v1_dot_cluster__pb2.RevertProjectDataRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.RevertProjectDataResponse.FromString,
             options,
             channel_credentials,
             insecure,

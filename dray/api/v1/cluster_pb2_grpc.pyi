@@ -201,6 +201,12 @@ class ClusterServiceStub:
     """Lists the replicated volumes, with the ages of their replicas."""
     PromoteReplica: _grpc.UnaryStreamMultiCallable[_cluster_pb2.PromoteReplicaRequest, _cluster_pb2.PromoteReplicaResponse]
     """Moves a replicated volume with its services, or recovers a lost one from a replica."""
+    ForkVolume: _grpc.UnaryStreamMultiCallable[_cluster_pb2.ForkVolumeRequest, _cluster_pb2.ForkVolumeResponse]
+    """Makes a volume a copy of a replicated one, on the same node."""
+    SnapshotProject: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SnapshotProjectRequest, _cluster_pb2.SnapshotProjectResponse]
+    """Takes a snapshot of a project's replicated volumes. An apply calls it on the leader."""
+    RevertProjectData: _grpc.UnaryStreamMultiCallable[_cluster_pb2.RevertProjectDataRequest, _cluster_pb2.RevertProjectDataResponse]
+    """Undoes the last apply of a project, and returns its replicated volumes to their earlier data."""
     RemoveStorage: _grpc.UnaryStreamMultiCallable[_cluster_pb2.RemoveStorageRequest, _cluster_pb2.RemoveStorageResponse]
     """Removes images, volumes and what is kept for builds from a node's engine."""
     Join: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.JoinRequest, _cluster_pb2.JoinResponse]
@@ -401,6 +407,12 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Lists the replicated volumes, with the ages of their replicas."""
     PromoteReplica: _aio.UnaryStreamMultiCallable[_cluster_pb2.PromoteReplicaRequest, _cluster_pb2.PromoteReplicaResponse]  # type: ignore[assignment]
     """Moves a replicated volume with its services, or recovers a lost one from a replica."""
+    ForkVolume: _aio.UnaryStreamMultiCallable[_cluster_pb2.ForkVolumeRequest, _cluster_pb2.ForkVolumeResponse]  # type: ignore[assignment]
+    """Makes a volume a copy of a replicated one, on the same node."""
+    SnapshotProject: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SnapshotProjectRequest, _cluster_pb2.SnapshotProjectResponse]  # type: ignore[assignment]
+    """Takes a snapshot of a project's replicated volumes. An apply calls it on the leader."""
+    RevertProjectData: _aio.UnaryStreamMultiCallable[_cluster_pb2.RevertProjectDataRequest, _cluster_pb2.RevertProjectDataResponse]  # type: ignore[assignment]
+    """Undoes the last apply of a project, and returns its replicated volumes to their earlier data."""
     RemoveStorage: _aio.UnaryStreamMultiCallable[_cluster_pb2.RemoveStorageRequest, _cluster_pb2.RemoveStorageResponse]  # type: ignore[assignment]
     """Removes images, volumes and what is kept for builds from a node's engine."""
     Join: _aio.UnaryUnaryMultiCallable[_cluster_pb2.JoinRequest, _cluster_pb2.JoinResponse]  # type: ignore[assignment]
@@ -1006,6 +1018,30 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_cluster_pb2.PromoteReplicaResponse], _abc.AsyncIterator[_cluster_pb2.PromoteReplicaResponse]]:
         """Moves a replicated volume with its services, or recovers a lost one from a replica."""
+
+    @_abc_1.abstractmethod
+    def ForkVolume(
+        self,
+        request: _cluster_pb2.ForkVolumeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.ForkVolumeResponse], _abc.AsyncIterator[_cluster_pb2.ForkVolumeResponse]]:
+        """Makes a volume a copy of a replicated one, on the same node."""
+
+    @_abc_1.abstractmethod
+    def SnapshotProject(
+        self,
+        request: _cluster_pb2.SnapshotProjectRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.SnapshotProjectResponse, _abc.Awaitable[_cluster_pb2.SnapshotProjectResponse]]:
+        """Takes a snapshot of a project's replicated volumes. An apply calls it on the leader."""
+
+    @_abc_1.abstractmethod
+    def RevertProjectData(
+        self,
+        request: _cluster_pb2.RevertProjectDataRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.RevertProjectDataResponse], _abc.AsyncIterator[_cluster_pb2.RevertProjectDataResponse]]:
+        """Undoes the last apply of a project, and returns its replicated volumes to their earlier data."""
 
     @_abc_1.abstractmethod
     def RemoveStorage(

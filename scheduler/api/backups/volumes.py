@@ -45,7 +45,7 @@ from dray.views import (
     VerifyBackupResponse,
 )
 
-__all__ = ["VolumeBackupHandlers"]
+__all__ = ["VolumeBackupHandlers", "find_permitted_volume"]
 
 _NAME_CHARS_MAX: Final = 1_024
 
@@ -180,24 +180,8 @@ class VolumeBackupHandlers:
         )
 
     def _find_volume(self, request: Any, project: str, name: str) -> PolicyVolume:
-        """Return a volume that the caller may read and write.
-
-        Raises:
-            DrayError: It is another project's, or more than a tenant may use.
-        """
-        if not 0 < len(name) <= _NAME_CHARS_MAX or not name.isprintable():
-            raise InvalidRequest("the volume needs a valid name", context={"field": "volume"})
-        snapshot, user = self._states.current().snapshot, parse_user_name(request.header.caller)
-        volume = find_policy_volume(snapshot, check_project_name(project), name)
-        is_path = volume.key.volume.startswith("/")
-        if (tenant := find_tenant(snapshot, user)) is not None:
-            if is_path:
-                raise PermissionDenied("a tenant cannot back up or restore a node's directory")
-            TenantPolicy(snapshot, tenant, project).check_volume(volume.key.volume)
-        if not is_path:
-            NameOwnership(snapshot, project, user).check_volume_write(volume.key.volume)
-        refuse_if_per_replica(snapshot, volume)
-        return volume
+        user = parse_user_name(request.header.caller)
+        return find_permitted_volume(self._states.current().snapshot, user, project, name)
 
     def _find_target(self, volume: PolicyVolume, name: str) -> BackupTargetRecord:
         snapshot, name = self._states.current().snapshot, name or volume.policy.target
@@ -208,3 +192,23 @@ class VolumeBackupHandlers:
                 + ", ".join(sorted(snapshot.backup_targets)),
             )
         return find_target(snapshot, name)
+
+
+def find_permitted_volume(snapshot: Snapshot, user: str, project: str, name: str) -> PolicyVolume:
+    """Return a volume that a user may read and write.
+
+    Raises:
+        DrayError: It is another project's, or more than a tenant may use.
+    """
+    if not 0 < len(name) <= _NAME_CHARS_MAX or not name.isprintable():
+        raise InvalidRequest("the volume needs a valid name", context={"field": "volume"})
+    volume = find_policy_volume(snapshot, check_project_name(project), name)
+    is_path = volume.key.volume.startswith("/")
+    if (tenant := find_tenant(snapshot, user)) is not None:
+        if is_path:
+            raise PermissionDenied("a tenant cannot back up or restore a node's directory")
+        TenantPolicy(snapshot, tenant, project).check_volume(volume.key.volume)
+    if not is_path:
+        NameOwnership(snapshot, project, user).check_volume_write(volume.key.volume)
+    refuse_if_per_replica(snapshot, volume)
+    return volume

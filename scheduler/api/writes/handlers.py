@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Final, TypeAlias
 
@@ -18,7 +18,14 @@ from dray.access.identity import Identity, IdentityKind, parse_user_name
 from dray.api.v1 import cluster_pb2, types_pb2
 from dray.convert import from_proto, refuse_unknown_fields
 from dray.convert.wire import SOURCE_BYTES_MAX
-from dray.errors import InvalidRequest, NotFound, NotLeader, PermissionDenied, RevisionConflict
+from dray.errors import (
+    DrayError,
+    InvalidRequest,
+    NotFound,
+    NotLeader,
+    PermissionDenied,
+    RevisionConflict,
+)
 from dray.model import (
     Availability,
     ConfigSpec,
@@ -53,9 +60,10 @@ from dray.scheduler.api.writes.core.rules.contents import plan_contents, with_re
 from dray.scheduler.api.writes.core.volume_moves import move_volume
 from dray.scheduler.api.writes.core.volume_recovery import lost_volume_warnings, recover_volume
 from dray.scheduler.api.writes.leader_reports import with_leader_reports
+from dray.scheduler.replication.core.releases import get_undo_snapshot_id, has_replicated_volumes
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.volume_backups.core.status import list_missing_target_warnings
-from dray.views import Orphan, RemoveOrphansResponse, RunOptions
+from dray.views import Orphan, RemoveOrphansResponse, RunOptions, SnapshotProjectResponse
 
 __all__ = ["ApplyDrafter", "WriteHandlers", "request_id_of"]
 
@@ -73,7 +81,11 @@ class _ContentsChangedError(RevisionConflict):
 
 
 class WriteHandlers:
-    """One scheduler's handlers of the writing RPCs."""
+    """One scheduler's handlers of the writing RPCs.
+
+    Attributes:
+        request_snapshot: Has the leader take a snapshot of a project's volumes, and never fails.
+    """
 
     def __init__(
         self,
@@ -90,6 +102,7 @@ class WriteHandlers:
         self._states = states
         self._committer = commits
         self._contents = ProjectContentStore(environment)
+        self.request_snapshot: Callable[[Any], Awaitable[SnapshotProjectResponse]] | None = None
 
     # --- projects ---
 
@@ -183,7 +196,34 @@ class WriteHandlers:
                 raise _ContentsChangedError("the project's contents have changed")
             return draft_apply(snapshot, wanted, call)
 
-        return await self.commit_or_dry_run(request, draft, intent=intent, is_large=is_large)
+        taken = await self._snapshot_before_apply(request, spec.name, draft)
+        result = await self.commit_or_dry_run(
+            request, _with_data_snapshot(draft, taken.snapshot_id), intent=intent, is_large=is_large
+        )
+        if not taken.problem:
+            return result
+        note = f"`dray revert --with-data` cannot undo this: no snapshot was taken: {taken.problem}"
+        return dataclasses.replace(result, warnings=(*result.warnings, note))
+
+    async def _snapshot_before_apply(
+        self, request: cluster_pb2.ApplyProjectRequest, project: str, draft: _DraftMaker
+    ) -> SnapshotProjectResponse:
+        """Take a snapshot of replicated volumes, if a revert of this apply would use it."""
+        none, snapshot = SnapshotProjectResponse(), self._environment.mirror.snapshot
+        is_wanted = not request.write.dry_run and has_replicated_volumes(snapshot, project)
+        if not is_wanted or self.request_snapshot is None:
+            return none
+        state = await with_leader_reports(self._middleware, self._states.current(), request)
+        call, probe = self._write_context(request, state), _with_data_snapshot(draft, "probe")
+        try:
+            after = (await asyncio.to_thread(probe, state.snapshot, call)).snapshot_after
+        except DrayError:  # the commit reports it
+            return none
+        if get_undo_snapshot_id(after, project) != "probe":
+            return none
+        return await self.request_snapshot(
+            cluster_pb2.SnapshotProjectRequest(header=request.header, project=project)
+        )
 
     async def remove_project(self, request: cluster_pb2.RemoveProjectRequest) -> HandlerResult:
         """Stop and remove all of a project."""
@@ -545,6 +585,12 @@ def request_id_of(options: types_pb2.WriteOptions) -> RequestId:
             context={"field": "write.request_id"},
         )
     return RequestId(id_text(options.request_id))
+
+
+def _with_data_snapshot(draft: _DraftMaker, snapshot_id: str) -> _DraftMaker:
+    return lambda snapshot, call: draft(
+        snapshot, dataclasses.replace(call, data_snapshot_id=snapshot_id)
+    )
 
 
 def _parse_source(request: cluster_pb2.ApplyProjectRequest) -> ProjectSource | None:

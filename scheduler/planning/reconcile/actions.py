@@ -64,7 +64,7 @@ class ActionReason(enum.Enum):
     NOT_NEEDED = "another task of the slot serves"
     NODE_UNSUITABLE = "node no longer fits"
     STALE_DATA = "its copy of a volume was replaced"
-    VOLUME_HELD = "its volume is being moved or converted"
+    VOLUME_HELD = "its volume is being moved, converted or reverted"
     JOB_DONE = "job done"
     ROLLED_BACK = "rolled back"
     ENDED = "task ended"

@@ -77,6 +77,8 @@ def explain_immovable(group: VolumeGroup) -> str:
 
 def explain_busy(view: ClusterView, group: VolumeGroup) -> str:
     """Return the work that would fail if a group's tasks were stopped now; empty: there is none."""
+    if any(volume.pin.is_reverting for volume in group.volumes):
+        return "its data is being reverted"
     for task in list_group_tasks(view.snapshot, group):
         key = task.slot.service_key
         if group.services[key].mode.kind in JOB_KINDS:

@@ -187,12 +187,14 @@ class ApplyUndo:
         services: The services that it changed, sorted by name.
         contents: The earlier contents of those configs.
         source: The project's earlier source; None: unknown.
+        snapshot_id: The snapshot of the replicated volumes from before it; empty: there is none.
     """
 
     parts: ProjectSpec
     services: tuple[ServiceUndo, ...] = ()
     contents: tuple[ContentRef, ...] = ()
     source: ProjectSource | None = None
+    snapshot_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -404,8 +406,13 @@ class VolumePin:
 
     @property
     def is_held(self) -> bool:
-        """Whether no task may use it, because it is being converted or moved."""
-        return self.replication is not None and self.replication.is_held
+        """Whether no task may use it, because it is being converted, moved or reverted."""
+        return self.replication is not None and (self.replication.is_held or self.is_reverting)
+
+    @property
+    def is_reverting(self) -> bool:
+        """Whether a snapshot has yet to replace its data."""
+        return bool(self.replication and self.replication.reverting_to) and not self.is_removed
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,6 +42,7 @@ class VolumeReplication:
         is_held: No task may use the volume: it is being converted or moved.
         problem: Why it is less protected than it should be; empty: it is not.
         addresses: Where the witnesses of `leases` were last seen.
+        reverting_to: The snapshot that must replace its data before any task uses it; empty: none.
     """
 
     is_pooled: bool = False
@@ -51,3 +52,4 @@ class VolumeReplication:
     is_held: bool = False
     problem: str = ""
     addresses: tuple[WitnessAddress, ...] = ()
+    reverting_to: str = ""

@@ -295,6 +295,9 @@ class ApplyUndo(_message.Message):
     SERVICES_FIELD_NUMBER: _builtins.int
     CONTENTS_FIELD_NUMBER: _builtins.int
     SOURCE_FIELD_NUMBER: _builtins.int
+    SNAPSHOT_ID_FIELD_NUMBER: _builtins.int
+    snapshot_id: _builtins.str
+    """The snapshot of the replicated volumes from before it; empty: there is none."""
     @_builtins.property
     def parts(self) -> _spec_pb2.ProjectSpec:
         """The earlier form of the networks, volumes and configs that it changed or removed."""
@@ -318,10 +321,11 @@ class ApplyUndo(_message.Message):
         services: _abc.Iterable[Global___ServiceUndo] | None = ...,
         contents: _abc.Iterable[_state_pb2.ContentRef] | None = ...,
         source: _spec_pb2.ProjectSource | None = ...,
+        snapshot_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["parts", b"parts", "source", b"source"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["contents", b"contents", "parts", b"parts", "services", b"services", "source", b"source"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["contents", b"contents", "parts", b"parts", "services", b"services", "snapshot_id", b"snapshot_id", "source", b"source"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -766,12 +770,15 @@ class VolumeReplication(_message.Message):
     IS_HELD_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     ADDRESSES_FIELD_NUMBER: _builtins.int
+    REVERTING_TO_FIELD_NUMBER: _builtins.int
     is_pooled: _builtins.bool
     """The copy is in its node's storage pool."""
     is_held: _builtins.bool
     """No task may use the volume: it is being converted or moved."""
     problem: _builtins.str
     """Why it is less protected than it should be; empty: it is not."""
+    reverting_to: _builtins.str
+    """The snapshot that must replace its data before any task uses it; empty: none."""
     @_builtins.property
     def holders(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The nodes that receive its snapshots."""
@@ -798,10 +805,11 @@ class VolumeReplication(_message.Message):
         is_held: _builtins.bool = ...,
         problem: _builtins.str = ...,
         addresses: _abc.Iterable[_replication_pb2.WitnessAddress] | None = ...,
+        reverting_to: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "holders", b"holders", "is_held", b"is_held", "is_pooled", b"is_pooled", "leases", b"leases", "problem", b"problem", "promotions", b"promotions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "holders", b"holders", "is_held", b"is_held", "is_pooled", b"is_pooled", "leases", b"leases", "problem", b"problem", "promotions", b"promotions", "reverting_to", b"reverting_to"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -42,7 +42,7 @@ TABLE = {
     "GetNode": f"{READERS} tenant other-tenant node",
     "ListTasks": f"{READERS} tenant node",
     "GetProject GetLargeProject GetService ListServices ListRevisions DiffRevisions ListJobs "
-    "ListProtectedVolumes "
+    "ListProtectedVolumes ListReplicatedVolumes "
     "ListSyncs ExplainService ExplainDns ListEvents Watch StreamLogs GetUsageHistory": (
         f"{READERS} tenant"
     ),
@@ -54,6 +54,7 @@ TABLE = {
     "RunSync RemoveSync Exec ForwardPort CopyToTask CopyFromTask LoadImage FetchImage "
     "InspectImages MoveVolume RecoverVolume CopyVolume ListBackups BackUpVolume RestoreVolume "
     "VerifyBackup": WRITERS,
+    "PromoteReplica ForkVolume SnapshotProject RevertProjectData": WRITERS,
     "SetSync": "admin deployer tenant",
     "UpdateNode RemoveNode": f"{OPERATORS} admin-task node",
     "UpdateCluster RemoveOrphans UpdateRebalancing RotateGossipKey RenewIngressCertificates "

@@ -34,6 +34,7 @@ class WriteContext:
         task_id: The task that calls through Docker's socket; None: the user calls directly.
         git_commit: The commit that a sync deploys; empty: the write is not a sync's.
         extra_put: Returns a value to commit with a project's write, from the resulting snapshot.
+        data_snapshot_id: The snapshot of the project's volumes from before an apply; empty: none.
     """
 
     request_id: RequestId
@@ -46,6 +47,7 @@ class WriteContext:
     task_id: TaskId | None = None
     git_commit: str = ""
     extra_put: Callable[[Snapshot], Put] | None = None
+    data_snapshot_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,8 +11,16 @@ from dataclasses import replace
 
 from dray.model import GLOBAL_KINDS, ServiceKey, ServiceRevision
 from dray.names import NodeId
-from dray.scheduler.planning.reconcile.actions import Action, ActionReason, CreateTask, MoveTask
+from dray.scheduler.planning.reconcile.actions import (
+    Action,
+    ActionReason,
+    CreateTask,
+    DeleteVerdict,
+    MoveTask,
+    StoreVerdict,
+)
 from dray.scheduler.planning.reconcile.data.copies import stale_copy_on
+from dray.scheduler.planning.reconcile.data.reverts import is_task_undone, waits_for_reverted_data
 from dray.scheduler.planning.reconcile.data.volumes import (
     is_node_down_or_removed,
     local_volume_pins,
@@ -25,7 +33,7 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningCo
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.services import ServicePlan
 from dray.scheduler.planning.reconcile.slots import stop_or_forget_tasks
-from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 
 __all__ = ["StaleCopyGuard"]
@@ -54,6 +62,9 @@ class StaleCopyGuard:
         context = self._context
         held = context.assigned_tasks.get(key, {}).values()
         stale = [item for items in held for item in items if self._is_task_on_stale_copy(item)]
+        is_waiting = waits_for_reverted_data(context.snapshot, context.snapshot.services[key])
+        if is_waiting:
+            self._suspend_service(key, plan)
         ending = {action.task_id for action in plan.stop_actions}
         is_singleton = context.snapshot.services[key].spec.dray.singleton
         others = [item for item in stale if item.task.task_id not in ending]
@@ -65,7 +76,11 @@ class StaleCopyGuard:
             item
             for items in held
             for item in items
-            if item.task.task_id not in ending and self._uses_held_volume(item)
+            if item.task.task_id not in ending
+            and (
+                self._uses_held_volume(item)
+                or (is_waiting and is_task_undone(context.snapshot, item.task))
+            )
         ]
         plan.stop_actions += stop_or_forget_tasks(
             context, paused, ActionReason.VOLUME_HELD, is_singleton=is_singleton
@@ -77,6 +92,18 @@ class StaleCopyGuard:
             if not (isinstance(action, MoveTask) and action.old_task_id in stale_ids)
         )
         plan.start_actions = [action for action in begins if action is not None]
+
+    def _suspend_service(self, key: ServiceKey, plan: ServicePlan) -> None:
+        """Start nothing, and end the rollout, whose rollback would start the undone revision."""
+        plan.start_actions = []
+        plan.verdicts = [
+            change
+            for change in plan.verdicts
+            if not isinstance(change, StoreVerdict | DeleteVerdict)
+            or not isinstance(change.verdict, RolloutVerdict)
+        ]
+        if (rollout := self._context.snapshot.rollouts.get(key)) is not None:
+            plan.verdicts.append(DeleteVerdict(rollout, "its data is reverted"))
 
     def _is_task_on_stale_copy(self, item: AssignedTask) -> bool:
         """Return whether a task has a stale copy, or waits for one that a user has given up."""

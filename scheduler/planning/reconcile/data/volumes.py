@@ -533,7 +533,10 @@ def _unavailable_volume_notes(
     subject = f"{service.project}/{service.service}"
     for pin in pins:
         replication = pin.replication or VolumeReplication()
-        if replication.is_held:
+        if pin.is_reverting:
+            label = volume_display_name(context.snapshot, pin)
+            yield StatusNote(subject, f"waits while the data of volume {label} is reverted")
+        elif replication.is_held:
             label = volume_display_name(context.snapshot, pin)
             yield StatusNote(subject, f"waits while volume {label} is moved or converted")
         elif is_node_down_or_removed(context, pin.node_id) and not pin.is_given_up:

@@ -63,6 +63,7 @@ def build_undo_record(
     if not services:
         return before.undo and _without_newer_backups(before.undo, before.spec, after.spec)
     undo, source = _replaced_parts(before, after), before.source
+    snapshot_id = call.data_snapshot_id
     last, outcomes = before.undo, RevisionOutcomes(snapshot, call.observed_outcome)
     if last is not None and any(
         outcomes.with_outcome(records[entry.service]).outcome is RevisionOutcome.FAILED
@@ -73,9 +74,9 @@ def build_undo_record(
             replicas = services.get(entry.service, entry).replicas
             services[entry.service] = ServiceUndo(entry.service, entry.service_revision, replicas)
         undo, source = _merge_replaced_parts(undo, last), last.source
-    return ApplyUndo(
-        undo.parts, tuple(services[name] for name in sorted(services)), undo.contents, source
-    )
+        snapshot_id = last.snapshot_id
+    entries = tuple(services[name] for name in sorted(services))
+    return ApplyUndo(undo.parts, entries, undo.contents, source, snapshot_id)
 
 
 def _without_newer_backups(undo: ApplyUndo, old: ProjectSpec, new: ProjectSpec) -> ApplyUndo:
