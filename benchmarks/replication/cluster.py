@@ -125,12 +125,12 @@ class Bank:
 
     def list_writers(self, name: str) -> list[tuple[float, float, str]]:
         """Return when each container of a volume ran, and on which host."""
-        writers = []
-        for host in self.lab.hosts:
-            for path in host.outside_path(BEATS).glob(f"{name}.*"):
-                if beats := path.read_text().split("\n")[:-1]:
-                    writers.append((float(beats[0]), float(beats[-1]), host.name))
-        return sorted(writers)
+        return sorted(
+            (float(beats[0]), float(beats[-1]), host.name)
+            for host in self.lab.hosts
+            for path in host.outside_path(BEATS).glob(f"{name}.*")
+            if (beats := path.read_text().split("\n")[:-1])
+        )
 
     def measure_overlap_s(self) -> float:
         """Return for how long two hosts ran writers of one volume, in all."""
