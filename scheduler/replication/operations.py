@@ -322,7 +322,10 @@ class Operations:
         """Make a replica writable, then pin the volumes to it; `describe` may refuse that."""
         term, node_id, snapshot_id = self.term, takeover.node_id, takeover.snapshot.snapshot_id
         volumes = tuple(v.for_node for v in promotion.promote_volumes(term.view(), group, takeover))
-        clone = ReplicaCommand(ReplicaAction.CLONE, volumes, snapshot_id, suffix="diverged")
+        # A stale copy there may equal a snapshot that was never sent, and that a round removes.
+        clone = ReplicaCommand(
+            ReplicaAction.CLONE, volumes, snapshot_id, suffix="diverged", always_keeps=True
+        )
 
         def build(view: ClusterView, now: VolumeGroup) -> Change:
             kept = promotion.describe_kept(view, now.key.project, node_id, report.kept_volumes)

@@ -127,14 +127,18 @@ class RelayDependencies:
         self.volume_transfers = VolumeTransfers(runtime, log)
         self.backup_jobs = BackupJobs(agent, runtime, self.volume_transfers, clock, log)
         self.fence = fence
-        self.replicas = pool and ReplicaStore(
-            pool,
-            runtime,
-            self.volume_transfers,
-            agent.pauses,
-            clock,
-            log,
-            agent.volumes_changed.notify,
+        self.replicas = (
+            None
+            if pool is None
+            else ReplicaStore(
+                pool,
+                runtime,
+                self.volume_transfers,
+                agent.pauses,
+                clock,
+                log,
+                agent.volumes_changed.notify,
+            )
         )
 
 
