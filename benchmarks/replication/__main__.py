@@ -56,8 +56,7 @@ def inject(bank: Bank, fault: str, name: str, host: Host, rng: random.Random) ->
             host.power_off()
             wait_until_elsewhere(bank, name, host)
             time.sleep(8.0)  # a boot would compete with the database's start
-            host.boot()
-            bank.made.run(host, DRAY_SCHEDULER_LOG_LEVEL="debug")
+            bank.boot(host)
         case ["cut", "both" | "in" | "out" as direction]:
             host.cut(direction)
             wait_until_elsewhere(bank, name, host)

@@ -72,6 +72,7 @@ volumes:
 configs: {{bank: {{file: /run/bank.py}}, ledger: {{file: /run/ledger.py}}}}
 secrets: {{db_password: {{file: /run/password}}}}
 """
+_SAVED_LOGIN: Final = "/var/lib/login"  # a power cut empties /run
 _FAILOVER: Final = re.compile(r"volume bank/(\S+) failed over .*at most (\S+) of writes")
 _FETCH: Final = (
     "import sys, urllib.request as r;"
@@ -97,6 +98,13 @@ class Bank:
     def dray(self, *arguments: str) -> str:
         """Run a command."""
         return self.made.dray(self.lab.host(1), *arguments)
+
+    def boot(self, host: Host) -> None:
+        """Switch a host on again."""
+        host.boot()
+        if host.index == 1:
+            host.exec(["cp", "-aT", _SAVED_LOGIN, "/run/.config"])
+        self.made.run(host, DRAY_SCHEDULER_LOG_LEVEL="debug")
 
     def list_processes(self, host: Host, text: str) -> list[int]:
         """Return a host's processes, outside containers, whose command line contains a text."""
@@ -226,7 +234,8 @@ def start_bank() -> Iterator[Bank]:
     with Lab.up(3, images=()) as lab, machines(lab, DRAY_SCHEDULER_LOG_LEVEL="debug") as made:
         for host, archive in itertools.product(lab.hosts, archives):
             host.load_images(archive)
-        made.form(3, home="/var/lib/config")
+        made.form(3)
+        lab.host(1).exec(["cp", "-a", "/run/.config", _SAVED_LOGIN])
         files = {
             "compose.yaml": COMPOSE,
             "password": "bank",
