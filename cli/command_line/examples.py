@@ -104,10 +104,11 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
         "dray volume restore media.tar shop/media": "restore it from a file",
     },
     "volume verify": {"dray volume verify shop/pgdata": "check that the newest backup starts"},
-    "volume move": {"dray volume move shop/pgdata n2": "move the volume of a stopped service"},
+    "volume move": {"dray volume move shop/pgdata n2": "stop its services first, unless replicated"},
     "volume fork": {"dray volume fork shop/pgdata staging": "give staging a copy of the data"},
     "volume recover": {
-        "dray volume recover shop/pgdata --from n2": "use the stale copy on n2 for a lost volume"
+        "dray volume recover shop/pgdata": "use a replica, or start empty if there is none",
+        "dray volume recover shop/pgdata --from n2": "use the stale copy on n2 for a lost volume",
     },
     "volume rm": {"dray volume rm shop/cache": "delete a volume and its data"},
     "system df": {"dray system df": "show disk usage on all nodes"},
