@@ -131,14 +131,19 @@ class _Round:
         absent = [v for v in volumes if not find_in_report(report, v.pin.volume).is_writable]
         if not absent:
             return
-        node = self._term.view().observed.nodes.get(self._group.node_id)
-        plain = {item.key for item in absent if node and item.pin.volume in node.volumes}
-        await self._term.update(
-            self._group,
-            lambda item: replace(item.state, is_pooled=False) if item.key in plain else item.state,
-        )
-        name = absent[0].display_name
-        raise FailedPrecondition(
+        name, keys = absent[0].display_name, {volume.key for volume in absent}
+        missing = FailedPrecondition(
             f"{name} is missing from the pool of {self._source.name}",
             hint=f"if it was deleted, `dray volume recover {name}` uses a replica",
         )
+        # Only the node can tell a restored volume from a deleted one: its reports lag behind.
+        prepare = ReplicaCommand(ReplicaAction.PREPARE, tuple(item.for_node for item in absent))
+        try:
+            await self._source.execute(prepare)
+        except DrayError as error:
+            raise missing from error
+        await self._term.update(
+            self._group,
+            lambda item: replace(item.state, is_pooled=False) if item.key in keys else item.state,
+        )
+        raise missing
