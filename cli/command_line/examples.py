@@ -104,7 +104,7 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
         "dray volume restore media.tar shop/media": "restore it from a file",
     },
     "volume verify": {"dray volume verify shop/pgdata": "check that the newest backup starts"},
-    "volume move": {"dray volume move shop/pgdata n2": "stop its services first, unless replicated"},
+    "volume move": {"dray volume move shop/pgdata n2": "move it, with its services, to n2"},
     "volume fork": {"dray volume fork shop/pgdata staging": "give staging a copy of the data"},
     "volume recover": {
         "dray volume recover shop/pgdata": "use a replica, or start empty if there is none",

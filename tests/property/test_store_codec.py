@@ -12,6 +12,8 @@ from google.protobuf.descriptor import FieldDescriptor
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from dray.api.v1 import replication_pb2
+from dray.cluster import replication
 from dray.model import (
     Assignment,
     ContentKind,
@@ -23,7 +25,7 @@ from dray.model import (
     TaskAssignment,
 )
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId, id_text
-from dray.scheduler.store.core import backup_records, keys, records
+from dray.scheduler.store.core import backup_records, keys, records, replication_records
 from dray.scheduler.store.core.assignments import pack_assignment, unpack_assignment
 from dray.scheduler.store.core.codec import (
     RECORD_CLASSES,
@@ -66,10 +68,16 @@ def assignments(draw: st.DrawFn) -> Assignment:
     )
 
 
+RECORD_MODULES = [
+    module.__name__ for module in (records, backup_records, replication_records, replication)
+]
+
+
 def record_values(cls: typing.Any) -> st.SearchStrategy[typing.Any]:
     """Return a strategy of a class of `records`, made from its type hints."""
     hints = typing.get_type_hints(cls)
-    fields = records_pb2.DESCRIPTOR.message_types_by_name[cls.__name__].fields_by_name
+    file = replication_pb2 if cls.__module__ == replication.__name__ else records_pb2
+    fields = file.DESCRIPTOR.message_types_by_name[cls.__name__].fields_by_name
     return st.builds(
         cls,
         **{
@@ -89,7 +97,7 @@ def _field(hint: typing.Any, proto: FieldDescriptor) -> st.SearchStrategy[typing
         return IDS
     hint = getattr(hint, "__supertype__", hint)
     if dataclasses.is_dataclass(hint):
-        is_record = hint.__module__ in (records.__name__, backup_records.__name__)
+        is_record = hint.__module__ in RECORD_MODULES
         name = typing.cast("type", hint).__name__
         return record_values(hint) if is_record else model_values(name)
     if isinstance(hint, type) and issubclass(hint, enum.Enum):
@@ -139,7 +147,7 @@ def test_every_kind_of_value_comes_back_as_it_was(kind: KeyKind, data: st.DataOb
     value: StoredValue
     if cls is Assignment:
         value = data.draw(assignments())
-    elif cls.__module__ in (records.__name__, backup_records.__name__):
+    elif cls.__module__ in RECORD_MODULES:
         value = data.draw(record_values(cls))
     else:
         value = typing.cast("StoredValue", data.draw(model_values(cls.__name__)))
@@ -148,7 +156,7 @@ def test_every_kind_of_value_comes_back_as_it_was(kind: KeyKind, data: st.DataOb
 
 def test_records_and_messages_mirror_each_other() -> None:
     """Every class of `records` has a message and the other way round."""
-    names = {*records.__all__, *backup_records.__all__}
+    names = {*records.__all__, *backup_records.__all__, *replication_records.__all__}
     assert names == set(records_pb2.DESCRIPTOR.message_types_by_name)
 
 
