@@ -12,6 +12,10 @@ within one boot, it also gets `confirmations`. All times are on the node's CLOCK
 
 A datagram is `DRL1`, its kind (1 byte), the lease id (8), a nonce (16), the witness's node id, and
 the HMAC-SHA256 of all that under the lease's secret (32).
+
+A witness that has not responded for a whole lease gets probes, which renew nothing, and a request
+only in reply to its response. Otherwise a node that can send but not receive would stop its
+writers, and still keep its witnesses from revoking the lease.
 """
 
 from __future__ import annotations
@@ -45,6 +49,12 @@ __all__ = [
 NONCE_BYTES: Final = 16
 _REQUEST_PREFIX: Final = b"DRL1\x01"
 _RESPONSE_PREFIX: Final = b"DRL1\x02"
+_PROBE_PREFIX: Final = b"DRL1\x03"
+_PROBE_RESPONSE_PREFIX: Final = b"DRL1\x04"
+_RESPONSE_PREFIXES: Final = {
+    _REQUEST_PREFIX: _RESPONSE_PREFIX,
+    _PROBE_PREFIX: _PROBE_RESPONSE_PREFIX,
+}
 _LEASE_ID_START: Final = len(_REQUEST_PREFIX)
 _NONCE_START: Final = _LEASE_ID_START + 8
 _WITNESS_START: Final = _NONCE_START + NONCE_BYTES
@@ -166,6 +176,7 @@ class LeaseKeeper:
         self._confirmations = {key: dict(times) for key, times in (confirmations or {}).items()}
         self._sent_at_s_by_nonce: dict[bytes, float] = {}
         self._renewed_at_s: dict[str, float] = {}
+        self._held_since_s: dict[str, float] = {}
         self._held: dict[str, WriteLease] = {}
         self._witnessed: dict[str, WriteLease] = {}
         self._unacquired_ids: set[str] = set()  # newer than their volume's enforced lease
@@ -229,6 +240,7 @@ class LeaseKeeper:
         self._witnessed = {lease.lease_id: lease for lease in assignment.witnessed}
         self._renewed_at_s = {key: self._renewed_at_s.get(key, now_s) for key in self._witnessed}
         self._confirmations = {key: self._confirmations.get(key, {}) for key in self._held}
+        self._held_since_s = {key: self._held_since_s.get(key, now_s) for key in self._held}
 
     # ---- the disk
 
@@ -260,28 +272,38 @@ class LeaseKeeper:
         }
         return [
             RenewalRequest(
-                witness, addresses.get(witness, ""), _sign(_REQUEST_PREFIX, lease, nonce, witness)
+                witness,
+                addresses.get(witness, ""),
+                _sign(self._choose_prefix(lease, witness, now_s), lease, nonce, witness),
             )
             for lease in leases.values()
             for witness in lease.witnesses
         ]
 
+    def _choose_prefix(self, lease: WriteLease, witness: str, now_s: float) -> bytes:
+        confirmations = self._confirmations[lease.lease_id]
+        since_s = confirmations.get(witness, self._held_since_s[lease.lease_id])
+        return _REQUEST_PREFIX if now_s - since_s < self._timing.lease_s else _PROBE_PREFIX
+
     def receive(self, data: bytes, now_s: float) -> bytes | None:
-        """Handle any datagram; return the response for its sender, if there is one."""
-        lease_id = data[_LEASE_ID_START:_NONCE_START].hex()
+        """Handle any datagram; return the reply for its sender, if there is one."""
+        prefix, lease_id = data[:_LEASE_ID_START], data[_LEASE_ID_START:_NONCE_START].hex()
         nonce = data[_NONCE_START:_WITNESS_START]
-        if data.startswith(_REQUEST_PREFIX):
+        if prefix in _RESPONSE_PREFIXES:
             lease = self._witnessed.get(lease_id)
             if lease is None or lease_id in self._state.revoked:
                 return None
-            if not hmac.compare_digest(data, _sign(_REQUEST_PREFIX, lease, nonce, self._node_id)):
+            if not hmac.compare_digest(data, _sign(prefix, lease, nonce, self._node_id)):
                 return None
-            self._renewed_at_s[lease_id] = now_s
-            return _sign(_RESPONSE_PREFIX, lease, nonce, self._node_id)
+            if prefix == _REQUEST_PREFIX:
+                self._renewed_at_s[lease_id] = now_s
+            return _sign(_RESPONSE_PREFIXES[prefix], lease, nonce, self._node_id)
         lease, sent_at_s = self._held.get(lease_id), self._sent_at_s_by_nonce.get(nonce)
         witness = data[_WITNESS_START:-_MAC_BYTES].decode(errors="replace")
         if lease is None or sent_at_s is None or witness not in lease.witnesses:
             return None
+        if hmac.compare_digest(data, _sign(_PROBE_RESPONSE_PREFIX, lease, nonce, witness)):
+            return _sign(_REQUEST_PREFIX, lease, nonce, witness)  # dated to the probe
         if hmac.compare_digest(data, _sign(_RESPONSE_PREFIX, lease, nonce, witness)):
             times = self._confirmations[lease_id]
             times[witness] = max(sent_at_s, times.get(witness, sent_at_s))

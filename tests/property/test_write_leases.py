@@ -99,7 +99,8 @@ class Run:
             elif name not in self.cut and rng.random() < 0.9:
                 node = self.nodes[name]
                 if (response := node.keeper.receive(data, node.now_s)) is not None:
-                    self.in_flight.append(("holder", response))
+                    witness = response[29:-32].decode()
+                    self.in_flight.append((witness if node is self.holder else "holder", response))
 
     def step(self) -> None:
         """Let up to a second pass."""

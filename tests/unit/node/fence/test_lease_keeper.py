@@ -102,6 +102,19 @@ def test_a_lease_that_the_leader_relies_on_is_enforced() -> None:
     assert start("h", holding(replace(OLD, is_acquired=True))).list_expiring(0.0) == ["db"]
 
 
+def test_a_holder_that_hears_nothing_stops_renewing() -> None:
+    """Its probes keep no lease from being revoked; one that is answered leads to a renewal."""
+    holder, witness = start("h", holding(replace(NEW, is_acquired=True))), start("e", WITNESSED)
+    for now_s in range(30):
+        (request,) = holder.build_requests(now_s.to_bytes(16), now_s)
+        response = witness.receive(request.data, now_s)
+    assert witness.report(29.0)[1].silent_s == 29.0 - (WRITE_LEASE_S - 1)
+    renewal = holder.receive(response, 29.1)
+    assert holder.list_expiring(29.1) == ["db"]
+    assert holder.receive(witness.receive(renewal, 29.2), 29.3) is None
+    assert holder.list_expiries() == {"db": 29 + WRITE_LEASE_S}
+
+
 def test_only_a_silent_lease_is_revoked() -> None:
     """It is refused at once, reported once stored, and stays revoked while it is assigned."""
     request = start("h", holding(OLD)).build_requests(bytes(16), 0.0)[0].data
