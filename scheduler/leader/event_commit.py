@@ -8,7 +8,7 @@ from dray.model import StoreRevision
 from dray.scheduler.api.core.events import EventDraft, event_puts
 from dray.scheduler.planning.round.transactions import fences_of, operation_batches
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.scheduler.store.interface import Committed, Compare, Operation, Store
+from dray.scheduler.store.interface import Committed, Compare, CompareField, Operation, Store
 
 __all__ = ["commit_with_events"]
 
@@ -20,6 +20,7 @@ async def commit_with_events(
     now_unix_s: float,
     operations: Sequence[Operation],
     drafts: Sequence[EventDraft],
+    read_keys: Sequence[str] = (),
 ) -> StoreRevision | None:
     """Commit writes and events in batches; a batch that conflicts is dropped.
 
@@ -30,6 +31,7 @@ async def commit_with_events(
         now_unix_s: Time of the events.
         operations: The writes.
         drafts: The events.
+        read_keys: Other keys that must not have changed since the snapshot.
 
     Returns:
         The revision of the last batch; None: it was dropped, or there was none.
@@ -40,9 +42,13 @@ async def commit_with_events(
         now_unix_s=now_unix_s,
         events_max=snapshot.cluster.limits.events_max,
     )
-    revision = None
+    revisions, revision = snapshot.mod_revisions, None
+    unchanged = (
+        Compare(key, CompareField.MOD_REVISION, revisions.get(key, StoreRevision(0)))
+        for key in read_keys
+    )
+    fences = (*fences_of(snapshot, fence), *unchanged)
     for batch in operation_batches((*operations, *events)):
-        txn = batch.build_txn(fences_of(snapshot, fence), snapshot.mod_revisions)
-        outcome = await store.commit(txn)
+        outcome = await store.commit(batch.build_txn(fences, revisions))
         revision = outcome.revision if isinstance(outcome, Committed) else None
     return revision

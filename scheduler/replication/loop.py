@@ -258,7 +258,7 @@ class ReplicationLoop:
             if isinstance(takeover, str):
                 reason = takeover
             elif not (reason := promotion.explain_excess_loss(view, group, takeover)):
-                await operations.fail_over(group, takeover, "")
+                await operations.fail_over(group, takeover, "", is_automatic=True)
                 return
         except Unavailable as error:  # mostly the lease, which is about to expire
             if view.seconds_in_condition(group.node_id) < GRACE_S:

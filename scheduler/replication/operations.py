@@ -301,14 +301,23 @@ class Operations:
         await asyncio.gather(*map(ask, filter(term.view().is_connected, node_ids)))
         return promotion.choose_takeover(term.view(), group, node_ids, reports, stopped_s)
 
-    async def fail_over(self, group: VolumeGroup, takeover: Takeover, by: str) -> None:
-        """Promote a replica of a claimed group, unless its node or its leases have come back."""
+    async def fail_over(
+        self, group: VolumeGroup, takeover: Takeover, by: str, *, is_automatic: bool = False
+    ) -> None:
+        """Promote a replica of a claimed group, unless its node or its leases have come back.
+
+        An automatic failover must still be due when it is committed.
+        """
 
         def describe(view: ClusterView, now: VolumeGroup) -> list[EventDraft]:
             if not promotion.is_copy_lost(view, now) or _list_lease_ids(now) != _list_lease_ids(
                 group
             ):
                 raise FailedPrecondition(f"{view.name_of(now.node_id)} is back with its data")
+            if is_automatic and not promotion.is_failover_due(view, now):
+                raise FailedPrecondition("its services were changed meanwhile")
+            if is_automatic and (reason := promotion.explain_excess_loss(view, now, takeover)):
+                raise FailedPrecondition(reason)
             return promotion.describe_failover(view, now, takeover, by)
 
         await self._take_over(group, takeover, describe)

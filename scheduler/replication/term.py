@@ -7,6 +7,7 @@ import contextlib
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
+from itertools import islice
 from typing import Final
 
 from dray.cluster.replication import ReplicaCommand, ReplicaReport
@@ -20,7 +21,7 @@ from dray.scheduler.replication.connection import COMMAND_TIMEOUT_S, NodeConnect
 from dray.scheduler.replication.core.groups import GroupVolume, VolumeGroup, lineage_of, list_groups
 from dray.scheduler.replication.core.nodes import ClusterView
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import volume_key
+from dray.scheduler.store.core.keys import project_key, service_key, volume_key
 from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.interface import Compare, Put
@@ -28,6 +29,7 @@ from dray.scheduler.store.interface import Compare, Put
 __all__ = ["Change", "Term"]
 
 _ATTEMPTS_MAX: Final = 20
+_COMPARED_SERVICES_MAX: Final = 32  # a transaction has at most 128 comparisons
 _RETRY_INTERVAL_S: Final = 0.05
 _MIRROR_TIMEOUT_S: Final = 3.0
 
@@ -109,7 +111,7 @@ class Term:
     async def commit(
         self, group: VolumeGroup, build: Callable[[ClusterView, VolumeGroup], Change]
     ) -> None:
-        """Commit what `build` derives from a group's present state, unless its pins change first.
+        """Commit what `build` derives from a group's present state, unless that changes first.
 
         Raises:
             FailedPrecondition: Nothing was written: `build` or `refresh` refused.
@@ -121,7 +123,9 @@ class Term:
             pins = [v.pin for v in volumes if v.pin != view.snapshot.volume_pins.get(v.key)]
             return [Put(volume_key(pin.project, pin.volume), encode(pin)) for pin in pins], events
 
-        await self._commit(build_puts)
+        # The mirror may lag behind a `dray up` that has changed what the services allow.
+        services = map(service_key, islice(group.services, _COMPARED_SERVICES_MAX))
+        await self._commit(build_puts, (project_key(group.key.project), *services))
 
     async def confirm_pin(self, key: VolumeKey) -> None:
         """Rewrite a pin as it is: the mirror then has it, and no ambiguous write can still land.
@@ -141,7 +145,9 @@ class Term:
         await self._commit(lambda _: ([], events))
 
     async def _commit(
-        self, build: Callable[[ClusterView], tuple[list[Put], Sequence[EventDraft]]]
+        self,
+        build: Callable[[ClusterView], tuple[list[Put], Sequence[EventDraft]]],
+        read_keys: Sequence[str] = (),
     ) -> None:
         environment = self.environment
         async with self._write_lock:
@@ -152,7 +158,8 @@ class Term:
                 if not puts and not events:
                     return
                 revision = await commit_with_events(
-                    environment.store, view.snapshot, self._fence, view.now_unix_s, puts, events
+                    *(environment.store, view.snapshot, self._fence, view.now_unix_s),
+                    *(puts, events, read_keys),
                 )
                 if revision is not None:
                     with contextlib.suppress(TimeoutError):

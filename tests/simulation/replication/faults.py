@@ -32,6 +32,12 @@ async def isolate(world: World, node: SimNode, duration_s: float) -> None:
     await _cut(world, [x for o in others for x in ((node.name, o), (o, node.name))], duration_s)
 
 
+async def drop_incoming(world: World, node: SimNode, duration_s: float) -> None:
+    """Let a node send datagrams, but receive nothing."""
+    links = [(peer.name, node.name) for peer in world.nodes.values()]
+    await _cut(world, [*links, (node.name, LEADER)], duration_s)
+
+
 async def cut_some_links(world: World, node: SimNode, duration_s: float) -> None:
     """Cut some directions of some links of a node."""
     others = [LEADER, *(peer.name for peer in world.nodes.values())]
@@ -168,6 +174,7 @@ async def play_single_faults(world: World) -> None:
     """Let each fault meet a healthy cluster: the writer keeps running, fails over, or moves."""
     rng, checker = world.rng, world.checker
     world.loss_max_s, world.datagram_loss = 60.0, 0.02
+    world.datagram_delay_max_s = 3.0  # a late renewal delays the failover by as much
     await world.start()
     for _ in range(2):
         home = checker.home

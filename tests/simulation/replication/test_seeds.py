@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import pytest
 
+from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport
 from dray.scheduler.replication import operations
 from dray.scheduler.replication.core import leases, promotion
 from tests.simulation.replication import faults
@@ -38,6 +40,33 @@ async def isolate_writer(world: World) -> None:
     await start(world)
     await faults.isolate(world, world.checker.home, 25.0)
     await world.settle()
+
+
+async def deafen_writer(world: World) -> None:
+    """The writer's node can send but not receive; its witnesses must not keep its lease alive."""
+    await start(world)
+    fault = asyncio.create_task(faults.drop_incoming(world, world.checker.home, 40.0))
+    await faults.wait_for_takeover(world, 30.0)
+    await fault
+    await world.settle()
+
+
+async def remove_volume_loss_during_failover(world: World) -> None:
+    """`volume_loss` is removed while the replica is promoted, and the leader has not seen that."""
+    await start(world)
+    home, clone = world.checker.home, Pool.execute
+
+    def execute(pool: Pool, command: ReplicaCommand) -> ReplicaReport:
+        if command.action is ReplicaAction.CLONE and world.loss_max_s:
+            world.loss_max_s = 0.0
+            world.deploy()
+        return clone(pool, command)
+
+    for node in world.nodes.values():
+        node.pool.execute = partial(execute, node.pool)
+    await faults.cut_power(world, home, 25.0)
+    await world.settle()
+    assert (world.loss_max_s, world.checker.home) == (0.0, home)
 
 
 async def lose_writer_with_old_replica(world: World) -> None:
@@ -101,7 +130,8 @@ async def convert_back_without_holder(world: World) -> None:
 @pytest.mark.parametrize(
     "story",
     [
-        *(isolate_writer, lose_writer_with_old_replica, drain_writer),
+        *(isolate_writer, deafen_writer, lose_writer_with_old_replica, drain_writer),
+        remove_volume_loss_during_failover,
         *(lose_witnesses_in_turn, lose_node_during_move, lose_replica, convert_back_without_holder),
     ],
 )

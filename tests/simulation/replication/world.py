@@ -62,6 +62,7 @@ class World:
         self.detection_s = rng.choice((0.0, 1.0, 3.0))
         self.transfer_s = rng.choice((0.05, 0.3, 0.8))
         self.datagram_loss = self.relay_fault_rate = 0.0
+        self.datagram_delay_max_s = 15.0
         self.way = Way()
         self.cuts: Counter[tuple[str, str]] = Counter()
         self.leaders: list[SimLeader] = []
@@ -164,7 +165,8 @@ class World:
             return
         chance = self.rng.random()
         if chance < self.datagram_loss / 4:
-            self.loop.call_later(self.rng.uniform(0.0, 15.0), receiver.receive, sender, data)
+            delay_s = self.rng.uniform(0.0, self.datagram_delay_max_s)
+            self.loop.call_later(delay_s, receiver.receive, sender, data)
         if chance >= self.datagram_loss or chance < self.datagram_loss / 8:
             receiver.receive(sender, data)
 
