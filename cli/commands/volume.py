@@ -415,8 +415,7 @@ async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
 
     async with open_client(context) as client:
         if replicated := await find_replicated_volume(client, args.volume):
-            await move_replicated_volume(client, context, replicated, args.target)
-            return ExitCode.CONVERGED
+            return await move_replicated_volume(client, context, replicated, args.target)
         source, volume = await _find_one_volume(client, context, args, args.volume, is_sure=True)
         if not volume.project:
             raise UsageError(f"{args.volume} belongs to no project: copy it by `dray volume cp`")

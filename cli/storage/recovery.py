@@ -36,8 +36,7 @@ async def recover_volume(
         replicated = None if args.empty else await find_replicated_volume(client, name)
         holders = [replica.node for replica in replicated.replicas] if replicated else []
         if replicated and holders and source in ("", *holders):
-            await recover_from_replica(client, context, replicated, source, confirm)
-            return ExitCode.CONVERGED
+            return await recover_from_replica(client, context, replicated, source, confirm)
         plan = await client.recover_volume(project, volume, Write(dry_run=True), node=source)
         if not source:
             if plan.stale_nodes:

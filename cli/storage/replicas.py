@@ -6,11 +6,16 @@ import contextlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from dray.cli.command_line.arguments import DEFAULT_WAIT_TIMEOUT
 from dray.cli.console.transfer import TransferDisplay
+from dray.cli.exit_status import ExitCode
 from dray.cli.storage.inventory import fetch_replicated_volumes
 from dray.cli.views.replicas import format_loss
+from dray.cli.wait.converged import wait_and_report_outcome
 from dray.client import Write
+from dray.deploy.rollout.progress import RolloutTracker
 from dray.errors import DrayError, ErrorCode, PeerMisbehaved
+from dray.units import parse_duration
 
 if TYPE_CHECKING:
     from dray.cli.context import Context
@@ -33,12 +38,12 @@ async def find_replicated_volume(client: Client, name: str) -> ReplicatedVolume 
 
 async def move_replicated_volume(
     client: Client, context: Context, volume: ReplicatedVolume, node: str
-) -> None:
+) -> ExitCode:
     """Move a volume while its services run; they stop for the last changes only."""
     result = await _promote(client, context, volume, node, Write(), is_recovery=False)
     for name in result.volumes:
         print(f"{name} is on {result.node} now", file=context.out)
-    print(f"its services start there; `dray ps -p {volume.project}` shows them", file=context.out)
+    return await _wait_for_services(client, context, volume.project, result)
 
 
 async def recover_from_replica(
@@ -47,7 +52,7 @@ async def recover_from_replica(
     volume: ReplicatedVolume,
     node: str,
     confirm: Callable[[str], None],
-) -> None:
+) -> ExitCode:
     """Show what the best replica, or that on a node, lacks; ask; and promote it."""
     try:
         plan = await _promote(client, context, volume, node, Write(dry_run=True), is_recovery=True)
@@ -65,7 +70,20 @@ async def recover_from_replica(
     confirm(f"Use the replica of {names} on {plan.node}, and lose {format_loss(plan)}?")
     result = await _promote(client, context, volume, plan.node, Write(), is_recovery=True)
     print(f"{names} is on {result.node} now, without {format_loss(result)}", file=context.out)
-    print(f"no copy was deleted; `dray ps -p {volume.project}` shows the tasks", file=context.out)
+    print("no copy was deleted", file=context.out)
+    return await _wait_for_services(client, context, volume.project, result)
+
+
+async def _wait_for_services(
+    client: Client, context: Context, project: str, result: PromoteReplicaResponse
+) -> ExitCode:
+    """Wait until the services are healthy on the volume's new node."""
+    if not result.services:
+        return ExitCode.CONVERGED
+    context.out.flush()
+    progress = RolloutTracker(dict.fromkeys(result.services, 0), is_scaling=True)
+    timeout_s = parse_duration(DEFAULT_WAIT_TIMEOUT)
+    return await wait_and_report_outcome(client, context, project, progress, timeout_s)
 
 
 async def _promote(

@@ -83,6 +83,7 @@ class PromoteReplicaResponse:
         age_s: Of a recovery: the age of the replica.
         loss_max_s: Of a recovery: at most this many seconds of writes are lost. None: the previous
             node may still be writing.
+        services: The project's services that start on that node.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -92,6 +93,7 @@ class PromoteReplicaResponse:
     node: str = ""
     age_s: float = 0.0
     loss_max_s: float | None = None
+    services: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,7 @@ from dray.model import Epoch
 from dray.names import NodeId, check_project_name
 from dray.scheduler.api.backups.streaming import Emit, build_stream_handler
 from dray.scheduler.api.calls import UnaryRpc
+from dray.scheduler.api.contents import ProjectContentStore
 from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.api.core.lookup import find_node
 from dray.scheduler.api.streams.relayed import StreamHandlers
@@ -28,6 +29,7 @@ from dray.scheduler.replication.core.groups import VolumeGroup, list_groups
 from dray.scheduler.replication.core.health import describe_volumes
 from dray.scheduler.replication.core.nodes import ClusterView
 from dray.scheduler.replication.core.promotion import Takeover, is_copy_lost
+from dray.scheduler.replication.images import ImagePuller
 from dray.scheduler.replication.loop import ReplicationLoop
 from dray.scheduler.replication.operations import OnProgress, Operations
 from dray.scheduler.replication.term import Term
@@ -69,7 +71,9 @@ class ReplicationService:
 
     async def run(self, fence: Compare, epoch: Epoch) -> None:
         """Replicate until cancelled; `fence` holds while this scheduler leads."""
-        loop = ReplicationLoop(Term(self._environment, fence, epoch))
+        environment = self._environment
+        images = ImagePuller(environment.relays, ProjectContentStore(environment).read_credentials)
+        loop = ReplicationLoop(Term(environment, fence, epoch, images))
         self._operations = loop.operations
         try:
             await loop.run()
@@ -112,6 +116,7 @@ class ReplicationService:
         result = PromoteReplicaResponse(
             volumes=tuple(volume.display_name for volume in group.volumes),
             previous_node=pinned_node_name(view.snapshot, group.volumes[0].pin),
+            services=tuple(key.service for key in group.running_services),
         )
         is_dry_run = request.write.dry_run
         async with self._report_progress(emit) as on_progress:

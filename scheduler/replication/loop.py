@@ -14,10 +14,12 @@ from dray.clock import sleep_in_step
 from dray.errors import DrayError, Unavailable
 from dray.names import NodeId
 from dray.scheduler.replication.core import leases, promotion
-from dray.scheduler.replication.core.groups import VolumeGroup
+from dray.scheduler.replication.core.groups import ServiceImage, VolumeGroup, list_group_images
 from dray.scheduler.replication.core.health import (
     GRACE_S,
+    GroupHealth,
     HolderHealth,
+    ImageCheck,
     describe_problem_change,
     find_problem,
 )
@@ -39,8 +41,17 @@ RETRY_INTERVAL_S: Final = 5.0
 RETRY_AFTER_STOP_MIN_S: Final = 60.0  # of an operation that failed after it had stopped services
 RETRY_AFTER_STOP_MAX_S: Final = 3_600.0
 REFUSALS_UNTIL_REPLACED: Final = 4
+IMAGE_CHECK_INTERVAL_S: Final = 900.0  # a user may have pruned the holder's images
+IMAGE_RETRY_INTERVAL_MAX_S: Final = 300.0
 # Of each kind at once; they bound the leader's relays, and those of one node.
-_RUNNING_MAX: Final = {"round": 24, "leases": 16, "clean-up": 4, "state": 16, "operation": 32}
+_RUNNING_MAX: Final = {
+    "round": 24,
+    "leases": 16,
+    "clean-up": 4,
+    "images": 4,
+    "state": 16,
+    "operation": 32,
+}
 
 
 class ReplicationLoop:
@@ -113,6 +124,7 @@ class ReplicationLoop:
             is_held = any(volume.pin.is_held for volume in group.volumes)
             if not is_held and not self.operations.activity_of(group):
                 self._start_operation(view, group)
+            self._start_image_checks(view, group)
         self._start_rounds(view, groups)
 
     def _poll_nodes(self, view: ClusterView) -> None:
@@ -208,6 +220,27 @@ class ReplicationLoop:
                 self.operations.health_of(group),
             )
             await run_round(self._term, group, node_id, health, _ignore)
+
+    # ---- images
+
+    def _start_image_checks(self, view: ClusterView, group: VolumeGroup) -> None:
+        """Keep the images on the holders: the lost node may be the only other one with them."""
+        health, images = self.operations.health_of(group), list_group_images(view.snapshot, group)
+        for node_id in filter(view.is_connected, health.synced):
+            check = health.image_checks.get(node_id, ImageCheck())
+            is_due = images != check.images or self._clock.monotonic_s() >= check.due_at_s
+            if is_due and node_id in group.holders:
+                work = partial(self._check_images, health, node_id, images)
+                self._start("images", (group.key, node_id), work)
+
+    async def _check_images(
+        self, health: GroupHealth, node_id: NodeId, images: tuple[ServiceImage, ...]
+    ) -> None:
+        failure = await self._term.images.pull(node_id, images)
+        failures = health.image_checks.get(node_id, ImageCheck()).failures + 1 if failure else 0
+        delay_s = min(RETRY_INTERVAL_S * 2 ** min(failures, 10), IMAGE_RETRY_INTERVAL_MAX_S)
+        due_at_s = self._clock.monotonic_s() + (delay_s if failure else IMAGE_CHECK_INTERVAL_S)
+        health.image_checks[node_id] = ImageCheck(images, failure, failures, due_at_s)
 
     # ---- operations
 

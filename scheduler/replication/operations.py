@@ -21,7 +21,12 @@ from dray.model import EventKind, EventLevel
 from dray.names import NodeId
 from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.replication.core import leases, promotion
-from dray.scheduler.replication.core.groups import VolumeGroup, lineage_of, list_group_tasks
+from dray.scheduler.replication.core.groups import (
+    VolumeGroup,
+    lineage_of,
+    list_group_images,
+    list_group_tasks,
+)
 from dray.scheduler.replication.core.health import GroupHealth
 from dray.scheduler.replication.core.nodes import ClusterView
 from dray.scheduler.replication.core.promotion import Takeover
@@ -220,6 +225,9 @@ class Operations:
             progress = replace(progress, done_bytes=progress.done_bytes + size_bytes)
             on_progress(progress)
 
+        # If the pull fails, the new task copies the image from the old node.
+        on_progress(TransferProgress("pulling its images"))
+        await term.images.pull(node_id, list_group_images(term.view().snapshot, group))
         holders = tuple(dict.fromkeys((*group.holders, node_id)))
         await term.update(group, lambda volume: replace(volume.state, holders=holders))
         on_progress(progress)

@@ -20,6 +20,7 @@ from dray.scheduler.leader.event_commit import commit_with_events
 from dray.scheduler.replication.connection import COMMAND_TIMEOUT_S, NodeConnection, connect
 from dray.scheduler.replication.core.groups import GroupVolume, VolumeGroup, lineage_of, list_groups
 from dray.scheduler.replication.core.nodes import ClusterView
+from dray.scheduler.replication.images import ImagePuller
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import project_key, service_key, volume_key
 from dray.scheduler.store.core.replication_records import VolumeReplication
@@ -45,9 +46,12 @@ class Term:
         promotion_counts: The promotions that were attempted on each node.
     """
 
-    def __init__(self, environment: ApiEnvironment, fence: Compare, epoch: Epoch) -> None:
+    def __init__(
+        self, environment: ApiEnvironment, fence: Compare, epoch: Epoch, images: ImagePuller
+    ) -> None:
         """Begin a term; `fence` holds while it lasts."""
         self.environment = environment
+        self.images = images
         self.clock = environment.clock
         self.epoch_number = (epoch.generation << 48) + epoch.create_revision  # in the same order
         self.copy_locks: defaultdict[tuple[NodeId, str], asyncio.Lock] = defaultdict(asyncio.Lock)

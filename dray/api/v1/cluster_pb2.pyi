@@ -9309,6 +9309,7 @@ class PromoteReplicaResponse(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     AGE_S_FIELD_NUMBER: _builtins.int
     LOSS_MAX_S_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
     previous_node: _builtins.str
     """Name of the node that had the copy in use."""
     node: _builtins.str
@@ -9331,6 +9332,10 @@ class PromoteReplicaResponse(_message.Message):
     def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The volumes, as PROJECT/KEY."""
 
+    @_builtins.property
+    def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The project's services that start on that node."""
+
     def __init__(
         self,
         *,
@@ -9341,10 +9346,11 @@ class PromoteReplicaResponse(_message.Message):
         node: _builtins.str = ...,
         age_s: _builtins.float = ...,
         loss_max_s: _builtins.float | None = ...,
+        services: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_loss_max_s", b"_loss_max_s", "header", b"header", "loss_max_s", b"loss_max_s", "progress", b"progress"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_loss_max_s", b"_loss_max_s", "age_s", b"age_s", "header", b"header", "loss_max_s", b"loss_max_s", "node", b"node", "previous_node", b"previous_node", "progress", b"progress", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_loss_max_s", b"_loss_max_s", "age_s", b"age_s", "header", b"header", "loss_max_s", b"loss_max_s", "node", b"node", "previous_node", b"previous_node", "progress", b"progress", "services", b"services", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__loss_max_s: _TypeAlias = _typing.Literal["loss_max_s"]  # noqa: Y015
     _WhichOneofArgType__loss_max_s: _TypeAlias = _typing.Literal["_loss_max_s", b"_loss_max_s"]  # noqa: Y015

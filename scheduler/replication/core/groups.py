@@ -6,11 +6,14 @@ import math
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from dray.cluster.replication import ReplicaVolume
+from dray.images import is_sent
 from dray.model import (
     JOB_KINDS,
     MountKind,
+    PullPolicy,
     ServiceKey,
     ServiceSpec,
     TaskAssignment,
@@ -24,7 +27,15 @@ from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 
-__all__ = ["GroupVolume", "VolumeGroup", "lineage_of", "list_group_tasks", "list_groups"]
+__all__ = [
+    "GroupVolume",
+    "ServiceImage",
+    "VolumeGroup",
+    "lineage_of",
+    "list_group_images",
+    "list_group_tasks",
+    "list_groups",
+]
 
 
 def lineage_of(pin: VolumePin) -> str:
@@ -103,6 +114,15 @@ class VolumeGroup:
     def display_name(self) -> str:
         """Return its volumes for a message."""
         return ", ".join(volume.display_name for volume in self.volumes)
+
+    @property
+    def running_services(self) -> dict[ServiceKey, ServiceSpec]:
+        """Return its services without the jobs and the stopped ones."""
+        return {
+            key: spec
+            for key, spec in self.services.items()
+            if spec.mode.replicas and spec.mode.kind not in JOB_KINDS
+        }
 
     @property
     def replicated(self) -> tuple[GroupVolume, ...]:
@@ -233,3 +253,25 @@ def list_group_tasks(snapshot: Snapshot, group: VolumeGroup) -> list[TaskAssignm
     assignment = snapshot.assignments.get(group.node_id)
     tasks = assignment.tasks if assignment else ()
     return [task for task in tasks if task.slot.service_key in group.services]
+
+
+class ServiceImage(NamedTuple):
+    """The image of a service; a tenant's is kept apart from the node's own."""
+
+    project: str
+    reference: str
+    platform: str
+    is_project_image: bool
+
+
+def list_group_images(snapshot: Snapshot, group: VolumeGroup) -> tuple[ServiceImage, ...]:
+    """Return the images of a group's running services that come from a registry."""
+    records = (snapshot.services.get(key) for key in group.running_services)
+    images = (
+        ServiceImage(group.key.project, image.reference, image.platform, record.has_project_image)
+        for record in records
+        if record is not None
+        if (image := record.spec.pinned_image).pull_policy is not PullPolicy.NEVER
+        if not is_sent(image.reference)
+    )
+    return tuple(sorted(set(images)))

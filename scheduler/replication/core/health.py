@@ -13,7 +13,7 @@ from dray.model import EventKind, EventLevel
 from dray.names import NodeId
 from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name, volume_display_name
-from dray.scheduler.replication.core.groups import GroupVolume, VolumeGroup
+from dray.scheduler.replication.core.groups import GroupVolume, ServiceImage, VolumeGroup
 from dray.scheduler.replication.core.leases import is_armed
 from dray.scheduler.replication.core.nodes import ClusterView
 from dray.scheduler.replication.core.promotion import explain_immovable
@@ -23,6 +23,7 @@ from dray.views import Replica, ReplicatedVolume
 __all__ = [
     "GroupHealth",
     "HolderHealth",
+    "ImageCheck",
     "describe_problem_change",
     "describe_volumes",
     "find_problem",
@@ -55,12 +56,30 @@ class HolderHealth:
     due_at_s: float = 0.0
 
 
+@dataclass(frozen=True, slots=True)
+class ImageCheck:
+    """The last attempt to have a holder pull the services' images.
+
+    Attributes:
+        images: Those that it was asked for.
+        failure: Why it lacks one; empty: it has them all.
+        failures: Failed attempts in a row.
+        due_at_s: When it is asked again.
+    """
+
+    images: tuple[ServiceImage, ...] = ()
+    failure: str = ""
+    failures: int = 0
+    due_at_s: float = 0.0
+
+
 @dataclass(slots=True)
 class GroupHealth:
     """What the leader remembers of one group's current copies.
 
     Attributes:
         holders: The rounds, by holder.
+        image_checks: By holder.
         operation: The conversion, move or failover that was last tried; empty: none is due.
         operation_problem: Why it did not happen.
         operation_due_at_s: When the next one may be tried.
@@ -70,6 +89,7 @@ class GroupHealth:
     """
 
     holders: dict[NodeId, HolderHealth] = field(default_factory=dict)
+    image_checks: dict[NodeId, ImageCheck] = field(default_factory=dict)
     operation: str = ""
     operation_problem: str = ""
     operation_due_at_s: float = 0.0
@@ -140,6 +160,10 @@ def _list_failover_problems(
         and now_s - max(taken, default=now_s) + WRITE_LEASE_S > group.loss_max_s + GRACE_S
     ):
         yield f"{prefix}: sending a snapshot takes longer than volume_loss allows"
+    for node_id in group.holders:
+        check, name = health.image_checks.get(node_id, ImageCheck()), view.name_of(node_id)
+        if check.failures >= FAILURES_UNTIL_REPORTED:
+            yield f"its services may not start after a failover: {name} {check.failure}"
 
 
 def describe_problem_change(volume: GroupVolume, problem: str) -> EventDraft | None:

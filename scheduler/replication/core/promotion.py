@@ -101,11 +101,7 @@ def is_copy_lost(view: ClusterView, group: VolumeGroup) -> bool:
 
 def is_failover_due(view: ClusterView, group: VolumeGroup) -> bool:
     """Return whether a running service waits for a lost node, beyond every failover delay."""
-    running = [
-        spec
-        for spec in group.services.values()
-        if spec.mode.replicas and spec.mode.kind not in JOB_KINDS
-    ]
+    running = group.running_services.values()
     if not group.loss_max_s or not running:
         return False
     if group.node_id not in view.snapshot.nodes:

@@ -68,7 +68,7 @@ class SimLeader:
             leadership=SimpleNamespace(leader_state=lambda: self),
             random_bytes=world.rng.randbytes,
         )
-        self._term = Term(environment, self._fence, self.epoch)
+        self._term = Term(environment, self._fence, self.epoch, SimpleNamespace(pull=self._pull))
         self._loop = ReplicationLoop(self._term)
         self._tasks: list[asyncio.Task[None]] = []
         self._spawn(self._mirror.run())
@@ -123,6 +123,13 @@ class SimLeader:
                     await operations.move(group, node_id, lambda _: None, "user")
         except DrayError as error:
             self.world.trace("the user gets", error)
+
+    async def _pull(self, node_id: NodeId, _: object) -> str:
+        await asyncio.sleep(0.01)
+        if self.world.is_registry_down:
+            return "cannot pull db: the registry is down"
+        self.world.nodes[node_id].has_image = True
+        return ""
 
     # ---- the nodes' conditions
 

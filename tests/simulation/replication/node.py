@@ -38,6 +38,7 @@ class SimNode:
         self.pool = Pool(self.now_s, lambda: () if self.started_s is None else world.volume_names)
         self.keeper: LeaseKeeper | None = None
         self.has_daemon = False
+        self.has_image = False
         self.life = 0
         self.is_port_blocked = False
         self.leader: SimLeader | None = None

@@ -105,6 +105,18 @@ async def lose_node_during_move(world: World) -> None:
     await faults.wait_for_takeover(world, faults.FAILOVER_TIMEOUT_S)
 
 
+async def start_without_registry(world: World) -> None:
+    """A holder that cannot pull the image is reported, and gets it once the registry is back."""
+    world.is_registry_down = True
+    await start(world)
+    await asyncio.sleep(30.0)
+    state = world.checker.pins[world.volume_names[0]].replication
+    assert state.problem.endswith("cannot pull db: the registry is down")
+    world.is_registry_down = False
+    await world.settle()
+    assert world.nodes[state.holders[0]].has_image
+
+
 async def lose_replica(world: World) -> None:
     """The holder's snapshots disappear between two rounds."""
     await start(world)
@@ -131,7 +143,7 @@ async def convert_back_without_holder(world: World) -> None:
     "story",
     [
         *(isolate_writer, deafen_writer, lose_writer_with_old_replica, drain_writer),
-        remove_volume_loss_during_failover,
+        *(remove_volume_loss_during_failover, start_without_registry),
         *(lose_witnesses_in_turn, lose_node_during_move, lose_replica, convert_back_without_holder),
     ],
 )

@@ -63,6 +63,7 @@ class World:
         self.transfer_s = rng.choice((0.05, 0.3, 0.8))
         self.datagram_loss = self.relay_fault_rate = 0.0
         self.datagram_delay_max_s = 15.0
+        self.is_registry_down = False
         self.way = Way()
         self.cuts: Counter[tuple[str, str]] = Counter()
         self.leaders: list[SimLeader] = []
