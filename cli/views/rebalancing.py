@@ -24,7 +24,7 @@ class RebalanceRunView:
         """Return one row."""
         took_s = self.run.ended_unix_s - self.run.started_unix_s
         return Table(
-            ("MOVED", "STAYED", "TOOK"),
+            ("MOVED", "FAILED", "TOOK"),
             ((str(self.run.moved), str(self.run.failed), f"{took_s:.0f} s"),),
         )
 

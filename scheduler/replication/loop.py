@@ -254,7 +254,9 @@ class ReplicationLoop:
         elif is_connected and any(volume.needs_conversion for volume in group.volumes):
             activity, work = "converting", self._convert
         elif is_connected and view.is_drained(group.node_id):
-            activity, work = "leaving its drained node", self._move
+            activity, work = "leaving its drained node", partial(self._move, node_id=None)
+        elif is_connected and (target := promotion.find_rebalancing_target(view, group)):
+            activity, work = "rebalancing", partial(self._move, node_id=target)
         else:
             if is_connected:
                 health.operation, health.operation_problem = "", ""
@@ -311,14 +313,16 @@ class ReplicationLoop:
         except DrayError as error:
             self._postpone(group, f"it was not converted: {error}", GRACE_S)
 
-    async def _move(self, group: VolumeGroup) -> None:
+    async def _move(self, group: VolumeGroup, node_id: NodeId | None) -> None:
+        """Move a group to a node; None: off its drained one."""
         operations = self.operations
         try:
-            await operations.move(group, operations.choose_destination(group, None), _ignore, "")
+            await operations.move(group, operations.choose_destination(group, node_id), _ignore, "")
         except Postponed:
             self._postpone(group, "", RETRY_INTERVAL_S)
         except DrayError as error:
-            self._postpone(group, f"it stays on its drained node: {error}", RETRY_INTERVAL_S)
+            outcome = "it was not rebalanced" if node_id else "it stays on its drained node"
+            self._postpone(group, f"{outcome}: {error}", RETRY_INTERVAL_S)
 
 
 def _ignore(_: object) -> None:

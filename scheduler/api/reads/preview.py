@@ -12,16 +12,15 @@ import asyncio
 from dataclasses import dataclass, replace
 
 from dray.convert.fields import LIST_ITEMS_MAX
-from dray.model import NO_EPOCH, RebalanceMode, ServiceKey, SlotKey
+from dray.model import NO_EPOCH, ServiceKey, SlotKey
 from dray.names import NodeId
 from dray.scheduler.api.context import ApiEnvironment
 from dray.scheduler.api.core.interfaces import LeaderState
 from dray.scheduler.api.core.refusals import node_refusals
-from dray.scheduler.planning.placement import PlacementResult, UnplacedSlots, plan_moves
+from dray.scheduler.planning.placement import PlacementResult, UnplacedSlots
 from dray.scheduler.planning.rebalance import (
-    MOVE_GOAL_BY_REBALANCE_GOAL,
+    plan_allowed_moves,
     snapshot_after_moves,
-    unmovable_services,
 )
 from dray.scheduler.planning.reconcile import (
     Action,
@@ -107,10 +106,7 @@ class DryRunPlanner:
     ) -> PlanRebalanceResponse:
         snapshot = snapshot_after_moves(snapshot)
         view = self._node_columns.current_view(snapshot, memory.observed)
-        unmovable = unmovable_services(
-            snapshot, memory.observed, lambda mode: mode is not RebalanceMode.OFF
-        )
-        plan = plan_moves(view, moves_max, MOVE_GOAL_BY_REBALANCE_GOAL[goal], unmovable)
+        plan, with_data = plan_allowed_moves(snapshot, memory.observed, view, goal, moves_max)
         names = {node_id: record.name for node_id, record in snapshot.nodes.items()}
         slots_by_node = _slots_by_node(snapshot)
         reason = "empties a node" if goal is RebalanceGoal.COMPACT else "balances the nodes"
@@ -120,7 +116,7 @@ class DryRunPlanner:
                 slots_by_node[move.from_node, move.service].pop(),
                 names.get(move.from_node, ""),
                 names.get(move.to_node, ""),
-                reason,
+                f"{reason}; pauses it to move its volumes" if move.service in with_data else reason,
             )
             for move in plan.moves
         )

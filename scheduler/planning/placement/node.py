@@ -64,9 +64,10 @@ class RunningTasks:
         gpu_ids: The devices of each task that has GPUs, by the driver's ids. Tasks without an entry
             are assumed to share devices as tightly as possible, so the result is only exact if all
             have one.
-        is_pinned_by_volume: Their data is on this node: they are never moved.
+        is_pinned_by_volume: Their data is on this node: they are not moved, unless the next is set.
         stopping_count: Number of tasks that were told to end. They keep their room until they have
             ended.
+        can_move_with_data: Their data can go with them, which pauses them.
     """
 
     service: ServiceKey
@@ -76,6 +77,7 @@ class RunningTasks:
     gpu_ids: tuple[tuple[str, ...], ...] = ()
     is_pinned_by_volume: bool = False
     stopping_count: int = 0
+    can_move_with_data: bool = False
 
 
 @dataclass(frozen=True, slots=True)

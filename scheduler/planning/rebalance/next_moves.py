@@ -8,25 +8,24 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from dray.model import Assignment, RebalanceMode, ServiceKey, SlotKey
+from dray.model import Assignment, ServiceKey, SlotKey
 from dray.names import NodeId
-from dray.scheduler.planning.placement import Move, MoveGoal, plan_moves
-from dray.scheduler.planning.rebalance.candidates import unmovable_services
+from dray.scheduler.planning.placement import Move
+from dray.scheduler.planning.rebalance.candidates import plan_allowed_moves
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.limits.disruption_budget import is_disrupted
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
-from dray.scheduler.store.core.records import MovesRun, RebalancingRecord, TaskMove
+from dray.scheduler.store.core.records import MovesRun, TaskMove
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RebalanceGoal
 
 __all__ = [
     "CONCURRENT_MOVES_MAX",
-    "MOVE_GOAL_BY_REBALANCE_GOAL",
     "add_next_moves",
     "live_tasks_of_slot",
     "snapshot_after_moves",
@@ -41,11 +40,6 @@ PLANNED_MOVES_MAX: Final = 4 * CONCURRENT_MOVES_MAX
 _DEFAULT_DISRUPTION_BUDGET_DIVISOR: Final = 4
 """Without a budget, a quarter of a service's tasks move at a time; moves are start-first."""
 
-MOVE_GOAL_BY_REBALANCE_GOAL: Final = {
-    RebalanceGoal.EVEN: MoveGoal.REBALANCE,
-    RebalanceGoal.COMPACT: MoveGoal.COMPACT,
-}
-
 
 def add_next_moves(
     context: PlanningContext, node_columns: ClusterViewBuilder, run: MovesRun
@@ -58,18 +52,14 @@ def add_next_moves(
         run: The run.
     """
     free = min(CONCURRENT_MOVES_MAX - len(run.moves), run.moves_left)
-    if free <= 0:
+    if free <= 0 or any(move.is_with_data for move in run.moves):
         return run, False
     snapshot = context.snapshot
-    unmovable = unmovable_services(
-        snapshot, context.observed, _rebalance_mode_filter(snapshot, run)
-    ) | set(run.left_alone)
     view = node_columns.current_view(snapshot_after_moves(snapshot, run.moves), context.observed)
     is_even = run.goal is RebalanceGoal.EVEN
     budget_moves = min(run.moves_left, PLANNED_MOVES_MAX) if is_even else run.moves_left
-    planned: Sequence[Move] = plan_moves(
-        view, budget_moves, MOVE_GOAL_BY_REBALANCE_GOAL[run.goal], unmovable
-    ).moves
+    allowed = plan_allowed_moves(snapshot, context.observed, view, run.goal, budget_moves, run)
+    planned: Sequence[Move] = allowed.plan.moves
     if not is_even:  # one node after the other becomes empty
         sizes = Counter(move.from_node for move in planned)
         planned = sorted(
@@ -85,7 +75,12 @@ def add_next_moves(
         next_move = _start_move_within_budget(
             context, (*run.moves, *chosen), move, disturbed[move.service]
         )
-        chosen += () if next_move is None else (next_move,)
+        if next_move is not None and move.service not in allowed.with_data:
+            chosen.append(next_move)
+        elif next_move is not None and not (run.moves or chosen):
+            # Alone: while its task is stopped, nothing reserves the capacity that it needs.
+            chosen.append(replace(next_move, is_with_data=True))
+            break
     run = replace(run, moves=(*run.moves, *chosen), moves_left=run.moves_left - len(chosen))
     return run, len(chosen) < len(planned)
 
@@ -94,16 +89,6 @@ def live_tasks_of_slot(context: PlanningContext, slot: SlotKey) -> list[Assigned
     """Return the tasks of a slot that are not told to stop."""
     items = context.assigned_tasks.get(slot.service_key, {}).get(slot.slot, ())
     return [item for item in items if not item.task.stop]
-
-
-def _rebalance_mode_filter(
-    snapshot: Snapshot, run: MovesRun
-) -> Callable[[RebalanceMode | None], bool]:
-    """Return a function that says whether a service with a certain setting may be moved."""
-    if not run.is_automatic:
-        return lambda mode: mode is not RebalanceMode.OFF
-    general = (snapshot.rebalancing or RebalancingRecord()).settings.mode
-    return lambda mode: (mode or general) is RebalanceMode.ON
 
 
 def _slots_highest_first(context: PlanningContext, service: ServiceKey) -> list[SlotKey]:

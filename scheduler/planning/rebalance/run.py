@@ -19,10 +19,9 @@ from dray.model import (
 )
 from dray.names import RequestId
 from dray.scheduler.api.core.events import EventDraft
-from dray.scheduler.planning.placement import plan_moves
-from dray.scheduler.planning.rebalance.candidates import unmovable_services
+from dray.scheduler.planning.rebalance.candidates import plan_allowed_moves
+from dray.scheduler.planning.rebalance.data_moves import CopyState, find_copy_state
 from dray.scheduler.planning.rebalance.next_moves import (
-    MOVE_GOAL_BY_REBALANCE_GOAL,
     PLANNED_MOVES_MAX,
     add_next_moves,
     live_tasks_of_slot,
@@ -37,6 +36,7 @@ from dray.scheduler.planning.rebalance.triggers import (
 )
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.limits.disruption_budget import is_disrupted
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.store.core.records import (
     MovesRecord,
@@ -144,15 +144,9 @@ def _start_automatic_run(
     record = replace(record, node_ids=schedulable_nodes(context))
     if settings.mode is not RebalanceMode.SUGGEST:
         return RebalancingStep(record)
-    unmovable = unmovable_services(
-        snapshot, context.observed, lambda mode: mode is not RebalanceMode.OFF
-    )
     view = node_columns.current_view(snapshot_after_moves(snapshot), context.observed)
-    count = len(
-        plan_moves(
-            view, PLANNED_MOVES_MAX, MOVE_GOAL_BY_REBALANCE_GOAL[settings.goal], unmovable
-        ).moves
-    )
+    allowed = plan_allowed_moves(snapshot, context.observed, view, settings.goal, PLANNED_MOVES_MAX)
+    count = len(allowed.plan.moves)
     if not count:
         return RebalancingStep(record)
     message = f"moving {count} tasks would balance the nodes ({cause.value}): see `dray rebalance`"
@@ -168,7 +162,13 @@ def _update_move_progress(context: PlanningContext, run: MovesRun) -> MovesRun:
         live = live_tasks_of_slot(context, move.slot)
         others = [item for item in live if item.task.task_id != move.task_id]
         age_s = abs(context.now_unix_s - move.since_unix_s)  # the clock may have been set back
-        if len(others) == len(live):  # the old task has ended
+        if move.is_with_data:
+            outcome = _follow_data_move(context, move, others)
+            left += [outcome] if isinstance(outcome, TaskMove) else []
+            moved += outcome is True
+            failed += outcome is False
+            alone.update([move.slot.service_key] if isinstance(outcome, bool) else [])
+        elif len(others) == len(live):  # the old task has ended
             moved += bool(others) and not move.is_given_up
         elif move.is_given_up:
             left += [move] if others else []
@@ -188,6 +188,22 @@ def _update_move_progress(context: PlanningContext, run: MovesRun) -> MovesRun:
     )
 
 
+def _follow_data_move(
+    context: PlanningContext, move: TaskMove, replacements: list[AssignedTask]
+) -> TaskMove | bool:
+    """Return the move while it lasts, then whether its service runs on the new node."""
+    state = find_copy_state(context, move)
+    if state is not CopyState.ARRIVED:
+        return move if state is CopyState.COPYING else False
+    if not move.has_data_arrived:
+        return replace(move, has_data_arrived=True, since_unix_s=context.now_unix_s)
+    if replacements and not is_disrupted(context, replacements):
+        return True
+    is_late = abs(context.now_unix_s - move.since_unix_s) >= REPLACEMENT_READY_TIMEOUT_S
+    has_failed = any(_has_replacement_failed(context, item) for item in replacements)
+    return False if is_late or has_failed else move
+
+
 def _has_replacement_failed(context: PlanningContext, item: AssignedTask) -> bool:
     """Return whether a replacement has exited at least once, is unhealthy, or is lost."""
     attempt = context.latest_attempt(item)
@@ -199,11 +215,7 @@ def _has_replacement_failed(context: PlanningContext, item: AssignedTask) -> boo
 
 def _summarize_run(run: MovesRun) -> str:
     moved = "1 task has moved" if run.moved == 1 else f"{run.moved} tasks have moved"
-    return (
-        f"{moved}; {run.failed} stayed, because their replacements were unhealthy"
-        if run.failed
-        else moved
-    )
+    return f"{moved}; {run.failed} failed to move" if run.failed else moved
 
 
 def _cluster_event(message: str, reason: str) -> EventDraft:

@@ -46,6 +46,8 @@ def leaving_tasks(
     """
     leaving: dict[TaskId, TaskDeparture] = {}
     for move in moves.run.moves if moves and moves.run else ():
+        if move.is_with_data:
+            continue
         items = held.get(move.slot.service_key, {}).get(move.slot.slot, ())
         live = [item for item in items if not item.task.stop]
         if not any(item.task.task_id == move.task_id and not has_ended(item) for item in live):

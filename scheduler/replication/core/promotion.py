@@ -38,6 +38,7 @@ __all__ = [
     "explain_busy",
     "explain_excess_loss",
     "explain_immovable",
+    "find_rebalancing_target",
     "format_seconds",
     "is_copy_lost",
     "is_failover_due",
@@ -88,6 +89,16 @@ def explain_busy(view: ClusterView, group: VolumeGroup) -> str:
         if rollout is not None and rollout.state in ACTIVE_ROLLOUT_STATES:
             return f"{key.project}/{key.service} is being updated"
     return ""
+
+
+def find_rebalancing_target(view: ClusterView, group: VolumeGroup) -> NodeId | None:
+    """Return the node that rebalancing wants a group moved to; None: it may stay."""
+    run = view.snapshot.moves.run if view.snapshot.moves else None
+    for move in run.moves if run else ():
+        is_pending = move.is_with_data and not move.has_data_arrived
+        if is_pending and move.slot.service_key in group.services:
+            return move.to_node if move.from_node == group.node_id else None
+    return None
 
 
 def is_copy_lost(view: ClusterView, group: VolumeGroup) -> bool:

@@ -874,6 +874,8 @@ class TaskMove:
         to_node: The node of its successor.
         since_unix_s: When this was decided.
         is_given_up: The replacement failed to run: it is stopped, and the task stays.
+        is_with_data: The replication loop moves the task's volumes, and stops it first.
+        has_data_arrived: It has done that; `since_unix_s` is then when that was seen.
     """
 
     slot: SlotKey
@@ -882,6 +884,8 @@ class TaskMove:
     to_node: NodeId
     since_unix_s: float
     is_given_up: bool = False
+    is_with_data: bool = False
+    has_data_arrived: bool = False
 
 
 @dataclass(frozen=True, slots=True)

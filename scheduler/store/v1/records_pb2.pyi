@@ -1882,6 +1882,8 @@ class TaskMove(_message.Message):
     TO_NODE_FIELD_NUMBER: _builtins.int
     SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
     IS_GIVEN_UP_FIELD_NUMBER: _builtins.int
+    IS_WITH_DATA_FIELD_NUMBER: _builtins.int
+    HAS_DATA_ARRIVED_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
     """The task that ends once its successor runs."""
     from_node: _builtins.bytes
@@ -1892,6 +1894,10 @@ class TaskMove(_message.Message):
     """When this was decided."""
     is_given_up: _builtins.bool
     """The successor does not run: it ends, and the task stays."""
+    is_with_data: _builtins.bool
+    """The replication loop moves the task's volumes, and stops it first."""
+    has_data_arrived: _builtins.bool
+    """It has done that; since_unix_s is then when that was seen."""
     @_builtins.property
     def slot(self) -> _state_pb2.SlotKey:
         """Its slot."""
@@ -1905,10 +1911,12 @@ class TaskMove(_message.Message):
         to_node: _builtins.bytes = ...,
         since_unix_s: _builtins.float = ...,
         is_given_up: _builtins.bool = ...,
+        is_with_data: _builtins.bool = ...,
+        has_data_arrived: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["slot", b"slot"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_node", b"from_node", "is_given_up", b"is_given_up", "since_unix_s", b"since_unix_s", "slot", b"slot", "task_id", b"task_id", "to_node", b"to_node"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_node", b"from_node", "has_data_arrived", b"has_data_arrived", "is_given_up", b"is_given_up", "is_with_data", b"is_with_data", "since_unix_s", b"since_unix_s", "slot", b"slot", "task_id", b"task_id", "to_node", b"to_node"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -64,6 +64,12 @@ class _Balancer:
         self._view = view
         self._placement_state = PlacementState(view)
         self._movable_tasks_by_node = [_movable_tasks(node, unmovable) for node in view.nodes]
+        self._services_with_data = {
+            tasks.service
+            for node in view.nodes
+            for tasks in node.running_tasks
+            if tasks.can_move_with_data
+        }
         self._capacity = view.capacity[:, :2].astype(np.float64)
         self._capacity[~view.accepts_new] = np.inf  # neither a source nor a target
         self._used_resources = np.array(
@@ -135,7 +141,10 @@ class _Balancer:
                 yield service
 
     def _best_services_to_move(self, source: int, loads: NDArray[np.float64]) -> list[ServiceKey]:
-        """Return the services of a node whose move to the emptiest one would gain most."""
+        """Return the services of a node whose move to the emptiest one would gain most.
+
+        Those with data come last, since a move pauses them.
+        """
         emptiest = int(np.where(self._view.accepts_new, loads, np.inf).argmin())
         ranked = []
         for service in self._movable_tasks_by_node[source]:
@@ -144,8 +153,9 @@ class _Balancer:
             if load[source] >= self._load_reduction_min:
                 counts = self._placement_state.replica_counts[service]
                 beside = counts.get(emptiest, 0) - counts.get(source, 0)
-                ranked.append((round(float(after), 6), beside, service))
-        return [service for _, _, service in sorted(ranked)[:SERVICES_TRIED_MAX]]
+                has_data = service in self._services_with_data
+                ranked.append((has_data, round(float(after), 6), beside, service))
+        return [service for *_, service in sorted(ranked)[:SERVICES_TRIED_MAX]]
 
     def _try_move(
         self, service: ServiceKey, source: int, allowed: NDArray[np.bool_]

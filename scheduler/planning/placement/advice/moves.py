@@ -35,7 +35,9 @@ class Move:
 def is_movable(tasks: RunningTasks, unmovable: AbstractSet[ServiceKey]) -> bool:
     """Return whether these running tasks may be moved; `unmovable` lists services that stay."""
     spec = tasks.spec
-    if spec is None or tasks.is_pinned_by_volume or tasks.stopping_count or spec.dray.singleton:
+    if spec is None or tasks.stopping_count or spec.dray.singleton:
+        return False
+    if tasks.is_pinned_by_volume and not tasks.can_move_with_data:
         return False
     return spec.mode.kind is ServiceModeKind.REPLICATED and tasks.service not in unmovable
 

@@ -56,8 +56,8 @@ def plan_moves(
 ) -> MovePlan:
     """Return the moves that achieve most of the goal and are worth their disruption.
 
-    Tasks with local data, singletons, ending tasks, tasks of jobs and global services, and tasks
-    without a known specification are not moved. Nodes that take no new tasks are left alone.
+    Tasks whose data cannot move, singletons, ending tasks, tasks of jobs and global services, and
+    tasks without a known specification stay. Nodes that take no new tasks are left alone.
 
     Args:
         cluster: The cluster; not changed.

@@ -22,12 +22,11 @@ from dray.model import (
     TaskAssignment,
 )
 from dray.names import RequestId, TaskId
-from dray.scheduler.planning.placement import plan_moves
 from dray.scheduler.planning.rebalance import (
-    MOVE_GOAL_BY_REBALANCE_GOAL,
     RebalancingStep,
     advance_rebalancing,
     is_rebalancing_due,
+    plan_allowed_moves,
     unmovable_services,
 )
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
@@ -194,7 +193,7 @@ def test_a_successor_that_fails_ends_and_its_service_is_left_alone() -> None:
     assert over.record.run is not None
     assert (over.record.run.failed, over.record.run.moved) == (1, 0)
     assert over.record.run.ended_unix_s == NOW_S
-    assert over.events[0].message.endswith("1 stayed, because their replacements were unhealthy")
+    assert over.events[0].message.endswith("1 failed to move")
 
 
 def test_a_run_that_is_stopped_finishes_what_is_on_the_move() -> None:
@@ -325,7 +324,8 @@ def test_a_run_makes_the_moves_of_its_preview_while_old_tasks_stop_slowly(goal) 
     """A task that is stopping no longer counts as load, or more would leave its node and return."""
     for seed in range(8):
         snapshot = a_crowded_cluster(random.Random(seed), goal)
-        view = ClusterViewBuilder().current_view(snapshot, a_situation(snapshot).observed)
-        preview = plan_moves(view, ORDER.moves_max, MOVE_GOAL_BY_REBALANCE_GOAL[goal]).moves
+        observed = a_situation(snapshot).observed
+        view = ClusterViewBuilder().current_view(snapshot, observed)
+        preview = plan_allowed_moves(snapshot, observed, view, goal, ORDER.moves_max).plan.moves
         made = finish_run(snapshot)
         assert len(made) == len({move.slot for move in made}) == len(preview), seed
