@@ -10,6 +10,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from dray.names import NodeId
+from dray.scheduler.planning.reconcile.data.copies import stale_copy_on
 from dray.scheduler.replication.core.groups import VolumeGroup
 from dray.scheduler.replication.core.nodes import ClusterView
 
@@ -62,5 +63,8 @@ def choose_holders(
 
 
 def _may_stay(view: ClusterView, group: VolumeGroup, node_id: NodeId) -> bool:
-    is_away = view.is_lost(node_id) and view.seconds_in_condition(node_id) >= REBUILD_DELAY_S
+    # The node that a group has failed over from has no replica that is worth waiting for.
+    is_replaced = any(stale_copy_on(view.snapshot, v.pin, node_id) for v in group.volumes)
+    delay_s = 0.0 if is_replaced else REBUILD_DELAY_S
+    is_away = view.is_lost(node_id) and view.seconds_in_condition(node_id) >= delay_s
     return not (is_away or view.is_drained(node_id) or view.explain_ineligible(group, node_id))

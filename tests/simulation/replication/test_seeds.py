@@ -117,6 +117,19 @@ async def start_without_registry(world: World) -> None:
     assert world.nodes[state.holders[0]].has_image
 
 
+async def lose_writer_for_good(world: World) -> None:
+    """After a failover, a third node gets a replica without waiting for the lost one."""
+    await start(world)
+    old = world.checker.home
+    old.power_off()
+    await faults.wait_for_takeover(world, faults.FAILOVER_TIMEOUT_S)
+    await asyncio.sleep(15.0)
+    (third,) = (node for node in world.nodes.values() if node not in (old, world.checker.home))
+    assert world.checker.pins[world.volume_names[0]].replication.holders == (third.node_id,)
+    old.power_on()
+    await world.settle()
+
+
 async def lose_replica(world: World) -> None:
     """The holder's snapshots disappear between two rounds."""
     await start(world)
@@ -143,7 +156,7 @@ async def convert_back_without_holder(world: World) -> None:
     "story",
     [
         *(isolate_writer, deafen_writer, lose_writer_with_old_replica, drain_writer),
-        *(remove_volume_loss_during_failover, start_without_registry),
+        *(remove_volume_loss_during_failover, start_without_registry, lose_writer_for_good),
         *(lose_witnesses_in_turn, lose_node_during_move, lose_replica, convert_back_without_holder),
     ],
 )
