@@ -8,10 +8,27 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from benchmarks.soak import claims, promises
-from benchmarks.soak.history import Load, Operation, Progress, Read, Record, Report, Run, Write
-from benchmarks.soak.timeline import PROXY, REPLICAS, REPORT_DELAY_S, Timeline, Violation
+from benchmarks.soak.history import (
+    Failover,
+    Load,
+    Operation,
+    Progress,
+    Read,
+    Record,
+    Report,
+    Run,
+    Write,
+)
+from benchmarks.soak.timeline import (
+    PROXY,
+    REPLICAS,
+    REPLICATED,
+    REPORT_DELAY_S,
+    Timeline,
+    Violation,
+)
 
-STORES: Final = ("db", "redis")
+STORES: Final = ("db", "redis", REPLICATED)
 WRITES_MIN: Final = 10  # for each store, while operations run
 OVERLOAD_PER_CORE: Final = 4.0  # runnable threads
 _BURST_GAP_S: Final = 20.0
@@ -69,7 +86,13 @@ def check_coverage(timeline: Timeline, run: Run) -> Iterator[Violation]:
 _CHECKS: Final = (
     *(promises.check_writes, promises.check_singleton, promises.check_connections),
     *(promises.check_stops, claims.check_reports, claims.check_exit_codes, claims.check_reverts),
-    *(promises.check_repairs, promises.check_migrations, check_recovery, check_coverage),
+    *(
+        promises.check_failovers,
+        promises.check_repairs,
+        promises.check_migrations,
+        check_recovery,
+        check_coverage,
+    ),
 )
 
 
@@ -100,6 +123,7 @@ def summarize(records: Sequence[Record]) -> dict[str, Any]:
         "passed": not bursts,
         "operations": dict(Counter(operation.kind for operation in timeline.all(Operation))),
         "acknowledged_writes": dict(Counter(write.store for write in timeline.all(Write))),
+        "failovers": len(timeline.all(Failover)),
         "reports": len(timeline.all(Report)),
         "load_per_core": round(statistics.fmean(loads or [0]), 1),
         "violations": [_describe(timeline, burst, origin) for burst in bursts],

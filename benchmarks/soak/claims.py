@@ -12,6 +12,7 @@ from benchmarks.soak.timeline import (
     OUTAGES,
     RECOVERY_S,
     REPLICAS,
+    REPLICATED,
     REPORT_DELAY_S,
     STATEFUL,
     Container,
@@ -186,11 +187,12 @@ def _is_failure_explained(timeline: Timeline, command: Command) -> bool:
     since, end = command.start - RECOVERY_S, command.end
     if timeline.operations(FAULT_KINDS, since, end):
         return True
-    if command.kind == Kind.MOVE_VOLUME:  # it streams through two daemons and a scheduler
+    # These stream through daemons and a scheduler.
+    if command.kind in (Kind.MOVE_VOLUME, Kind.BACK_UP, Kind.RESTORE_VOLUME):
         return bool(timeline.operations([*_DISTURBANCES, Kind.DRAIN], since, end))
     data_hosts = {
         container.start.host
-        for service in STATEFUL
+        for service in (*STATEFUL, REPLICATED)
         for container in timeline.containers_of(service)
         if container.is_alive_within(since, end)
     }

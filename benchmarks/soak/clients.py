@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.soak.history import Failure, Progress, Read, Recorder, Write, to_ranges
-from benchmarks.soak.timeline import PROXY
+from benchmarks.soak.timeline import PROXY, REPLICATED
 
 DOMAIN: Final = "shop.test"
 DB_PASSWORD: Final = "soak"
@@ -30,7 +30,7 @@ REQUEST_INTERVAL_S: Final = 0.4
 READ_INTERVAL_S: Final = 5.0
 PROGRESS_INTERVAL_S: Final = 2.0
 
-_keys: Final = {"db": itertools.count(1), "redis": itertools.count(1)}
+_keys: Final = {store: itertools.count(1) for store in ("db", "redis", REPLICATED)}
 
 
 class BadResponse(Exception):
@@ -194,6 +194,12 @@ class RedisClient(StoreClient):
         return int(line[1:])
 
 
+class CartClient(RedisClient):
+    """Uses the Redis on a replicated volume."""
+
+    service, port, needs = REPLICATED, 6380, (REPLICATED,)
+
+
 class WebClient(Client):
     """Keeps a connection to one replica of `web`, through its published port."""
 
@@ -266,6 +272,7 @@ CLIENTS: Final = {
     **{f"postgres-{number}": PostgresClient for number in (1, 2)},
     **{f"redis-{number}": RedisClient for number in (1, 2)},
     **{f"web-{number}": WebClient for number in (1, 2, 3)},
+    "cart": CartClient,
     "https-page": PageClient,
     "https-order": OrderClient,
 }

@@ -25,11 +25,14 @@ class Kind(enum.StrEnum):
     REVERT = "revert"
     SCALE = "scale"
     MOVE_VOLUME = "move_volume"
+    BACK_UP = "back_up"
+    RESTORE_VOLUME = "restore_volume"
     DRAIN = "drain"
     RESTART_DAEMON = "restart_daemon"
     REPLACE_MANAGER = "replace_manager"
     BLIP = "blip"
     POWER_CUT = "power_cut"
+    FAIL_OVER = "fail_over"
     HANG_ENGINE = "hang_engine"
     EXPIRE_LOGIN = "expire_login"
     JUMP_CLOCK = "jump_clock"
@@ -169,6 +172,14 @@ class Read:
 
 
 @dataclass(frozen=True, slots=True)
+class Failover:
+    """dray's claim that the replicated volume left a host, and lost at most so much."""
+
+    host: str
+    loss_max_s: float
+
+
+@dataclass(frozen=True, slots=True)
 class Progress:
     """A client got a good response. Recorded every few seconds."""
 
@@ -210,7 +221,7 @@ class Load:
 
 Record = (
     Run | Operation | Command | Report | Started | Health | Signalled | Exited | Write | Read
-    | Progress | Failure | Load
+    | Failover | Progress | Failure | Load
 )  # fmt: skip
 _TYPES: Final = {kind.__name__: kind for kind in get_args(Record)}
 

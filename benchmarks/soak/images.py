@@ -31,6 +31,8 @@ _POSTGRES: Final = "usr/lib/postgresql/15"
 # Tool on this machine: its Debian packages.
 _TOOLS: Final = {
     "docker-registry": ["docker-registry"],
+    "btrfs": ["btrfs-progs"],
+    "restic": ["restic"],
     "gcc": ["gcc", "libc6-dev"],
     "mmdebstrap": ["mmdebstrap"],
 }

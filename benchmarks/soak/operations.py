@@ -5,8 +5,10 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import itertools
+import json
 import os
 import random
+import re
 import signal
 import threading
 import time
@@ -20,17 +22,19 @@ from benchmarks.soak.cluster import TOKEN, Cluster, Interrupted
 from benchmarks.soak.history import BAD_RELEASE, Command, Kind, Operation, Recorder
 from benchmarks.soak.observer import Observer, list_processes
 from benchmarks.soak.plan import Step
-from benchmarks.soak.timeline import PROXY, REPLICAS, SINGLETON, STATEFUL
+from benchmarks.soak.timeline import PROXY, REPLICAS, REPLICATED, SINGLETON, STATEFUL
 from tests.lab.host import Host
 
 WAIT: Final = ("--timeout", "120s")
 ATTEMPTS_MAX: Final = 8  # of commands that a user would repeat until they succeed
 RETRY_INTERVAL_S: Final = 5.0
 RESTART_TIMEOUT_S: Final = 60.0
+FAILOVER_TIMEOUT_S: Final = 45.0
 _VOLUMES: Final = {"db": "pgdata", "redis": "redisdata"}
+_BACKUP_ID: Final = re.compile(r": backup ([0-9a-f]{8}) ")
 _METRICS_PORTS: Final = {"scheduler": 7402, "node": 7403}
 # What cannot run beside a successor, and so stops when its node is drained.
-_STOPPED_BY_DRAIN: Final = (*STATEFUL, SINGLETON, PROXY)
+_STOPPED_BY_DRAIN: Final = (*STATEFUL, REPLICATED, SINGLETON, PROXY)
 _DEFECTS: Final = (
     "crash",
     "unhealthy",
@@ -78,6 +82,10 @@ class Operator:
         self._write_secret("db_password", DB_PASSWORD)
         self._write_secret("api_key", "key-1")
         self._write_variables()
+        passphrase = self._cluster.home / "passphrase"
+        passphrase.write_text("correct horse battery")
+        target = ("offsite", str(self._cluster.home / "backups"), "--passphrase-file")
+        self._cluster.require("backup-target", "add", *target, str(passphrase))
         self._cluster.require("up")
         self.is_deployed = True
 
@@ -220,6 +228,24 @@ class Operator:
                 self._run(action, "volume", "move", f"shop/{volume}", target.name)
             self._retry(action, "start", service, *WAIT, service=service, replicas=1)
 
+    def _back_up(self, action: Action) -> None:
+        """Back up a database under load; its clients must not notice more than a pause."""
+        volume = f"shop/{_VOLUMES[action.rng.choice(STATEFUL)]}"
+        action.fields.update(detail=volume)
+        if not self._run(action, "volume", "backup", volume).exit_code:
+            self._run(action, "volume", "verify", volume)
+
+    def _restore_volume(self, action: Action) -> None:
+        """Replace a stopped database by its own backup: no acknowledged write may be lost."""
+        service = action.rng.choice(STATEFUL)
+        volume = f"shop/{_VOLUMES[service]}"
+        action.fields.update(stops=[service], detail=volume)
+        if not self._run(action, "stop", service, *WAIT, service=service).exit_code:
+            backup = self._run(action, "volume", "backup", volume)
+            if not backup.exit_code and (match := _BACKUP_ID.search(backup.output)):
+                self._run(action, "volume", "restore", volume, "--at", match[1], "--yes")
+        self._retry(action, "start", service, *WAIT, service=service, replicas=1)
+
     # --- nodes ---
 
     def _rank_hosts(self, action: Action) -> list[Host]:
@@ -278,7 +304,8 @@ class Operator:
         with self._reserve(candidates) as host:
             action.fields.update(host=host.name, stops=_STOPPED_BY_DRAIN, detail="leave")
             flags = ["--yes", *WAIT]
-            if action.rng.random() < 0.5:
+            # Its replica may be too old, and then a lost node takes the data with it.
+            if action.rng.random() < 0.5 and not _has_volume(host, "cartdata"):
                 action.fields.update(stops=["*"], detail="lost")
                 start = time.time()
                 with self._powered_off(host):
@@ -320,6 +347,27 @@ class Operator:
     def _power_cut(self, action: Action) -> None:
         with self._target(action) as host, self._powered_off(host):
             self._cluster.sleep(action.rng.uniform(2, 60))
+
+    def _fail_over(self, action: Action) -> None:
+        """Cut the power of the replicated volume's host, once dray says that it would fail over."""
+        listed = self._cluster.dray("volume", "ls", "-p", "shop", "--format", "json")
+        armed = {
+            volume["node"]
+            for volume in ([] if listed.returncode else json.loads(listed.stdout))
+            if not volume["is_stale"]
+            and volume["replication"]
+            and volume["replication"]["is_failover_armed"]
+        }
+        with self._reserve([host for host in self._cluster.hosts if host.name in armed]) as host:
+            start = action.fields["start"] = time.time()
+            action.fields["host"] = host.name
+            with self._powered_off(host):
+                while time.time() < start + FAILOVER_TIMEOUT_S and not any(
+                    container.host != host.name
+                    for container in self._observer.running_containers(REPLICATED)
+                ):
+                    self._cluster.sleep(1.0)
+            self._recorder.add(Operation(Kind.POWER_CUT, start, time.time(), host.name))
 
     def _hang_engine(self, action: Action) -> None:
         """Freeze dockerd; half of the time a replica of `web` crashes meanwhile."""

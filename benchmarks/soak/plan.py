@@ -12,10 +12,12 @@ from benchmarks.soak.history import Kind
 PROJECT_KINDS: Final = (
     *(Kind.DEPLOY, Kind.DEPLOY_DATABASE, Kind.DEPLOY_BAD, Kind.CHANGE_SECRET),
     *(Kind.CHANGE_CONFIG, Kind.REVERT, Kind.SCALE, Kind.MOVE_VOLUME),
+    *(Kind.BACK_UP, Kind.RESTORE_VOLUME),
 )
 NODE_KINDS: Final = (Kind.DRAIN, Kind.RESTART_DAEMON, Kind.REPLACE_MANAGER)
 FAULT_KINDS: Final = (
     *(Kind.BLIP, Kind.POWER_CUT, Kind.HANG_ENGINE, Kind.EXPIRE_LOGIN, Kind.JUMP_CLOCK),
+    Kind.FAIL_OVER,
 )
 # Lane: its deck of operations, and the range of the pause before each, in seconds. The pauses leave
 # time without any fault, in which the checker excuses nothing.

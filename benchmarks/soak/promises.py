@@ -7,16 +7,28 @@ import math
 from collections.abc import Iterator
 from typing import Final
 
-from benchmarks.soak.history import Command, Failure, Kind, Operation, Read, Run, Write, to_ranges
-from benchmarks.soak.plan import PROJECT_KINDS
+from benchmarks.soak.history import (
+    Command,
+    Failover,
+    Failure,
+    Kind,
+    Operation,
+    Read,
+    Run,
+    Write,
+    to_ranges,
+)
+from benchmarks.soak.plan import FAULT_KINDS, PROJECT_KINDS
 from benchmarks.soak.timeline import (
     OUTAGES,
     PROXY,
     RECOVERY_S,
     REPLICAS,
+    REPLICATED,
     REPORT_DELAY_S,
     SINGLETON,
     STATEFUL,
+    VOLUME_LOSS_S,
     Container,
     Timeline,
     Violation,
@@ -34,8 +46,8 @@ _JOBS: Final = ("migrate", "backup")
 
 
 def check_writes(timeline: Timeline, _: Run) -> Iterator[Violation]:
-    """Every read has all writes that were acknowledged before it began."""
-    reported: set[tuple[str, int]] = set()
+    """Every read has all writes that were acknowledged before it began, or a failover stated."""
+    reported = {(write.store, write.key) for write in _list_forfeited_writes(timeline)}
     for read in timeline.all(Read):
         present = {key for first, last in read.ranges for key in range(first, last + 1)}
         lost = {
@@ -50,12 +62,41 @@ def check_writes(timeline: Timeline, _: Run) -> Iterator[Violation]:
             yield Violation("lost-write", read.end, message)
 
 
+def _list_forfeited_writes(timeline: Timeline) -> Iterator[Write]:
+    """Yield the writes within the bound that dray stated for a failover from their host."""
+    for earlier, later in itertools.pairwise(_sort_by_start(timeline, REPLICATED)):
+        host = earlier.start.host
+        bounds_s = [item.loss_max_s for item in timeline.all(Failover) if item.host == host]
+        if host != later.start.host and bounds_s:
+            since = min(earlier.exited, later.start.at) - min(max(bounds_s), VOLUME_LOSS_S)
+            for write in timeline.all(Write):
+                if write.store == REPLICATED and since <= write.at <= later.start.at:
+                    yield write
+
+
+def _sort_by_start(timeline: Timeline, service: str) -> list[Container]:
+    return sorted(timeline.containers_of(service), key=lambda container: container.start.at)
+
+
 def check_singleton(timeline: Timeline, _: Run) -> Iterator[Violation]:
-    """No container of the singleton starts while the kernel still lists an earlier one."""
-    containers = sorted(timeline.containers_of(SINGLETON), key=lambda each: each.start.at)
-    for earlier, later in itertools.combinations(containers, 2):
-        if earlier.exited == math.inf or earlier.last_seen > later.start.at:
-            yield Violation("singleton-twice", later.start.at, f"{later} ran beside {earlier}")
+    """Neither the singleton nor the cart starts while the kernel lists an earlier container."""
+    for service, rule in ((SINGLETON, "singleton-twice"), (REPLICATED, "two-writers")):
+        for earlier, later in itertools.combinations(_sort_by_start(timeline, service), 2):
+            if earlier.exited == math.inf or earlier.last_seen > later.start.at:
+                yield Violation(rule, later.start.at, f"{later} ran beside {earlier}")
+
+
+def check_failovers(timeline: Timeline, _: Run) -> Iterator[Violation]:
+    """A volume that dray showed as ready to fail over does so, unless something else happens."""
+    kinds = (*FAULT_KINDS, Kind.DRAIN, Kind.REPLACE_MANAGER)
+    for loss in timeline.operations([Kind.FAIL_OVER], 0.0, math.inf):
+        others = timeline.operations(kinds, loss.start - REPORT_DELAY_S, loss.end)
+        is_alone = all(other.host == loss.host for other in others)
+        if is_alone and not any(
+            container.start.host != loss.host and container.is_alive_within(loss.start, loss.end)
+            for container in timeline.containers_of(REPLICATED)
+        ):
+            yield Violation("no-failover", loss.end, f"{REPLICATED} waited for {loss.host}")
 
 
 def check_connections(timeline: Timeline, _: Run) -> Iterator[Violation]:
@@ -126,6 +167,8 @@ def check_stops(timeline: Timeline, run: Run) -> Iterator[Violation]:
             continue
         if start.service == SINGLETON and _could_lose_grant(timeline, run, container):
             continue
+        if start.service == REPLICATED and _could_lose_write_lease(timeline, container):
+            continue
         verb = "was stopped" if at == container.signalled else "exited"
         yield Violation("needless-stop", at, f"healthy {container} {verb} without a successor")
 
@@ -181,6 +224,14 @@ def _could_lose_grant(timeline: Timeline, run: Run, container: Container) -> boo
         or any(restart.end - restart.start > GRANT_SURVIVES_S for restart in restarts)
         or _could_lose_quorum(timeline, run, since, at)
     )
+
+
+def _could_lose_write_lease(timeline: Timeline, container: Container) -> bool:
+    """Return whether a writer's node was cut off, or two others that may be its witnesses."""
+    at = container.stopped
+    absences = timeline.operations((*OUTAGES, Kind.REPLACE_MANAGER), at - RECOVERY_S, at)
+    absent = {absence.host for absence in absences}
+    return container.start.host in absent or len(absent) > 1
 
 
 def _could_lose_quorum(timeline: Timeline, run: Run, start: float, end: float) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
+import re
 import sys
 import threading
 import time
@@ -16,11 +17,12 @@ from typing import Any, Final
 from benchmarks.soak import checker, history, images
 from benchmarks.soak.clients import CLIENTS, DOMAIN
 from benchmarks.soak.cluster import Cluster, create_cluster
-from benchmarks.soak.history import Kind, Recorder, Report, Run
+from benchmarks.soak.history import Failover, Kind, Recorder, Report, Run
 from benchmarks.soak.observer import Observer
 from benchmarks.soak.operations import Operator
 from benchmarks.soak.plan import Step, plan_lanes
 from benchmarks.soak.timeline import REPLICAS, REPORT_DELAY_S, Timeline
+from dray.units import parse_duration
 from tests.lab.errors import LabError
 from tests.lab.process import spawn
 from tests.lab.releases import CHECKOUT
@@ -29,6 +31,7 @@ from tests.lab.wait import wait_for
 HISTORY: Final = "history.jsonl"
 RECOVERY_TIMEOUT_S: Final = 120.0
 REPORT_INTERVAL_S: Final = 2.0
+_FAILOVER_EVENT: Final = re.compile(r"failed over from (\S+) to \S+; at most (\S+) of writes")
 
 
 def run_seed(
@@ -60,6 +63,7 @@ def run_seed(
                 operator.perform(Step(0.0, Kind.DEPLOY, seed))
             _log("waiting for recovery")
             recorder.add(_await_recovery(cluster, recorder, start))
+            _record_failovers(cluster, recorder)
         except KeyboardInterrupt:
             cluster.interrupted.set()
             recorder.add(_frame(cluster, start, time.time()))  # so that it can be rechecked
@@ -117,6 +121,12 @@ def _await_recovery(cluster: Cluster, recorder: Recorder, start: float) -> Run:
         if not problems or run.end - healed > RECOVERY_TIMEOUT_S:
             return run
         time.sleep(3)
+
+
+def _record_failovers(cluster: Cluster, recorder: Recorder) -> None:
+    events = cluster.dray("events", "--tail", "1000").stdout
+    for host, loss in _FAILOVER_EVENT.findall(events):
+        recorder.add(Failover(host, parse_duration(loss)))
 
 
 @contextlib.contextmanager

@@ -24,9 +24,19 @@ T = TypeVar("T")
 PROXY: Final = "proxy"  # the ingress proxies, under one service name
 SINGLETON: Final = "billing"
 STATEFUL: Final = ("db", "redis")
+REPLICATED: Final = "cart"  # a store on a replicated volume
+VOLUME_LOSS_S: Final = 60.0  # its `volume_loss`
 # The least number of replicas of each long-running service of the shop.
-REPLICAS: Final = {"nginx": 2, "web": 2, "worker": 1, SINGLETON: 1, "db": 1, "redis": 1}
-HEALTH_CHECKED: Final = ("nginx", "web", "db", "redis")
+REPLICAS: Final = {
+    "nginx": 2,
+    "web": 2,
+    "worker": 1,
+    SINGLETON: 1,
+    "db": 1,
+    "redis": 1,
+    REPLICATED: 1,
+}
+HEALTH_CHECKED: Final = ("nginx", "web", "db", "redis", REPLICATED)
 # Faults that take a host off the network.
 OUTAGES: Final = (Kind.BLIP, Kind.POWER_CUT)
 REPORT_DELAY_S: Final = 10.0  # how far a report may lag behind reality

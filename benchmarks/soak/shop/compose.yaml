@@ -1,5 +1,6 @@
 # A small shop: HTTPS -> nginx -> web -> PostgreSQL and Redis, with a worker, a migration, a nightly
-# backup and a singleton. The soak test writes .env and secrets/ next to a copy of this directory.
+# backup, a singleton, and a second Redis that fails over. The soak test writes .env and secrets/
+# next to a copy of this directory.
 name: shop
 
 x-app: &app
@@ -91,7 +92,7 @@ services:
       start_period: 120s
       test: [CMD, pg_isready, -h, 127.0.0.1, -U, shop]
 
-  redis:
+  redis: &redis
     image: dray-test/redis:1
     restart: unless-stopped
     command: [redis-server, --dir, /data, --appendonly, "yes", --appendfsync, always, --protected-mode, "no"]
@@ -100,6 +101,12 @@ services:
     healthcheck:
       <<: *check
       test: [CMD, redis-cli, ping]
+
+  cart:
+    <<: *redis
+    volumes: ["cartdata:/data"]
+    ports: ["6380:6379"]
+    x-dray: {volume_loss: 1m}
 
   backup:
     image: dray-test/postgres:1
@@ -114,7 +121,11 @@ services:
     x-dray:
       schedule: {cron: "0 3 * * *", timezone: Europe/Berlin}
 
-volumes: {pgdata: {}, redisdata: {}, dumps: {}}
+volumes:
+  pgdata: {x-dray: {backup: {to: offsite, schedule: never, keep: 2}}}
+  redisdata: {x-dray: {backup: {to: offsite, schedule: never, keep: 2}}}
+  cartdata: {x-dray: {copies: 2, every: 10s}}
+  dumps: {x-dray: {backup: {to: offsite, schedule: "@every 2m", keep: 2, consistent: false}}}
 secrets:
   db_password: {file: secrets/db_password}
   api_key: {file: secrets/api_key}

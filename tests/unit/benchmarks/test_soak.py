@@ -13,6 +13,7 @@ from benchmarks.soak.checker import check, summarize
 from benchmarks.soak.history import (
     Command,
     Exited,
+    Failover,
     Failure,
     Health,
     Kind,
@@ -40,6 +41,7 @@ PLACES = {
     "billing.1": "host4",
     "db.1": "host5",
     "redis.1": "host3",
+    "cart.1": "host4",
 }
 
 
@@ -47,7 +49,7 @@ def start(at, slot, host, *, release="1", healthy=True, task="") -> list[Record]
     """Return the start of the container `SLOT@AT`, which is healthy a second later."""
     name, (service, number) = f"{slot}@{at}", slot.split(".")
     started = Started(at, name, host, service, int(number), task or name, release)
-    has_check = service in ("web", "nginx", "db", "redis")
+    has_check = service in ("web", "nginx", "db", "redis", "cart")
     return [started, *([Health(at + 1, name, True)] if healthy and has_check else [])]
 
 
@@ -101,8 +103,12 @@ def sound_history() -> list[Record]:
         RUN,
         *(record for slot, host in PLACES.items() for record in start(10, slot, host)),
         *(Started(10, f"proxy-{host}", host, "proxy", 0, host) for host in HOSTS),
-        *(Write(100 + key, store, key) for store in ("db", "redis") for key in range(1, 21)),
-        *(Read(410, 411, store, [[1, 20]]) for store in ("db", "redis")),
+        *(
+            Write(100 + key, store, key)
+            for store in ("db", "redis", "cart")
+            for key in range(1, 21)
+        ),
+        *(Read(410, 411, store, [[1, 20]]) for store in ("db", "redis", "cart")),
         Operation(Kind.RESTART_DAEMON, 105, 108, "host2"),
         *(ps(101), explain(102, "web", 2), status(415), Progress(415, "web-1")),
     ]
@@ -157,8 +163,34 @@ def lose_successor(at, *, healthy=True) -> list[Record]:
     ]
 
 
+def fail_over(*, written_at, stated_s) -> list[Record]:
+    """Cut the power of the replicated volume's host at 200 s, and lose one write."""
+    return [
+        Write(written_at, "cart", 21),
+        *(Operation(kind, 200, 220, "host4") for kind in (Kind.FAIL_OVER, Kind.POWER_CUT)),
+        Exited(200, "cart.1@10", 199.9),
+        *start(215, "cart.1", "host1"),
+        *([Failover("host4", stated_s)] if stated_s else []),
+    ]
+
+
 # Name: the records that are added, and the rule that they break.
 VIOLATIONS = {
+    "a failover loses more than it states": (fail_over(written_at=180, stated_s=15), "lost-write"),
+    "a failover exceeds volume_loss": (fail_over(written_at=130, stated_s=90), "lost-write"),
+    "a move loses a write": (fail_over(written_at=199, stated_s=0), "lost-write"),
+    "a failover starts a second writer": (
+        [BLIP, *start(200, "cart.1", "host1"), Exited(203, "cart.1@10", 202.8)],
+        "two-writers",
+    ),
+    "an armed volume waits for its node": (
+        [Operation(Kind.FAIL_OVER, 200, 245, "host4")],
+        "no-failover",
+    ),
+    "one lost witness stops the writer": (
+        [dataclasses.replace(BLIP, host="host1"), *replace(205, "cart.1", gap_s=9)],
+        "needless-stop",
+    ),
     "a write is lost": ([Write(300, "db", 21)], "lost-write"),
     "an older volume serves for a while": ([Read(300, 301, "redis", [[1, 5]])], "lost-write"),
     "a singleton starts beside one that is cut off": (
@@ -251,6 +283,7 @@ VIOLATIONS = {
 }
 EXCUSED = {
     "nothing happens": [],
+    "a failover loses what it states": fail_over(written_at=190, stated_s=15),
     "a rolling update": [*ROLLOUT, up(0)],
     "a start and a stop that waited in a hung engine": resume_engine(stop_after_s=0.1),
     "a write during a read": [Read(119.5, 121, "db", [[1, 19]])],
@@ -335,7 +368,7 @@ def test_plan_follows_the_seed_and_deals_every_kind() -> None:
 
     def first_steps(seed, kinds):
         lanes = plan_lanes(seed, kinds).values()
-        return [step for lane in lanes for step in itertools.islice(lane, 8)]
+        return [step for lane in lanes for step in itertools.islice(lane, 10)]
 
     assert first_steps(1, set(Kind)) == first_steps(1, set(Kind)) != first_steps(2, set(Kind))
     assert {step.kind for step in first_steps(1, set(Kind))} == set(Kind)
