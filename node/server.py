@@ -352,7 +352,10 @@ class _Node:
         return RelayServer(parts, certificate, insecure=self._settings.insecure), parts.replicas
 
     async def _prepare_volumes(
-        self, new: Sequence[VolumeRequest], replicated: Collection[str], mounted: Collection[str]
+        self,
+        new: Sequence[VolumeRequest],
+        replicated: Collection[VolumeRequest],
+        mounted: Collection[str],
     ) -> None:
         await self._replicas.prepare_for_task(new, replicated, mounted)
 

@@ -53,7 +53,7 @@ from dray.node.agent.tasks.hooks import run_hook, stop_gracefully
 from dray.node.agent.tasks.images import PeerImageFetcher, TaskImageProvider, can_use_local_image
 from dray.node.agent.tasks.platforms import PlatformChecker
 from dray.node.agent.tasks.write_leases import LEASE_POLL_INTERVAL_S, NullFence, WriteLeaseGate
-from dray.node.core.volumes import VolumePlan, plan_volumes
+from dray.node.core.volumes import VolumePlan, build_volume_request, plan_volumes
 from dray.node.interfaces import AttachRefused, NodeNetwork, TaskNetworkAttachment
 from dray.node.runtime.core.output_tail import OUTPUT_BYTES_MAX, format_output_tail
 from dray.node.runtime.core.signals import KILLED_EXIT_CODE
@@ -82,7 +82,7 @@ NO_LEASE_REASON: Final = "waits for the leader, which is unreachable: a singleto
 PLATFORM_CRASH_WINDOW_S: Final = 5.0  # a program for another processor fails at once, if it does
 
 VolumePreparer = Callable[
-    [Sequence[VolumeRequest], Collection[str], Collection[str]], Awaitable[None]
+    [Sequence[VolumeRequest], Collection[VolumeRequest], Collection[str]], Awaitable[None]
 ]
 """`ReplicaStore.prepare_for_task`."""
 
@@ -381,8 +381,13 @@ class TaskStepExecutor:
         )
         if isinstance(plan, Refused):
             return plan
+        parts = work.project_parts
+        replicated = [
+            build_volume_request(spec, parts.project, work.cluster_id)
+            for spec in parts.volumes
+            if spec.copies > 1
+        ]
         if self._prepare_volumes is not None:
-            replicated = {spec.name for spec in work.project_parts.volumes if spec.copies > 1}
             try:
                 await self._prepare_volumes(plan.to_create, replicated, plan.required_names)
             except DrayError as error:
@@ -391,10 +396,12 @@ class TaskStepExecutor:
                 return Refused(RefusalKind.OTHER, str(error), retryable=True)
         for name in plan.required_names:
             if not await self._runtime.volume_exists(name):
+                is_replicated = any(request.name == name for request in replicated)
+                command = "dray volume recover" if is_replicated else "docker volume create"
                 return Refused(
                     RefusalKind.VOLUME_MISSING,
                     f"volume {name} is no longer on this node, and is not created again because "
-                    "its data would be missing: restore it, or run `docker volume create`",
+                    f"its data would be missing: restore it, or run `{command}`",
                 )
         for request in plan.to_create:
             if is_restart and await self._runtime.volume_exists(request.name):

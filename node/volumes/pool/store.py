@@ -17,7 +17,14 @@ from dray.cluster.replication import (
     ReplicaVolume,
 )
 from dray.daemon.log import Logger
-from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound
+from dray.errors import (
+    DeadlineExceeded,
+    DrayError,
+    FailedPrecondition,
+    InvalidRequest,
+    NotFound,
+    Unavailable,
+)
 from dray.model import is_in_engine
 from dray.names import ClusterId
 from dray.node.core.volumes import LABEL_VOLUME_PROJECT, build_volume_request
@@ -112,7 +119,7 @@ class ReplicaStore:
             case ReplicaAction.INSPECT:
                 pass
             case ReplicaAction.PREPARE:
-                await self._prepare(command.volumes)
+                await self._prepare(command.volumes, cluster_id)
             case ReplicaAction.MOVE_INTO_POOL | ReplicaAction.MOVE_OUT_OF_POOL:
                 await self._convert(command)
             case ReplicaAction.SNAPSHOT:
@@ -122,6 +129,8 @@ class ReplicaStore:
                 await self._snapshots.send(name, command.snapshot_id, command.parent_id, write)
             case ReplicaAction.RECEIVE:
                 (volume,) = command.volumes
+                with contextlib.suppress(Unavailable, DeadlineExceeded):  # it needs no engine
+                    await self._find_volume(volume)  # another volume would prevent its promotion
                 record = await self._build_record(volume, opened_boottime_s)
                 if not has_pool:
                     await self._engine.check_supported()
@@ -146,21 +155,30 @@ class ReplicaStore:
     async def prepare_for_task(
         self,
         requests: Sequence[VolumeRequest],
-        replicated_names: Collection[str],
+        replicated: Collection[VolumeRequest],
         mounted_names: Collection[str],
     ) -> None:
         """Create a task's new replicated volumes, and make those that it mounts ready.
 
         If the node can have no pool, the new volumes are left to be created as plain ones.
 
+        Args:
+            requests: The volumes that the task may create.
+            replicated: All of the project's that should be in a pool.
+            mounted_names: Those that must exist.
+
         Raises:
-            DrayError: A volume is in a pool that cannot be mounted, or is half converted.
+            DrayError: A volume is in a pool that cannot be mounted, is half converted, or is
+                hidden by another one.
         """
-        wanted = [request for request in requests if request.name in replicated_names]
+        wanted = [request for request in requests if request in replicated]
         names = {*mounted_names, *(request.name for request in requests)}
         if not names or not (await self._pool.exists() or wanted):
             return
         async with lock_volumes(self._pool, self._runtime, names):
+            for request in replicated:
+                if request.name in mounted_names:
+                    await self._reattach(request)
             volumes = {name: await self._runtime.find_volume(name) for name in names}
             if any(map(self._engine.is_pooled, volumes.values())):
                 await self._pool.open()
@@ -168,6 +186,26 @@ class ReplicaStore:
                 if volumes[request.name] is None and await self._try_to_create_pool(request):
                     await self._replacements.create(request.name, dict(request.labels))
                     self._on_volumes_changed()
+
+    async def _reattach(self, request: VolumeRequest) -> None:
+        """Create a Docker volume again that was removed by hand: its data is still in the pool."""
+        name, labels = request.name, dict(request.labels)
+        existing, project = await self._runtime.find_volume(name), labels[LABEL_VOLUME_PROJECT]
+        if existing is not None and dict(existing.labels).get(LABEL_VOLUME_PROJECT) == project:
+            return
+        if not await self._pool.open():
+            return
+        owner = await call(records.read_owner, self._pool, name)
+        if owner is None or owner.project != project:
+            return
+        if existing is not None:
+            raise FailedPrecondition(
+                f"a Docker volume {name} that dray did not create hides the data in the pool",
+                hint=f"save its files if you need them, then run `docker volume rm {name}`",
+            )
+        await self._engine.ensure(name, labels, is_pooled=True)
+        self._log.warning("removed Docker volume created again", volume=name)
+        self._on_volumes_changed()
 
     async def _try_to_create_pool(self, request: VolumeRequest) -> bool:
         if not is_in_engine(request.driver, request.driver_opts):
@@ -214,9 +252,11 @@ class ReplicaStore:
             result.append(PoolVolume(name, project, key, is_writable, snapshots))
         return tuple(result)
 
-    async def _prepare(self, volumes: Sequence[ReplicaVolume]) -> None:
+    async def _prepare(self, volumes: Sequence[ReplicaVolume], cluster_id: ClusterId) -> None:
         names = [volume.spec.name for volume in volumes]
         async with lock_volumes(self._pool, self._runtime, names):
+            for volume in volumes:
+                await self._reattach(build_volume_request(volume.spec, volume.project, cluster_id))
             existing = [await self._require_volume(volume) for volume in volumes]
         for name in names:
             with self._transfers.lock(name, is_exclusive=True):

@@ -83,8 +83,7 @@ class Node:
     async def create(self, volume: ReplicaVolume = DB, *, is_replicated: bool = True) -> None:
         """Create a volume as for a task."""
         request = build_volume_request(volume.spec, volume.project, CLUSTER_ID)
-        names = [request.name]
-        await self.store.prepare_for_task([request], names if is_replicated else [], names)
+        await self.store.prepare_for_task([request], [request] * is_replicated, [])
         assert await self.runtime.ensure_volume(request) is None
 
     async def locate(self, name: str = "shop_db") -> Path:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import os
 import subprocess
+from functools import partial
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -16,10 +18,14 @@ from dray.errors import (
     ResourceExhausted,
     Unavailable,
 )
+from dray.node.core.volumes import build_volume_request
+from dray.node.runtime.interface import VolumeRequest
 from dray.node.volumes.pool import blocking
+from dray.node.volumes.pool.conversion import Conversions
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL
 from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.snapshots import SnapshotRecord
+from tests.builders import CLUSTER_ID
 from tests.integration.runtime.pool_node import DB, LOG, MIB, Node, a_volume, find_device, open_node
 
 SECOND = a_volume(lineage="second")
@@ -96,6 +102,28 @@ async def test_a_revert_keeps_data_that_equals_a_later_snapshot(tmp_path: Path) 
         report = await node.do("CLONE", SECOND, snapshot_id="release-1", always_keeps=True)
         assert report.kept_volumes == ("db.kept",)
         assert await node.read("shop_db.kept") == b"later"
+
+
+async def test_a_docker_volume_that_was_removed_by_hand(tmp_path: Path, monkeypatch) -> None:
+    """It is created again over its data; one that a user has created instead is never used."""
+    monkeypatch.setattr(Conversions, "check_space_in_engine", AsyncMock())  # the engine is a fake
+    request = build_volume_request(DB.spec, DB.project, CLUSTER_ID)
+    async with open_node(tmp_path / "a") as node:
+        await node.create()
+        await node.write(b"orders")
+        await node.do("SNAPSHOT", snapshot_id="s1")
+        start_task = partial(node.store.prepare_for_task, [], [request], [request.name])
+        for repair in (start_task, partial(node.do, "PREPARE")):
+            await node.runtime.remove_engine_volume(request.name)
+            await node.runtime.ensure_volume(VolumeRequest(request.name))
+            with pytest.raises(FailedPrecondition, match="hides the data in the pool"):
+                await repair()
+            with pytest.raises(FailedPrecondition, match="does not belong to project shop"):
+                await node.receive("s1", await node.send("s1"))
+            await node.runtime.remove_engine_volume(request.name)
+            await repair()
+            assert (await node.do("INSPECT")).volumes[0].is_writable
+            assert await node.read() == b"orders"
 
 
 async def test_cut_and_slow_streams(tmp_path: Path) -> None:
