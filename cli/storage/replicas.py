@@ -69,7 +69,8 @@ async def recover_from_replica(
     names = ", ".join(plan.volumes)
     confirm(f"Use the replica of {names} on {plan.node}, and lose {format_loss(plan)}?")
     result = await _promote(client, context, volume, plan.node, Write(), is_recovery=True)
-    print(f"{names} is on {result.node} now, without {format_loss(result)}", file=context.out)
+    for name in result.volumes:
+        print(f"{name} is on {result.node} now, without {format_loss(result)}", file=context.out)
     print("no copy was deleted", file=context.out)
     return await _wait_for_services(client, context, volume.project, result)
 

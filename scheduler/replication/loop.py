@@ -283,24 +283,30 @@ class ReplicationLoop:
 
     async def _fail_over(self, group: VolumeGroup) -> None:
         operations, view = self.operations, self._term.view()
+        failed = operations.health_of(group).failed_takeovers
+        candidates = [node_id for node_id in group.holders if node_id not in failed]
         try:
             stopped_s = await operations.stop_writers(group)
             takeover = (
                 stopped_s
                 if isinstance(stopped_s, str)
-                else await operations.find_takeover(group, group.holders, stopped_s)
+                else await operations.find_takeover(group, candidates, stopped_s)
             )
             if isinstance(takeover, str):
                 reason = takeover
             elif not (reason := promotion.explain_excess_loss(view, group, takeover)):
+                failed.add(takeover.node_id)  # the promoted group starts with a new health
                 await operations.fail_over(group, takeover, "", is_automatic=True)
                 return
-        except Unavailable as error:  # mostly the lease, which is about to expire
-            if view.seconds_in_condition(group.node_id) < GRACE_S:
-                return
-            reason = error.message
         except DrayError as error:
-            reason = str(error)
+            if 0 < len(set(candidates) - failed) < len(candidates):
+                return  # the next poll tries another replica
+            is_early = view.seconds_in_condition(group.node_id) < GRACE_S
+            if isinstance(error, Unavailable) and is_early:  # mostly the lease has yet to expire
+                failed.clear()
+                return
+            reason = error.message if isinstance(error, Unavailable) else str(error)
+        failed.clear()
         is_new_term = self._clock.monotonic_s() - self._began_s < RECONNECT_GRACE_S
         if not is_new_term and self._term.view().is_lost(group.node_id):
             self._postpone(group, f"it has not failed over: {reason}", RETRY_INTERVAL_S)

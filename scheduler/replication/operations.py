@@ -241,7 +241,7 @@ class Operations:
             self.choose_destination(group, node_id)
             on_progress(progress := replace(progress, step="stopping its services"))
             await self.hold(group)
-            on_progress(progress := replace(progress, step="copying the last changes"))
+            on_progress(progress := TransferProgress("copying the last changes"))
             snapshot_id = await run_round(term, group, node_id, health, count)
 
             def describe(view: ClusterView, now: VolumeGroup) -> list[EventDraft]:

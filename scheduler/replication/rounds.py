@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport
-from dray.errors import DrayError, FailedPrecondition
+from dray.errors import DrayError, ErrorCode, FailedPrecondition
 from dray.names import NodeId
 from dray.scheduler.replication.connection import NodeConnection, transfer_snapshot
 from dray.scheduler.replication.core.cleanup import keep_remnant
@@ -137,10 +137,13 @@ class _Round:
             hint=f"if it was deleted, `dray volume recover {name}` uses a replica",
         )
         # Only the node can tell a restored volume from a deleted one: its reports lag behind.
+        # If only the Docker volume was removed, this creates it again.
         prepare = ReplicaCommand(ReplicaAction.PREPARE, tuple(item.for_node for item in absent))
         try:
             await self._source.execute(prepare)
         except DrayError as error:
+            if error.code is not ErrorCode.NOT_FOUND:
+                raise
             raise missing from error
         await self._term.update(
             self._group,

@@ -85,6 +85,7 @@ class GroupHealth:
         operation_due_at_s: When the next one may be tried.
         delay_after_stop_s: The last back-off of one that failed after stopping the services.
         unarmed_since_s: Since when it lacks the lease that a failover needs; None: it does not.
+        failed_takeovers: The holders that could not be promoted since all were last tried.
         lease_error: Why its node did not accept its leases.
     """
 
@@ -95,6 +96,7 @@ class GroupHealth:
     operation_due_at_s: float = 0.0
     delay_after_stop_s: float = 0.0
     unarmed_since_s: float | None = None
+    failed_takeovers: set[NodeId] = field(default_factory=set)
     lease_error: str = ""
 
     @property

@@ -8,6 +8,7 @@ from functools import partial
 import pytest
 
 from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport
+from dray.errors import FailedPrecondition
 from dray.scheduler.replication import operations
 from dray.scheduler.replication.core import leases, promotion
 from tests.simulation.replication import faults
@@ -130,6 +131,25 @@ async def lose_writer_for_good(world: World) -> None:
     await world.settle()
 
 
+async def lose_writer_with_broken_holder(world: World) -> None:
+    """The first replica that is chosen cannot be promoted, so the other one is."""
+    world.node_count, world.copies, world.loss_max_s, world.drift = 4, 3, 60.0, 0.0
+    await world.start()
+    broken = []
+
+    def execute(pool: Pool, command: ReplicaCommand) -> ReplicaReport:
+        if command.action is ReplicaAction.CLONE and broken in ([], [pool]):
+            broken[:] = [pool]
+            raise FailedPrecondition("another volume has its name")
+        return Pool.execute(pool, command)
+
+    for node in world.nodes.values():
+        node.pool.execute = partial(execute, node.pool)
+    world.checker.home.power_off()
+    await faults.wait_for_takeover(world, faults.FAILOVER_TIMEOUT_S)
+    assert broken
+
+
 async def lose_replica(world: World) -> None:
     """The holder's snapshots disappear between two rounds."""
     await start(world)
@@ -157,6 +177,7 @@ async def convert_back_without_holder(world: World) -> None:
     [
         *(isolate_writer, deafen_writer, lose_writer_with_old_replica, drain_writer),
         *(remove_volume_loss_during_failover, start_without_registry, lose_writer_for_good),
+        lose_writer_with_broken_holder,
         *(lose_witnesses_in_turn, lose_node_during_move, lose_replica, convert_back_without_holder),
     ],
 )
