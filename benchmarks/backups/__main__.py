@@ -1,7 +1,7 @@
 """Backs up PostgreSQL and SQLite under writes, restores every backup, and checks its invariants.
 
 `python -m benchmarks.backups [--rounds 50]` (as root) starts two lab hosts. Each round backs up
-both databases, and copies their files with `cp` for comparison. A copy is sound if its sums match
+both databases, and copies them with `tar` for comparison. A copy is sound if its sums match
 and it has every transaction that was committed before it began. Finally the only node loses power,
 and the cluster is restored on the other host. Prints JSON; returns 1 if a backup is not sound.
 """
@@ -100,7 +100,8 @@ def measure_round(
     result["sound"] = count_sound_transactions(host, database, f"check_{database}") >= committed
     if with_copy:
         mounts = (f"--volume=bank_{database}:/from:ro", "--volume=copy:/to")
-        copy = ["docker", "run", "--rm", *mounts, POSTGRES, "cp", "-a", "/from/.", "/to"]
+        script = "tar czf - -C /from . | tar xzf - -C /to"  # as Docker's manual archives a volume
+        copy = ["docker", "run", "--rm", *mounts, POSTGRES, "sh", "-c", script]
         host.exec(copy, check=False, timeout_s=300)
         result["plain_copy_sound"] = count_sound_transactions(host, database, "copy") >= committed
         host.exec(["docker", "volume", "rm", "copy"])
