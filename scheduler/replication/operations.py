@@ -357,7 +357,7 @@ class Operations:
 
 
 def _identify(group: VolumeGroup) -> tuple[VolumeKey, str]:
-    return group.key, lineage_of(group.volumes[0].pin)
+    return group.key, " ".join(lineage_of(volume.pin) for volume in group.volumes)
 
 
 def _list_lease_ids(group: VolumeGroup) -> Mapping[VolumeKey, list[str]]:

@@ -122,7 +122,7 @@ def draft_fork_pin(
         return replace(draft, reply=reply)
     volume = GroupVolume(plan.spec, old)
     if old.node_id == node_id:
-        pin = pin_new_lineage(snapshot, volume, snapshot_id, call.now_unix_s)
+        pin = pin_new_lineage(snapshot, volume.pin, snapshot_id, call.now_unix_s)
     else:  # as in a failover: the old node stays fenced, and sets its copy aside
         restore_plan.refuse_if_in_use(snapshot, nodes, plan.key)
         takeover = Takeover(node_id, PoolSnapshot(snapshot_id), None)

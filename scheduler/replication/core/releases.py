@@ -21,7 +21,6 @@ from dray.scheduler.api.writes.core.volume_moves import pin_draft
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
 from dray.scheduler.planning.reconcile.data.reverts import is_task_undone, waits_for_reverted_data
 from dray.scheduler.replication.core.groups import (
-    GroupVolume,
     VolumeGroup,
     lineage_of,
     list_group_tasks,
@@ -31,8 +30,8 @@ from dray.scheduler.replication.core.nodes import ClusterView
 from dray.scheduler.replication.core.promotion import PROMOTIONS_MAX
 from dray.scheduler.replication.core.snapshots import RELEASE_PREFIX, find_in_report
 from dray.scheduler.store.core.records import VolumePin
-from dray.scheduler.store.core.replication_records import ReplicaPromotion
-from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.replication_records import ReplicaPromotion, VolumeReplication
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.views import RevertProjectDataResponse
 
 __all__ = [
@@ -115,17 +114,17 @@ def find_release_snapshot(
 
 
 def pin_new_lineage(
-    snapshot: Snapshot, volume: GroupVolume, snapshot_id: str, now_unix_s: float
+    snapshot: Snapshot, old: VolumePin, snapshot_id: str, now_unix_s: float
 ) -> VolumePin:
-    """Return the pin of a volume whose data is replaced on its own node, which keeps the old data.
+    """Return the pin of a volume whose data is replaced on its own node.
 
     Replicas of the old lineage are never promoted, and are no remnants. The leases stay in force.
     """
-    old = volume.pin
+    state, key = old.replication or VolumeReplication(), VolumeKey(old.project, old.volume)
     promotion = ReplicaPromotion(old.generation, lineage_of(old), snapshot_id)
-    promotions = (*volume.state.promotions, promotion)[-PROMOTIONS_MAX:]
-    pin = pin_volume_to_node(snapshot, volume.key, old.node_id, now_unix_s, is_made=True)
-    return replace(pin, replication=replace(volume.state, promotions=promotions))
+    promotions = (*state.promotions, promotion)[-PROMOTIONS_MAX:]
+    pin = pin_volume_to_node(snapshot, key, old.node_id, now_unix_s, is_made=True)
+    return replace(pin, replication=replace(state, promotions=promotions))
 
 
 def draft_data_revert(
@@ -144,7 +143,7 @@ def draft_data_revert(
     mounting = {key.service for group in groups for key in group.services}
     _refuse_running_runs(snapshot, project, mounting | {s.service for s in draft.reply.services})
     for volume in volumes:
-        pin = pin_new_lineage(snapshot, volume, chosen.snapshot_id, call.now_unix_s)
+        pin = pin_new_lineage(snapshot, volume.pin, chosen.snapshot_id, call.now_unix_s)
         assert pin.replication is not None
         pin = replace(pin, replication=replace(pin.replication, reverting_to=chosen.snapshot_id))
         pinning = pin_draft(draft.snapshot_after, pin, None)

@@ -32,6 +32,7 @@ from dray.scheduler.planning.reconcile.data.copies import (
     stale_copy_on,
 )
 from dray.scheduler.planning.reconcile.data.volumes import volume_name_for_slot
+from dray.scheduler.replication.core.releases import pin_new_lineage
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.volume_backups.core.volumes import PolicyVolume, require_pin, strip_slot_suffix
@@ -254,6 +255,8 @@ def pin_restored_volume(
     is_made = not key.volume.startswith("/")  # nodes do not report directories
     if old is not None and old.node_id == node_id and not old.is_removed:
         pin = replace(old, is_made=is_made, is_given_up=False)
+        if old.replication is not None:  # a failover to an earlier replica would undo the restore
+            pin = pin_new_lineage(snapshot, old, f"restore-{call.request_id}", call.now_unix_s)
     else:
         try:
             refuse_if_in_use(snapshot, nodes, key)

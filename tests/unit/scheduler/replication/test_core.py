@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cluster.replication import PoolSnapshot, PoolVolume, ReplicaAction
+from dray.cluster.replication import PoolSnapshot, PoolVolume, ReplicaAction, ReplicaReport
 from dray.model import (
     ConstraintOp,
     Mount,
@@ -18,6 +18,8 @@ from dray.model import (
     ServiceExtensions,
     VolumeSpec,
 )
+from dray.names import RequestId
+from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, reconcile
 from dray.scheduler.planning.reconcile.actions import ActionReason
 from dray.scheduler.replication.core.cleanup import UNKNOWN_REPLICA_TTL_S, plan_cleanup
@@ -30,9 +32,11 @@ from dray.scheduler.replication.core.health import (
 from dray.scheduler.replication.core.holders import choose_holders
 from dray.scheduler.replication.core.leases import choose_witnesses
 from dray.scheduler.replication.core.nodes import ClusterView
+from dray.scheduler.replication.core.snapshots import find_replica
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
 from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.volume_backups.core.restore_plan import pin_restored_volume
 from tests import builders
 from tests.builders import a_node, a_record, a_slot, a_task, an_info, node_id, reserving
 
@@ -69,6 +73,18 @@ def holders_of(view: ClusterView, load=None) -> list[str]:
     group = list_groups(view.snapshot)[0]
     holders = choose_holders(view, group, synced=(), failing=(), load_by_node=load or {})
     return list(map(view.name_of, holders))
+
+
+def test_no_replica_from_before_a_restore_is_promoted() -> None:
+    """A failover would silently undo the restore."""
+    view, key = cluster(service()), VolumeKey("shop", "shop_data")
+    report = ReplicaReport((PoolVolume("shop_data", snapshots=(PoolSnapshot("s", LINEAGE),)),))
+    assert find_replica(list_groups(view.snapshot)[0].volumes, report)
+    call = WriteContext(RequestId(builders.an_id(1)), NOW_S)
+    draft = pin_restored_volume(view.snapshot, view.observed.nodes, key, node_id(1), call)
+    (volume,) = list_groups(draft.snapshot_after)[0].volumes
+    assert volume.state.is_pooled
+    assert find_replica([volume], report) is None
 
 
 def test_another_zone_comes_before_a_lower_load() -> None:
