@@ -79,7 +79,8 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "system": "show disk usage on the nodes, and prune unused data",
     },
     "Cluster": {
-        "status": "show the state of the cluster",
+        "status": "show the state of the cluster, and its problems",
+        "alert": "send problems to chat, mail or a webhook",
         "node": "list and manage nodes, or run the node daemon",
         "rebalance": "spread tasks evenly over nodes, or empty some nodes",
         "failover": "show or set the failover delay for lost nodes",

@@ -30,6 +30,7 @@ from dray.scheduler.bootstrap import (
     write_bootstrap_records,
 )
 from dray.scheduler.settings import SchedulerSettings
+from dray.scheduler.store.core.alert_records import AlertTargetRecord
 from dray.scheduler.store.core.backup_records import BackupTargetRecord
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import (
@@ -358,6 +359,9 @@ def _convert_value(item: Item, stores: MigrationStores, generation: int) -> byte
         if kind is KeyKind.BACKUP_TARGET:
             target = stores.old_sealer.unseal_backup_target(decode_as(item, BackupTargetRecord))
             return encode(stores.new_sealer.seal_backup_target(target))
+        if kind is KeyKind.ALERT_TARGET:
+            alerts = stores.old_sealer.unseal_alert_target(decode_as(item, AlertTargetRecord))
+            return encode(stores.new_sealer.seal_alert_target(alerts))
         if kind is KeyKind.ASSIGNMENT:
             assignment = decode_as(item, Assignment)
             return encode(dataclasses.replace(assignment, epoch=Epoch(generation, 0)))

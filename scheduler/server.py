@@ -551,6 +551,7 @@ class Server:
         assert self._api is not None
         supervisor.add("volume backups", partial(self._api.backups.run_schedule, term.fence))
         supervisor.add("replication", partial(self._api.replication.run, term.fence, term.epoch))
+        supervisor.add("problems", partial(self._api.alerts.run, term.fence))
         self._add_store_maintenance(supervisor, parts, term)
         loading = asyncio.create_task(asyncio.to_thread(_import_numpy), name="load arrays")
         try:

@@ -1,4 +1,4 @@
-"""Show the state of the cluster: leader, etcd, nodes, tasks and the last planning round."""
+"""Show the state of the cluster: leader, etcd, nodes, tasks, and the problems that last."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
 if TYPE_CHECKING:
-    from dray.views import GetStatusResponse
+    from dray.client import Client
+    from dray.views import GetStatusResponse, Problem
 
 __all__ = ["add_arguments", "run"]
 
@@ -26,32 +27,70 @@ _NO_QUORUM_MESSAGE: Final = (
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
+    parser.add_argument(
+        "--check",
+        action="store_true",
+        help="exit with 1 if there is a problem, even a silenced one",
+    )
+    parser.add_argument(
+        "--history", action="store_true", help="list only problems, also those of the last 7 days"
+    )
     add_format_flag(parser)
 
 
-def run(_args: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the status; the exit status says whether there is a leader with quorum."""
     from dataclasses import replace
 
     from dray.cli.connection import call_cluster
     from dray.cli.views.details import StatusView
+    from dray.cli.views.problems import ProblemsView
     from dray.clock import SystemClock
     from dray.cluster.ports import STORE_PORT
     from dray.errors import DeadlineExceeded, Unavailable
 
+    problems: tuple[Problem, ...] | None = None
+
+    async def fetch(client: Client) -> GetStatusResponse:
+        nonlocal problems
+        status = await client.get_status()
+        if status.header.is_observed or args.history:
+            problems = await _fetch_problems(client, with_ended=args.history)
+        return status
+
     try:
-        reply = call_cluster(context, lambda client: client.get_status())
+        reply = call_cluster(context, fetch)
     except (Unavailable, DeadlineExceeded) as error:
         if context.settings.context is not None:  # a scheduler does not start without quorum
             error.hint = "; ".join(filter(None, (error.hint, _NO_SCHEDULER_HINT)))
         raise
     if is_lost := _has_lost_quorum(reply):  # nobody can record that the leader's lease expired
         reply = replace(reply, leader=None)
-    context.print_result(StatusView(reply, SystemClock().unix_s()))
+    now_s, listed = SystemClock().unix_s(), problems or ()
+    context.print_result(
+        ProblemsView(listed, now_s) if args.history else StatusView(reply, now_s, listed)
+    )
     if is_lost:
         is_managed = all(server.endpoint.endswith(f":{STORE_PORT}") for server in reply.etcd)
         context.warn(_NO_QUORUM_MESSAGE + (f"; {_RECOVER_HINT}" if is_managed else ""))
-    return ExitCode.CONVERGED if reply.leader is not None else ExitCode.REFUSED
+    if problems is None and (args.check or args.history):
+        context.warn("the problems are unknown: there is no leader, or it runs an older release")
+        return ExitCode.REFUSED
+    has_failed = args.check and any(not problem.ended_unix_s for problem in listed)
+    return ExitCode.REFUSED if reply.leader is None or has_failed else ExitCode.CONVERGED
+
+
+async def _fetch_problems(client: Client, *, with_ended: bool) -> tuple[Problem, ...] | None:
+    """Return the problems; None: no leader has reported them."""
+    from dray.errors import DrayError, ErrorCode
+
+    try:
+        reply = await client.list_problems(with_ended=with_ended)
+    except DrayError as error:
+        if error.code is not ErrorCode.UNIMPLEMENTED:
+            raise
+        return None
+    return reply.problems if reply.header.is_observed else None
 
 
 def _has_lost_quorum(reply: GetStatusResponse) -> bool:

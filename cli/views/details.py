@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from dray.cli.views.certificates import certificate_to_json, describe_certificate
 from dray.cli.views.changes import pending_reason_lines, pending_to_json
 from dray.cli.views.jobs import job_lines, job_to_json
+from dray.cli.views.problems import describe_problem, problem_to_json
 from dray.cli.views.scaling import scaling_lines, scaling_to_json
 from dray.cli.views.tables import Table
 from dray.cli.views.text import (
@@ -21,6 +22,7 @@ from dray.cli.views.text import (
     rollout_to_json,
 )
 from dray.model import ONLY_BY_HAND
+from dray.views import Problem
 
 if TYPE_CHECKING:
     from dray.model import AttemptReport
@@ -47,6 +49,7 @@ class StatusView:
 
     reply: GetStatusResponse
     now_s: float
+    problems: tuple[Problem, ...] = ()
 
     def table(self) -> Table:
         """Return one row per fact."""
@@ -66,10 +69,14 @@ class StatusView:
         if reply.orphans:
             text = f"{reply.orphans} containers do not belong to the cluster: `dray node orphans`"
             rows.append(("orphans", text))
-        rows += [("skipped", problem) for problem in reply.problems]
+        rows += [("problem", describe_problem(problem, self.now_s)) for problem in self.problems]
+        # These are shown at once, until they have lasted long enough to be problems.
+        listed = {text for item in self.problems for text in (item.subject, item.message)}
+        rows += [("skipped", text) for text in reply.problems if text not in listed]
         rows += [
             ("certificate", f"{status.host}: {describe_certificate(status, self.now_s)}")
             for status in reply.certificate_warnings
+            if status.host not in listed
         ]
         return Table(("ITEM", "STATUS"), tuple((name, text or "none") for name, text in rows))
 
@@ -134,6 +141,7 @@ class StatusView:
             },
             "orphans": reply.orphans,
             "problems": list(reply.problems),
+            "open_problems": list(map(problem_to_json, self.problems)),
             "certificate_warnings": list(map(certificate_to_json, reply.certificate_warnings)),
         }
 

@@ -31,7 +31,11 @@ ReplyT = TypeVar("ReplyT", bound=Message)
 
 _RPC_PATH_PREFIX: Final = "/dray.api.v1.ClusterService/"
 _REPLACED_CERTIFICATES_MAX: Final = 100  # older ones have expired
-_EXTRA_TIMEOUT_S_BY_RPC: Final = {"ApplyCompose": 390.0}  # to load files and pull images
+_EXTRA_TIMEOUT_S_BY_RPC: Final = {
+    "ApplyCompose": 390.0,  # to load files and pull images
+    "SetAlertTarget": 40.0,  # to load Apprise
+    "TestAlertTarget": 40.0,
+}
 _RETRY_BACKOFF: Final = Backoff(first_s=0.05, max_s=1.0)
 
 

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from dray import views
 from dray.api.v1 import cluster_pb2, node_pb2, spec_pb2, state_pb2, types_pb2
+from dray.client.alerts import AlertCalls
 from dray.client.large import ChunkedProjectCalls, split_into_apply_requests
 from dray.client.replicas import ReplicaCalls
 from dray.client.unary import Write
@@ -48,7 +49,7 @@ _V = TypeVar("_V")
 _DEFAULT_WRITE: Final = Write()
 
 
-class Client(ReplicaCalls, ChunkedProjectCalls):
+class Client(AlertCalls, ReplicaCalls, ChunkedProjectCalls):
     """A client of one cluster.
 
     Use it from one event loop. Close it with `close`, or use it as a context manager.

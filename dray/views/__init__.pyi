@@ -91,6 +91,15 @@ from .nodes import RemoveNodeResponse as RemoveNodeResponse
 from .nodes import RemoveOrphansResponse as RemoveOrphansResponse
 from .nodes import UpdateNodeResponse as UpdateNodeResponse
 from .nodes import UpdateRebalancingResponse as UpdateRebalancingResponse
+from .problems import AlertTarget as AlertTarget
+from .problems import ListAlertTargetsResponse as ListAlertTargetsResponse
+from .problems import ListProblemsResponse as ListProblemsResponse
+from .problems import Problem as Problem
+from .problems import RemoveAlertTargetResponse as RemoveAlertTargetResponse
+from .problems import SetAlertTargetResponse as SetAlertTargetResponse
+from .problems import SetSilenceResponse as SetSilenceResponse
+from .problems import Silence as Silence
+from .problems import TestAlertTargetResponse as TestAlertTargetResponse
 from .projects import ApplyProjectResponse as ApplyProjectResponse
 from .projects import CanaryStatus as CanaryStatus
 from .projects import ChangeKind as ChangeKind

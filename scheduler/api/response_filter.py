@@ -31,6 +31,7 @@ _PROJECT_BY_TYPE: Final[Mapping[str, Callable[[Any], str]]] = {
     "Project": lambda project: project.name,
     "Service": lambda service: service.record.project,
     "Task": lambda task: task.slot.project,
+    "Problem": lambda problem: problem.project,
     "Job": lambda job: job.project,
     "Sync": lambda sync: sync.project,
     "Orphan": lambda orphan: orphan.slot.project,

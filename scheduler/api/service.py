@@ -13,6 +13,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from dray.api.v1 import cluster_pb2
 from dray.scheduler.api.admission import MembershipHandlers
+from dray.scheduler.api.alerts import AlertService
 from dray.scheduler.api.backups.service import BackupService
 from dray.scheduler.api.ca_handlers import CaHandlers
 from dray.scheduler.api.calls import ChannelFactory, RpcMiddleware, UnaryRpc, send_response_headers
@@ -74,6 +75,7 @@ class ClusterService:
         self.syncs = SyncHandlers(environment, states, writes, deployer)
         self.backups = BackupService(environment, states, writes, self._stream_handlers)
         self.replication = ReplicationService(environment, states, self._stream_handlers)
+        self.alerts = AlertService(environment, states, writes)
         self._snapshots = VolumeSnapshotService(
             environment, states, self._middleware, writes, self._stream_handlers, self.replication
         )
@@ -86,6 +88,7 @@ class ClusterService:
             *_sync_rpcs(self.syncs),
             *self.backups.unary_rpcs,
             *self.replication.unary_rpcs,
+            *self.alerts.unary_rpcs,
             *self._snapshots.unary_rpcs,
             *_diagnostic_rpcs(environment, states, previews),
             *_membership_rpcs(admission),

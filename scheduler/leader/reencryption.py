@@ -14,6 +14,7 @@ from dray.scheduler.access.core.secrets_keys import (
     values_with_old_key,
 )
 from dray.scheduler.api.core.sealing import Sealer
+from dray.scheduler.store.core.alert_records import AlertTargetRecord
 from dray.scheduler.store.core.backup_records import BackupTargetRecord
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import CA_KEY, SEALING_KEYS_KEY, KeyKind, prefix_of
@@ -88,6 +89,9 @@ async def _reencrypt_value(store: Store, name: str, sealer: Sealer, fence: Compa
     elif name.startswith(prefix_of(KeyKind.BACKUP_TARGET)):
         target = sealer.unseal_backup_target(decode_as(item, BackupTargetRecord))
         value = encode(sealer.seal_backup_target(target))
+    elif name.startswith(prefix_of(KeyKind.ALERT_TARGET)):
+        alerts = sealer.unseal_alert_target(decode_as(item, AlertTargetRecord))
+        value = encode(sealer.seal_alert_target(alerts))
     else:
         value = encode(sealer.seal(sealer.unseal(decode_as(item, ContentRecord))))
     compare = Compare(name, CompareField.MOD_REVISION, item.mod_revision)

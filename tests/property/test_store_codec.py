@@ -25,7 +25,13 @@ from dray.model import (
     TaskAssignment,
 )
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId, id_text
-from dray.scheduler.store.core import backup_records, keys, records, replication_records
+from dray.scheduler.store.core import (
+    alert_records,
+    backup_records,
+    keys,
+    records,
+    replication_records,
+)
 from dray.scheduler.store.core.assignments import pack_assignment, unpack_assignment
 from dray.scheduler.store.core.codec import (
     RECORD_CLASSES,
@@ -69,7 +75,8 @@ def assignments(draw: st.DrawFn) -> Assignment:
 
 
 RECORD_MODULES = [
-    module.__name__ for module in (records, backup_records, replication_records, replication)
+    module.__name__
+    for module in (records, alert_records, backup_records, replication_records, replication)
 ]
 
 
@@ -157,6 +164,7 @@ def test_every_kind_of_value_comes_back_as_it_was(kind: KeyKind, data: st.DataOb
 def test_records_and_messages_mirror_each_other() -> None:
     """Every class of `records` has a message and the other way round."""
     names = {*records.__all__, *backup_records.__all__, *replication_records.__all__}
+    names.update(alert_records.__all__)
     assert names == set(records_pb2.DESCRIPTOR.message_types_by_name)
 
 

@@ -9609,3 +9609,531 @@ class RevertProjectDataResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RevertProjectDataResponse: _TypeAlias = RevertProjectDataResponse  # noqa: Y015
+
+@_typing.final
+class Problem(_message.Message):
+    """A bad state that lasts, or has lasted."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KIND_FIELD_NUMBER: _builtins.int
+    SUBJECT_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    NEXT_STEP_FIELD_NUMBER: _builtins.int
+    SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
+    ENDED_UNIX_S_FIELD_NUMBER: _builtins.int
+    IS_SILENCED_FIELD_NUMBER: _builtins.int
+    kind: _builtins.str
+    """One of replicas, crash-loop, rollout, job, node-down, node, disk, certificate, backup,
+    replication, quorum, cluster and alerts. Later releases may add more.
+    """
+    subject: _builtins.str
+    """What has it, such as "shop/web" or "host1"."""
+    project: _builtins.str
+    """The project that it concerns; empty: the cluster."""
+    service: _builtins.str
+    """The service that it concerns; empty: none."""
+    node: _builtins.str
+    """Name of the node that it concerns; empty: none."""
+    message: _builtins.str
+    """What is wrong, and why."""
+    next_step: _builtins.str
+    """A command or an action that helps; may be empty."""
+    since_unix_s: _builtins.float
+    """When it began."""
+    ended_unix_s: _builtins.float
+    """When it ended; 0: it lasts."""
+    is_silenced: _builtins.bool
+    """A silence keeps it out of alerts."""
+    def __init__(
+        self,
+        *,
+        kind: _builtins.str = ...,
+        subject: _builtins.str = ...,
+        project: _builtins.str = ...,
+        service: _builtins.str = ...,
+        node: _builtins.str = ...,
+        message: _builtins.str = ...,
+        next_step: _builtins.str = ...,
+        since_unix_s: _builtins.float = ...,
+        ended_unix_s: _builtins.float = ...,
+        is_silenced: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ended_unix_s", b"ended_unix_s", "is_silenced", b"is_silenced", "kind", b"kind", "message", b"message", "next_step", b"next_step", "node", b"node", "project", b"project", "service", b"service", "since_unix_s", b"since_unix_s", "subject", b"subject"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Problem: _TypeAlias = Problem  # noqa: Y015
+
+@_typing.final
+class AlertTarget(_message.Message):
+    """A URL that is notified of problems. The URL is a secret, and is never returned."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    SERVICE_NAME_FIELD_NUMBER: _builtins.int
+    PROJECTS_FIELD_NUMBER: _builtins.int
+    OMITS_LOGS_FIELD_NUMBER: _builtins.int
+    IS_HEARTBEAT_FIELD_NUMBER: _builtins.int
+    SENT_UNIX_S_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """Its name."""
+    service_name: _builtins.str
+    """The kind of its URL, such as "Slack"."""
+    omits_logs: _builtins.bool
+    """Its messages have no log lines."""
+    is_heartbeat: _builtins.bool
+    """It gets no problems, but a request every minute while the cluster has a leader."""
+    sent_unix_s: _builtins.float
+    """When it last accepted a message; 0: not known."""
+    problem: _builtins.str
+    """Why the last attempt failed; empty: it did not."""
+    @_builtins.property
+    def projects(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """It gets only the problems of these; empty: all problems."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        service_name: _builtins.str = ...,
+        projects: _abc.Iterable[_builtins.str] | None = ...,
+        omits_logs: _builtins.bool = ...,
+        is_heartbeat: _builtins.bool = ...,
+        sent_unix_s: _builtins.float = ...,
+        problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_heartbeat", b"is_heartbeat", "name", b"name", "omits_logs", b"omits_logs", "problem", b"problem", "projects", b"projects", "sent_unix_s", b"sent_unix_s", "service_name", b"service_name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AlertTarget: _TypeAlias = AlertTarget  # noqa: Y015
+
+@_typing.final
+class Silence(_message.Message):
+    """Keeps problems out of alerts for a time. With neither project nor node, it covers all."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROJECT_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    UNTIL_UNIX_S_FIELD_NUMBER: _builtins.int
+    BY_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The project."""
+    service: _builtins.str
+    """Only this service of the project."""
+    node: _builtins.str
+    """Name of the node."""
+    until_unix_s: _builtins.float
+    """When it expires."""
+    by: _builtins.str
+    """Who set it; empty: unknown."""
+    def __init__(
+        self,
+        *,
+        project: _builtins.str = ...,
+        service: _builtins.str = ...,
+        node: _builtins.str = ...,
+        until_unix_s: _builtins.float = ...,
+        by: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "node", b"node", "project", b"project", "service", b"service", "until_unix_s", b"until_unix_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Silence: _TypeAlias = Silence  # noqa: Y015
+
+@_typing.final
+class ListProblemsRequest(_message.Message):
+    """Asks for the cluster's problems."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    WITH_ENDED_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Only those of this project; empty: all."""
+    with_ended: _builtins.bool
+    """Also those that have ended lately."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        project: _builtins.str = ...,
+        with_ended: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "with_ended", b"with_ended"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListProblemsRequest: _TypeAlias = ListProblemsRequest  # noqa: Y015
+
+@_typing.final
+class ListProblemsResponse(_message.Message):
+    """The problems; without `header.is_observed` they may be outdated."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROBLEMS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___Problem]:
+        """The lasting ones, then the ended ones; the newest first."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        problems: _abc.Iterable[Global___Problem] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "problems", b"problems"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListProblemsResponse: _TypeAlias = ListProblemsResponse  # noqa: Y015
+
+@_typing.final
+class SetAlertTargetRequest(_message.Message):
+    """Adds an alert target."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    URL_FIELD_NUMBER: _builtins.int
+    REPLACE_FIELD_NUMBER: _builtins.int
+    url: _builtins.str
+    """An Apprise URL, or an HTTP URL for a webhook or a heartbeat."""
+    replace: _builtins.bool
+    """Replace a target of that name."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written."""
+
+    @_builtins.property
+    def target(self) -> Global___AlertTarget:
+        """Its name and options; an empty name is derived from the URL's kind."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        target: Global___AlertTarget | None = ...,
+        url: _builtins.str = ...,
+        replace: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "target", b"target", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "replace", b"replace", "target", b"target", "url", b"url", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetAlertTargetRequest: _TypeAlias = SetAlertTargetRequest  # noqa: Y015
+
+@_typing.final
+class SetAlertTargetResponse(_message.Message):
+    """The stored alert target."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def target(self) -> Global___AlertTarget:
+        """The target."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        target: Global___AlertTarget | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "target", b"target"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "target", b"target"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetAlertTargetResponse: _TypeAlias = SetAlertTargetResponse  # noqa: Y015
+
+@_typing.final
+class RemoveAlertTargetRequest(_message.Message):
+    """Removes an alert target."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """Its name."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        name: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "name", b"name", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RemoveAlertTargetRequest: _TypeAlias = RemoveAlertTargetRequest  # noqa: Y015
+
+@_typing.final
+class RemoveAlertTargetResponse(_message.Message):
+    """Confirms that an alert target is removed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RemoveAlertTargetResponse: _TypeAlias = RemoveAlertTargetResponse  # noqa: Y015
+
+@_typing.final
+class TestAlertTargetRequest(_message.Message):
+    """Sends a test message to an alert target."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """Its name."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        name: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TestAlertTargetRequest: _TypeAlias = TestAlertTargetRequest  # noqa: Y015
+
+@_typing.final
+class TestAlertTargetResponse(_message.Message):
+    """Confirms that the target has accepted the message."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TestAlertTargetResponse: _TypeAlias = TestAlertTargetResponse  # noqa: Y015
+
+@_typing.final
+class ListAlertTargetsRequest(_message.Message):
+    """Asks for the alert targets and silences."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListAlertTargetsRequest: _TypeAlias = ListAlertTargetsRequest  # noqa: Y015
+
+@_typing.final
+class ListAlertTargetsResponse(_message.Message):
+    """The alert targets, and the silences in force."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    TARGETS_FIELD_NUMBER: _builtins.int
+    SILENCES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def targets(self) -> _containers.RepeatedCompositeFieldContainer[Global___AlertTarget]:
+        """By name."""
+
+    @_builtins.property
+    def silences(self) -> _containers.RepeatedCompositeFieldContainer[Global___Silence]:
+        """The earliest expiry first."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        targets: _abc.Iterable[Global___AlertTarget] | None = ...,
+        silences: _abc.Iterable[Global___Silence] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "silences", b"silences", "targets", b"targets"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListAlertTargetsResponse: _TypeAlias = ListAlertTargetsResponse  # noqa: Y015
+
+@_typing.final
+class SetSilenceRequest(_message.Message):
+    """Starts, extends or ends a silence."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    DURATION_S_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The project; with neither project nor node, it covers all problems."""
+    service: _builtins.str
+    """Only this service of the project."""
+    node: _builtins.str
+    """The node."""
+    duration_s: _builtins.float
+    """How long it lasts from now; 0 ends it."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        project: _builtins.str = ...,
+        service: _builtins.str = ...,
+        node: _builtins.str = ...,
+        duration_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["duration_s", b"duration_s", "header", b"header", "node", b"node", "project", b"project", "service", b"service", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetSilenceRequest: _TypeAlias = SetSilenceRequest  # noqa: Y015
+
+@_typing.final
+class SetSilenceResponse(_message.Message):
+    """The stored silence."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    SILENCE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def silence(self) -> Global___Silence:
+        """Absent: it was ended."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        silence: Global___Silence | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "silence", b"silence"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "silence", b"silence"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetSilenceResponse: _TypeAlias = SetSilenceResponse  # noqa: Y015

@@ -45,6 +45,36 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetStatusRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetStatusResponse.FromString,
                 _registered_method=True)
+        self.ListProblems = channel.unary_unary(
+                '/dray.api.v1.ClusterService/ListProblems',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListProblemsRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListProblemsResponse.FromString,
+                _registered_method=True)
+        self.SetAlertTarget = channel.unary_unary(
+                '/dray.api.v1.ClusterService/SetAlertTarget',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetAlertTargetRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetAlertTargetResponse.FromString,
+                _registered_method=True)
+        self.RemoveAlertTarget = channel.unary_unary(
+                '/dray.api.v1.ClusterService/RemoveAlertTarget',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveAlertTargetRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveAlertTargetResponse.FromString,
+                _registered_method=True)
+        self.TestAlertTarget = channel.unary_unary(
+                '/dray.api.v1.ClusterService/TestAlertTarget',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.TestAlertTargetRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.TestAlertTargetResponse.FromString,
+                _registered_method=True)
+        self.ListAlertTargets = channel.unary_unary(
+                '/dray.api.v1.ClusterService/ListAlertTargets',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListAlertTargetsRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListAlertTargetsResponse.FromString,
+                _registered_method=True)
+        self.SetSilence = channel.unary_unary(
+                '/dray.api.v1.ClusterService/SetSilence',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSilenceRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSilenceResponse.FromString,
+                _registered_method=True)
         self.RotateGossipKey = channel.unary_unary(
                 '/dray.api.v1.ClusterService/RotateGossipKey',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RotateGossipKeyRequest.SerializeToString,
@@ -510,6 +540,48 @@ class ClusterServiceServicer(object):
 
     def GetStatus(self, request, context):
         """Says how the cluster is: leader, etcd, nodes by condition, the last round.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListProblems(self, request, context):
+        """Lists the bad states that last, such as a crash loop or a node that is down.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetAlertTarget(self, request, context):
+        """Adds a URL that is notified of problems.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveAlertTarget(self, request, context):
+        """Removes an alert target.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def TestAlertTarget(self, request, context):
+        """Has the leader send a test message to an alert target.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListAlertTargets(self, request, context):
+        """Lists the alert targets, without their URLs, and the silences.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetSilence(self, request, context):
+        """Keeps problems out of alerts for a time.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1166,6 +1238,36 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetStatusRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetStatusResponse.SerializeToString,
             ),
+            'ListProblems': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListProblems,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListProblemsRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListProblemsResponse.SerializeToString,
+            ),
+            'SetAlertTarget': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetAlertTarget,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetAlertTargetRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetAlertTargetResponse.SerializeToString,
+            ),
+            'RemoveAlertTarget': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveAlertTarget,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveAlertTargetRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveAlertTargetResponse.SerializeToString,
+            ),
+            'TestAlertTarget': grpc.unary_unary_rpc_method_handler(
+                    servicer.TestAlertTarget,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.TestAlertTargetRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.TestAlertTargetResponse.SerializeToString,
+            ),
+            'ListAlertTargets': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListAlertTargets,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListAlertTargetsRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListAlertTargetsResponse.SerializeToString,
+            ),
+            'SetSilence': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetSilence,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSilenceRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSilenceResponse.SerializeToString,
+            ),
             'RotateGossipKey': grpc.unary_unary_rpc_method_handler(
                     servicer.RotateGossipKey,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RotateGossipKeyRequest.FromString,
@@ -1672,6 +1774,168 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/GetStatus',
             dray_dot_api_dot_v1_dot_cluster__pb2.GetStatusRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.GetStatusResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListProblems(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/ListProblems',
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListProblemsRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListProblemsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetAlertTarget(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/SetAlertTarget',
+            dray_dot_api_dot_v1_dot_cluster__pb2.SetAlertTargetRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.SetAlertTargetResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveAlertTarget(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/RemoveAlertTarget',
+            dray_dot_api_dot_v1_dot_cluster__pb2.RemoveAlertTargetRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.RemoveAlertTargetResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def TestAlertTarget(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/TestAlertTarget',
+            dray_dot_api_dot_v1_dot_cluster__pb2.TestAlertTargetRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.TestAlertTargetResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListAlertTargets(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/ListAlertTargets',
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListAlertTargetsRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListAlertTargetsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetSilence(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/SetSilence',
+            dray_dot_api_dot_v1_dot_cluster__pb2.SetSilenceRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.SetSilenceResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -53,6 +53,18 @@ class ClusterServiceStub:
     """Says which cluster this is, its ranges, limits and versions."""
     GetStatus: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetStatusRequest, _cluster_pb2.GetStatusResponse]
     """Says how the cluster is: leader, etcd, nodes by condition, the last round."""
+    ListProblems: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListProblemsRequest, _cluster_pb2.ListProblemsResponse]
+    """Lists the bad states that last, such as a crash loop or a node that is down."""
+    SetAlertTarget: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetAlertTargetRequest, _cluster_pb2.SetAlertTargetResponse]
+    """Adds a URL that is notified of problems."""
+    RemoveAlertTarget: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveAlertTargetRequest, _cluster_pb2.RemoveAlertTargetResponse]
+    """Removes an alert target."""
+    TestAlertTarget: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.TestAlertTargetRequest, _cluster_pb2.TestAlertTargetResponse]
+    """Has the leader send a test message to an alert target."""
+    ListAlertTargets: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListAlertTargetsRequest, _cluster_pb2.ListAlertTargetsResponse]
+    """Lists the alert targets, without their URLs, and the silences."""
+    SetSilence: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetSilenceRequest, _cluster_pb2.SetSilenceResponse]
+    """Keeps problems out of alerts for a time."""
     RotateGossipKey: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RotateGossipKeyRequest, _cluster_pb2.RotateGossipKeyResponse]
     """Replaces a gossip key by a new one, without a pause: all nodes learn it before it seals."""
     ApplyProject: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ApplyProjectRequest, _cluster_pb2.ApplyProjectResponse]
@@ -259,6 +271,18 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Says which cluster this is, its ranges, limits and versions."""
     GetStatus: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetStatusRequest, _cluster_pb2.GetStatusResponse]  # type: ignore[assignment]
     """Says how the cluster is: leader, etcd, nodes by condition, the last round."""
+    ListProblems: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListProblemsRequest, _cluster_pb2.ListProblemsResponse]  # type: ignore[assignment]
+    """Lists the bad states that last, such as a crash loop or a node that is down."""
+    SetAlertTarget: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetAlertTargetRequest, _cluster_pb2.SetAlertTargetResponse]  # type: ignore[assignment]
+    """Adds a URL that is notified of problems."""
+    RemoveAlertTarget: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveAlertTargetRequest, _cluster_pb2.RemoveAlertTargetResponse]  # type: ignore[assignment]
+    """Removes an alert target."""
+    TestAlertTarget: _aio.UnaryUnaryMultiCallable[_cluster_pb2.TestAlertTargetRequest, _cluster_pb2.TestAlertTargetResponse]  # type: ignore[assignment]
+    """Has the leader send a test message to an alert target."""
+    ListAlertTargets: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListAlertTargetsRequest, _cluster_pb2.ListAlertTargetsResponse]  # type: ignore[assignment]
+    """Lists the alert targets, without their URLs, and the silences."""
+    SetSilence: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetSilenceRequest, _cluster_pb2.SetSilenceResponse]  # type: ignore[assignment]
+    """Keeps problems out of alerts for a time."""
     RotateGossipKey: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RotateGossipKeyRequest, _cluster_pb2.RotateGossipKeyResponse]  # type: ignore[assignment]
     """Replaces a gossip key by a new one, without a pause: all nodes learn it before it seals."""
     ApplyProject: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ApplyProjectRequest, _cluster_pb2.ApplyProjectResponse]  # type: ignore[assignment]
@@ -474,6 +498,54 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.GetStatusResponse, _abc.Awaitable[_cluster_pb2.GetStatusResponse]]:
         """Says how the cluster is: leader, etcd, nodes by condition, the last round."""
+
+    @_abc_1.abstractmethod
+    def ListProblems(
+        self,
+        request: _cluster_pb2.ListProblemsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ListProblemsResponse, _abc.Awaitable[_cluster_pb2.ListProblemsResponse]]:
+        """Lists the bad states that last, such as a crash loop or a node that is down."""
+
+    @_abc_1.abstractmethod
+    def SetAlertTarget(
+        self,
+        request: _cluster_pb2.SetAlertTargetRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.SetAlertTargetResponse, _abc.Awaitable[_cluster_pb2.SetAlertTargetResponse]]:
+        """Adds a URL that is notified of problems."""
+
+    @_abc_1.abstractmethod
+    def RemoveAlertTarget(
+        self,
+        request: _cluster_pb2.RemoveAlertTargetRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.RemoveAlertTargetResponse, _abc.Awaitable[_cluster_pb2.RemoveAlertTargetResponse]]:
+        """Removes an alert target."""
+
+    @_abc_1.abstractmethod
+    def TestAlertTarget(
+        self,
+        request: _cluster_pb2.TestAlertTargetRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.TestAlertTargetResponse, _abc.Awaitable[_cluster_pb2.TestAlertTargetResponse]]:
+        """Has the leader send a test message to an alert target."""
+
+    @_abc_1.abstractmethod
+    def ListAlertTargets(
+        self,
+        request: _cluster_pb2.ListAlertTargetsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ListAlertTargetsResponse, _abc.Awaitable[_cluster_pb2.ListAlertTargetsResponse]]:
+        """Lists the alert targets, without their URLs, and the silences."""
+
+    @_abc_1.abstractmethod
+    def SetSilence(
+        self,
+        request: _cluster_pb2.SetSilenceRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.SetSilenceResponse, _abc.Awaitable[_cluster_pb2.SetSilenceResponse]]:
+        """Keeps problems out of alerts for a time."""
 
     @_abc_1.abstractmethod
     def RotateGossipKey(

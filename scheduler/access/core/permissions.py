@@ -36,7 +36,7 @@ class Right(enum.Enum):
     READ = "look"
     """Read the cluster and its projects, but neither secrets nor the inside of containers."""
     INSPECT = "inspect"
-    """Read what concerns all projects at once: gossip and rebalancing."""
+    """Read what concerns all projects at once: gossip, rebalancing and alerts."""
     DEPLOY = "deploy"
     """Change a project, or access its containers."""
     OPERATE = "operate"
@@ -53,6 +53,7 @@ RIGHT_BY_RPC: Final[Mapping[str, Right]] = {
     **dict.fromkeys(
         (
             "GetStatus",
+            "ListProblems",
             "GetProject",
             "GetLargeProject",
             "ListProjects",
@@ -80,7 +81,9 @@ RIGHT_BY_RPC: Final[Mapping[str, Right]] = {
         ),
         Right.READ,
     ),
-    **dict.fromkeys(("ListMembers", "PlanRebalance", "GetRebalancing"), Right.INSPECT),
+    **dict.fromkeys(
+        ("ListMembers", "PlanRebalance", "GetRebalancing", "ListAlertTargets"), Right.INSPECT
+    ),
     **dict.fromkeys(
         (
             "ApplyProject",
@@ -127,6 +130,7 @@ RIGHT_BY_RPC: Final[Mapping[str, Right]] = {
             "RemoveNode",
             "RemoveOrphans",
             "UpdateRebalancing",
+            "SetSilence",
             "RotateGossipKey",
             "RenewIngressCertificates",
             "RemoveStorage",
@@ -152,6 +156,9 @@ RIGHT_BY_RPC: Final[Mapping[str, Right]] = {
             "SetBackupTarget",
             "RemoveBackupTarget",
             "BackUpCluster",
+            "SetAlertTarget",  # the leader sends requests to its URL
+            "RemoveAlertTarget",
+            "TestAlertTarget",
         ),
         Right.ADMINISTER,
     ),

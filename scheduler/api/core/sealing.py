@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from dray.errors import FailedPrecondition
 from dray.model import ContentKind
+from dray.scheduler.store.core.alert_records import AlertTargetRecord
 from dray.scheduler.store.core.backup_records import BackupTargetRecord
 from dray.scheduler.store.core.records import ContentRecord, IngressKey, SyncRecord
 
@@ -175,6 +176,21 @@ class Sealer:
         name, bound_to = f"backup target {record.name}", _target_associated_data(record)
         credentials = self.unseal_bytes(record.credentials, bound_to, record.sealed_by, name)
         return dataclasses.replace(record, credentials=credentials, sealed_by=0)
+
+    def seal_alert_target(self, record: AlertTargetRecord) -> AlertTargetRecord:
+        """Encrypt the URL of an alert target for storage."""
+        url, number = self.seal_bytes(record.url, f"alert target {record.target.name}".encode())
+        return dataclasses.replace(record, url=url, sealed_by=number)
+
+    def unseal_alert_target(self, record: AlertTargetRecord) -> AlertTargetRecord:
+        """Decrypt the URL of a stored alert target.
+
+        Raises:
+            FailedPrecondition: This scheduler lacks its key, or the value was tampered with.
+        """
+        name = f"alert target {record.target.name}"
+        url = self.unseal_bytes(record.url, name.encode(), record.sealed_by, name)
+        return dataclasses.replace(record, url=url, sealed_by=0)
 
 
 NO_SEALER: Final = Sealer()

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
-from itertools import chain, islice
+from itertools import islice
 from typing import Any, Final
 
 from dray.addresses import HostPort, parse_host_port
@@ -47,9 +47,7 @@ from dray.scheduler.api.core.task_history import task_history
 from dray.scheduler.api.reads.paging import Page, Paginator
 from dray.scheduler.ingress.core.status import certificate_warnings
 from dray.scheduler.planning.reconcile import AssignedTask
-from dray.scheduler.planning.reconcile.damage import describe_corrupt_record
-from dray.scheduler.replication.core.health import list_replication_problems
-from dray.scheduler.volume_backups.core.status import list_backup_problems
+from dray.scheduler.problems.core.nodes import describe_skipped
 from dray.views import (
     DiffRevisionsResponse,
     GetClusterInfoResponse,
@@ -129,7 +127,7 @@ class ReadHandlers:
             slots=await self._slot_counts(state, tenant),
             last_round=memory.last_round if memory else None,
             orphans=sum(map(len, memory.orphans.values())) if memory else 0,
-            problems=_cluster_problems(state),
+            problems=tuple(islice(describe_skipped(state), PROBLEMS_MAX)),
             certificate_warnings=certificate_warnings(state.snapshot, state.now_unix_s),
         )
         return HandlerResult(reply, state)
@@ -349,16 +347,6 @@ class ReadHandlers:
         return self._paginator.get_page(
             request.page.items_max, request.page.page_token, items_of, size_of
         )
-
-
-def _cluster_problems(state: ClusterState) -> tuple[str, ...]:
-    """Return the records, projects and nodes that are skipped, and the backups that fail."""
-    damaged = (
-        describe_corrupt_record(state.snapshot, key) for key in sorted(state.snapshot.damaged)
-    )
-    others = state.leader_state.problems if state.leader_state else ()
-    data = chain(list_replication_problems(state.snapshot), list_backup_problems(state.snapshot))
-    return tuple(islice(chain(damaged, others, data), PROBLEMS_MAX))
 
 
 def _leader_status(leader: LeaderInfo | None) -> LeaderStatus | None:

@@ -12,12 +12,11 @@ from dray.cluster.replication import WRITE_LEASE_S
 from dray.model import EventKind, EventLevel
 from dray.names import NodeId
 from dray.scheduler.api.core.events import EventDraft
-from dray.scheduler.planning.reconcile.data.copies import pinned_node_name, volume_display_name
+from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
 from dray.scheduler.replication.core.groups import GroupVolume, ServiceImage, VolumeGroup
 from dray.scheduler.replication.core.leases import is_armed
 from dray.scheduler.replication.core.nodes import ClusterView
 from dray.scheduler.replication.core.promotion import explain_immovable
-from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Replica, ReplicatedVolume
 
 __all__ = [
@@ -27,7 +26,6 @@ __all__ = [
     "describe_problem_change",
     "describe_volumes",
     "find_problem",
-    "list_replication_problems",
 ]
 
 GRACE_S: Final = 30.0  # a restart of a daemon, or a new lease, takes less
@@ -178,13 +176,6 @@ def describe_problem_change(volume: GroupVolume, problem: str) -> EventDraft | N
         return EventDraft(EventKind.VOLUME, EventLevel.WARNING, name, text, "replication problem")
     text = f"volume {name} is replicated again"
     return EventDraft(EventKind.VOLUME, EventLevel.INFO, name, text, "replication recovered")
-
-
-def list_replication_problems(snapshot: Snapshot) -> Iterator[str]:
-    """Yield one sentence for each volume with a stored problem."""
-    for pin in snapshot.volume_pins.values():
-        if pin.replication and pin.replication.problem and pin.project in snapshot.projects:
-            yield f"volume {volume_display_name(snapshot, pin)}: {pin.replication.problem}"
 
 
 def describe_volumes(

@@ -15,12 +15,13 @@ from dray.convert import from_bytes, register, to_bytes
 from dray.errors import InvalidRequest
 from dray.model import Assignment, ClusterRecord, NodeRecord, ServiceRecord
 from dray.scheduler.store.core import records
+from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
 from dray.scheduler.store.core.assignments import DamagedValue, pack_assignment, unpack_assignment
 from dray.scheduler.store.core.backup_records import BackupStatus, BackupTargetRecord
 from dray.scheduler.store.core.keys import KeyKind, ParsedKey, parse_key
 from dray.scheduler.store.interface import Item
 from dray.scheduler.store.v1 import records_pb2
-from dray.views import User
+from dray.views import Silence, User
 
 __all__ = [
     "READ_FORMAT_VERSION",
@@ -71,6 +72,9 @@ StoredValue: TypeAlias = (
     | records.SyncRecord
     | BackupTargetRecord
     | BackupStatus
+    | AlertTargetRecord
+    | ProblemLog
+    | Silence
     | records.TokenRecord
     | records.VolumePin
     | str
@@ -88,6 +92,9 @@ RECORD_CLASSES: Final[dict[KeyKind, type]] = {
     KeyKind.SYNC: records.SyncRecord,
     KeyKind.BACKUP_TARGET: BackupTargetRecord,
     KeyKind.BACKUP_STATUS: BackupStatus,
+    KeyKind.ALERT_TARGET: AlertTargetRecord,
+    KeyKind.SILENCE: Silence,
+    KeyKind.PROBLEMS: ProblemLog,
     KeyKind.SERVICE: ServiceRecord,
     KeyKind.REVISION: ServiceRecord,
     KeyKind.CONTENT: records.ContentRecord,

@@ -25,12 +25,14 @@ __all__ = [
     "LEADER_KEY",
     "MIGRATED_MARKER_KEY",
     "MIGRATION_TARGET_KEY",
+    "PROBLEMS_KEY",
     "PUBLISHED_PORTS_GUARD_KEY",
     "REBALANCING_SETTINGS_KEY",
     "REBALANCING_STATUS_KEY",
     "SEALING_KEYS_KEY",
     "KeyKind",
     "ParsedKey",
+    "alert_target_key",
     "assignment_key",
     "backup_status_key",
     "backup_target_key",
@@ -56,6 +58,7 @@ __all__ = [
     "scaling_key",
     "scheduler_key",
     "service_key",
+    "silence_key",
     "staged_change_key",
     "subnet_key",
     "sync_key",
@@ -73,6 +76,7 @@ LEADER_KEY: Final = KEY_ROOT + "leader"
 MIGRATION_TARGET_KEY: Final = KEY_ROOT + "moving"
 MIGRATED_MARKER_KEY: Final = KEY_ROOT + "moved"
 """Replaces the `CLUSTER_KEY` record once the cluster has migrated to another etcd."""
+PROBLEMS_KEY: Final = KEY_ROOT + "status/problems"
 PUBLISHED_PORTS_GUARD_KEY: Final = KEY_ROOT + "ports"
 """The last project that published new ports; makes two concurrent such writes conflict."""
 REBALANCING_SETTINGS_KEY: Final = KEY_ROOT + "rebalancing"
@@ -98,6 +102,9 @@ class KeyKind(enum.Enum):
     SYNC = "syncs"
     BACKUP_TARGET = "backup-targets"
     BACKUP_STATUS = "status/backups"
+    ALERT_TARGET = "alert-targets"
+    SILENCE = "silences"
+    PROBLEMS = "status/problems"
     SERVICE = "services"
     REVISION = "revisions"
     CONTENT = "contents"
@@ -140,6 +147,9 @@ _PART_COUNTS: Final[dict[KeyKind, int]] = {
     KeyKind.SYNC: 1,
     KeyKind.BACKUP_TARGET: 1,
     KeyKind.BACKUP_STATUS: 2,
+    KeyKind.ALERT_TARGET: 1,
+    KeyKind.SILENCE: 1,
+    KeyKind.PROBLEMS: 0,
     KeyKind.SERVICE: 2,
     KeyKind.REVISION: 3,
     KeyKind.CONTENT: 4,
@@ -215,6 +225,16 @@ def backup_target_key(name: str) -> str:
 def backup_status_key(project: str, volume: str) -> str:
     """Return the key of a volume's `BackupStatus`."""
     return _build_key(KeyKind.BACKUP_STATUS, (project, volume))
+
+
+def alert_target_key(name: str) -> str:
+    """Return the key of an `AlertTargetRecord`."""
+    return _build_key(KeyKind.ALERT_TARGET, (name,))
+
+
+def silence_key(project: str, service: str, node: str) -> str:
+    """Return the key of a `Silence`."""
+    return _build_key(KeyKind.SILENCE, (f"{project}:{service}:{node}",))
 
 
 def service_key(service: ServiceKey) -> str:

@@ -26,6 +26,7 @@ from dray.model import (
     StoreRevision,
 )
 from dray.names import NodeId, SchedulerId
+from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
 from dray.scheduler.store.core.backup_records import BackupStatus, BackupTargetRecord
 from dray.scheduler.store.core.records import (
     AuthorityRecord,
@@ -49,7 +50,7 @@ from dray.scheduler.store.core.records import (
     TokenRecord,
     VolumePin,
 )
-from dray.views import User
+from dray.views import Silence, User
 
 __all__ = ["JobVerdict", "Leader", "Snapshot", "VolumeKey", "differing_keys"]
 
@@ -120,6 +121,9 @@ class Snapshot:
         syncs: The git branches that projects follow, by project.
         backup_targets: The places for backups, by name.
         backup_statuses: The results of the backup policies of volumes.
+        alert_targets: The URLs that are notified of problems, by name.
+        silences: The silences, also expired ones, by the last part of their key.
+        problem_log: The problems, or None.
         mod_revisions: Mod revision of every existing key, for compare-and-set.
         damaged: Keys whose values cannot be read, and why. Of the other mappings only
             `mod_revisions` has them. For a damaged node `nodes` has a paused entry with its name
@@ -166,6 +170,9 @@ class Snapshot:
     syncs: Mapping[str, SyncRecord] = field(default_factory=dict)
     backup_targets: Mapping[str, BackupTargetRecord] = field(default_factory=dict)
     backup_statuses: Mapping[VolumeKey, BackupStatus] = field(default_factory=dict)
+    alert_targets: Mapping[str, AlertTargetRecord] = field(default_factory=dict)
+    silences: Mapping[str, Silence] = field(default_factory=dict)
+    problem_log: ProblemLog | None = None
     mod_revisions: Mapping[str, StoreRevision] = field(default_factory=dict)
     damaged: Mapping[str, str] = field(default_factory=dict)
 

@@ -35,6 +35,7 @@ from dray.model import (
 )
 from dray.names import NodeId, SchedulerId
 from dray.scheduler.nodes.core.subnets import subnet_of
+from dray.scheduler.store.core.alert_records import ProblemLog
 from dray.scheduler.store.core.codec import DamagedValue, StoredValue, decode
 from dray.scheduler.store.core.keys import KeyKind, ParsedKey, parse_key
 from dray.scheduler.store.core.records import (
@@ -109,6 +110,8 @@ _TABLE_MAPPINGS: Final[dict[KeyKind, _TableMapping]] = {
     KeyKind.SYNC: _TableMapping("syncs", lambda parts: parts[0]),
     KeyKind.BACKUP_TARGET: _TableMapping("backup_targets", lambda parts: parts[0]),
     KeyKind.BACKUP_STATUS: _TableMapping("backup_statuses", lambda parts: VolumeKey(*parts)),
+    KeyKind.ALERT_TARGET: _TableMapping("alert_targets", lambda parts: parts[0]),
+    KeyKind.SILENCE: _TableMapping("silences", lambda parts: parts[0]),
     KeyKind.SCHEDULER: _TableMapping("schedulers", lambda parts: SchedulerId(parts[0])),
     KeyKind.NODE_NAME: _TableMapping("node_names", lambda parts: parts[0], NodeId),
     KeyKind.SUBNET: _TableMapping("subnets", lambda parts: int(parts[0]), NodeId),
@@ -128,6 +131,9 @@ _TABLE_MAPPINGS: Final[dict[KeyKind, _TableMapping]] = {
     KeyKind.USER: _TableMapping("users", lambda parts: parts[0]),
     KeyKind.INGRESS_KEY: _TableMapping("ingress_keys", lambda parts: parts[0]),
 }
+_SEALED_KINDS: Final = frozenset(
+    {KeyKind.INGRESS_KEY, KeyKind.SYNC, KeyKind.BACKUP_TARGET, KeyKind.ALERT_TARGET}
+)
 _TABLE_NAMES: Final = (
     "contents",
     "damaged",
@@ -203,6 +209,7 @@ class StoreTables:
         self._migration_target: MoveRecord | None = None
         self._rebalancing: RebalancingRecord | None = None
         self._rebalancing_status: MovesRecord | None = None
+        self._problem_log: ProblemLog | None = None
         self._cached_snapshot: Snapshot | None = None
         self._staged_parts_by_change: dict[
             str, dict[str, tuple[DecodedChange, ...]]
@@ -288,6 +295,9 @@ class StoreTables:
             case KeyKind.REBALANCING_STATUS:
                 assert change.value is None or isinstance(change.value, MovesRecord)
                 self._rebalancing_status = change.value
+            case KeyKind.PROBLEMS:
+                assert change.value is None or isinstance(change.value, ProblemLog)
+                self._problem_log = change.value
             case KeyKind.REQUEST | KeyKind.PORTS:
                 pass
             case KeyKind.CONTENT:
@@ -308,7 +318,7 @@ class StoreTables:
                 self._set_table_entry("scalings", key, change, lambda verdict: verdict)
                 self._apply_scaling(key)
             case kind:
-                if kind in (KeyKind.INGRESS_KEY, KeyKind.SYNC, KeyKind.BACKUP_TARGET):
+                if kind in _SEALED_KINDS:
                     self._set_table_entry(
                         "sealed_by", change.raw_key, change, lambda record: record.sealed_by
                     )
@@ -406,6 +416,7 @@ class StoreTables:
             moving=self._migration_target,
             rebalancing=self._rebalancing,
             moves=self._rebalancing_status,
+            problem_log=self._problem_log,
             **self._tables,
         )
         return self._cached_snapshot
@@ -451,5 +462,6 @@ assert {field.name for field in dataclasses.fields(Snapshot)} == {
     "moving",
     "rebalancing",
     "moves",
+    "problem_log",
     *_TABLE_NAMES,
 }, "a part of Snapshot has no table"

@@ -2023,3 +2023,99 @@ class BackupStatus(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___BackupStatus: _TypeAlias = BackupStatus  # noqa: Y015
+
+@_typing.final
+class AlertTargetRecord(_message.Message):
+    """An alert target with its URL."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TARGET_FIELD_NUMBER: _builtins.int
+    URL_FIELD_NUMBER: _builtins.int
+    SEALED_BY_FIELD_NUMBER: _builtins.int
+    url: _builtins.bytes
+    """Its URL, encrypted unless `sealed_by` is 0."""
+    sealed_by: _builtins.int
+    """Number of the key that encrypted it."""
+    @_builtins.property
+    def target(self) -> _cluster_pb2.AlertTarget:
+        """Its name and options."""
+
+    def __init__(
+        self,
+        *,
+        target: _cluster_pb2.AlertTarget | None = ...,
+        url: _builtins.bytes = ...,
+        sealed_by: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["target", b"target"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["sealed_by", b"sealed_by", "target", b"target", "url", b"url"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AlertTargetRecord: _TypeAlias = AlertTargetRecord  # noqa: Y015
+
+@_typing.final
+class TrackedProblem(_message.Message):
+    """A problem, and which alert targets know of it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    NOTIFIED_FIELD_NUMBER: _builtins.int
+    UNAWARE_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    """With the subject it identifies the problem, whose kind may change."""
+    @_builtins.property
+    def problem(self) -> _cluster_pb2.Problem:
+        """The problem."""
+
+    @_builtins.property
+    def notified(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The targets that were told that it lasts."""
+
+    @_builtins.property
+    def unaware(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Once it has ended: the targets that are still to be told."""
+
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        problem: _cluster_pb2.Problem | None = ...,
+        notified: _abc.Iterable[_builtins.str] | None = ...,
+        unaware: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["problem", b"problem"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["notified", b"notified", "problem", b"problem", "topic", b"topic", "unaware", b"unaware"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TrackedProblem: _TypeAlias = TrackedProblem  # noqa: Y015
+
+@_typing.final
+class ProblemLog(_message.Message):
+    """The lasting problems, and those that have ended lately. Only the leader writes it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROBLEMS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def problems(self) -> _containers.RepeatedCompositeFieldContainer[Global___TrackedProblem]:
+        """In the order in which they were opened."""
+
+    def __init__(
+        self,
+        *,
+        problems: _abc.Iterable[Global___TrackedProblem] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["problems", b"problems"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ProblemLog: _TypeAlias = ProblemLog  # noqa: Y015

@@ -1,4 +1,4 @@
-"""Describes backup targets and protected volumes for users, and lists their problems."""
+"""Describes backup targets and protected volumes for users."""
 
 from __future__ import annotations
 
@@ -18,7 +18,6 @@ __all__ = [
     "describe_protected_volumes",
     "describe_targets",
     "find_status",
-    "list_backup_problems",
     "list_missing_target_events",
     "list_missing_target_warnings",
 ]
@@ -66,21 +65,6 @@ def describe_targets(snapshot: Snapshot) -> Iterator[BackupTarget]:
         yield BackupTarget(
             name, target.spec, counts[name], target.cluster_backups, target.expiries.problem
         )
-
-
-def list_backup_problems(snapshot: Snapshot) -> Iterator[str]:
-    """Yield one sentence for each backup, verification or expiry that is failing."""
-    for target in describe_targets(snapshot):
-        if target.cluster_backups.problem:
-            yield f"the cluster's backup to {target.name} failed: {target.cluster_backups.problem}"
-        if target.problem:
-            yield f"old backups were not removed from {target.name}: {target.problem}"
-    for volume in describe_protected_volumes(snapshot, "", {}):
-        name = f"{volume.project}/{volume.volume}"
-        if volume.backups.problem:
-            yield f"{name} is not backed up: {volume.backups.problem}"
-        if volume.verifications.problem:
-            yield f"the backup of {name} is not verified: {volume.verifications.problem}"
 
 
 def list_missing_target_warnings(snapshot: Snapshot, project: ProjectSpec) -> Iterator[str]:

@@ -42,11 +42,11 @@ TABLE = {
     "GetNode": f"{READERS} tenant other-tenant node",
     "ListTasks": f"{READERS} tenant node",
     "GetProject GetLargeProject GetService ListServices ListRevisions DiffRevisions ListJobs "
-    "ListProtectedVolumes ListReplicatedVolumes "
+    "ListProtectedVolumes ListReplicatedVolumes ListProblems "
     "ListSyncs ExplainService ExplainDns ListEvents Watch StreamLogs GetUsageHistory": (
         f"{READERS} tenant"
     ),
-    "ListMembers PlanRebalance GetRebalancing": READERS,
+    "ListMembers PlanRebalance GetRebalancing ListAlertTargets": READERS,
     "ApplyProject ApplyLargeProject RemoveProject GetConfig ScaleServices RevertService": (
         f"{WRITERS} admin-task deployer-task"
     ),
@@ -58,11 +58,12 @@ TABLE = {
     "SetSync": "admin deployer tenant",
     "UpdateNode RemoveNode": f"{OPERATORS} admin-task node",
     "UpdateCluster RemoveOrphans UpdateRebalancing RotateGossipKey RenewIngressCertificates "
-    "RemoveStorage ListTokens RemoveToken": OPERATORS,
+    "SetSilence RemoveStorage ListTokens RemoveToken": OPERATORS,
     "CreateToken": "admin operator",
     "SetUser RemoveUser CreateDeployKey ListDeployKeys RemoveDeployKey GetAuthority "
     "ReplaceAuthority RetireAuthorities GetSecretsKeys RotateSecretsKey RetireSecretsKeys": "admin",
     "SetBackupTarget RemoveBackupTarget BackUpCluster": "admin",
+    "SetAlertTarget RemoveAlertTarget TestAlertTarget": "admin",
     "Join": "join-token",
     "ExchangeDeployKey": "key-before-login",
 }

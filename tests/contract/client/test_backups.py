@@ -210,10 +210,10 @@ async def test_a_failure_is_shown_until_a_backup_succeeds():
         for _ in range(2):
             with pytest.raises(DrayError, match="n2 runs a release of dray without backups"):
                 await drain(root.back_up_volume("shop", "data"))
-        assert "shop/data is not backed up: n2 runs" in (await root.get_status()).problems[0]
+        assert "n2 runs" in (await root.list_protected_volumes()).volumes[0].backups.problem
         del nodes.before
         await drain(root.back_up_volume("shop", "data"))
-        assert not (await root.get_status()).problems
+        assert not (await root.list_protected_volumes()).volumes[0].backups.problem
         events = (await root.list_events()).events
         reasons = [event.reason for event in events if event.subject == "shop/data"]
         assert sorted(reasons) == ["backup failed", "backup recovered"]

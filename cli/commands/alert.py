@@ -1,0 +1,146 @@
+"""Send the cluster's problems to chat, mail or a webhook, and silence them.
+
+The leader sends one message for problems that begin together, and another when they have ended.
+A target's URL is stored encrypted, and is never shown again.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from typing import Any
+
+from dray.cli.command_line.arguments import add_format_flag, parse_duration_s
+from dray.cli.context import Context
+from dray.cli.exit_status import ExitCode, UsageError
+
+__all__ = ["add_arguments", "run"]
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the actions and their arguments."""
+    actions: Any = parser.add_subparsers(
+        title="actions", metavar="ACTION", dest="action", required=True
+    )
+    adding = actions.add_parser("add", help="add a URL that is notified of problems")
+    adding.add_argument(
+        "url", metavar="URL", help="an Apprise URL, or a webhook's; - reads it from standard input"
+    )
+    adding.add_argument("--name", default="", help="the target's name (default: its kind)")
+    adding.add_argument(
+        "-p",
+        "--project",
+        dest="projects",
+        action="append",
+        default=[],
+        metavar="PROJECT",
+        help="only the problems of this project; repeatable (default: all problems)",
+    )
+    adding.add_argument("--no-logs", action="store_true", help="leave log lines out of messages")
+    adding.add_argument(
+        "--heartbeat", action="store_true", help="send no problems, but request it every minute"
+    )
+    adding.add_argument("--replace", action="store_true", help="replace the target of this name")
+    add_format_flag(actions.add_parser("ls", help="list the targets and the silences"))
+    testing = actions.add_parser("test", help="send a test message")
+    testing.add_argument("names", nargs="*", metavar="NAME", help="the targets (default: all)")
+    removing = actions.add_parser("rm", help="remove a target")
+    removing.add_argument("name", metavar="NAME", help="the target")
+    silencing = actions.add_parser("silence", help="keep problems out of alerts for a time")
+    silencing.add_argument(
+        "--for",
+        dest="duration_s",
+        type=parse_duration_s,
+        default=3_600.0,
+        metavar="DURATION",
+        help="how long (default: 1h)",
+    )
+    for action in (silencing, actions.add_parser("unsilence", help="end a silence early")):
+        scope = action.add_mutually_exclusive_group(required=True)
+        scope.add_argument("scope", nargs="?", metavar="PROJECT[/SERVICE]", help="its problems")
+        scope.add_argument("--node", default="", help="the problems of this node itself")
+        scope.add_argument("--all", action="store_true", help="all problems")
+
+
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
+    """Run the chosen action."""
+    from dray.cli.connection import call_cluster
+    from dray.cli.views.problems import AlertTargetsView
+    from dray.clock import SystemClock
+
+    if args.action == "add":
+        _add_target(args, context)
+    elif args.action == "ls":
+        reply = call_cluster(context, lambda client: client.list_alert_targets())
+        context.print_result(AlertTargetsView(reply, SystemClock().unix_s()))
+    elif args.action == "test":
+        return _test_targets(args.names, context)
+    elif args.action == "rm":
+        call_cluster(context, lambda client: client.remove_alert_target(args.name))
+        print(f"{args.name}: removed", file=context.out)
+    else:
+        _set_silence(args, context)
+    return ExitCode.CONVERGED
+
+
+def _add_target(args: argparse.Namespace, context: Context) -> None:
+    from dray.cli.connection import call_cluster
+    from dray.views import AlertTarget
+
+    if args.replace and not args.name:
+        raise UsageError("--replace requires --name")
+    url = (sys.stdin.readline() if args.url == "-" else args.url).lstrip("\ufeff").strip()
+    target = AlertTarget(
+        args.name, "", tuple(args.projects), omits_logs=args.no_logs, is_heartbeat=args.heartbeat
+    )
+    added = call_cluster(
+        context, lambda client: client.set_alert_target(url, target, replace=args.replace)
+    ).target
+    assert added is not None
+    text = f"{added.name}: added ({added.service_name}); `dray alert test {added.name}` tries it"
+    print(text, file=context.out)
+
+
+def _test_targets(names: list[str], context: Context) -> ExitCode:
+    """Try each target, also after one has failed."""
+    from dray.cli.connection import call_cluster
+    from dray.errors import DrayError, ErrorCode, NotFound
+
+    if not names:
+        names = [t.name for t in call_cluster(context, lambda c: c.list_alert_targets()).targets]
+    if not names:
+        raise NotFound("there are no alert targets", hint="add one with `dray alert add URL`")
+
+    def test(name: str) -> bool:
+        try:
+            call_cluster(context, lambda client: client.test_alert_target(name))
+        except DrayError as error:
+            if error.code is not ErrorCode.FAILED_PRECONDITION:
+                raise
+            context.warn(error.message)
+            return False
+        print(f"{name}: accepted", file=context.out, flush=True)
+        return True
+
+    results = list(map(test, names))
+    return ExitCode.CONVERGED if all(results) else ExitCode.REFUSED
+
+
+def _set_silence(args: argparse.Namespace, context: Context) -> None:
+    from dray.cli.connection import call_cluster
+    from dray.cli.views.problems import format_scope
+    from dray.units import format_duration
+    from dray.views import Silence
+
+    project, _, service = (args.scope or "").partition("/")
+    if not (project or args.node or args.all):  # an unset variable must not silence everything
+        raise UsageError("the name of the project or node is empty")
+    duration_s = args.duration_s if args.action == "silence" else 0.0
+    call_cluster(
+        context,
+        lambda client: client.set_silence(
+            duration_s, project=project, service=service, node=args.node
+        ),
+    )
+    state = f"silenced for {format_duration(duration_s)}" if duration_s else "no longer silenced"
+    print(f"{format_scope(Silence(project, service, args.node))}: {state}", file=context.out)

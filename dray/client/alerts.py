@@ -1,0 +1,72 @@
+"""Implements the client's calls for problems and alerts."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dray import views
+from dray.api.v1 import cluster_pb2
+from dray.client.unary import UnaryCalls, Write
+from dray.convert import to_proto
+
+__all__ = ["AlertCalls"]
+
+_DEFAULT_WRITE: Final = Write()
+_DEFAULT_TARGET: Final = views.AlertTarget()
+
+
+class AlertCalls(UnaryCalls):
+    """The problem and alert calls of a client."""
+
+    async def list_problems(
+        self, project: str = "", *, with_ended: bool = False
+    ) -> views.ListProblemsResponse:
+        """Return the bad states that last, newest first; with `with_ended`, also past ones."""
+        request = cluster_pb2.ListProblemsRequest(project=project, with_ended=with_ended)
+        return await self._call_and_decode(request, views.ListProblemsResponse)
+
+    async def set_alert_target(
+        self,
+        url: str,
+        target: views.AlertTarget = _DEFAULT_TARGET,
+        write: Write = _DEFAULT_WRITE,
+        *,
+        replace: bool = False,
+    ) -> views.SetAlertTargetResponse:
+        """Add a URL that is notified of problems; `target` has its name and options."""
+        request = cluster_pb2.SetAlertTargetRequest(
+            target=to_proto(target, cluster_pb2.AlertTarget), url=url, replace=replace
+        )
+        return await self._call_write(request, write, views.SetAlertTargetResponse)
+
+    async def list_alert_targets(self) -> views.ListAlertTargetsResponse:
+        """Return the alert targets, without their URLs, and the silences."""
+        request = cluster_pb2.ListAlertTargetsRequest()
+        return await self._call_and_decode(request, views.ListAlertTargetsResponse)
+
+    async def remove_alert_target(
+        self, name: str, write: Write = _DEFAULT_WRITE
+    ) -> views.RemoveAlertTargetResponse:
+        """Remove an alert target."""
+        request = cluster_pb2.RemoveAlertTargetRequest(name=name)
+        return await self._call_write(request, write, views.RemoveAlertTargetResponse)
+
+    async def test_alert_target(self, name: str) -> views.TestAlertTargetResponse:
+        """Have the leader send a test message; raises unless the target accepts it."""
+        request = cluster_pb2.TestAlertTargetRequest(name=name)
+        return await self._call_and_decode(request, views.TestAlertTargetResponse)
+
+    async def set_silence(
+        self,
+        duration_s: float,
+        write: Write = _DEFAULT_WRITE,
+        *,
+        project: str = "",
+        service: str = "",
+        node: str = "",
+    ) -> views.SetSilenceResponse:
+        """Keep the problems of a project, service or node, or all, out of alerts; 0 ends that."""
+        request = cluster_pb2.SetSilenceRequest(
+            project=project, service=service, node=node, duration_s=duration_s
+        )
+        return await self._call_write(request, write, views.SetSilenceResponse)

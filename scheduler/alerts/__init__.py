@@ -1,0 +1,1 @@
+"""Sends problems to the URLs that operators have added."""

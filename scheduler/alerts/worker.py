@@ -1,0 +1,115 @@
+"""Sends one alert in a process of its own, so that the scheduler never loads Apprise's plugins.
+
+It reads a JSON object with `url`, `service_name` (empty: not known yet) and `message`; without a
+message it only checks the URL. It writes one with `service_name` and `error`, which never repeats
+the URL.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import json
+import logging
+import re
+import resource
+import sys
+from collections.abc import Iterator
+from typing import Any, Final
+from urllib.parse import unquote
+
+import requests
+
+from dray import __version__
+
+__all__ = ["main"]
+
+REQUEST_TIMEOUT_S: Final = 10.0
+_SECRET_PART: Final = re.compile(r"[^/?&=:@#]{6,}")
+_PLAIN_SERVICES: Final = frozenset({"E-Mail", "JSON", "XML", "Form", "ntfy"})  # no mentions
+
+
+def main() -> None:
+    """Serve one request."""
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # a dump would hold the URL
+    request = json.load(sys.stdin)
+    service_name, error = _serve(request["url"], request["message"], request["service_name"])
+    for part in _SECRET_PART.findall(request["url"].partition("://")[2]):
+        error = error.replace(part, "…").replace(unquote(part), "…")
+    json.dump({"service_name": service_name, "error": error}, sys.stdout)
+
+
+def _serve(url: str, message: dict[str, Any] | None, name: str) -> tuple[str, str]:
+    is_http = url.lower().startswith(("http://", "https://"))
+    if name == "Heartbeat":
+        if not is_http:
+            return "", "a heartbeat needs an http:// or https:// URL"
+        return name, _request("GET", url, None, is_check=message is None)
+    if name == "Webhook":
+        return name, _request("POST", url, message, is_check=message is None)
+    import apprise
+
+    with _capture_warnings() as captured:
+        plugin = apprise.Apprise.instantiate(url)
+        if plugin is None and not is_http:
+            return "", f"Apprise does not accept the URL: {_find_last_line(captured.getvalue())}"
+    if plugin is None:
+        return _serve(url, message, "Webhook")
+    name = str(plugin.service_name)
+    if message is None:
+        return name, ""
+    title, text = message["title"], message["text"]
+    if name not in _PLAIN_SERVICES:
+        from dray.scheduler.alerts.core.markup import defuse_markup
+
+        title, text = defuse_markup(title), defuse_markup(text)
+    kinds = {"firing": apprise.NotifyType.FAILURE, "resolved": apprise.NotifyType.SUCCESS}
+    kind = kinds.get(message["status"], apprise.NotifyType.INFO)
+    with _capture_warnings() as captured:
+        result = apprise.Apprise(plugin).notify(text, title, kind, apprise.NotifyFormat.TEXT)
+        return name, "" if result else _find_last_line(captured.getvalue())
+
+
+@contextlib.contextmanager
+def _capture_warnings() -> Iterator[io.StringIO]:
+    """Collect Apprise's warnings, in which it gives the reason of a failure."""
+    logger, handler = logging.getLogger("apprise"), logging.StreamHandler(io.StringIO())
+    logger.addHandler(handler)
+    try:
+        yield handler.stream
+    finally:
+        logger.removeHandler(handler)
+
+
+def _request(method: str, url: str, body: object, *, is_check: bool) -> str:
+    """Return why a request failed; empty: it did not. A redirect would turn a POST into a GET."""
+    try:
+        if is_check:
+            requests.Request(method, url).prepare()
+            return ""
+        with requests.request(
+            method,
+            url,
+            json=body,
+            headers={"User-Agent": f"dray/{__version__}"},
+            timeout=REQUEST_TIMEOUT_S,
+            allow_redirects=method == "GET",
+            stream=True,
+        ) as response:
+            is_accepted = 200 <= response.status_code < 300
+            return "" if is_accepted else f"HTTP status {response.status_code}"
+    except requests.Timeout:
+        return f"no response within {REQUEST_TIMEOUT_S:g} s"
+    except (requests.RequestException, ValueError) as error:
+        cause: BaseException = error
+        while (inner := cause.__cause__ or cause.__context__) is not None:
+            cause = inner
+        return getattr(cause, "strerror", None) or f"the request failed: {type(error).__name__}"
+
+
+def _find_last_line(text: str) -> str:
+    return text.strip().rpartition("\n")[2] or "it gave no reason"
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,1 @@
+"""Finds the bad states that last, and keeps the list of them."""

@@ -1,0 +1,170 @@
+"""Problems reach real HTTP and SMTP servers, once, across failures and a change of leader."""
+
+from __future__ import annotations
+
+import asyncio
+import email.policy
+import json
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+from aiosmtpd.smtp import SMTP
+
+from dray.errors import AlreadyExists, FailedPrecondition, InvalidRequest, NotFound
+from dray.scheduler.alerts import dispatcher
+from dray.scheduler.alerts.core.markup import defuse_markup
+from dray.scheduler.alerts.core.messages import build_message
+from dray.scheduler.alerts.sender import send_message
+from dray.scheduler.problems import loop
+from dray.scheduler.problems.core import services, tracking
+from dray.scheduler.store.core.keys import alert_target_key
+from dray.views import AlertTarget, LogLine, LogLines, Problem
+from tests.builders import a_node, a_service, a_slot, a_task, task_id
+from tests.contract.client.rig import FakeRelay, cluster, project_of, running
+from tests.contract.sync.rig import FENCE, run_in_background
+
+pytestmark = pytest.mark.timeout(240)  # each message starts a process
+TIMEOUT_S = 50.0
+HOSTILE = b"\x1b[31m<script>alert(1)</script> @everyone <!channel> [x](http://e.test)\x07"
+
+
+class Receiver:
+    """An HTTP server and an SMTP server that queue what they get."""
+
+    def __init__(self):
+        self.status, self.url, self.smtp_port = 200, "", 0
+        self.requests, self.mails = asyncio.Queue(), asyncio.Queue()
+
+    async def serve_http(self, reader, writer):
+        """Queue the status and the body of one request."""
+        head = (await reader.readuntil(b"\r\n\r\n")).lower()
+        length = head.partition(b"content-length: ")[2].partition(b"\r")[0]
+        self.requests.put_nowait((self.status, await reader.readexactly(int(length or 0))))
+        writer.write(b"HTTP/1.1 %d X\r\nContent-Length: 2\r\n\r\nok" % self.status)
+        writer.close()
+
+    async def handle_DATA(self, _server, _session, envelope):
+        """Queue a mail."""
+        self.mails.put_nowait(email.message_from_bytes(envelope.content, policy=email.policy.SMTP))
+        return "250 OK"
+
+    async def next_accepted(self):
+        """Return the next body that was not refused."""
+        while (request := await asyncio.wait_for(self.requests.get(), TIMEOUT_S))[0] != 200:
+            pass
+        return json.loads(request[1] or "null")
+
+
+@asynccontextmanager
+async def receiving():
+    """Run a receiver on the loopback."""
+    receiver, events = Receiver(), asyncio.get_running_loop()
+    async with (
+        await asyncio.start_server(receiver.serve_http, "127.0.0.1") as http,
+        await events.create_server(lambda: SMTP(receiver, hostname="t"), "127.0.0.1") as smtp,
+    ):
+        receiver.url = f"http://127.0.0.1:{http.sockets[0].getsockname()[1]}/secret-token"
+        receiver.smtp_port = smtp.sockets[0].getsockname()[1]
+        yield receiver
+
+
+@pytest.fixture(autouse=True)
+def quick(monkeypatch):
+    """Shorten all timers, and keep requests away from a proxy."""
+    monkeypatch.setenv("no_proxy", "127.0.0.1")
+    monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.02)
+    monkeypatch.setattr(services, "CRASH_LOOP_GRACE_S", 0.0)
+    monkeypatch.setattr(tracking, "RECOVERY_S", 0.01)
+    for name in ("GROUP_WAIT_S", "MESSAGE_INTERVAL_MIN_S", "RETRY_INTERVAL_MIN_S"):
+        monkeypatch.setattr(dispatcher, name, 0.0)
+
+
+async def wait_until_stored(made, holds):
+    """Wait until the stored problems meet a condition."""
+    mirror = made.first.mirror
+    async with asyncio.timeout(TIMEOUT_S):
+        while not ((log := mirror.snapshot.problem_log) and holds(log.problems)):
+            await mirror.wait_changed(mirror.snapshot.revision)
+
+
+async def test_a_crash_loop_outlasts_a_failing_target_and_two_leaders():
+    """Its message has the log lines; the third leader sends only the recovery."""
+    task = a_task(1, a_slot(1))
+    looping = replace(running(task), restarts=3, short_runs_s=(1.0,) * 3)
+
+    @asynccontextmanager
+    async def open_relay(_, request):
+        yield FakeRelay([LogLines((LogLine(task_id(1), task.slot, line=b"no table\n"),))], request)
+
+    async with receiving() as receiver, cluster(2) as made, made.client(made.schedulers[1]) as root:
+        made.first.relays.open = open_relay
+        await made.register(a_node(1))
+        await root.apply_project(project_of(a_service(replicas=1)))
+        await made.assign({1: [task]})
+        await root.set_alert_target(receiver.url)
+        made.report(looping)
+        made.lead()
+        receiver.status = 503
+        async with run_in_background(made.first.alerts.run(FENCE)):
+            for _ in range(2):
+                await asyncio.wait_for(receiver.requests.get(), TIMEOUT_S)
+            assert (await root.list_alert_targets()).targets[0].problem == "HTTP status 503"
+        receiver.status = 200
+        async with run_in_background(made.first.alerts.run(FENCE)):
+            message = await receiver.next_accepted()
+            await wait_until_stored(made, lambda problems: problems[0].notified)
+        assert message["title"] == "dray: shop/web (crash-loop)"
+        assert message["problems"][0]["log_lines"] == ["no table"]
+        await root.set_silence(60, project="shop")
+        assert (await root.list_problems()).problems[0].is_silenced
+        made.report(running(task))
+        made.lead()
+        async with run_in_background(made.first.alerts.run(FENCE)):
+            assert (await receiver.next_accepted())["status"] == "resolved"
+            assert not (await root.list_problems()).problems
+            assert (await root.list_problems("shop", with_ended=True)).problems[0].ended_unix_s
+            await root.set_alert_target(receiver.url, AlertTarget(is_heartbeat=True))
+            assert await receiver.next_accepted() is None
+
+
+async def test_a_url_stays_secret():
+    """In the store, in lists and in errors."""
+    async with receiving() as receiver, cluster() as made, made.client() as root:
+        assert (await root.set_alert_target(receiver.url)).target.name == "webhook"
+        assert (
+            b"secret-token" not in (await made.writer.get(alert_target_key("webhook"))).item.value
+        )
+        assert "secret-token" not in repr(await root.list_alert_targets())
+        await root.test_alert_target("webhook")
+        receiver.status = 302
+        with pytest.raises(FailedPrecondition, match="did not accept the test: HTTP status 302"):
+            await root.test_alert_target("webhook")
+        with pytest.raises(AlreadyExists):
+            await root.set_alert_target(receiver.url, AlertTarget("webhook"))
+        for url in ("secret-token", "slak://secret-token"):
+            with pytest.raises(InvalidRequest) as refusal:
+                await root.set_alert_target(url)
+            assert "secret-token" not in str(refusal.value)
+        with pytest.raises(NotFound):
+            await root.set_silence(60, project="misspelt")
+        await root.remove_alert_target("webhook")
+        assert not (await root.list_alert_targets()).targets
+
+
+async def test_log_lines_stay_text():
+    """In a mail, and in a chat."""
+    problem = Problem("crash-loop", "shop/web", message="it crashes")
+    message = build_message([problem], {problem: [HOSTILE]}, "n1")
+    async with receiving() as receiver:
+        url = f"mailto://127.0.0.1:{receiver.smtp_port}?from=dray@a.test&to=ops@a.test"
+        await send_message(url, message)
+        mail = receiver.mails.get_nowait()
+        await send_message(receiver.url.replace("http", "mmost"), message)
+        chat = (await receiver.next_accepted())["text"]
+    assert mail["Subject"] == "dray: shop/web (crash-loop)"
+    assert mail.get_content_type() == "text/plain"
+    assert "<script>" in mail.get_content()
+    assert "everyone" in chat
+    for text in (chat, defuse_markup(message.text)):
+        assert not [word for word in ("@everyone", "<!", ">", "](", "://", "\x1b") if word in text]

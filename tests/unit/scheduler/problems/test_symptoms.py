@@ -1,0 +1,154 @@
+"""Each bad state of a cluster is a symptom of its kind; what passes by itself has a long grace."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.model import (
+    AttemptReport,
+    AttemptState,
+    Availability,
+    BackupPolicy,
+    Fault,
+    FaultKind,
+    Health,
+    JobRun,
+    NodeCondition,
+    NodeUsage,
+    ProjectSpec,
+    ServiceExtensions,
+    ServiceMode,
+    ServiceModeKind,
+    VolumeSpec,
+)
+from dray.scheduler.api.core.interfaces import LeaderState
+from dray.scheduler.api.core.state import ClusterState
+from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
+from dray.scheduler.problems.core import data
+from dray.scheduler.problems.loop import list_symptoms
+from dray.scheduler.store.core.backup_records import BackupStatus, BackupTargetRecord
+from dray.scheduler.store.core.records import (
+    CronVerdict,
+    ProjectRecord,
+    RolloutVerdict,
+    RunVerdict,
+    VolumePin,
+)
+from dray.scheduler.store.core.replication_records import VolumeReplication
+from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.views import BackupTargetSpec, EtcdStatus, RolloutState, RunHistory
+from tests.builders import (
+    a_key,
+    a_node,
+    a_record,
+    a_service,
+    a_slot,
+    a_snapshot,
+    a_task,
+    an_info,
+    node_id,
+    task_id,
+)
+
+NOW_S = 1_700_000_000.0
+RUNNING = AttemptReport(task_id(1), 1, AttemptState.RUNNING, started_unix_s=NOW_S - 1)
+INFO = replace(an_info(1), capacity=replace(an_info(1).capacity, disk_bytes=100))
+READY = NodeObservation(NodeCondition.READY, 0.0, INFO)
+DOWN = replace(READY, condition=NodeCondition.DOWN)
+JOB = replace(
+    a_service(replicas=1, dray=ServiceExtensions(schedule="0 3 * * *")),
+    mode=ServiceMode(ServiceModeKind.REPLICATED_JOB, 1),
+)
+DATA = VolumeKey("shop", "shop_data")
+
+
+def find(report=RUNNING, node=READY, spec=None, etcd=(), pending=None, **stored):
+    """Return kind and shortest grace of the symptoms of shop/web with one task on one node."""
+    record = replace(a_record(spec or a_service(replicas=1)), created_unix_s=NOW_S - 60)
+    snapshot = replace(a_snapshot([record], {1: [a_task(1, a_slot(1))] * bool(report)}), **stored)
+    observed = ObservedState({node_id(1): node}, {task_id(1): report} if report else {})
+    index = TaskIndex()
+    index.update(snapshot)
+    memory = LeaderState(observed, pending_reasons=pending or {})
+    symptoms = list_symptoms(ClusterState(snapshot, index, memory, NOW_S), etcd)
+    return {s.problem.kind: s.grace_s for s in sorted(symptoms, key=lambda s: -s.grace_s)}
+
+
+def finish_runs(*exit_codes):
+    """Return the verdicts of a job's runs."""
+    return {
+        (a_key(), n): RunVerdict(a_key(), JobRun("web", n), 0.0, 0.0, NOW_S - 9, code)
+        for n, code in enumerate(exit_codes, 1)
+    }
+
+
+def back_up(history, replication=None):
+    """Return the records of a volume that is backed up every day."""
+    policy = BackupPolicy("data", "s3", "@daily")
+    spec = ProjectSpec("shop", volumes=(VolumeSpec("data", "shop_data"),), backups=(policy,))
+    return {
+        "projects": {"shop": ProjectRecord(spec)},
+        "volume_pins": {
+            DATA: VolumePin("shop", "shop_data", node_id(1), is_made=True, replication=replication)
+        },
+        "backup_targets": {"s3": BackupTargetRecord("s3", BackupTargetSpec("s3://b"), b"")},
+        "backup_statuses": {DATA: BackupStatus("shop", "shop_data", "s3://b", 1.0, history)},
+    }
+
+
+def roll_out(state):
+    """Return the records of an update."""
+    return {"rollouts": {a_key(): RolloutVerdict(a_key(), state, 1, 2)}}
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ({}, {}),
+        ({"report": replace(RUNNING, restarts=3, short_runs_s=(1.0,) * 3)}, {"crash-loop": 15}),
+        ({"report": replace(RUNNING, health=Health.UNHEALTHY)}, {"replicas": 30}),
+        ({"report": replace(RUNNING, state=AttemptState.PULLING)}, {"replicas": 600}),
+        ({"report": None}, {"replicas": 600}),
+        ({"report": None, "pending": {a_slot(1): "no memory"}}, {"replicas": 30}),
+        ({"report": None, "spec": a_service(replicas=0)}, {}),
+        ({"node": DOWN}, {"node-down": 30, "replicas": 30}),
+        (
+            {"node": replace(READY, condition=NodeCondition.AGENT_DOWN)},
+            {"node-down": 120, "replicas": 600},
+        ),
+        (
+            {"node": DOWN, "nodes": {node_id(1): a_node(1, availability=Availability.DRAIN)}},
+            {"replicas": 30},
+        ),
+        ({"node": replace(READY, usage=NodeUsage(disk_bytes=91))}, {"disk": 60}),
+        ({"node": replace(READY, faults=(Fault(FaultKind.CLOCK_OFF, 0.0, "x"),))}, {"node": 60}),
+        ({"etcd": [EtcdStatus("a", True), EtcdStatus("b", True), EtcdStatus("c")]}, {"quorum": 30}),
+        (roll_out(RolloutState.RUNNING), {}),
+        (roll_out(RolloutState.ROLLED_BACK), {"rollout": 0}),
+        ({"spec": JOB, "report": None, "run_verdicts": finish_runs(0, 1)}, {"job": 0}),
+        ({"spec": JOB, "report": None, "run_verdicts": finish_runs(1, 0)}, {}),
+        (
+            {
+                "spec": JOB,
+                "report": None,
+                "cron_verdicts": {a_key(): CronVerdict(a_key(), NOW_S, skipped_unix_s=NOW_S)},
+            },
+            {"job": 0},
+        ),
+        (back_up(RunHistory(NOW_S - 86_400)), {}),
+        (back_up(RunHistory(NOW_S - 3 * 86_400)), {"backup": 120}),
+        (back_up(RunHistory(NOW_S, NOW_S, 1, "full")), {"backup": 120}),
+        (back_up(RunHistory(NOW_S), VolumeReplication(problem="old")), {"replication": 0}),
+    ],
+)
+def test_symptoms(given, expected):
+    """Nothing else is reported."""
+    assert find(**given) == expected
+
+
+def test_a_check_that_crashes_stops_no_other(monkeypatch):
+    """It is reported itself."""
+    monkeypatch.setattr(data, "list_backup_symptoms", lambda *_: 1 / 0)
+    assert find(node=DOWN).keys() == {"cluster", "node-down", "replicas"}
