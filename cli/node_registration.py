@@ -84,6 +84,12 @@ class RegisteredNode:
             ]
         return ()
 
+    async def list_replicated_volumes(self) -> Sequence[str]:
+        """Return the replicated volumes that have yet to move away."""
+        with _SuppressIfRemoved():
+            return (await self._client.get_node(self._node_id)).replicated_volumes
+        return ()
+
     async def remove(self) -> None:
         """Remove the node for good; its daemon may still run."""
         with _SuppressIfRemoved():

@@ -48,6 +48,9 @@ class NodeRegistration(Protocol):
     async def list_task_service_names(self) -> Sequence[str]:
         """Return the services that still have tasks here, one for each task."""
 
+    async def list_replicated_volumes(self) -> Sequence[str]:
+        """Return the replicated volumes that have yet to move away."""
+
     async def remove(self) -> None:
         """Remove the node from the cluster; it may be removed already."""
 
@@ -187,7 +190,7 @@ async def _leave_etcd(
 async def _wait_until_drained(
     registry: NodeRegistration, timeout_s: float, report: Callable[[str], None]
 ) -> None:
-    """Wait until no task is left, reporting each change.
+    """Wait until no task or replicated volume is left, reporting each change.
 
     Raises:
         DeadlineExceeded: Some are still there.
@@ -195,8 +198,7 @@ async def _wait_until_drained(
     last_text = ""
     try:
         async with asyncio.timeout(timeout_s):
-            while services := await registry.list_task_service_names():
-                text = _describe_tasks(services)
+            while text := await _describe_remains(registry):
                 if text != last_text:
                     report(f"waiting for {text} to move away")
                     last_text = text
@@ -212,6 +214,14 @@ async def _wait_until_drained(
                 f"{_FORCE_HINT}"
             ),
         ) from None
+
+
+async def _describe_remains(registry: NodeRegistration) -> str:
+    """Return what has yet to move. A volume's last changes are sent after its tasks have gone."""
+    if services := await registry.list_task_service_names():
+        return _describe_tasks(services)
+    volumes = await registry.list_replicated_volumes()
+    return f"the volume {volumes[0]}" if volumes else ""
 
 
 def _describe_tasks(services: Sequence[str]) -> str:

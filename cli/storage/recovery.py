@@ -11,6 +11,7 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.cli.storage.replicas import find_replicated_volume, recover_from_replica
 from dray.client import Write
+from dray.errors import FailedPrecondition
 
 if TYPE_CHECKING:
     from dray.views import StoredVolume
@@ -39,6 +40,12 @@ async def recover_volume(
             return await recover_from_replica(client, context, replicated, source, confirm)
         plan = await client.recover_volume(project, volume, Write(dry_run=True), node=source)
         if not source:
+            if plan.replica_nodes and not args.empty:
+                raise FailedPrecondition(
+                    f"{name} has a replica on {', '.join(plan.replica_nodes)}, which can be used "
+                    "only while its project declares the volume",
+                    hint="run `dray up -d` and then this command; or start empty with --empty",
+                )
             if plan.stale_nodes:
                 context.warn(
                     f"older copies of {name} are on {', '.join(plan.stale_nodes)}; to use one "

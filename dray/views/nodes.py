@@ -84,12 +84,21 @@ class Orphan:
 
 @dataclass(frozen=True, slots=True)
 class GetNodeResponse:
-    """One node, its orphaned containers, and the results of other nodes' probes of it."""
+    """One node.
+
+    Attributes:
+        header: The response header.
+        node: The node.
+        orphans: Its orphaned containers.
+        evidence: The results of other nodes' probes of it.
+        replicated_volumes: Those that a drain has yet to move off it, as PROJECT/KEY.
+    """
 
     header: ResponseHeader = NO_HEADER
     node: Node | None = None
     orphans: tuple[Orphan, ...] = ()
     evidence: tuple[WitnessEvidence, ...] = ()
+    replicated_volumes: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

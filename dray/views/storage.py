@@ -158,6 +158,7 @@ class RecoverVolumeResponse:
         previous_node: Name of the node whose copy was the current one.
         stale_nodes: Names of the nodes that keep a stale copy.
         is_repeated: The same request had been carried out before.
+        replica_nodes: Names of the nodes that held replicas of the previous copy.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -165,3 +166,4 @@ class RecoverVolumeResponse:
     previous_node: str = ""
     stale_nodes: tuple[str, ...] = ()
     is_repeated: bool = False
+    replica_nodes: tuple[str, ...] = ()

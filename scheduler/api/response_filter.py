@@ -47,6 +47,7 @@ _PROJECT_BY_TYPE: Final[Mapping[str, Callable[[Any], str]]] = {
 # Fields for the cluster's operators, which can mention any project.
 _OPERATOR_FIELDS_BY_TYPE: Final[Mapping[str, tuple[str, ...]]] = {
     "GetStatusResponse": ("problems", "orphans", "last_round"),
+    "GetNodeResponse": ("replicated_volumes",),
     "BackupTarget": ("spec", "volume_count", "cluster_backups", "problem"),
     "StorageAnswer": ("build_cache_bytes",),
     "StoredImage": ("containers", "shared_bytes"),

@@ -49,6 +49,7 @@ _RUNNING_MAX: Final = {
     "leases": 16,
     "clean-up": 4,
     "images": 4,
+    "ages": 16,
     "state": 16,
     "operation": 32,
 }
@@ -125,6 +126,7 @@ class ReplicationLoop:
             if not is_held and not self.operations.activity_of(group):
                 self._start_operation(view, group)
             self._start_image_checks(view, group)
+            self._start_age_check(view, group)
         self._start_rounds(view, groups)
 
     def _poll_nodes(self, view: ClusterView) -> None:
@@ -220,6 +222,17 @@ class ReplicationLoop:
                 self.operations.health_of(group),
             )
             await run_round(self._term, group, node_id, health, _ignore)
+
+    def _start_age_check(self, view: ClusterView, group: VolumeGroup) -> None:
+        """Ask for the replicas of a lost node's group, which no round of this term has seen."""
+        health, now_s = self.operations.health_of(group), self._clock.monotonic_s()
+        known = [
+            health.holders.get(node_id, HolderHealth()).taken_at_s for node_id in group.holders
+        ]
+        if view.is_lost(group.node_id) and None in known and now_s >= health.age_check_due_at_s:
+            health.age_check_due_at_s = now_s + GRACE_S
+            work = partial(self.operations.inspect_replicas, group, group.holders)
+            self._start("ages", group.key, work)
 
     # ---- images
 

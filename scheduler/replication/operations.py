@@ -27,10 +27,10 @@ from dray.scheduler.replication.core.groups import (
     list_group_images,
     list_group_tasks,
 )
-from dray.scheduler.replication.core.health import GroupHealth
+from dray.scheduler.replication.core.health import GroupHealth, HolderHealth
 from dray.scheduler.replication.core.nodes import ClusterView
 from dray.scheduler.replication.core.promotion import Takeover
-from dray.scheduler.replication.core.snapshots import find_in_report
+from dray.scheduler.replication.core.snapshots import find_in_report, find_replica
 from dray.scheduler.replication.lease_sync import LeaseSync
 from dray.scheduler.replication.rounds import run_round
 from dray.scheduler.replication.term import Change, Term
@@ -299,15 +299,25 @@ class Operations:
         self, group: VolumeGroup, node_ids: Sequence[NodeId], stopped_s: float | None
     ) -> Takeover | str:
         """Return the best replica on one of these nodes, or why there is none."""
+        reports = await self.inspect_replicas(group, node_ids)
+        return promotion.choose_takeover(self.term.view(), group, node_ids, reports, stopped_s)
+
+    async def inspect_replicas(
+        self, group: VolumeGroup, node_ids: Sequence[NodeId]
+    ) -> dict[NodeId, ReplicaReport]:
+        """Return the reports of those nodes that respond, and note the ages of their replicas."""
         term, reports = self.term, dict[NodeId, ReplicaReport]()
         inspect = ReplicaCommand(ReplicaAction.INSPECT, tuple(v.for_node for v in group.volumes))
 
         async def ask(node_id: NodeId) -> None:
             with contextlib.suppress(DrayError):
                 reports[node_id] = await term.execute(node_id, inspect, _INSPECT_TIMEOUT_S)
+                if replica := find_replica(group.volumes, reports[node_id]):
+                    holder = self.health_of(group).holders.setdefault(node_id, HolderHealth())
+                    holder.taken_at_s = term.clock.monotonic_s() - replica.age_s
 
         await asyncio.gather(*map(ask, filter(term.view().is_connected, node_ids)))
-        return promotion.choose_takeover(term.view(), group, node_ids, reports, stopped_s)
+        return reports
 
     async def fail_over(
         self, group: VolumeGroup, takeover: Takeover, by: str, *, is_automatic: bool = False

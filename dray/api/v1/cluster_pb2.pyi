@@ -4335,6 +4335,7 @@ class GetNodeResponse(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     ORPHANS_FIELD_NUMBER: _builtins.int
     EVIDENCE_FIELD_NUMBER: _builtins.int
+    REPLICATED_VOLUMES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """Who answers."""
@@ -4351,6 +4352,10 @@ class GetNodeResponse(_message.Message):
     def evidence(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.WitnessEvidence]:
         """What other nodes' probes find of it."""
 
+    @_builtins.property
+    def replicated_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The replicated volumes that a drain has yet to move off it, as PROJECT/KEY."""
+
     def __init__(
         self,
         *,
@@ -4358,10 +4363,11 @@ class GetNodeResponse(_message.Message):
         node: Global___Node | None = ...,
         orphans: _abc.Iterable[_node_pb2.Orphan] | None = ...,
         evidence: _abc.Iterable[_state_pb2.WitnessEvidence] | None = ...,
+        replicated_volumes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "node", b"node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["evidence", b"evidence", "header", b"header", "node", b"node", "orphans", b"orphans"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["evidence", b"evidence", "header", b"header", "node", b"node", "orphans", b"orphans", "replicated_volumes", b"replicated_volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -6382,6 +6388,7 @@ class RecoverVolumeResponse(_message.Message):
     PREVIOUS_NODE_FIELD_NUMBER: _builtins.int
     STALE_NODES_FIELD_NUMBER: _builtins.int
     IS_REPEATED_FIELD_NUMBER: _builtins.int
+    REPLICA_NODES_FIELD_NUMBER: _builtins.int
     volume: _builtins.str
     """Docker's name of the volume, or the path."""
     previous_node: _builtins.str
@@ -6396,6 +6403,10 @@ class RecoverVolumeResponse(_message.Message):
     def stale_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names of the nodes that keep a stale copy."""
 
+    @_builtins.property
+    def replica_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Names of the nodes that held replicas of the previous copy."""
+
     def __init__(
         self,
         *,
@@ -6404,10 +6415,11 @@ class RecoverVolumeResponse(_message.Message):
         previous_node: _builtins.str = ...,
         stale_nodes: _abc.Iterable[_builtins.str] | None = ...,
         is_repeated: _builtins.bool = ...,
+        replica_nodes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_repeated", b"is_repeated", "previous_node", b"previous_node", "stale_nodes", b"stale_nodes", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_repeated", b"is_repeated", "previous_node", b"previous_node", "replica_nodes", b"replica_nodes", "stale_nodes", b"stale_nodes", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

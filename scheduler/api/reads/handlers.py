@@ -48,6 +48,7 @@ from dray.scheduler.api.reads.paging import Page, Paginator
 from dray.scheduler.ingress.core.status import certificate_warnings
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.problems.core.nodes import describe_skipped
+from dray.scheduler.replication.core.drains import list_movable_volumes
 from dray.views import (
     DiffRevisionsResponse,
     GetClusterInfoResponse,
@@ -311,6 +312,7 @@ class ReadHandlers:
             node=state.node_view(record),
             orphans=memory.orphans.get(record.node_id, ()) if memory else (),
             evidence=tuple(finding for finding in evidence if finding.target == record.node_id),
+            replicated_volumes=list_movable_volumes(state.snapshot, record.node_id),
         )
         return HandlerResult(reply, state)
 

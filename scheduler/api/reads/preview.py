@@ -36,6 +36,8 @@ from dray.scheduler.planning.round.fault_isolation import plan_with_fault_isolat
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build_task_groups
 from dray.scheduler.planning.round.plan import RoundPlan, plan_round, with_leaving_tasks
 from dray.scheduler.planning.round.transactions import WriteBatch, step_batches
+from dray.scheduler.replication.core.drains import list_drain_moves
+from dray.scheduler.replication.core.nodes import ClusterView
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import (
     NodeRefusal,
@@ -165,8 +167,13 @@ class DryRunPlanner:
             groups = with_leaving_tasks(build_task_groups(after, wanted), planned.plan, task_index)
             for group in groups:
                 nodes |= dict.fromkeys(group.slots, node_refusals(view, group))
+        drain_moves = (
+            move
+            for move in list_drain_moves(ClusterView(after, observed, now_unix_s))
+            if project in ("", move.slot.project) and only in (None, move.slot.service_key)
+        )
         return PlanPreview(
-            _planned_actions(after, plan, planned.placement, only),
+            (*_planned_actions(after, plan, planned.placement, only), *drain_moves),
             tuple(
                 _explain_unplaced(group_refusal, nodes.get(group_refusal.slots[0], ()))
                 for group_refusal in unplaced

@@ -78,6 +78,7 @@ class GroupHealth:
     Attributes:
         holders: The rounds, by holder.
         image_checks: By holder.
+        age_check_due_at_s: When the holders may next be asked, while its node is lost.
         operation: The conversion, move or failover that was last tried; empty: none is due.
         operation_problem: Why it did not happen.
         operation_due_at_s: When the next one may be tried.
@@ -89,6 +90,7 @@ class GroupHealth:
 
     holders: dict[NodeId, HolderHealth] = field(default_factory=dict)
     image_checks: dict[NodeId, ImageCheck] = field(default_factory=dict)
+    age_check_due_at_s: float = 0.0
     operation: str = ""
     operation_problem: str = ""
     operation_due_at_s: float = 0.0

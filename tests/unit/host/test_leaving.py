@@ -52,6 +52,7 @@ class Machine:
     staying: str = ""
     last_manager: str = ""
     moving: list[Sequence[str]] = field(default_factory=list)
+    volumes: Sequence[str] = ()
     did: list[str] = field(default_factory=list)
     said: list[str] = field(default_factory=list)
 
@@ -76,6 +77,10 @@ class Machine:
     async def list_task_service_names(self) -> Sequence[str]:
         """Return fewer tasks each time."""
         return self.moving.pop(0) if self.moving else ()
+
+    async def list_replicated_volumes(self) -> Sequence[str]:
+        """Return the volumes that never move."""
+        return self.volumes
 
     async def remove(self) -> None:
         """Be removed from the registry."""
@@ -157,6 +162,14 @@ async def test_tasks_that_do_not_move() -> None:
     """After the time limit the node stays drained, and whoever waited knows for what."""
     machine = Machine(moving=[["shop/db"]] * 100)
     with pytest.raises(DeadlineExceeded, match="still has 1 task \\(shop/db\\); it stays drained"):
+        await leave_cluster(machine.parts(), LeaveOptions(timeout_s=0.0))
+    assert machine.did == ["drain"]
+
+
+async def test_it_waits_for_the_last_changes_of_a_replicated_volume() -> None:
+    """They are sent when its tasks have gone."""
+    machine = Machine(volumes=["shop/pgdata"])
+    with pytest.raises(DeadlineExceeded, match="still has the volume shop/pgdata"):
         await leave_cluster(machine.parts(), LeaveOptions(timeout_s=0.0))
     assert machine.did == ["drain"]
 

@@ -72,8 +72,12 @@ def recover_volume(
     stale = sorted(
         snapshot.nodes[node_id].name for node_id in nodes_with_stale_copy(snapshot, nodes, pin)
     )
+    holders = map(snapshot.nodes.get, old.replication.holders if old.replication else ())
     reply = RecoverVolumeResponse(
-        volume=pin.volume, previous_node=pinned_node_name(snapshot, old), stale_nodes=tuple(stale)
+        volume=pin.volume,
+        previous_node=pinned_node_name(snapshot, old),
+        stale_nodes=tuple(stale),
+        replica_nodes=tuple(record.name for record in holders if record is not None),
     )
     return pin_draft(snapshot, pin, reply)
 

@@ -8,6 +8,7 @@ import pytest
 
 from dray.cluster.replication import PoolSnapshot, PoolVolume, ReplicaAction, ReplicaReport
 from dray.model import (
+    Availability,
     ConstraintOp,
     Mount,
     MountKind,
@@ -23,6 +24,7 @@ from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, reconcile
 from dray.scheduler.planning.reconcile.actions import ActionReason
 from dray.scheduler.replication.core.cleanup import UNKNOWN_REPLICA_TTL_S, plan_cleanup
+from dray.scheduler.replication.core.drains import list_drain_moves, list_movable_volumes
 from dray.scheduler.replication.core.groups import list_groups
 from dray.scheduler.replication.core.health import (
     GroupHealth,
@@ -85,6 +87,21 @@ def test_no_replica_from_before_a_restore_is_promoted() -> None:
     (volume,) = list_groups(draft.snapshot_after)[0].volumes
     assert volume.state.is_pooled
     assert find_replica([volume], report) is None
+
+
+def test_a_drain_announces_the_moves_of_replicated_volumes() -> None:
+    """Only of those with a replica; `dray leave` waits for the same ones."""
+    view = cluster(service(), tasks={1: [a_task(1, a_slot(1, "db"))]})
+    drained = {**view.snapshot.nodes, node_id(1): a_node(1, availability=Availability.DRAIN)}
+    snapshot = replace(view.snapshot, nodes=drained)
+    assert not list(list_drain_moves(replace(view, snapshot=snapshot)))
+    assert not list_movable_volumes(snapshot, node_id(1))
+    key, state = VolumeKey("shop", "shop_data"), VolumeReplication(True, (node_id(2),))
+    pins = {key: replace(snapshot.volume_pins[key], replication=state)}
+    snapshot = replace(snapshot, volume_pins=pins)
+    (move,) = list_drain_moves(replace(view, snapshot=snapshot))
+    assert (move.slot.service, move.from_node, move.to_node) == ("db", "n1", "n2")
+    assert list_movable_volumes(snapshot, node_id(1)) == ("shop/data",)
 
 
 def test_another_zone_comes_before_a_lower_load() -> None:
