@@ -142,8 +142,9 @@ def choose_takeover(
             in between adds to the loss.
         stopped_s: For how long nothing has written to the current copies; None: unknown.
     """
-    if reason := explain_immovable(group):
-        return reason
+    # A volume that is yet to be converted back still has its replicas.
+    if group.other_data or not all(volume.state.is_pooled for volume in group.volumes):
+        return explain_immovable(group) or "it has no replica"
     takeovers, reasons = [], []
     for node_id, report in reports.items():
         replica = find_replica(group.volumes, report)

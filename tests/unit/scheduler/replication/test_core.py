@@ -34,6 +34,7 @@ from dray.scheduler.replication.core.health import (
 from dray.scheduler.replication.core.holders import choose_holders
 from dray.scheduler.replication.core.leases import choose_witnesses
 from dray.scheduler.replication.core.nodes import ClusterView
+from dray.scheduler.replication.core.promotion import choose_takeover
 from dray.scheduler.replication.core.snapshots import find_replica
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
 from dray.scheduler.store.core.replication_records import VolumeReplication
@@ -102,6 +103,20 @@ def test_a_drain_announces_the_moves_of_replicated_volumes() -> None:
     (move,) = list_drain_moves(replace(view, snapshot=snapshot))
     assert (move.slot.service, move.from_node, move.to_node) == ("db", "n1", "n2")
     assert list_movable_volumes(snapshot, node_id(1)) == ("shop/data",)
+
+
+def test_a_replica_is_usable_until_its_volume_is_converted_back() -> None:
+    """`copies` was removed while the volume's node was down."""
+    view = cluster(service(loss_max_s=0.0))
+    plain = ProjectRecord(ProjectSpec("shop", volumes=(VolumeSpec("data", "shop_data"),)))
+    view = replace(view, snapshot=replace(view.snapshot, projects={"shop": plain}))
+    reports = {
+        node_id(2): ReplicaReport(
+            (PoolVolume("shop_data", snapshots=(PoolSnapshot("s", LINEAGE),)),)
+        )
+    }
+    takeover = choose_takeover(view, list_groups(view.snapshot)[0], [node_id(2)], reports, None)
+    assert takeover.node_id == node_id(2)
 
 
 def test_another_zone_comes_before_a_lower_load() -> None:
