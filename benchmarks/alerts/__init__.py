@@ -1,0 +1,1 @@
+"""Counts the alerts of a real cluster; see `__main__`."""
