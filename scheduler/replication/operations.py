@@ -16,7 +16,7 @@ from dray.cluster.replication import (
     ReplicaCommand,
     ReplicaReport,
 )
-from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, Unavailable
+from dray.errors import DeadlineExceeded, DrayError, ErrorCode, FailedPrecondition, Unavailable
 from dray.model import EventKind, EventLevel
 from dray.names import NodeId
 from dray.scheduler.api.core.events import EventDraft
@@ -43,6 +43,8 @@ OnProgress = Callable[[TransferProgress], None]
 CATCH_UP_ROUNDS_MAX: Final = 5
 CAUGHT_UP_ROUND_S: Final = 2.0  # after a round this short, the services stop for the last one
 STOP_MARGIN_S: Final = 60.0  # beyond their own grace periods
+CONTAINER_REMOVAL_TIMEOUT_S: Final = 30.0
+_RETRY_INTERVAL_S: Final = 0.5
 _POLL_INTERVAL_S: Final = 0.05
 _INSPECT_TIMEOUT_S: Final = 5.0
 
@@ -155,13 +157,28 @@ class Operations:
         for volume in volumes:
             is_in = volume.spec.copies > 1
             action = ReplicaAction.MOVE_INTO_POOL if is_in else ReplicaAction.MOVE_OUT_OF_POOL
-            await term.execute(node_id, ReplicaCommand(action, (volume.for_node,)), None)
+            await self._execute_when_unused(node_id, ReplicaCommand(action, (volume.for_node,)))
             name, kind = volume.display_name, "replicated" if is_in else "plain"
             text = f"volume {name} was converted into a {kind} volume"
             events.append(
                 EventDraft(EventKind.VOLUME, EventLevel.INFO, name, text, "volume converted")
             )
         await self._store_places(group, await term.execute(node_id, inspect), events)
+
+    async def _execute_when_unused(self, node_id: NodeId, command: ReplicaCommand) -> None:
+        """Retry a command while its node still has the container of a task that has stopped."""
+        clock = self.term.clock
+        deadline_s = clock.monotonic_s() + CONTAINER_REMOVAL_TIMEOUT_S
+        while True:
+            try:
+                await self.term.execute(node_id, command, None)
+            except DrayError as error:
+                is_in_use = error.retryable and error.code is ErrorCode.FAILED_PRECONDITION
+                if not is_in_use or clock.monotonic_s() > deadline_s:
+                    raise
+                await clock.sleep(_RETRY_INTERVAL_S)
+            else:
+                return
 
     async def _store_places(
         self, group: VolumeGroup, report: ReplicaReport, events: Sequence[EventDraft] = ()

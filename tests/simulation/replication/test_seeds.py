@@ -150,6 +150,23 @@ async def lose_writer_with_broken_holder(world: World) -> None:
     assert broken
 
 
+async def convert_before_container_is_removed(world: World) -> None:
+    """The node removes the stopped container late; the service is not stopped a second time."""
+    await start(world)
+    pool, refusals = world.checker.home.pool, [1, 2, 3]
+
+    def execute(command: ReplicaCommand) -> ReplicaReport:
+        if command.action is ReplicaAction.MOVE_OUT_OF_POOL and refusals:
+            refusals.pop()
+            raise FailedPrecondition("shop/db.1 uses the volume", retryable=True)
+        return Pool.execute(pool, command)
+
+    pool.execute, world.copies = execute, 1
+    world.deploy()
+    await world.settle()
+    assert (refusals, world.format_history().count("stops its writer")) == ([], 1)
+
+
 async def lose_replica(world: World) -> None:
     """The holder's snapshots disappear between two rounds."""
     await start(world)
@@ -177,7 +194,7 @@ async def convert_back_without_holder(world: World) -> None:
     [
         *(isolate_writer, deafen_writer, lose_writer_with_old_replica, drain_writer),
         *(remove_volume_loss_during_failover, start_without_registry, lose_writer_for_good),
-        lose_writer_with_broken_holder,
+        *(lose_writer_with_broken_holder, convert_before_container_is_removed),
         *(lose_witnesses_in_turn, lose_node_during_move, lose_replica, convert_back_without_holder),
     ],
 )
