@@ -43,6 +43,7 @@ RETRY_AFTER_STOP_MAX_S: Final = 3_600.0
 REFUSALS_UNTIL_REPLACED: Final = 4
 IMAGE_CHECK_INTERVAL_S: Final = 900.0  # a user may have pruned the holder's images
 IMAGE_RETRY_INTERVAL_MAX_S: Final = 300.0
+_CONVERTING: Final = "converting"
 # Of each kind at once; they bound the leader's relays, and those of one node.
 _RUNNING_MAX: Final = {
     "round": 24,
@@ -125,6 +126,8 @@ class ReplicationLoop:
             is_held = any(volume.pin.is_held for volume in group.volumes)
             if not is_held and not self.operations.activity_of(group):
                 self._start_operation(view, group)
+            elif not self.operations.activity_of(group):
+                self._postpone_interrupted_conversion(group)
             self._start_image_checks(view, group)
             self._start_age_check(view, group)
         self._start_rounds(view, groups)
@@ -265,7 +268,7 @@ class ReplicationLoop:
         elif is_connected and any(volume.pin.is_reverting for volume in group.volumes):
             activity, work = "reverting its data", partial(resume_revert, self.operations)
         elif is_connected and any(volume.needs_conversion for volume in group.volumes):
-            activity, work = "converting", self._convert
+            activity, work = _CONVERTING, self._convert
         elif is_connected and view.is_drained(group.node_id):
             activity, work = "leaving its drained node", partial(self._move, node_id=None)
         elif is_connected and (target := promotion.find_rebalancing_target(view, group)):
@@ -293,6 +296,13 @@ class ReplicationLoop:
             delay_s = health.delay_after_stop_s = min(delay_s, RETRY_AFTER_STOP_MAX_S)
         health.operation_problem = problem
         health.operation_due_at_s = self._clock.monotonic_s() + delay_s
+
+    def _postpone_interrupted_conversion(self, group: VolumeGroup) -> None:
+        """Let services run again that the previous leader had stopped; this one may not last."""
+        health = self.operations.health_of(group)
+        if not health.operation and any(volume.needs_conversion for volume in group.volumes):
+            health.operation = _CONVERTING
+            self._postpone(group, "its conversion was interrupted, and is retried", 0.0)
 
     async def _fail_over(self, group: VolumeGroup) -> None:
         operations, view = self.operations, self._term.view()

@@ -167,6 +167,23 @@ async def convert_before_container_is_removed(world: World) -> None:
     assert (refusals, world.format_history().count("stops its writer")) == ([], 1)
 
 
+async def change_leader_during_conversion(world: World) -> None:
+    """The next leader starts the service again, and does not stop it at once for a retry."""
+    await start(world)
+    world.copies = 1
+    world.deploy()
+    while not world.checker.pins[world.volume_names[0]].is_held:
+        await asyncio.sleep(0.01)
+    world.stop_leader(world.leaders[-1])
+    world.elect()
+    await asyncio.sleep(15.0)
+    world.checker.may_writer_stop = False
+    await asyncio.sleep(30.0)
+    assert "interrupted" in world.checker.pins[world.volume_names[0]].replication.problem
+    world.checker.may_writer_stop = True
+    await world.settle()
+
+
 async def lose_replica(world: World) -> None:
     """The holder's snapshots disappear between two rounds."""
     await start(world)
@@ -195,6 +212,7 @@ async def convert_back_without_holder(world: World) -> None:
         *(isolate_writer, deafen_writer, lose_writer_with_old_replica, drain_writer),
         *(remove_volume_loss_during_failover, start_without_registry, lose_writer_for_good),
         *(lose_writer_with_broken_holder, convert_before_container_is_removed),
+        change_leader_during_conversion,
         *(lose_witnesses_in_turn, lose_node_during_move, lose_replica, convert_back_without_holder),
     ],
 )
