@@ -267,9 +267,8 @@ class Operations:
                     raise FailedPrecondition(f"a task has started on {now.display_name} meanwhile")
                 return promotion.describe_move(view, now, node_id, by)
 
-            await self._take_over(
-                group, Takeover(node_id, PoolSnapshot(snapshot_id), 0.0), describe
-            )
+            takeover = Takeover(node_id, PoolSnapshot(snapshot_id), 0.0)
+            await self._take_over(group, takeover, describe, fences_tasks=True)
 
     # ---- failover
 
@@ -362,6 +361,8 @@ class Operations:
         group: VolumeGroup,
         takeover: Takeover,
         describe: Callable[[ClusterView, VolumeGroup], list[EventDraft]],
+        *,
+        fences_tasks: bool = False,
     ) -> None:
         """Make a replica writable, then pin the volumes to it; `describe` may refuse that."""
         term, node_id, snapshot_id = self.term, takeover.node_id, takeover.snapshot.snapshot_id
@@ -378,7 +379,7 @@ class Operations:
         async with term.copy_locks[node_id, group.key.project]:
             try:
                 report = await term.execute(node_id, clone)
-                await term.commit(group, build)
+                await term.commit(group, build, fences_tasks=fences_tasks)
             finally:
                 term.promotion_counts[node_id] += 1  # the clean-up removes an abandoned clone
 

@@ -22,7 +22,7 @@ from dray.scheduler.replication.core.groups import GroupVolume, VolumeGroup, lin
 from dray.scheduler.replication.core.nodes import ClusterView
 from dray.scheduler.replication.images import ImagePuller
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import project_key, service_key, volume_key
+from dray.scheduler.store.core.keys import assignment_key, project_key, service_key, volume_key
 from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.interface import Compare, Put
@@ -113,9 +113,16 @@ class Term:
         )
 
     async def commit(
-        self, group: VolumeGroup, build: Callable[[ClusterView, VolumeGroup], Change]
+        self,
+        group: VolumeGroup,
+        build: Callable[[ClusterView, VolumeGroup], Change],
+        *,
+        fences_tasks: bool = False,
     ) -> None:
         """Commit what `build` derives from a group's present state, unless that changes first.
+
+        `fences_tasks` also rewrites the assignment of the group's node as it is. The commit then
+        conflicts with any task that the planner starts there from an earlier view, in either order.
 
         Raises:
             FailedPrecondition: Nothing was written: `build` or `refresh` refused.
@@ -125,7 +132,10 @@ class Term:
         def build_puts(view: ClusterView) -> tuple[list[Put], Sequence[EventDraft]]:
             volumes, events = build(view, self.refresh(view, group))
             pins = [v.pin for v in volumes if v.pin != view.snapshot.volume_pins.get(v.key)]
-            return [Put(volume_key(pin.project, pin.volume), encode(pin)) for pin in pins], events
+            puts = [Put(volume_key(pin.project, pin.volume), encode(pin)) for pin in pins]
+            if fences_tasks and (assignment := view.snapshot.assignments.get(group.node_id)):
+                puts.append(Put(assignment_key(group.node_id), encode(assignment)))
+            return puts, events
 
         # The mirror may lag behind a `dray up` that has changed what the services allow.
         services = map(service_key, islice(group.services, _COMPARED_SERVICES_MAX))
