@@ -13,7 +13,13 @@ from typing import Final
 
 from dray.errors import DrayError
 from dray.scheduler.alerts.core import routing
-from dray.scheduler.alerts.core.messages import TEST_MESSAGE, Message, build_message, sort_problems
+from dray.scheduler.alerts.core.messages import (
+    TEST_MESSAGE,
+    Message,
+    build_message,
+    omit_output,
+    sort_problems,
+)
 from dray.scheduler.alerts.log_tails import read_log_tails
 from dray.scheduler.alerts.sender import send_message
 from dray.scheduler.api.context import ApiEnvironment, StateProvider
@@ -144,6 +150,7 @@ class AlertDispatcher:
     async def _write_message(self, target: AlertTarget, news: Sequence[TrackedProblem]) -> Message:
         state, problems = self._states.current(), sort_problems([item.problem for item in news])
         relays = self._environment.relays
+        problems = list(map(omit_output, problems)) if target.omits_logs else problems
         tails = {} if target.omits_logs else await read_log_tails(relays, state, problems)
         leader = self._environment.leadership.leader()
         node = state.snapshot.nodes.get(leader.node_id) if leader and leader.node_id else None

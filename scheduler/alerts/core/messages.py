@@ -5,14 +5,14 @@ from __future__ import annotations
 import datetime
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.scheduler.ingress.core.status import format_time
 from dray.units import format_duration
 from dray.views import Problem
 
-__all__ = ["TEST_MESSAGE", "Message", "build_message", "sort_problems"]
+__all__ = ["TEST_MESSAGE", "Message", "build_message", "omit_output", "sort_problems"]
 
 PROBLEMS_IN_TEXT_MAX: Final = 10
 LOG_LINE_CHARS_MAX: Final = 200
@@ -43,6 +43,13 @@ TEST_MESSAGE: Final = Message("test", "dray: test", "This is a test of the clust
 def sort_problems(problems: Sequence[Problem]) -> list[Problem]:
     """Return lasting problems first, and among them the nodes', which are often the cause."""
     return sorted(problems, key=lambda p: (bool(p.ended_unix_s), not p.node, bool(p.project)))
+
+
+def omit_output(problem: Problem) -> Problem:
+    """Return a service's problem without its cause, which may quote the service's last output."""
+    if not problem.service or problem.kind == "certificate":
+        return problem
+    return replace(problem, message=problem.message.partition(": ")[0])
 
 
 def build_message(

@@ -12,6 +12,7 @@ import pytest
 from aiosmtpd.smtp import SMTP
 
 from dray.errors import AlreadyExists, FailedPrecondition, InvalidRequest, NotFound
+from dray.model import AttemptState
 from dray.scheduler.alerts import dispatcher
 from dray.scheduler.alerts.core.markup import defuse_markup
 from dray.scheduler.alerts.core.messages import build_message
@@ -126,6 +127,24 @@ async def test_a_crash_loop_outlasts_a_failing_target_and_two_leaders():
             assert (await root.list_problems("shop", with_ended=True)).problems[0].ended_unix_s
             await root.set_alert_target(receiver.url, AlertTarget(is_heartbeat=True))
             assert await receiver.next_accepted() is None
+
+
+async def test_a_target_without_logs_gets_no_output_in_the_cause():
+    """A task's reason quotes its last line."""
+    task = a_task(1, a_slot(1))
+    failed = replace(running(task), state=AttemptState.FAILED, reason="exit code 1: password=x")
+    async with receiving() as receiver, cluster() as made, made.client() as root:
+        await made.register(a_node(1))
+        await root.apply_project(project_of(a_service(replicas=1)))
+        await made.assign({1: [task]})
+        await root.set_alert_target(receiver.url, AlertTarget(omits_logs=True))
+        made.report(replace(failed, restarts=3, short_runs_s=(1.0,) * 3, next_attempt_unix_s=1.0))
+        made.lead()
+        async with run_in_background(made.first.alerts.run(FENCE)):
+            message = await receiver.next_accepted()
+            assert "password=x" in (await root.list_problems()).problems[0].message
+    assert "keep crashing" in message["text"]
+    assert "password" not in json.dumps(message)
 
 
 async def test_a_url_stays_secret():
