@@ -1,1 +1,1 @@
-"""Pure logic: which target is told what, in which words; and the drafts of the API's writes."""
+"""Pure logic: routing and wording of alerts, and the drafts of their writes."""

@@ -1,4 +1,4 @@
-"""Decides which problems each alert target has yet to be told of, and records what it was told."""
+"""Decides which problems each alert target has yet to receive, and records what it accepted."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def address_endings(
 def list_news(
     log: ProblemLog, target: AlertTarget, silences: list[Silence]
 ) -> list[TrackedProblem]:
-    """Return the problems whose start or end a target has not been told."""
+    """Return the problems whose start or end a target has not received."""
     return [
         item
         for item in log.problems

@@ -97,7 +97,7 @@ def _is_failing(state: ClusterState, task: Task) -> bool:
 def _list_scheduled_job_symptoms(
     state: ClusterState, record: ServiceRecord, key: ServiceKey, last: RunVerdict | None
 ) -> Iterator[Symptom]:
-    if record.spec.dray.schedule == ONLY_BY_HAND:  # whoever starts a run sees its result
+    if record.spec.dray.schedule == ONLY_BY_HAND:  # the user who starts a run sees its result
         return
     for message in describe_stuck_runs(state.snapshot, record, state.tasks_of, state.now_unix_s):
         yield Symptom("job", STUCK_RUN_GRACE_S, _describe("job", key, message, "jobs"))

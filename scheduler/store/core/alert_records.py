@@ -35,8 +35,8 @@ class TrackedProblem:
     Attributes:
         topic: With the subject it identifies the problem, whose kind may change.
         problem: The problem.
-        notified: The targets that were told that it lasts.
-        unaware: Once it has ended: the targets that are still to be told.
+        notified: The targets that were notified that it lasts.
+        unaware: Once it has ended: the targets that are still to be notified.
     """
 
     topic: str = ""

@@ -2074,11 +2074,11 @@ class TrackedProblem(_message.Message):
 
     @_builtins.property
     def notified(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The targets that were told that it lasts."""
+        """The targets that were notified that it lasts."""
 
     @_builtins.property
     def unaware(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Once it has ended: the targets that are still to be told."""
+        """Once it has ended: the targets that are still to be notified."""
 
     def __init__(
         self,
