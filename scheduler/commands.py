@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import signal
 from collections.abc import Sequence
 from typing import Final
@@ -26,12 +27,7 @@ async def run_and_get_error(
         told: Its standard input; None: no input.
     """
     try:
-        process = await asyncio.create_subprocess_exec(
-            *argv,
-            stdin=asyncio.subprocess.DEVNULL if told is None else asyncio.subprocess.PIPE,
-            stdout=asyncio.subprocess.DEVNULL,
-            stderr=asyncio.subprocess.PIPE,
-        )
+        process = await _start(argv, has_input=told is not None)
     except OSError as error:
         return f"{error.filename or argv[0]}: {error.strerror}"
     try:
@@ -45,6 +41,24 @@ async def run_and_get_error(
         return ""
     lines = stderr.decode(errors="replace").splitlines() or [f"status {process.returncode}"]
     return lines[-1].removeprefix("dray: ")[:ERROR_CHARS_MAX]
+
+
+async def _start(argv: Sequence[str], *, has_input: bool) -> asyncio.subprocess.Process:
+    """Start a process. Shielded, because asyncio kills one whose start is cancelled."""
+    starting = asyncio.create_task(
+        asyncio.create_subprocess_exec(
+            *argv,
+            stdin=asyncio.subprocess.PIPE if has_input else asyncio.subprocess.DEVNULL,
+            stdout=asyncio.subprocess.DEVNULL,
+            stderr=asyncio.subprocess.PIPE,
+        )
+    )
+    try:
+        return await asyncio.shield(starting)
+    except asyncio.CancelledError:
+        with contextlib.suppress(OSError):
+            await _interrupt(await starting)
+        raise
 
 
 async def _interrupt(process: asyncio.subprocess.Process) -> None:

@@ -17,6 +17,7 @@ from dray.daemon.log import get_logger
 from dray.host.layout import HostLayout
 from dray.model import ClusterRecord, StoreRevision
 from dray.names import SchedulerId
+from dray.scheduler import commands
 from dray.scheduler.backups.daily import BackupConfig, DailyBackups, backup_command
 from dray.scheduler.settings import SchedulerSettings
 from dray.scheduler.store.core.codec import decode_as, encode
@@ -133,14 +134,26 @@ async def test_what_cannot_be_run_is_a_failure_too(plan, argv, told):
         assert await problem(store) == told
 
 
-async def test_a_backup_ends_with_its_scheduler(plan):
-    """As by Ctrl-C, so that it removes what it has written."""
+@pytest.mark.parametrize("is_starting", [False, True])
+async def test_a_backup_ends_with_its_scheduler(plan, monkeypatch, is_starting):
+    """As by Ctrl-C, so that it removes what it has written; also if its start has not returned."""
+    loop, connected = asyncio.get_running_loop(), asyncio.Event()
+    connect = loop.connect_read_pipe
+
+    async def connect_late(*arguments):
+        await connected.wait()
+        return await connect(*arguments)
+
+    if is_starting:
+        monkeypatch.setattr(loop, "connect_read_pipe", connect_late)
+    monkeypatch.setattr(commands, "INTERRUPT_GRACE_S", 30.0)  # a busy machine is slow to run a trap
     script = "trap 'touch ended; exit 1' INT; touch began; while :; do sleep 0.01; done"
     began, ended = (plan.directory.with_name(name) for name in ("began", "ended"))
     store = MemoryStore(MemoryData(ManualClock().monotonic_s))
     async with backups(plan, store, Hurried(hours=1), ("sh", "-c", script)):
         while not await asyncio.to_thread(began.exists):
             await asyncio.sleep(0.01)
+        connected.set()
     assert await asyncio.to_thread(ended.exists)
 
 
