@@ -61,7 +61,7 @@ def test_the_life_of_a_backup(cluster: Cluster, tmp_path: Path) -> None:
     passphrase.write_text("correct horse battery\r\n")
     wrong.write_text("incorrect horse battery\n")
     deploy(cluster, "never")
-    assert "there is no backup target nas" in cluster.try_dray("status")[1]
+    cluster.wait(lambda: "there is no backup target nas" in cluster.dray("events"), "a warning")
     run(cluster, "echo first | tee /data/word /log/word; chown -R 7 /data; chmod 710 /data")
     [task] = cluster.tasks("shop", "db")
     other = {"host1": "host2", "host2": "host1"}[task["node"]]
