@@ -185,7 +185,10 @@ class Checker:
         ages_s = [node.now_s() - s.dated_s for s in snapshots if s.lineage == lineage_of(pin)]
         if is_holder and min(ages_s, default=1e9) > self._world.interval_s + 10.0:
             yield f"{node.name} has no recent replica"
-        if not is_home and name in node.pool.volumes:
+        # Once the volume is plain again, a replaced copy stays as a stale one for a user to remove.
+        is_listed = any(copy.node_id == node.node_id for copy in pin.stale_copies)
+        may_stay = is_listed and not pin.replication.is_pooled
+        if not is_home and name in node.pool.volumes and not may_stay:
             yield f"{node.name} has a replaced copy"
         if len(node.keeper.report(0.0)) > len(self.pins):
             yield f"{node.name} has obsolete leases"

@@ -18,7 +18,7 @@ from tests.simulation.replication.world import World, run_story
 SEEDS = 27
 
 
-@pytest.mark.parametrize("number", [*range(SEEDS), 37, 68, 93, 2787])
+@pytest.mark.parametrize("number", [*range(SEEDS), 37, 68, 93, 1662, 2787])
 def test_no_seed_has_a_violation(number: int) -> None:
     """One writer, a bounded loss, no destroyed writes; afterwards everything is repaired."""
     print(f"replay: python -m benchmarks.replication_seeds --seeds 1 --first {number} --history")
