@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -242,6 +242,12 @@ class Operations:
             progress = replace(progress, done_bytes=progress.done_bytes + size_bytes)
             on_progress(progress)
 
+        def describe(view: ClusterView, now: VolumeGroup) -> list[EventDraft]:
+            is_held = all(volume.pin.is_held for volume in now.volumes)
+            if not is_held or list_group_tasks(view.snapshot, now):
+                raise FailedPrecondition(f"a task has started on {now.display_name} meanwhile")
+            return promotion.describe_move(view, now, node_id, by)
+
         # If the pull fails, the new task copies the image from the old node.
         on_progress(TransferProgress("pulling its images"))
         await term.images.pull(node_id, list_group_images(term.view().snapshot, group))
@@ -257,18 +263,29 @@ class Operations:
             group = term.refresh(term.view(), group)
             self.choose_destination(group, node_id)
             on_progress(progress := replace(progress, step="stopping its services"))
-            await self.hold(group)
-            on_progress(progress := TransferProgress("copying the last changes"))
-            snapshot_id = await run_round(term, group, node_id, health, count)
+            async with self._warn_of_failed_move(group, node_id, by):
+                await self.hold(group)
+                on_progress(progress := TransferProgress("copying the last changes"))
+                snapshot_id = await run_round(term, group, node_id, health, count)
+                takeover = Takeover(node_id, PoolSnapshot(snapshot_id), 0.0)
+                await self._take_over(group, takeover, describe, fences_tasks=True)
 
-            def describe(view: ClusterView, now: VolumeGroup) -> list[EventDraft]:
-                is_held = all(volume.pin.is_held for volume in now.volumes)
-                if not is_held or list_group_tasks(view.snapshot, now):
-                    raise FailedPrecondition(f"a task has started on {now.display_name} meanwhile")
-                return promotion.describe_move(view, now, node_id, by)
-
-            takeover = Takeover(node_id, PoolSnapshot(snapshot_id), 0.0)
-            await self._take_over(group, takeover, describe, fences_tasks=True)
+    @contextlib.asynccontextmanager
+    async def _warn_of_failed_move(
+        self, group: VolumeGroup, node_id: NodeId, by: str
+    ) -> AsyncIterator[None]:
+        """Explain in an event why the services were stopped although they have not moved."""
+        try:
+            yield
+        except Postponed:  # nothing was stopped
+            raise
+        except DrayError as error:
+            with contextlib.suppress(DrayError):
+                view = self.term.view()
+                await self.term.emit(
+                    promotion.describe_failed_move(view, group, node_id, error, by)
+                )
+            raise
 
     # ---- failover
 

@@ -97,9 +97,11 @@ class Checker:
         """Check a transaction at the moment at which it is applied."""
         data, keys = self._world.data, [operation.key for operation in txn.operations]
         pins = [decode_as(data.item(key), VolumePin) for key in keys if key.startswith(_PINS)]
+        batches = (decode_as(data.item(key), EventBatch) for key in keys if key.startswith(_EVENTS))
+        events = [event for batch in batches for event in batch.events]
+        if events and events[-1].reason == "volume move failed":
+            self._world.trace(events[-1].message)
         if any(pin.generation != self.pins.get(pin.volume, pin).generation for pin in pins):
-            batches = (decode_as(data.item(k), EventBatch) for k in keys if k.startswith(_EVENTS))
-            events = [event for batch in batches for event in batch.events]
             reasons = ("volume moved", "volume failed over")
             self._check_promotion(pins, [event for event in events if event.reason in reasons][-1])
         for pin in pins:

@@ -106,6 +106,25 @@ async def lose_node_during_move(world: World) -> None:
     await faults.wait_for_takeover(world, faults.FAILOVER_TIMEOUT_S)
 
 
+async def fail_last_step_of_move(world: World) -> None:
+    """The services start again where they were, and an event says why they were stopped."""
+    await start(world)
+    home = world.checker.home
+    holder = world.nodes[world.checker.pins[world.volume_names[0]].replication.holders[0]]
+
+    def execute(command: ReplicaCommand) -> ReplicaReport:
+        if command.action is ReplicaAction.CLONE:
+            raise FailedPrecondition("the pool is full")
+        return Pool.execute(holder.pool, command)
+
+    holder.pool.execute = execute
+    world.leaders[-1].move(holder.node_id)
+    await asyncio.sleep(20.0)
+    await world.settle()
+    assert world.checker.home is home
+    assert f"a move to {holder.name}, which failed: " in world.format_history()
+
+
 async def start_without_registry(world: World) -> None:
     """A holder that cannot pull the image is reported, and gets it once the registry is back."""
     world.is_registry_down = True
@@ -212,7 +231,7 @@ async def convert_back_without_holder(world: World) -> None:
         *(isolate_writer, deafen_writer, lose_writer_with_old_replica, drain_writer),
         *(remove_volume_loss_during_failover, start_without_registry, lose_writer_for_good),
         *(lose_writer_with_broken_holder, convert_before_container_is_removed),
-        change_leader_during_conversion,
+        *(change_leader_during_conversion, fail_last_step_of_move),
         *(lose_witnesses_in_turn, lose_node_during_move, lose_replica, convert_back_without_holder),
     ],
 )
