@@ -78,6 +78,7 @@ async def _start_services(
         }
         if status or args.detach or not active:
             return status
+        context.warn(f"started earlier, but not ready: {', '.join(active)}; waiting")
         progress = RolloutTracker(active, is_scaling=True)
         return await wait_and_report_outcome(client, context, project, progress, args.timeout)
 
