@@ -16,8 +16,9 @@ from dray.model import (
 from dray.scheduler.planning.placement.constraints.eligibility import ineligibility_reason
 from dray.scheduler.planning.reconcile import NodeObservation
 
-__all__ = ["crash_warning", "stale_reports_reason", "unsuitable_node_warning"]
+__all__ = ["CRASH_LOOP_WARNING", "crash_warning", "stale_reports_reason", "unsuitable_node_warning"]
 
+CRASH_LOOP_WARNING = "it keeps crashing"
 _CLEAN_EXIT_LOOP_WARNING = (
     'it exits with code 0 and is restarted; if it should run once, write restart: "no"'
 )
@@ -59,5 +60,5 @@ def crash_warning(
     last = next(ended, None)
     if last is not None and last.state is AttemptState.COMPLETED:
         return _CLEAN_EXIT_LOOP_WARNING
-    head = "it keeps crashing" if is_loop else "it was restarted a moment ago"
+    head = CRASH_LOOP_WARNING if is_loop else "it was restarted a moment ago"
     return f"{head}: {last.reason}" if last is not None and last.reason else head

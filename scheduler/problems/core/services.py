@@ -9,6 +9,7 @@ from typing import Final
 from dray.model import JOB_KINDS, ONLY_BY_HAND, NodeCondition, ServiceKey, ServiceRecord
 from dray.scheduler.api.core.state import ClusterState
 from dray.scheduler.api.core.stuck_runs import describe_stuck_runs
+from dray.scheduler.api.core.task_warnings import CRASH_LOOP_WARNING
 from dray.scheduler.ingress.core.status import format_time
 from dray.scheduler.problems.core.tracking import Symptom
 from dray.scheduler.store.core.records import RunVerdict
@@ -70,7 +71,8 @@ def _list_slot_symptoms(
     wanted = {task.slot for task in tasks if not task.is_stopping}
     if looping := [task for task in tasks if task.is_crash_looping]:
         count = len({task.slot for task in looping})
-        message = f"{count} of {len(wanted)} replicas keep crashing: {_find_reason(looping)}"
+        reason = _find_reason(looping).removeprefix(f"{CRASH_LOOP_WARNING}: ")
+        message = f"{count} of {len(wanted)} replicas keep crashing: {reason}"
         yield Symptom("replicas", CRASH_LOOP_GRACE_S, _describe("crash-loop", key, message))
     lacking = wanted - {task.slot for task in tasks if task.state in _SERVING_STATES}
     waiting = [task for task in tasks if task.slot in lacking and not task.is_stopping]

@@ -144,6 +144,7 @@ async def test_a_target_without_logs_gets_no_output_in_the_cause():
             message = await receiver.next_accepted()
             assert "password=x" in (await root.list_problems()).problems[0].message
     assert "keep crashing" in message["text"]
+    assert "crashing: it keeps crashing: " not in message["text"]
     assert "password" not in json.dumps(message)
 
 
