@@ -111,13 +111,19 @@ def is_btrfs(directory: Path) -> bool:
 
 
 def measure_space(directory: Path) -> tuple[int, int]:
-    """Return the total and the free bytes; writes that are still in the page cache count."""
+    """Return the total and the free bytes; writes count at once.
+
+    `statvfs` misses those in the page cache (`may_use`), and those that are on the disk while
+    their transaction is open (`reserved`). Bytes pass through the three in this order, so
+    reading them in the same order may count some twice, but misses none.
+    """
     fsid = uuid.UUID(bytes=_ioctl(directory, _FS_INFO, bytes(1024))[16:32])
-    cached_bytes = 0
+    counters, pending_bytes = Path(f"/sys/fs/btrfs/{fsid}/allocation/data"), 0
     with contextlib.suppress(OSError):  # mixed block groups have another name
-        cached_bytes = int(Path(f"/sys/fs/btrfs/{fsid}/allocation/data/bytes_may_use").read_text())
+        for name in ("bytes_may_use", "bytes_reserved"):
+            pending_bytes += int((counters / name).read_text())
     status = os.statvfs(directory)
-    free_bytes = status.f_bavail * status.f_frsize - cached_bytes
+    free_bytes = status.f_bavail * status.f_frsize - pending_bytes
     return status.f_blocks * status.f_frsize, max(free_bytes, 0)
 
 

@@ -177,6 +177,16 @@ async def test_a_full_pool(tmp_path: Path) -> None:
         assert (await asyncio.to_thread(image.stat)).st_blocks * 512 >= 512 * MIB
 
 
+async def test_writes_count_before_their_transaction_is_committed(tmp_path: Path) -> None:
+    """Otherwise a fast writer fills the pool before it grows: a commit comes only every 30 s."""
+    async with open_node(tmp_path, size_bytes=512 * MIB) as node:
+        await node.create()
+        before_bytes, directory = await node.pool.ensure_space(), await node.locate()
+        for name, flags in (("cached", ()), ("on-disk", ("oflag=direct",))):
+            await run("dd", "if=/dev/zero", f"of={directory / name}", "bs=4M", "count=16", *flags)
+        assert before_bytes - await node.pool.ensure_space() >= 120 * MIB
+
+
 async def test_one_loop_device(tmp_path: Path) -> None:
     """A pool that is still mounted elsewhere is not attached again; leftovers go at the start."""
     async with open_node(tmp_path) as node:
