@@ -10,8 +10,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import heapq
+import math
 from collections import Counter
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -44,6 +45,7 @@ JOB_READER_IDLE_TIMEOUT_S: Final = (
     30.0  # a job run's container stays until its readers stall for this long
 )
 JOB_READER_DRAIN_TIMEOUT_S: Final = 600.0  # but no longer than this
+CLOCK_SKEW_MAX_S: Final = 60.0  # tolerated between a node and the scheduler that created a project
 _NS_PER_S: Final = 1_000_000_000
 _LINE_STREAM_BY_LOG_STREAM: Final = {
     LogStream.STDOUT: LineStream.STDOUT,
@@ -86,6 +88,12 @@ def query_matches_slot(query: LogQuery, slot: SlotKey) -> bool:
         and (not names or name in names or any(is_run_of(name, job) for job in names))
         and (not query.slots or slot.slot in query.slots)
     )
+
+
+def predates_project(query: LogQuery, started_unix_s: float, ended_unix_s: float) -> bool:
+    """Return whether a container belongs to an earlier project with the queried name."""
+    created_unix_s = query.kept_since_unix_s
+    return ended_unix_s < created_unix_s or started_unix_s < created_unix_s - CLOCK_SKEW_MAX_S
 
 
 class LogReaderCounts:
@@ -152,10 +160,13 @@ class LogReader:
         runtime: Runtime,
         clock: Clock,
         followed: LogReaderCounts,
-        job_logs: JobLogStore | None = None,
+        job_logs: JobLogStore,
+        is_assigned: Callable[[TaskId], bool],
     ) -> None:
         """Prepare the query; nothing is read yet."""
         self._job_logs = job_logs
+        self._is_assigned = is_assigned
+        self._foreign_task_ids: set[TaskId] = set()  # of an earlier project with this name
         self._reader_counts = followed
         self._query = query
         self._cluster_id = cluster_id
@@ -211,7 +222,11 @@ class LogReader:
             if identity is None or not container.started_unix_s:
                 continue
             state = self._tasks.states.get(identity.task_id)
-            if state is not None and query_matches_slot(self._query, state.slot):
+            if not self._is_assigned(identity.task_id) and predates_project(
+                self._query, container.started_unix_s, container.finished_unix_s or math.inf
+            ):
+                self._foreign_task_ids.add(identity.task_id)
+            elif state is not None and query_matches_slot(self._query, state.slot):
                 sources.append(
                     _LogSource(
                         container.container_id, identity.task_id, identity.slot, identity.attempt
@@ -228,14 +243,14 @@ class LogReader:
 
     async def _list_retained_sources(self, existing: set[tuple[TaskId, int]]) -> list[_LogSource]:
         """Return the retained logs of the named services, except for existing containers."""
-        if self._job_logs is None or not self._query.services:
+        if not self._query.services:
             return []
         return [
             _LogSource(output.path.name, output.task_id, output.slot, output.attempt, output)
             for output in await self._job_logs.list_logs()
             if query_matches_slot(self._query, output.slot)
             and (output.task_id, output.attempt) not in existing
-            and output.written_unix_s >= self._query.kept_since_unix_s
+            and not predates_project(self._query, *await self._job_logs.read_time_span(output))
         ]
 
     # ---- existing lines --------------------------------------------------------------------------
@@ -294,7 +309,7 @@ class LogReader:
     def _open_log(
         self, source: _LogSource, query: ContainerLogs
     ) -> contextlib.AbstractAsyncContextManager[AsyncIterator[LogChunk]]:
-        if source.retained_log is None or self._job_logs is None:
+        if source.retained_log is None:
             return self._runtime.logs(source.container_id, query)
         return contextlib.aclosing(self._job_logs.read_log(source.retained_log, query))
 
@@ -343,6 +358,7 @@ class LogReader:
                     not container_id
                     or not state.started_unix_s
                     or container_id in self._follow_tasks
+                    or state.task_id in self._foreign_task_ids
                     or not query_matches_slot(self._query, state.slot)
                 ):
                     continue

@@ -112,6 +112,11 @@ class JobLogStore:
                 _LOG_STREAM_BY_LINE_STREAM[line.stream], line.unix_ns, line.line, line.is_partial
             )
 
+    async def read_time_span(self, kept: RetainedLog) -> tuple[float, float]:
+        """Return the times of a log's first and last line; its file may be much newer."""
+        lines = await asyncio.to_thread(self._read_lines, kept, LogQuery())
+        return (lines[0].unix_ns / 1e9, lines[-1].unix_ns / 1e9) if lines else (0.0, 0.0)
+
     def _read_lines(self, log: RetainedLog, query: LogQuery) -> list[LogLine]:
         lines: Iterable[LogLine] = ()
         with contextlib.suppress(DrayError):  # a broken file has no lines

@@ -339,7 +339,7 @@ class _Relay:
         agent = self._parts.agent
         reader = LogReader(
             *(query, cluster_id, agent.tasks, self._parts.runtime, self._parts.clock),
-            *(agent.log_reader_counts, agent.job_logs),
+            *(agent.log_reader_counts, agent.job_logs, agent.is_assigned),
         )
         await self._run_until_closed(self._send_log_lines(reader), self._discard_input())
 

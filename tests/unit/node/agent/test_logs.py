@@ -45,7 +45,7 @@ class Talking(Rig):
         """Return who answers a query."""
         return LogReader(
             *(query, CLUSTER, self.agent.tasks, self.runtime, SystemClock()),
-            *(self.agent.log_reader_counts, self.agent.job_logs),
+            *(self.agent.log_reader_counts, self.agent.job_logs, self.agent.is_assigned),
         )
 
     async def read(self, query: LogQuery) -> list[LogLine]:
@@ -276,6 +276,26 @@ async def test_what_a_job_wrote_stays_when_its_container_is_gone(rig: Talking) -
         for nothing in (LogQuery("shop"), LogQuery("shop", ("web",)), later):
             assert not await rig.read(nothing)
         assert [each.attempt for each in await agent.job_logs.list_logs()] == [1]
+
+
+async def test_a_new_project_does_not_get_the_output_of_an_earlier_one(rig: Talking) -> None:
+    """Not even if the node removes the old container after the name was taken again."""
+    run = "dump-run-1"
+    async with rig.daemon() as agent:
+        await rig.assign(a_task(1, run), entries=(an_entry(run, is_job=True),))
+        container_id = (await rig.reached(S.RUNNING)).container_id
+        rig.say(container_id, b"secret")
+        rig.engine.end(container_id, 0)
+        await rig.reached(S.COMPLETED)
+        own = LogQuery("shop", ("dump",), kept_since_unix_s=1_700_000_000.0)
+        later = LogQuery("shop", ("dump",), kept_since_unix_s=rig.engine.now_unix_s() + 1)
+        with agent.log_reader_counts.track_reader(container_id, is_run=True):  # delays the removal
+            await rig.assign()
+            assert [line.line for line in await rig.read(own)] == [b"secret"]
+            assert not await rig.read(later)
+        await rig.gone()
+        assert [line.line for line in await rig.read(own)] == [b"secret"]
+        assert not await rig.read(later)
 
 
 async def test_only_the_last_outputs_of_a_job_are_kept(rig: Talking) -> None:
