@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from typing import Any, Final
 
 import grpc
@@ -19,7 +20,7 @@ from dray.api.v1 import cluster_pb2, node_pb2, stream_pb2
 from dray.client.base import ClientCore
 from dray.client.channels import to_dray_error
 from dray.convert import CHUNK_BYTES_MAX, from_proto, to_proto
-from dray.errors import DrayError, PeerMisbehaved, Unavailable
+from dray.errors import DrayError, FailedPrecondition, PeerMisbehaved, Unavailable
 from dray.retry import Backoff
 
 __all__ = ["ExecSession", "StreamCalls"]
@@ -93,13 +94,31 @@ class StreamCalls(ClientCore):
     """The streaming calls of a client."""
 
     async def stream_logs(
-        self, query: views.LogQuery
+        self,
+        query: views.LogQuery,
+        *,
+        previous: bool = False,
+        revision: int | None = None,
+        grep: str = "",
     ) -> AsyncGenerator[views.StreamLogsResponse, None]:
         """Yield log lines, merged in time order, and notes about missing ones.
+
+        Args:
+            query: Which lines. The other arguments, if given, replace its fields.
+            previous: Only the container of each slot that ended last.
+            revision: Only containers of this revision of the query's one service.
+            grep: Only lines that match this regular expression (RE2), searched on the nodes.
 
         Raises:
             DrayError: It was refused, or the stream broke: lines may be missing.
         """
+        query = replace(
+            query,
+            previous=previous or query.previous,
+            revision=query.revision if revision is None else revision,
+            grep=grep or query.grep,
+        )
+        is_confirmed = not query.has_filter
         request = cluster_pb2.StreamLogsRequest(
             header=self.header(), query=to_proto(query, stream_pb2.LogQuery)
         )
@@ -108,6 +127,12 @@ class StreamCalls(ClientCore):
         async for message in replies:
             reply = from_proto(message, views.StreamLogsResponse)
             self.note(reply.header)
+            is_confirmed = is_confirmed or reply.is_filtered
+            if not is_confirmed:
+                raise FailedPrecondition(
+                    "the leader's version of dray cannot search or filter logs",
+                    hint="upgrade the managers",
+                )
             yield reply
 
     async def watch(

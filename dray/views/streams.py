@@ -71,14 +71,21 @@ class LogQuery:
         project: The project; must be set.
         services: Names of services; empty: all of the project.
         slots: Slots of the one service named; empty: all.
-        tail: Last lines of each task to begin with, 0 to 100,000; None: all that are kept.
+        tail: Last lines of each container to begin with, 0 to 100,000; None: all that are kept.
+            Where those of a slot on a node have fewer, its removed containers add the rest.
         since_unix_s: Lines at or after this time only; None: no bound.
         until_unix_s: Lines before this time only; None: no bound.
         follow: Go on with new lines, and with tasks that replace those that end.
         read_to: Resume positions from earlier streams of the same query, at most 65,536 attempts.
             Lines up to them are skipped, and `tail` does not apply to these attempts.
-        kept_since_unix_s: Set by schedulers for nodes: saved logs of jobs that ended before this
-            time belong to an earlier project with the same name.
+        kept_since_unix_s: Set by schedulers for nodes: containers that ended before this time
+            belong to an earlier project with the same name.
+        previous: Only the container of each slot that ended last; `follow` has no effect.
+        revision: Only containers of this revision of the one service named; None: of all.
+        grep: Only lines that match this regular expression (RE2); `tail` counts matching lines.
+        removed_since_unix_s: Of removed containers, only those removed at or after this time.
+        kept_revisions: Set by schedulers for nodes: earlier revisions whose tasks `revision` kept.
+        attempts: Set by schedulers for nodes: only these attempts; empty: all.
     """
 
     project: str
@@ -90,6 +97,17 @@ class LogQuery:
     follow: bool = False
     read_to: tuple[LogPosition, ...] = ()
     kept_since_unix_s: float = 0.0
+    previous: bool = False
+    revision: int | None = None
+    grep: str = ""
+    removed_since_unix_s: float = 0.0
+    kept_revisions: tuple[int, ...] = ()
+    attempts: tuple[LogPosition, ...] = ()
+
+    @property
+    def has_filter(self) -> bool:
+        """Whether it has a filter that older schedulers and nodes would ignore."""
+        return self.previous or self.revision is not None or bool(self.grep)
 
 
 class LogStream(enum.Enum):
@@ -140,11 +158,15 @@ class LogNotice:
 
 @dataclass(frozen=True, slots=True)
 class StreamLogsResponse:
-    """A batch of log lines, merged by time across nodes where possible, and notices."""
+    """A batch of log lines, merged by time across nodes where possible, and notices.
+
+    `is_filtered`, in the first response, confirms that the query's filters are applied.
+    """
 
     header: ResponseHeader | None = None
     lines: tuple[LogLine, ...] = ()
     notices: tuple[LogNotice, ...] = ()
+    is_filtered: bool = False
 
 
 @dataclass(frozen=True, slots=True)

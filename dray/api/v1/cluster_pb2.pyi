@@ -5538,6 +5538,11 @@ class StreamLogsResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     LINES_FIELD_NUMBER: _builtins.int
     NOTICES_FIELD_NUMBER: _builtins.int
+    IS_FILTERED_FIELD_NUMBER: _builtins.int
+    is_filtered: _builtins.bool
+    """The query's `previous`, `revision` or `grep` is applied; in the first message only. A leader
+    before wire_minor 10 ignores them.
+    """
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """Who answers; in the first message only."""
@@ -5556,10 +5561,11 @@ class StreamLogsResponse(_message.Message):
         header: _types_pb2.ResponseHeader | None = ...,
         lines: _abc.Iterable[_stream_pb2.LogLine] | None = ...,
         notices: _abc.Iterable[_stream_pb2.LogNotice] | None = ...,
+        is_filtered: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "lines", b"lines", "notices", b"notices"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_filtered", b"is_filtered", "lines", b"lines", "notices", b"notices"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

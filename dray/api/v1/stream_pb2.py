@@ -26,47 +26,47 @@ from dray.api.v1 import spec_pb2 as dray_dot_api_dot_v1_dot_spec__pb2
 from dray.api.v1 import state_pb2 as dray_dot_api_dot_v1_dot_state__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18\x64ray/api/v1/stream.proto\x12\x0b\x64ray.api.v1\x1a\x16\x64ray/api/v1/spec.proto\x1a\x17\x64ray/api/v1/state.proto\"M\n\nTaskTarget\x12\x0f\n\x07task_id\x18\x01 \x01(\x0c\x12\x0f\n\x07project\x18\x02 \x01(\t\x12\x0f\n\x07service\x18\x03 \x01(\t\x12\x0c\n\x04slot\x18\x04 \x01(\x05\"\x86\x02\n\x08LogQuery\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x10\n\x08services\x18\x02 \x03(\t\x12\r\n\x05slots\x18\x03 \x03(\x05\x12\x11\n\x04tail\x18\x04 \x01(\x05H\x00\x88\x01\x01\x12\x19\n\x0csince_unix_s\x18\x05 \x01(\x01H\x01\x88\x01\x01\x12\x19\n\x0cuntil_unix_s\x18\x06 \x01(\x01H\x02\x88\x01\x01\x12\x0e\n\x06\x66ollow\x18\x07 \x01(\x08\x12)\n\x07read_to\x18\x08 \x03(\x0b\x32\x18.dray.api.v1.LogPosition\x12\x19\n\x11kept_since_unix_s\x18\t \x01(\x01\x42\x07\n\x05_tailB\x0f\n\r_since_unix_sB\x0f\n\r_until_unix_s\"O\n\x0bLogPosition\x12\x0f\n\x07task_id\x18\x01 \x01(\x0c\x12\x0f\n\x07\x61ttempt\x18\x02 \x01(\x05\x12\x0f\n\x07unix_ns\x18\x03 \x01(\x03\x12\r\n\x05lines\x18\x04 \x01(\x05\"\xaa\x01\n\x07LogLine\x12\x0f\n\x07task_id\x18\x01 \x01(\x0c\x12\"\n\x04slot\x18\x02 \x01(\x0b\x32\x14.dray.api.v1.SlotKey\x12\x0f\n\x07\x61ttempt\x18\x03 \x01(\x05\x12\x0f\n\x07unix_ns\x18\x04 \x01(\x03\x12&\n\x06stream\x18\x05 \x01(\x0e\x32\x16.dray.api.v1.LogStream\x12\x0c\n\x04line\x18\x06 \x01(\x0c\x12\x12\n\nis_partial\x18\x07 \x01(\x08\">\n\tLogNotice\x12\x0f\n\x07task_id\x18\x01 \x01(\x0c\x12\x0f\n\x07node_id\x18\x02 \x01(\x0c\x12\x0f\n\x07message\x18\x03 \x01(\t\"\xd6\x01\n\tExecStart\x12\'\n\x06target\x18\x01 \x01(\x0b\x32\x17.dray.api.v1.TaskTarget\x12\x0f\n\x07\x63ommand\x18\x02 \x03(\t\x12\x0c\n\x04user\x18\x03 \x01(\t\x12\x13\n\x0bworking_dir\x18\x04 \x01(\t\x12\x13\n\x0b\x65nvironment\x18\x05 \x03(\t\x12\x0b\n\x03tty\x18\x06 \x01(\x08\x12\r\n\x05stdin\x18\x07 \x01(\x08\x12\x12\n\nprivileged\x18\x08 \x01(\x08\x12\'\n\x04size\x18\t \x01(\x0b\x32\x19.dray.api.v1.TerminalSize\"-\n\x0cTerminalSize\x12\x0f\n\x07\x63olumns\x18\x01 \x01(\x05\x12\x0c\n\x04rows\x18\x02 \x01(\x05\"y\n\tExecInput\x12\x0f\n\x05stdin\x18\x01 \x01(\x0cH\x00\x12\x13\n\tstdin_end\x18\x02 \x01(\x08H\x00\x12+\n\x06resize\x18\x03 \x01(\x0b\x32\x19.dray.api.v1.TerminalSizeH\x00\x12\x10\n\x06signal\x18\x04 \x01(\tH\x00\x42\x07\n\x05input\"b\n\nExecOutput\x12\x10\n\x06stdout\x18\x01 \x01(\x0cH\x00\x12\x10\n\x06stderr\x18\x02 \x01(\x0cH\x00\x12\x13\n\texit_code\x18\x03 \x01(\x05H\x00\x12\x11\n\x07started\x18\x04 \x01(\x08H\x00\x42\x08\n\x06output\"\xc0\x01\n\x0b\x43opyOptions\x12\'\n\x06target\x18\x01 \x01(\x0b\x32\x17.dray.api.v1.TaskTarget\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\x12\n\nkeep_owner\x18\x03 \x01(\x08\x12\x14\n\x0c\x66ollow_links\x18\x04 \x01(\x08\x12)\n\x06volume\x18\x05 \x01(\x0b\x32\x19.dray.api.v1.VolumeTarget\x12\x10\n\x08is_exact\x18\x06 \x01(\x08\x12\x13\n\x0bis_manifest\x18\x07 \x01(\x08\"\x86\x01\n\x0cVolumeTarget\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0f\n\x07project\x18\x03 \x01(\t\x12\x12\n\nis_emptied\x18\x04 \x01(\x08\x12%\n\x04made\x18\x05 \x01(\x0b\x32\x17.dray.api.v1.VolumeSpec\x12\x0e\n\x06is_new\x18\x06 \x01(\x08\"C\n\nPortTarget\x12\'\n\x06target\x18\x01 \x01(\x0b\x32\x17.dray.api.v1.TaskTarget\x12\x0c\n\x04port\x18\x02 \x01(\x05\"4\n\rImageIdentity\x12\x11\n\treference\x18\x01 \x01(\t\x12\x10\n\x08image_id\x18\x02 \x01(\t\"R\n\x0bImageLookup\x12\x11\n\treference\x18\x01 \x01(\t\x12\x10\n\x08image_id\x18\x02 \x01(\t\x12\x10\n\x08platform\x18\x03 \x01(\t\x12\x0c\n\x04\x61uth\x18\x04 \x01(\x0c\"K\n\nImageQuery\x12(\n\x06images\x18\x01 \x03(\x0b\x32\x18.dray.api.v1.ImageLookup\x12\x13\n\x0bin_registry\x18\x02 \x01(\x08\"N\n\tImageInfo\x12\r\n\x05index\x18\x01 \x01(\x05\x12\x10\n\x08image_id\x18\x02 \x01(\t\x12\x0f\n\x07\x64igests\x18\x03 \x03(\t\x12\x0f\n\x07problem\x18\x04 \x01(\t\"?\n\nImageFetch\x12\x11\n\treference\x18\x01 \x01(\t\x12\x10\n\x08platform\x18\x02 \x01(\t\x12\x0c\n\x04\x61uth\x18\x03 \x01(\x0c*U\n\tLogStream\x12\x1a\n\x16LOG_STREAM_UNSPECIFIED\x10\x00\x12\x15\n\x11LOG_STREAM_STDOUT\x10\x01\x12\x15\n\x11LOG_STREAM_STDERR\x10\x02\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18\x64ray/api/v1/stream.proto\x12\x0b\x64ray.api.v1\x1a\x16\x64ray/api/v1/spec.proto\x1a\x17\x64ray/api/v1/state.proto\"M\n\nTaskTarget\x12\x0f\n\x07task_id\x18\x01 \x01(\x0c\x12\x0f\n\x07project\x18\x02 \x01(\t\x12\x0f\n\x07service\x18\x03 \x01(\t\x12\x0c\n\x04slot\x18\x04 \x01(\x05\"\xac\x03\n\x08LogQuery\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x10\n\x08services\x18\x02 \x03(\t\x12\r\n\x05slots\x18\x03 \x03(\x05\x12\x11\n\x04tail\x18\x04 \x01(\x05H\x00\x88\x01\x01\x12\x19\n\x0csince_unix_s\x18\x05 \x01(\x01H\x01\x88\x01\x01\x12\x19\n\x0cuntil_unix_s\x18\x06 \x01(\x01H\x02\x88\x01\x01\x12\x0e\n\x06\x66ollow\x18\x07 \x01(\x08\x12)\n\x07read_to\x18\x08 \x03(\x0b\x32\x18.dray.api.v1.LogPosition\x12\x19\n\x11kept_since_unix_s\x18\t \x01(\x01\x12\x10\n\x08previous\x18\n \x01(\x08\x12\x15\n\x08revision\x18\x0b \x01(\x03H\x03\x88\x01\x01\x12\x0c\n\x04grep\x18\x0c \x01(\t\x12\x1c\n\x14removed_since_unix_s\x18\r \x01(\x01\x12\x16\n\x0ekept_revisions\x18\x0e \x03(\x03\x12*\n\x08\x61ttempts\x18\x0f \x03(\x0b\x32\x18.dray.api.v1.LogPositionB\x07\n\x05_tailB\x0f\n\r_since_unix_sB\x0f\n\r_until_unix_sB\x0b\n\t_revision\"O\n\x0bLogPosition\x12\x0f\n\x07task_id\x18\x01 \x01(\x0c\x12\x0f\n\x07\x61ttempt\x18\x02 \x01(\x05\x12\x0f\n\x07unix_ns\x18\x03 \x01(\x03\x12\r\n\x05lines\x18\x04 \x01(\x05\"\xaa\x01\n\x07LogLine\x12\x0f\n\x07task_id\x18\x01 \x01(\x0c\x12\"\n\x04slot\x18\x02 \x01(\x0b\x32\x14.dray.api.v1.SlotKey\x12\x0f\n\x07\x61ttempt\x18\x03 \x01(\x05\x12\x0f\n\x07unix_ns\x18\x04 \x01(\x03\x12&\n\x06stream\x18\x05 \x01(\x0e\x32\x16.dray.api.v1.LogStream\x12\x0c\n\x04line\x18\x06 \x01(\x0c\x12\x12\n\nis_partial\x18\x07 \x01(\x08\">\n\tLogNotice\x12\x0f\n\x07task_id\x18\x01 \x01(\x0c\x12\x0f\n\x07node_id\x18\x02 \x01(\x0c\x12\x0f\n\x07message\x18\x03 \x01(\t\"\xd6\x01\n\tExecStart\x12\'\n\x06target\x18\x01 \x01(\x0b\x32\x17.dray.api.v1.TaskTarget\x12\x0f\n\x07\x63ommand\x18\x02 \x03(\t\x12\x0c\n\x04user\x18\x03 \x01(\t\x12\x13\n\x0bworking_dir\x18\x04 \x01(\t\x12\x13\n\x0b\x65nvironment\x18\x05 \x03(\t\x12\x0b\n\x03tty\x18\x06 \x01(\x08\x12\r\n\x05stdin\x18\x07 \x01(\x08\x12\x12\n\nprivileged\x18\x08 \x01(\x08\x12\'\n\x04size\x18\t \x01(\x0b\x32\x19.dray.api.v1.TerminalSize\"-\n\x0cTerminalSize\x12\x0f\n\x07\x63olumns\x18\x01 \x01(\x05\x12\x0c\n\x04rows\x18\x02 \x01(\x05\"y\n\tExecInput\x12\x0f\n\x05stdin\x18\x01 \x01(\x0cH\x00\x12\x13\n\tstdin_end\x18\x02 \x01(\x08H\x00\x12+\n\x06resize\x18\x03 \x01(\x0b\x32\x19.dray.api.v1.TerminalSizeH\x00\x12\x10\n\x06signal\x18\x04 \x01(\tH\x00\x42\x07\n\x05input\"b\n\nExecOutput\x12\x10\n\x06stdout\x18\x01 \x01(\x0cH\x00\x12\x10\n\x06stderr\x18\x02 \x01(\x0cH\x00\x12\x13\n\texit_code\x18\x03 \x01(\x05H\x00\x12\x11\n\x07started\x18\x04 \x01(\x08H\x00\x42\x08\n\x06output\"\xc0\x01\n\x0b\x43opyOptions\x12\'\n\x06target\x18\x01 \x01(\x0b\x32\x17.dray.api.v1.TaskTarget\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\x12\n\nkeep_owner\x18\x03 \x01(\x08\x12\x14\n\x0c\x66ollow_links\x18\x04 \x01(\x08\x12)\n\x06volume\x18\x05 \x01(\x0b\x32\x19.dray.api.v1.VolumeTarget\x12\x10\n\x08is_exact\x18\x06 \x01(\x08\x12\x13\n\x0bis_manifest\x18\x07 \x01(\x08\"\x86\x01\n\x0cVolumeTarget\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0f\n\x07project\x18\x03 \x01(\t\x12\x12\n\nis_emptied\x18\x04 \x01(\x08\x12%\n\x04made\x18\x05 \x01(\x0b\x32\x17.dray.api.v1.VolumeSpec\x12\x0e\n\x06is_new\x18\x06 \x01(\x08\"C\n\nPortTarget\x12\'\n\x06target\x18\x01 \x01(\x0b\x32\x17.dray.api.v1.TaskTarget\x12\x0c\n\x04port\x18\x02 \x01(\x05\"4\n\rImageIdentity\x12\x11\n\treference\x18\x01 \x01(\t\x12\x10\n\x08image_id\x18\x02 \x01(\t\"R\n\x0bImageLookup\x12\x11\n\treference\x18\x01 \x01(\t\x12\x10\n\x08image_id\x18\x02 \x01(\t\x12\x10\n\x08platform\x18\x03 \x01(\t\x12\x0c\n\x04\x61uth\x18\x04 \x01(\x0c\"K\n\nImageQuery\x12(\n\x06images\x18\x01 \x03(\x0b\x32\x18.dray.api.v1.ImageLookup\x12\x13\n\x0bin_registry\x18\x02 \x01(\x08\"N\n\tImageInfo\x12\r\n\x05index\x18\x01 \x01(\x05\x12\x10\n\x08image_id\x18\x02 \x01(\t\x12\x0f\n\x07\x64igests\x18\x03 \x03(\t\x12\x0f\n\x07problem\x18\x04 \x01(\t\"?\n\nImageFetch\x12\x11\n\treference\x18\x01 \x01(\t\x12\x10\n\x08platform\x18\x02 \x01(\t\x12\x0c\n\x04\x61uth\x18\x03 \x01(\x0c*U\n\tLogStream\x12\x1a\n\x16LOG_STREAM_UNSPECIFIED\x10\x00\x12\x15\n\x11LOG_STREAM_STDOUT\x10\x01\x12\x15\n\x11LOG_STREAM_STDERR\x10\x02\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dray.api.v1.stream_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_LOGSTREAM']._serialized_start=2000
-  _globals['_LOGSTREAM']._serialized_end=2085
+  _globals['_LOGSTREAM']._serialized_start=2166
+  _globals['_LOGSTREAM']._serialized_end=2251
   _globals['_TASKTARGET']._serialized_start=90
   _globals['_TASKTARGET']._serialized_end=167
   _globals['_LOGQUERY']._serialized_start=170
-  _globals['_LOGQUERY']._serialized_end=432
-  _globals['_LOGPOSITION']._serialized_start=434
-  _globals['_LOGPOSITION']._serialized_end=513
-  _globals['_LOGLINE']._serialized_start=516
-  _globals['_LOGLINE']._serialized_end=686
-  _globals['_LOGNOTICE']._serialized_start=688
-  _globals['_LOGNOTICE']._serialized_end=750
-  _globals['_EXECSTART']._serialized_start=753
-  _globals['_EXECSTART']._serialized_end=967
-  _globals['_TERMINALSIZE']._serialized_start=969
-  _globals['_TERMINALSIZE']._serialized_end=1014
-  _globals['_EXECINPUT']._serialized_start=1016
-  _globals['_EXECINPUT']._serialized_end=1137
-  _globals['_EXECOUTPUT']._serialized_start=1139
-  _globals['_EXECOUTPUT']._serialized_end=1237
-  _globals['_COPYOPTIONS']._serialized_start=1240
-  _globals['_COPYOPTIONS']._serialized_end=1432
-  _globals['_VOLUMETARGET']._serialized_start=1435
-  _globals['_VOLUMETARGET']._serialized_end=1569
-  _globals['_PORTTARGET']._serialized_start=1571
-  _globals['_PORTTARGET']._serialized_end=1638
-  _globals['_IMAGEIDENTITY']._serialized_start=1640
-  _globals['_IMAGEIDENTITY']._serialized_end=1692
-  _globals['_IMAGELOOKUP']._serialized_start=1694
-  _globals['_IMAGELOOKUP']._serialized_end=1776
-  _globals['_IMAGEQUERY']._serialized_start=1778
-  _globals['_IMAGEQUERY']._serialized_end=1853
-  _globals['_IMAGEINFO']._serialized_start=1855
-  _globals['_IMAGEINFO']._serialized_end=1933
-  _globals['_IMAGEFETCH']._serialized_start=1935
-  _globals['_IMAGEFETCH']._serialized_end=1998
+  _globals['_LOGQUERY']._serialized_end=598
+  _globals['_LOGPOSITION']._serialized_start=600
+  _globals['_LOGPOSITION']._serialized_end=679
+  _globals['_LOGLINE']._serialized_start=682
+  _globals['_LOGLINE']._serialized_end=852
+  _globals['_LOGNOTICE']._serialized_start=854
+  _globals['_LOGNOTICE']._serialized_end=916
+  _globals['_EXECSTART']._serialized_start=919
+  _globals['_EXECSTART']._serialized_end=1133
+  _globals['_TERMINALSIZE']._serialized_start=1135
+  _globals['_TERMINALSIZE']._serialized_end=1180
+  _globals['_EXECINPUT']._serialized_start=1182
+  _globals['_EXECINPUT']._serialized_end=1303
+  _globals['_EXECOUTPUT']._serialized_start=1305
+  _globals['_EXECOUTPUT']._serialized_end=1403
+  _globals['_COPYOPTIONS']._serialized_start=1406
+  _globals['_COPYOPTIONS']._serialized_end=1598
+  _globals['_VOLUMETARGET']._serialized_start=1601
+  _globals['_VOLUMETARGET']._serialized_end=1735
+  _globals['_PORTTARGET']._serialized_start=1737
+  _globals['_PORTTARGET']._serialized_end=1804
+  _globals['_IMAGEIDENTITY']._serialized_start=1806
+  _globals['_IMAGEIDENTITY']._serialized_end=1858
+  _globals['_IMAGELOOKUP']._serialized_start=1860
+  _globals['_IMAGELOOKUP']._serialized_end=1942
+  _globals['_IMAGEQUERY']._serialized_start=1944
+  _globals['_IMAGEQUERY']._serialized_end=2019
+  _globals['_IMAGEINFO']._serialized_start=2021
+  _globals['_IMAGEINFO']._serialized_end=2099
+  _globals['_IMAGEFETCH']._serialized_start=2101
+  _globals['_IMAGEFETCH']._serialized_end=2164
 # @@protoc_insertion_point(module_scope)

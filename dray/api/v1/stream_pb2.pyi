@@ -102,10 +102,18 @@ class LogQuery(_message.Message):
     FOLLOW_FIELD_NUMBER: _builtins.int
     READ_TO_FIELD_NUMBER: _builtins.int
     KEPT_SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
+    PREVIOUS_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    GREP_FIELD_NUMBER: _builtins.int
+    REMOVED_SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
+    KEPT_REVISIONS_FIELD_NUMBER: _builtins.int
+    ATTEMPTS_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project. Must be set."""
     tail: _builtins.int
-    """Last lines of each task to begin with, 0 to 100,000. Absent: all that are kept."""
+    """Last lines of each container to begin with, 0 to 100,000. Where those of a slot on a node have
+    fewer, its removed containers add the rest. Absent: all that are kept.
+    """
     since_unix_s: _builtins.float
     """Lines at or after this time only. Absent: no bound."""
     until_unix_s: _builtins.float
@@ -113,9 +121,21 @@ class LogQuery(_message.Message):
     follow: _builtins.bool
     """Go on with new lines, and with tasks that replace those that end."""
     kept_since_unix_s: _builtins.float
-    """From schedulers to nodes: what nodes keep of jobs that ended before this time is of an earlier
-    project with the same name.
+    """From schedulers to nodes: containers that ended before this time are of an earlier project with
+    the same name.
     """
+    previous: _builtins.bool
+    """Only the container of each slot that ended last; `follow` has no effect. Since wire_minor 10,
+    as are the fields below.
+    """
+    revision: _builtins.int
+    """Only containers of this revision of the one service named. Absent: of all."""
+    grep: _builtins.str
+    """Only lines that match this regular expression (RE2, at most 1,000 characters); `tail` counts
+    matching lines. Empty: all.
+    """
+    removed_since_unix_s: _builtins.float
+    """Of removed containers, only those that were removed at or after this time. 0: all."""
     @_builtins.property
     def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names of services; empty: all of the project."""
@@ -130,6 +150,14 @@ class LogQuery(_message.Message):
         `tail` does not count for these attempts.
         """
 
+    @_builtins.property
+    def kept_revisions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """From schedulers to nodes: earlier revisions whose tasks `revision` kept."""
+
+    @_builtins.property
+    def attempts(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogPosition]:
+        """From schedulers to nodes: only these attempts; their positions are ignored. Empty: all."""
+
     def __init__(
         self,
         *,
@@ -142,17 +170,27 @@ class LogQuery(_message.Message):
         follow: _builtins.bool = ...,
         read_to: _abc.Iterable[Global___LogPosition] | None = ...,
         kept_since_unix_s: _builtins.float = ...,
+        previous: _builtins.bool = ...,
+        revision: _builtins.int | None = ...,
+        grep: _builtins.str = ...,
+        removed_since_unix_s: _builtins.float = ...,
+        kept_revisions: _abc.Iterable[_builtins.int] | None = ...,
+        attempts: _abc.Iterable[Global___LogPosition] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_since_unix_s", b"_since_unix_s", "_tail", b"_tail", "_until_unix_s", b"_until_unix_s", "since_unix_s", b"since_unix_s", "tail", b"tail", "until_unix_s", b"until_unix_s"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_revision", b"_revision", "_since_unix_s", b"_since_unix_s", "_tail", b"_tail", "_until_unix_s", b"_until_unix_s", "revision", b"revision", "since_unix_s", b"since_unix_s", "tail", b"tail", "until_unix_s", b"until_unix_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_since_unix_s", b"_since_unix_s", "_tail", b"_tail", "_until_unix_s", b"_until_unix_s", "follow", b"follow", "kept_since_unix_s", b"kept_since_unix_s", "project", b"project", "read_to", b"read_to", "services", b"services", "since_unix_s", b"since_unix_s", "slots", b"slots", "tail", b"tail", "until_unix_s", b"until_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_revision", b"_revision", "_since_unix_s", b"_since_unix_s", "_tail", b"_tail", "_until_unix_s", b"_until_unix_s", "attempts", b"attempts", "follow", b"follow", "grep", b"grep", "kept_revisions", b"kept_revisions", "kept_since_unix_s", b"kept_since_unix_s", "previous", b"previous", "project", b"project", "read_to", b"read_to", "removed_since_unix_s", b"removed_since_unix_s", "revision", b"revision", "services", b"services", "since_unix_s", b"since_unix_s", "slots", b"slots", "tail", b"tail", "until_unix_s", b"until_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__revision: _TypeAlias = _typing.Literal["revision"]  # noqa: Y015
+    _WhichOneofArgType__revision: _TypeAlias = _typing.Literal["_revision", b"_revision"]  # noqa: Y015
     _WhichOneofReturnType__since_unix_s: _TypeAlias = _typing.Literal["since_unix_s"]  # noqa: Y015
     _WhichOneofArgType__since_unix_s: _TypeAlias = _typing.Literal["_since_unix_s", b"_since_unix_s"]  # noqa: Y015
     _WhichOneofReturnType__tail: _TypeAlias = _typing.Literal["tail"]  # noqa: Y015
     _WhichOneofArgType__tail: _TypeAlias = _typing.Literal["_tail", b"_tail"]  # noqa: Y015
     _WhichOneofReturnType__until_unix_s: _TypeAlias = _typing.Literal["until_unix_s"]  # noqa: Y015
     _WhichOneofArgType__until_unix_s: _TypeAlias = _typing.Literal["_until_unix_s", b"_until_unix_s"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__revision) -> _WhichOneofReturnType__revision | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__since_unix_s) -> _WhichOneofReturnType__since_unix_s | None: ...
     @_typing.overload
