@@ -134,6 +134,7 @@ class ContainerRequest:
             declares; empty: it gets new ones.
         has_task_scoped_volumes: Marks the container: its anonymous volumes are not to outlive its
             task.
+        is_job: Its output may be its result, so its log is rotated much later by default.
     """
 
     name: str
@@ -146,6 +147,7 @@ class ContainerRequest:
     environment: StringMap = ()
     volumes_from: str = ""
     has_task_scoped_volumes: bool = False
+    is_job: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -587,6 +589,7 @@ class Runtime(Protocol):
         """Create a container without starting it.
 
         A missing image is refused, not pulled; a missing named volume is refused, not created.
+        Its log is rotated, also if neither its spec nor the engine's configuration sets a limit.
         """
         ...
 
@@ -690,6 +693,10 @@ class Runtime(Protocol):
         Raises:
             FailedPrecondition: The container's log driver does not support reading.
         """
+        ...
+
+    async def is_log_rotated(self, container_id: str) -> bool:
+        """Return whether rotation may have dropped lines of a container's log; False if unknown."""
         ...
 
     def exec(

@@ -345,6 +345,11 @@ class FakeRuntime:
         """Read a container's log."""
         yield self._lines(await self._find(container_id), query)
 
+    async def is_log_rotated(self, container_id: str) -> bool:
+        """Return False: the fake keeps all lines."""
+        await self._get_engine()
+        return False
+
     async def _lines(
         self, container: FakeContainer | None, query: LogQuery
     ) -> AsyncIterator[LogChunk]:

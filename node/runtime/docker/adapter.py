@@ -76,6 +76,7 @@ from dray.node.runtime.docker.images import (
     open_image_archive,
 )
 from dray.node.runtime.docker.load import load_image
+from dray.node.runtime.docker.log_rotation import LogDefaults, is_log_rotated
 from dray.node.runtime.docker.logins import NodeLoginReader, retry_with_node_login
 from dray.node.runtime.docker.pull import STALL_TIMEOUT_S, ImagePuller, find_image, resolve_image
 from dray.node.runtime.docker.storage import (
@@ -171,6 +172,7 @@ class DockerRuntime:
         self._slot_timeout_s = answer_timeout_s
         self._inspect_cache = InspectCache()
         self._cached_cpu_count = 0
+        self._log_defaults = LogDefaults(self._client)
         self._loaded_image_ids: dict[tuple[str, str], str] = {}
         self._volume_recreate_lock = asyncio.Lock()  # a volume
         self._unstarted_container_ids: set[str] = set()  # created here and not started yet
@@ -222,6 +224,7 @@ class DockerRuntime:
             if isinstance(image_entrypoint, Refused):
                 return image_entrypoint
             entrypoint = image_entrypoint
+        request = await self._log_defaults.apply(request)
         api, limits = await self._client.get_api_version(), request.spec.limits
         cpus = await self._get_cpu_count() if limits.cpu_millis is not None else 0
         prepared = build_create_body(request, api=api, image_entrypoint=entrypoint, cpus=cpus)
@@ -540,6 +543,7 @@ class DockerRuntime:
         # since its own time now are requested.
         info = await self._client.call("GET", "/info")
         self._cached_cpu_count = parse_engine_info(info).cpus
+        self._log_defaults.forget()
         since_ns = parse_rfc3339_ns(info["SystemTime"]) or 0
         filters = {
             "type": ["container"],
@@ -562,6 +566,11 @@ class DockerRuntime:
     ) -> AbstractAsyncContextManager[AsyncIterator[LogChunk]]:
         """Read a container's log."""
         return open_logs(self._client, container_id, query)
+
+    async def is_log_rotated(self, container_id: str) -> bool:
+        """Return whether rotation may have dropped lines of a container's log."""
+        details = await self._inspect_raw(container_id)
+        return details is not None and await is_log_rotated(details)
 
     def exec(
         self, container_id: str, request: ExecRequest

@@ -18,7 +18,7 @@ from dray.node.runtime.docker.core.storage import build_storage_report, parse_co
 from dray.node.runtime.interface import HELPER_VOLUME_PATH, ContainerMounts
 from dray.views import StorageAnswer
 
-__all__ = ["find_volume_directory", "list_mounts", "open_volume", "read_storage"]
+__all__ = ["HELPER_LABELS", "find_volume_directory", "list_mounts", "open_volume", "read_storage"]
 
 DISK_USAGE_BY_TYPE_API_MIN: Final = (
     1,
@@ -29,6 +29,7 @@ HELPER_LABEL: Final = "dray.volume-access"
 _EMPTY_TAR: Final = bytes(1024)
 # Tells this daemon's helper containers from those left by a killed daemon.
 _DAEMON_INSTANCE_ID: Final = secrets.token_hex(8)
+HELPER_LABELS: Final = {HELPER_LABEL: _DAEMON_INSTANCE_ID}
 
 
 async def read_storage(client: EngineClient, *, with_sizes: bool) -> StorageAnswer:
@@ -106,7 +107,7 @@ async def open_volume(client: EngineClient, name: str) -> AsyncIterator[str]:
     body: JsonObject = {
         "Image": HELPER_IMAGE,
         "Cmd": ["never-runs"],
-        "Labels": {HELPER_LABEL: _DAEMON_INSTANCE_ID},
+        "Labels": HELPER_LABELS,
         "HostConfig": {
             "Mounts": [{**mount, "VolumeOptions": {"NoCopy": True}}],
             "NetworkMode": "none",

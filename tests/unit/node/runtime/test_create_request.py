@@ -84,6 +84,7 @@ HANDLED_ELSEWHERE = {
     "pre_stop": "the node runs them through Runtime.exec",
     "placeholders": "the node has filled them in",
     "engine_socket": "the node has chosen the mount",
+    "request.is_job": "Runtime.create chooses the log's limits by it",
     **{
         f"{kind}.{field}": "the node writes the file with them"
         for kind in ("configs", "secrets")
