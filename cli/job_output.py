@@ -68,7 +68,7 @@ class JobRunFollower:
             async for reply in self._client.stream_logs(rest):
                 self._print_lines(reply.lines)
                 for notice in reply.notices:
-                    if notice.node_id is not None:
+                    if notice.node_id or notice.task_id:
                         self._context.warn(notice.message)
         except DrayError as error:  # the exit code matters more
             self._context.warn(f"the last lines may be missing: {error}")

@@ -28,7 +28,7 @@ from dray.docker_api.core.task_history import (
 from dray.docker_api.reads import ReadHandlers
 from dray.docker_api.replies import HandlerResult, StreamReply
 from dray.errors import DrayError, InvalidRequest, Unavailable
-from dray.model import TERMINAL_ATTEMPT_STATES, SlotKey
+from dray.model import JOB_KINDS, TERMINAL_ATTEMPT_STATES, SlotKey
 from dray.names import TaskId
 from dray.views import LogLine, LogPositions, LogQuery, Service, Task
 
@@ -54,7 +54,7 @@ class LogHandlers:
             service = await self._read_handlers.find_service(client, target.object_name)
         return self._make_stream_response(
             target,
-            _parse_log_query(target, service),
+            _parse_log_query(target, service, self._clock.unix_s()),
             _LineEncoder(self._cluster, _parse_log_format(target, service)),
         )
 
@@ -65,7 +65,8 @@ class LogHandlers:
         report = task.observed
         has_ended = report is not None and report.state in TERMINAL_ATTEMPT_STATES
         has_ended &= not is_awaiting_restart(task)
-        query = _parse_log_query(target, service, (task.slot.slot,), has_ended=has_ended)
+        now_unix_s, slots = self._clock.unix_s(), (task.slot.slot,)
+        query = _parse_log_query(target, service, now_unix_s, slots, has_ended=has_ended)
         return self._make_stream_response(
             target, query, _LineEncoder(self._cluster, _parse_log_format(target, service), task)
         )
@@ -186,16 +187,27 @@ def _parse_log_format(target: Route, service: Service) -> LogFormat:
 
 
 def _parse_log_query(
-    target: Route, service: Service, slots: tuple[int, ...] = (), *, has_ended: bool = False
+    target: Route,
+    service: Service,
+    now_unix_s: float,
+    slots: tuple[int, ...] = (),
+    *,
+    has_ended: bool = False,
 ) -> LogQuery:
-    """Build the log query from the request's parameters."""
+    """Build the log query from the request's parameters.
+
+    Of removed containers only those of jobs are included: `docker` looks up each line's task.
+    """
+    spec = service.record.spec
+    is_job = spec.mode.kind in JOB_KINDS or bool(spec.dray.schedule)
     tail = target.get_query_value("tail")
     is_number = tail.isdecimal() and len(tail) < 10  # all other words mean all, as for Docker
     return LogQuery(
         service.record.project,
-        (service.record.spec.name,),
+        (spec.name,),
         slots,
         tail=min(int(tail), _TAIL_LINES_MAX) if is_number else None,
         since_unix_s=target.get_query_unix_s("since"),
         follow=target.get_query_flag("follow") and not has_ended,
+        removed_since_unix_s=0.0 if is_job else now_unix_s,
     )

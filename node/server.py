@@ -49,6 +49,7 @@ from dray.node.agent.core.task import TaskState
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.disk.disk_format import Identity, NodeConfig
 from dray.node.agent.faults import FaultRegistry
+from dray.node.agent.logs.core import LogRetention
 from dray.node.agent.null_adapters import NullDiscovery, SingleDockerNetwork
 from dray.node.agent.session.identity_check import query_original_host
 from dray.node.agent.session.image_copy import stream_peer_image
@@ -645,8 +646,11 @@ def _make_agent(
         fence=fence or NullFence(),
         prepare_volumes=prepare_volumes,
     )
+    retention = LogRetention(settings.log_retention_s, settings.log_archive_size)
     return Agent(
-        AgentSettings(identity.node_id, settings.name, settings.advertise, settings.restart_wait_s),
+        AgentSettings(
+            identity.node_id, settings.name, settings.advertise, settings.restart_wait_s, retention
+        ),
         parts,
     )
 

@@ -108,6 +108,18 @@ class NodeSettings(DaemonSettings):
         description="Size up to which the file for replicated volumes grows, such as 50GiB; by "
         "default it grows while a tenth of its disk stays free.",
     )
+    log_retention_s: DurationS = Field(
+        7 * 86_400.0,
+        ge=0.0,
+        description="How long the logs of removed containers are kept, such as 720h. With 0, only "
+        "the output of each job's last 20 containers is kept.",
+    )
+    log_archive_size: SizeBytes = Field(
+        1024**3,
+        ge=16 * 1024**2,
+        description="Disk space for the compressed logs of removed containers, such as 5GiB; at "
+        "least 16MiB. Less is used while the disk is nearly full.",
+    )
     drain_on_stop_s: DurationS = Field(
         0.0,
         ge=0.0,

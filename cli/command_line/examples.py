@@ -74,6 +74,8 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
     "logs": {
         "dray logs -f shop/web": "follow the logs of all replicas",
         "dray logs --since 10m -t shop/web.2": "show the last 10 minutes of replica 2",
+        "dray logs --previous shop/web": "show what the last container wrote before it ended",
+        "dray logs --grep '(?i)timeout' shop/web": "search all kept lines",
     },
     "exec": {
         "dray exec shop/web sh": "open a shell in a replica of web",

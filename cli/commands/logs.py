@@ -39,8 +39,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--tail",
         metavar="N",
         help=(
-            'number of lines from the end of each task\'s log, or "all" (default: 100; all '
-            "with --since or --until)"
+            'number of lines from the end of each replica\'s log, or "all" (default: 100; all '
+            "with --since, --until or --grep)"
         ),
     )
     parser.add_argument(
@@ -55,6 +55,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="TIME",
         help="until this time, written as for --since",
     )
+    _add_filters(parser)
     parser.add_argument(
         "-t", "--timestamps", action="store_true", help="show the time of each line"
     )
@@ -68,6 +69,27 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "them logged",
     )
     parser.add_argument("--no-color", action="store_true", help="no colours, as with $NO_COLOR")
+
+
+def _add_filters(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--previous",
+        action="store_true",
+        help="only the container of each replica that ended last, by a crash or an update",
+    )
+    parser.add_argument(
+        "--revision",
+        type=int,
+        metavar="N",
+        help="only the containers of this revision of one service; see `dray history`",
+    )
+    parser.add_argument(
+        "--grep",
+        default="",
+        metavar="PATTERN",
+        help="only lines that match this regular expression (RE2), searched on the nodes; "
+        "(?i) at its start ignores case",
+    )
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -176,8 +198,12 @@ def _build_log_query(args: argparse.Namespace, context: Context) -> LogQuery:
             "logs can be shown for one project at a time, and replicas of one service",
             hint="name one project",
         )
-    has_time = args.since is not None or args.until is not None
-    tail = args.tail or ("all" if has_time else TAIL_LINES_DEFAULT)
+    if args.access and (args.previous or args.revision is not None):
+        raise UsageError("--access takes neither --previous nor --revision")
+    if args.revision is not None and not 1 <= args.revision < 2**63:
+        raise UsageError(f"--revision takes a number from `dray history`, not {args.revision}")
+    is_search = args.since is not None or args.until is not None or bool(args.grep)
+    tail = args.tail or ("all" if is_search else TAIL_LINES_DEFAULT)
     if tail != "all" and not (tail.isdecimal() and int(tail) <= TAIL_LINES_MAX):
         raise UsageError(f"--tail takes 0 to {TAIL_LINES_MAX} or all, not {tail!r}")
     return LogQuery(
@@ -188,4 +214,7 @@ def _build_log_query(args: argparse.Namespace, context: Context) -> LogQuery:
         since_unix_s=args.since,
         until_unix_s=args.until,
         follow=args.follow,
+        previous=args.previous,
+        revision=args.revision,
+        grep=args.grep,
     )

@@ -6,21 +6,18 @@ node messages, so the re-exported `to_bytes` and `from_bytes` accept them too.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final, get_args
 
 from dray.api.v1 import backup_pb2, node_pb2
 from dray.cluster.node_messages import Down, Up
 from dray.convert.codec import OneofConverter, from_bytes, from_proto, parse, register, to_bytes
-from dray.convert.fields import LIST_ITEMS_MAX
-from dray.views import LogLine, LogLines
+from dray.views import LogLine
 
 __all__ = [
     "LEADER_TO_NODE_CONVERTER",
     "NODE_TO_LEADER_CONVERTER",
     "from_bytes",
     "log_lines_from_bytes",
-    "log_lines_to_bytes",
     "to_bytes",
 ]
 
@@ -35,14 +32,8 @@ LEADER_TO_NODE_CONVERTER: Final = OneofConverter[Down, node_pb2.SessionResponse]
 )
 
 
-def log_lines_to_bytes(lines: Sequence[LogLine]) -> bytes:
-    """Serialise more lines than one message may have, for a file; protobuf joins the parts."""
-    starts = range(0, len(lines), LIST_ITEMS_MAX)
-    return b"".join(to_bytes(LogLines(tuple(lines[at : at + LIST_ITEMS_MAX]))) for at in starts)
-
-
 def log_lines_from_bytes(data: bytes) -> list[LogLine]:
-    """Parse what `log_lines_to_bytes` wrote.
+    """Parse a job's output as earlier releases stored it: `LogLines` of any length.
 
     Raises:
         InvalidRequest: The data is damaged.

@@ -11,7 +11,7 @@ from dray.views.streams import LogLine, LogPosition, LogQuery
 
 __all__ = ["LogPositions"]
 
-_ATTEMPTS_PER_TASK_MAX: Final = 2  # per task: as many as its node keeps logs of
+_ATTEMPTS_PER_TASK_MAX: Final = 2  # per task: as many as its node keeps containers of
 
 
 class LogPositions:
@@ -43,7 +43,7 @@ class LogPositions:
         Args:
             query: The original query.
             began_unix_s: When it was made. For attempts with no lines read yet, a tail of 0 resumes
-                from this time; any other tail reads all lines.
+                from this time; any other tail reads all lines. Those removed before are left out.
         """
         since_s = query.since_unix_s
         if query.tail == 0:
@@ -51,4 +51,7 @@ class LogPositions:
         read_to = tuple(
             position for task in self._positions_by_task.values() for position in task.values()
         )
-        return replace(query, tail=None, since_unix_s=since_s, read_to=read_to)
+        removed_s = max(query.removed_since_unix_s, began_unix_s)
+        return replace(
+            query, tail=None, since_unix_s=since_s, read_to=read_to, removed_since_unix_s=removed_s
+        )

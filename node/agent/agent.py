@@ -56,8 +56,11 @@ from dray.node.agent.core.task import (
     format_exit_reason,
 )
 from dray.node.agent.disk.data_directory import DataDirectory
-from dray.node.agent.disk.job_logs import JobLogStore
-from dray.node.agent.logs import LogReaderCounts
+from dray.node.agent.logs.archive import LogArchive
+from dray.node.agent.logs.archiver import LogArchiver
+from dray.node.agent.logs.core import LogRetention
+from dray.node.agent.logs.reader import LogReader, NodeLogs
+from dray.node.agent.logs.reader_counts import LogReaderCounts
 from dray.node.agent.scale_to_zero import ScaleToZeroController
 from dray.node.agent.shutdown import stop_all_containers
 from dray.node.agent.singletons import NullGuard, SingletonGuard, SingletonLeaseManager
@@ -88,6 +91,7 @@ from dray.node.runtime.interface import (
     RuntimeEventKind,
 )
 from dray.node.volumes.capture import PauseRegistry
+from dray.views import LogQuery
 
 __all__ = ["ADOPTION_WAIT_S", "Agent", "AgentDependencies", "AgentSettings"]
 
@@ -116,12 +120,14 @@ class AgentSettings:
         address: IP address by which peers reach it.
         restart_wait_s: How long it waits for a leader before it starts tasks from the stored
             assignment.
+        log_retention: Limits for the logs of removed containers.
     """
 
     node_id: NodeId
     node_name: str
     address: str
     restart_wait_s: float = 10.0
+    log_retention: LogRetention = field(default_factory=LogRetention)
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,7 +176,11 @@ class Agent:
         self._excused_container_ids: set[str] = set()  # unhealthy only because of a pause
         self._container_excused = ChangeSignal()
         self.log_reader_counts = LogReaderCounts()
-        self.job_logs = JobLogStore(parts.disk.path / "outputs", parts.runtime)
+        self.log_archive = LogArchive(
+            parts.disk.path, settings.log_retention, parts.clock, parts.log
+        )
+        self._log_archiver = LogArchiver(self.log_archive, parts.runtime, parts.clock, parts.log)
+        self._revision_by_task: dict[TaskId, int] = {}  # also of tasks that await their clean-up
         self._write_leases = WriteLeaseGate(parts.fence)
         self.steps = TaskStepExecutor(
             parts.runtime,
@@ -182,7 +192,7 @@ class Agent:
             self.log_reader_counts.wait_until_drained,
             PlatformChecker(parts.runtime, parts.read_emulated_architectures),
             parts.docker_sockets,
-            self._retain_job_log,
+            self._archive_log,
             parts.fetch_peer_image,
             self._write_leases,
             parts.prepare_volumes,
@@ -220,6 +230,7 @@ class Agent:
             DrayError: The disk cannot be read.
         """
         await self.pauses.recover()
+        await self.log_archive.load()
         disk = self._parts.disk
         stored = await asyncio.to_thread(disk.read_tasks)
         boot_id = await asyncio.to_thread(disk.read_boot_id)
@@ -286,6 +297,7 @@ class Agent:
             )  # before the assignment is written, which would stop them otherwise
         if before != assigned:
             await asyncio.to_thread(self._parts.disk.write_assignment, assigned)
+        self._revision_by_task = {task: self._get_revision(task) for task in self.tasks.states}
         self.assigned = assigned
         # Again: adoption may have found unknown containers meanwhile.
         change = diff_assignment(assigned, before, self.tasks.states, self.tasks.orphan_ids)
@@ -392,11 +404,26 @@ class Agent:
             self.tasks.set_wait_reason(task_id, reason)
             await self.tasks.changed.wait(number)
 
-    async def _retain_job_log(self, work: AttemptSpec, container_id: str) -> None:
-        """Retain the log of a job's container."""
-        slot, task_id = work.task.slot, work.task.task_id
-        if self.tasks.get_restart_rules(task_id).is_job or job_of_run(slot.service):
-            await self.job_logs.save_log(slot, task_id, work.attempt, container_id)
+    def _get_revision(self, task_id: TaskId) -> int:
+        """Return the service revision of a task; 0: unknown."""
+        task = self.assigned.tasks.get(task_id) if self.assigned else None
+        return task.service_revision if task else self._revision_by_task.get(task_id, 0)
+
+    async def _archive_log(self, container: Container) -> None:
+        assert container.identity is not None, container
+        slot, task_id = container.identity.slot, container.identity.task_id
+        is_job = self.tasks.get_restart_rules(task_id).is_job or bool(job_of_run(slot.service))
+        await self._log_archiver.save(container, self._get_revision(task_id), is_job=is_job)
+
+    def create_log_reader(self, query: LogQuery) -> LogReader:
+        """Return the reader that serves a log query."""
+        assert self.cluster_id is not None
+        node = NodeLogs(
+            *(self.cluster_id, self._settings.node_name, self.tasks, self._parts.runtime),
+            *(self.log_archive, self.log_reader_counts, self._clock),
+            *(self.is_assigned, self._get_revision),
+        )
+        return LogReader(query, node)
 
     def set_pull_progress(self, reference: str, progress: PullProgress | None) -> None:
         """Record the progress of an image's pull; None: it is over."""
@@ -523,6 +550,7 @@ class Agent:
                 group.create_task(self._allow_start_from_disk(), name="restart wait")
                 group.create_task(self._make_scale_to_zero().run(), name="sleeping")
                 group.create_task(self.volume_remover.run(self.cluster_id), name="volumes")
+                group.create_task(self.log_archive.run(), name="log archive")
                 await asyncio.get_running_loop().create_future()
             finally:
                 self._task_group = None
@@ -775,7 +803,7 @@ class Agent:
             if state is None or identity.attempt >= state.attempt:
                 continue
             if identity.attempt < state.attempt - 1:
-                await self._parts.runtime.remove(container.container_id)
+                self.steps.start_removal(container)
             elif container.state is ContainerState.RUNNING:  # by `docker start`, after its end
                 await self._parts.runtime.stop(container.container_id, signal="", grace_s=0.0)
 

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections import deque
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from dray.cluster.node_messages import OpenRelay
@@ -72,5 +73,8 @@ def _find_source(state: ClusterState, key: ServiceKey) -> tuple[NodeId, LogQuery
         if node_id and (
             task.is_crash_looping or task.state in (SlotState.FAILED, SlotState.UNHEALTHY)
         ):
-            return node_id, query(key.service, task.slot.slot)
+            # An earlier release's lines would mislead; a job's container may be gone already.
+            since_unix_s = 0.0 if task.job_result else state.now_unix_s
+            current = query(key.service, task.slot.slot)
+            return node_id, replace(current, removed_since_unix_s=since_unix_s)
     return None

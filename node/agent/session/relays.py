@@ -36,7 +36,7 @@ from dray.names import id_bytes
 from dray.node.agent.agent import Agent
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.disk.disk_format import Identity
-from dray.node.agent.logs import LogReader
+from dray.node.agent.logs.reader import LogReader
 from dray.node.agent.session.backup_relay import BackupRelay
 from dray.node.agent.session.image_fetch import prefetch_image
 from dray.node.agent.session.image_queries import export_image, inspect_images
@@ -334,13 +334,7 @@ class _Relay:
 
     async def _serve_logs(self, query: LogQuery) -> None:
         """Send log lines until there are no more, or the user's side ends the call."""
-        cluster_id = self._parts.agent.cluster_id
-        assert cluster_id is not None
-        agent = self._parts.agent
-        reader = LogReader(
-            *(query, cluster_id, agent.tasks, self._parts.runtime, self._parts.clock),
-            *(agent.log_reader_counts, agent.job_logs, agent.is_assigned),
-        )
+        reader = self._parts.agent.create_log_reader(query)
         await self._run_until_closed(self._send_log_lines(reader), self._discard_input())
 
     async def _send_log_lines(self, reader: LogReader) -> None:

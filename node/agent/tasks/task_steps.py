@@ -59,6 +59,7 @@ from dray.node.runtime.core.output_tail import OUTPUT_BYTES_MAX, format_output_t
 from dray.node.runtime.core.signals import KILLED_EXIT_CODE
 from dray.node.runtime.interface import (
     Container,
+    ContainerIdentity,
     ContainerRequest,
     ContainerState,
     CreateResult,
@@ -78,6 +79,7 @@ DRAIN_POLL_INTERVAL_S: Final = 0.25  # between two counts of a draining containe
 LOG_TAIL_LINES: Final = 5
 LOG_TAIL_TIMEOUT_S: Final = 2.0  # of a container that is not restarted
 LOG_TAIL_QUICK_TIMEOUT_S: Final = 0.5  # of one that is; reading usually takes about 10 ms
+REMOVAL_WAIT_S: Final = 1.0  # of a restart, for an outdated container: archiving may take longer
 NO_LEASE_REASON: Final = "waits for the leader, which is unreachable: a singleton needs a lease"
 PLATFORM_CRASH_WINDOW_S: Final = 5.0  # a program for another processor fails at once, if it does
 
@@ -183,7 +185,7 @@ class TaskStepExecutor:
         wait_for_log_readers: Callable[[str], Awaitable[None]],
         platforms: PlatformChecker,
         docker_sockets: DockerSockets | None = None,
-        retain_job_log: Callable[[AttemptSpec, str], Awaitable[None]] | None = None,
+        archive_log: Callable[[Container], Awaitable[None]] | None = None,
         peer_image: PeerImageFetcher | None = None,
         write_leases: WriteLeaseGate | None = None,
         prepare_volumes: VolumePreparer | None = None,
@@ -200,7 +202,7 @@ class TaskStepExecutor:
             wait_for_log_readers: Waits until nobody reads the logs of a container any more.
             platforms: Checks images against the node's processor.
             docker_sockets: What containers get that mount Docker's socket; None: the engine's own.
-            retain_job_log: Called with each container of a task that is forgotten, before it goes.
+            archive_log: Called with each container before it is removed.
             peer_image: Fetches an image from another node; None: none is copied.
             write_leases: Those of replicated volumes; None: no volume is fenced.
             prepare_volumes: Creates replicated volumes; None: all are plain.
@@ -211,7 +213,7 @@ class TaskStepExecutor:
         self._anonymous_volumes = AnonymousVolumeManager(
             runtime, self._images, services.list_slot_tasks, on_volume_created
         )
-        self._retain_job_log = retain_job_log
+        self._archive_log = archive_log
         self._on_volume_created = on_volume_created
         self._wait_for_log_readers = wait_for_log_readers
         self._platform_checker = platforms
@@ -222,6 +224,7 @@ class TaskStepExecutor:
         self._context = services
         self._clock = clock
         self._precreated_by_task: dict[TaskId, _Precreated] = {}
+        self._removals: dict[ContainerIdentity | None, asyncio.Task[TaskEvent | None]] = {}
 
     async def pull(self, work: AttemptSpec, progress: Callable[[PullProgress], None]) -> TaskEvent:
         """Bring the image to the node."""
@@ -627,29 +630,45 @@ class TaskStepExecutor:
     # ---- clean up --------------------------------------------------------------------------------
 
     async def remove_outdated_container(self, work: AttemptSpec) -> None:
-        """Remove the container of the attempt before the previous one, whose logs stay readable."""
+        """Remove the container of the attempt before the previous one, waiting only briefly."""
         outdated = replace(work, attempt=work.attempt - 2)
         if outdated.attempt >= 1 and (container := await self.find_container(outdated)) is not None:
-            await self._remove_container(container)
+            await asyncio.wait({self.start_removal(container)}, timeout=REMOVAL_WAIT_S)
+
+    def start_removal(self, container: Container) -> asyncio.Task[TaskEvent | None]:
+        """Remove a task's outdated container in the background, unless that has begun."""
+
+        async def remove() -> None:
+            with contextlib.suppress(DrayError):  # repeated when the engine is back
+                await self._remove_container(container)
+
+        identity = container.identity
+        if identity not in self._removals:
+            self._removals[identity] = self._context.run_in_background(remove())
+            self._removals[identity].add_done_callback(lambda _: self._removals.pop(identity))
+        return self._removals[identity]
 
     async def clean_up_task(self, work: AttemptSpec, state: TaskState) -> None:
         """Remove a task's containers, address and files from the node. Volumes stay."""
         await self.remove_precreated_container(work)
+        await self._wait_for_removals(state.task_id)
         # After quick crashes, the container of the attempt before the previous one may be left.
         for attempt in range(max(1, state.attempt - 2), state.attempt + 2):
             container = await self.find_container(replace(work, attempt=attempt))
             if container is not None:
-                if self._retain_job_log is not None:
-                    await self._retain_job_log(
-                        replace(work, attempt=attempt), container.container_id
-                    )
                 await self._remove_container(container)
         self._anonymous_volumes.forget_task(state.task_id)
         await self._network.release_addresses(state.task_id)
         await self._contents.remove_task_files(state.task_id)
 
+    async def _wait_for_removals(self, task_id: TaskId) -> None:
+        if removals := [t for key, t in self._removals.items() if key and key.task_id == task_id]:
+            await asyncio.wait(removals)
+
     async def _remove_container(self, container: Container) -> None:
-        """Remove a container once its log readers have finished."""
+        """Remove a container once its log is archived and its log readers have finished."""
+        if self._archive_log is not None:
+            await self._archive_log(container)
         await self._wait_for_log_readers(container.container_id)
         await self._anonymous_volumes.retain_volumes(container)
         await self._runtime.remove(container.container_id)

@@ -94,7 +94,10 @@ class ExplainHandler:
     async def _read_log_tail(self, task: Task, lines_max: int) -> tuple[LogLine, ...]:
         """Return a task's log tail, as far as its node sends it in time."""
         assert task.node_id is not None
-        query = LogQuery(task.slot.project, (task.slot.service,), (task.slot.slot,), tail=lines_max)
+        slot, now_unix_s = task.slot, self._environment.clock.unix_s()
+        query = LogQuery(
+            slot.project, (slot.service,), (slot.slot,), lines_max, removed_since_unix_s=now_unix_s
+        )
         lines: list[LogLine] = []
         try:
             async with (

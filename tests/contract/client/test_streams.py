@@ -14,6 +14,7 @@ import dray.client.streams
 from dray.addresses import HostPort
 from dray.client import Client, ExecSession, SyncClient
 from dray.cluster.node_messages import MembersQuery, OpenRelay
+from dray.convert import WIRE_MINOR
 from dray.errors import (
     DrayError,
     FailedPrecondition,
@@ -46,6 +47,7 @@ from dray.views import (
     SlotUsage,
     StorageRemoval,
     StorageRemoved,
+    StreamLogsResponse,
     TaskTarget,
     UsageHistory,
     UsageQuery,
@@ -76,8 +78,17 @@ async def two_running(made: Cluster, client: Client) -> FakeRelays:
     await client.apply_project(project_of(a_service("web", replicas=2)))
     await made.assign({1: [a_task(1, a_slot(1))], 2: [a_task(2, a_slot(2))]})
     made.report(running(a_task(1)), running(a_task(2)))
+    for number in (1, 2):
+        set_wire_minor(made, number, WIRE_MINOR)
     made.lead()
     return made.first.relays
+
+
+def set_wire_minor(made: Cluster, number: int, wire_minor: int) -> None:
+    """Let a node run some release."""
+    node = made.observed.nodes[node_id(number)]
+    node = replace(node, info=replace(node.info, wire_minor=wire_minor))
+    made.observed = replace(made.observed, nodes={**made.observed.nodes, node_id(number): node})
 
 
 def lines(number: int, *times: int) -> LogLines:
@@ -118,7 +129,8 @@ async def test_logs_of_many_nodes_are_merged_by_time(asked: int) -> None:
 async def test_logs_of_what_is_nowhere_say_so() -> None:
     """No lines without a word would look like a quiet service."""
     async with cluster() as made, made.client() as client:
-        await two_running(made, client)
+        relays = await two_running(made, client)
+        relays.scripts = {node_id(1): [], node_id(2): []}
         found, [notice] = await texts(client, LogQuery("shop", ("web",), (9,)))
         assert found == []
         assert notice.startswith("shop/web.9 has no tasks, so there are no lines")
@@ -126,17 +138,100 @@ async def test_logs_of_what_is_nowhere_say_so() -> None:
         assert (await texts(client, LogQuery("shop")))[1][0].startswith("shop has no tasks")
 
 
+async def test_nodes_without_tasks_are_asked_for_archived_logs() -> None:
+    """Also for a service that was removed; a node that does not respond is named."""
+    async with cluster() as made, made.client() as client:
+        relays = await two_running(made, client)
+        await made.assign({1: [], 2: []})
+        await client.apply_project(project_of(a_service("db")), remove_absent_services=True)
+        relays.scripts = {node_id(1): [lines(1, 10)]}
+        assert await texts(client, LogQuery("shop", ("web",))) == (
+            ["1@10"],
+            ["logs of removed containers on node n2 may be missing: the node has no stream"],
+        )
+
+
+async def test_the_previous_container_is_the_last_one_of_all_nodes() -> None:
+    """A slot that has moved has ended containers on both."""
+    async with cluster() as made, made.client() as client:
+        relays = await two_running(made, client)
+        moved = LogLine(task_id(3), a_slot(1), 4, 20, line=b"moved")
+        relays.scripts = {node_id(1): [lines(1, 10)], node_id(2): [LogLines((moved,))]}
+        replies = client.stream_logs(LogQuery("shop", follow=True), previous=True, grep="m")
+        assert [line async for reply in replies for line in reply.lines] == [moved]
+        node, request = relays.opened[-1]
+        assert (node, request.logs.grep) == (node_id(2), "m")
+        assert request.logs.attempts == (LogPosition(task_id(3), 4),)
+        relays.scripts = {node_id(1): [], node_id(2): []}
+        notice = "no ended container of shop has a log"
+        assert await texts(client, LogQuery("shop", previous=True)) == ([], [notice])
+
+
+async def test_a_revision_includes_the_tasks_that_it_kept() -> None:
+    """Scaling keeps them, a restart does not. Bad filters are refused."""
+    async with cluster() as made, made.client() as client:
+        relays = await two_running(made, client)
+        await client.apply_project(project_of(a_service("web", replicas=3)))
+        await client.restart_services("shop", ["web"])
+        for revision, kept in {1: (), 2: (1,), 3: ()}.items():
+            await texts(client, LogQuery("shop", ("web",), revision=revision))
+            assert relays.opened[-1][1].logs.kept_revisions == kept
+        with pytest.raises(NotFound, match="no revision 4"):
+            await texts(client, LogQuery("shop", ("web",), revision=4))
+        with pytest.raises(InvalidRequest, match="one service"):
+            await texts(client, LogQuery("shop", revision=1))
+        with pytest.raises(InvalidRequest, match="cannot search"):
+            await texts(client, LogQuery("shop", grep="("))
+
+
+async def test_older_releases_never_pass_all_lines_as_matches(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """An older node is named; an older leader is an error."""
+    async with cluster() as made, made.client() as client:
+        relays = await two_running(made, client)
+        relays.scripts = {node_id(1): [lines(1, 10)], node_id(2): [lines(2, 20)]}
+        set_wire_minor(made, 2, 9)
+        made.lead()
+        found, notices = await texts(client, LogQuery("shop", grep="@"))
+        assert found == ["1@10"]
+        assert notices[-1].startswith("lines from node n2 are missing: its version of dray")
+        assert await texts(client, LogQuery("shop", tail=5)) == (["1@10", "2@20"], [])
+        monkeypatch.setattr(
+            "dray.scheduler.api.streams.log_merge.StreamLogsResponse",
+            lambda *args, is_filtered=False, **fields: StreamLogsResponse(*args, **fields),
+        )
+        with pytest.raises(FailedPrecondition, match="cannot search or filter"):
+            await texts(client, LogQuery("shop", grep="@"))
+
+
+async def test_a_node_that_gets_a_task_does_not_repeat_its_lines() -> None:
+    """Following it resumes after what it sent when it had none."""
+    async with cluster() as made, made.client() as client:
+        relays = await two_running(made, client)
+        relays.scripts = {node_id(1): [], node_id(2): [lines(2, 20)]}
+        await made.assign({2: []})
+        async with asyncio.timeout(DEADLINE_S), aclosing(_followed(client)) as replies:
+            await anext(replies)
+            await made.assign({2: [a_task(2, a_slot(2))]})
+            await anext(replies)
+        once, following = (asked.logs for node, asked in relays.opened if node == node_id(2))
+        assert (once.follow, following.follow) == (False, True)
+        assert following.read_to == (LogPosition(task_id(2), 1, 20, 1),)
+
+
 async def test_followed_logs_take_in_nodes_that_come_later() -> None:
     """A task that is placed on another node while logs are followed is heard as well."""
     async with cluster() as made, made.client() as client:
         relays = await two_running(made, client)
-        relays.scripts = {node_id(1): [lines(1, 10)], node_id(2): [lines(2, 20)]}
+        relays.scripts = {node_id(1): [lines(1, 10)], node_id(2): []}
         await made.assign({2: []})
         found: list[bytes] = []
         async with asyncio.timeout(DEADLINE_S), aclosing(_followed(client)) as replies:
             async for line in replies:
                 found.append(line.line)
                 if len(found) == 1:
+                    relays.scripts[node_id(2)] = [lines(2, 20)]
                     await made.assign({2: [a_task(2, a_slot(2))]})
                 if found[-1] == b"2@20":
                     break
@@ -177,6 +272,8 @@ async def test_followed_logs_go_on_after_a_node_was_away() -> None:
         asked_again = [asked.logs for node, asked in relays.opened if node == node_id(1)][1:]
         query = as_nodes_get_it(made, query)
         rest = replace(query, tail=None, read_to=(LogPosition(task_id(1), 1, 20, 2),))
+        assert asked_again[0].removed_since_unix_s > 0  # older containers are not sent again
+        rest = replace(rest, removed_since_unix_s=asked_again[0].removed_since_unix_s)
         assert asked_again == [rest] * len(asked_again)
 
 

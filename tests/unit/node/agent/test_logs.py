@@ -6,23 +6,24 @@ import asyncio
 import contextlib
 import itertools
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
 from dray.clock import SystemClock
+from dray.convert import to_bytes
 from dray.errors import Unavailable
-from dray.model import AttemptState, RestartPolicy, SlotKey
-from dray.node.agent.disk import job_logs
-from dray.node.agent.disk.job_logs import BYTES_PER_LOG_MAX, LOGS_PER_JOB_MAX
-from dray.node.agent.logs import QUEUE_LINES_MAX, LogReader
-from dray.node.runtime.interface import LogQuery as ContainerLogs
+from dray.model import AttemptState, RestartPolicy, ServiceRevision, SlotKey
+from dray.node.agent.logs import archiver, blocks
+from dray.node.agent.logs.core import LogRetention
+from dray.node.agent.logs.reader import QUEUE_LINES_MAX, LogReader
 from dray.node.runtime.interface import LogStream
-from dray.views import LogLine, LogPosition, LogPositions, LogQuery
+from dray.views import LogLine, LogLines, LogNotice, LogPosition, LogPositions, LogQuery
+from dray.views import LogStream as LineStream
 from tests.fakes.engine import FakeEngine
 from tests.fakes.runtime import FakeRuntime
-from tests.node_agent import CLUSTER, IMAGE, Rig, a_task, an_entry, task_id
+from tests.node_agent import IMAGE, Rig, a_task, an_entry, task_id
 
 S = AttemptState
 
@@ -43,10 +44,27 @@ class Talking(Rig):
 
     def reader(self, query: LogQuery) -> LogReader:
         """Return who answers a query."""
-        return LogReader(
-            *(query, CLUSTER, self.agent.tasks, self.runtime, SystemClock()),
-            *(self.agent.log_reader_counts, self.agent.job_logs, self.agent.is_assigned),
-        )
+        return self.agent.create_log_reader(query)
+
+    async def deploy(self, revision: int, *lines: bytes) -> str:
+        """Replace web.1 with a task of a revision that writes lines; return its container."""
+        number = ServiceRevision(revision)
+        task = replace(a_task(1), task_id=task_id(revision), service_revision=number)
+        await self.assign(task, entries=(an_entry(service_revision=number),))
+        container_id = (await self.reached(S.RUNNING, revision)).container_id
+        if revision > 1:
+            await self.gone(revision - 1)
+        self.say(container_id, *lines)
+        return container_id
+
+    async def texts(self, **fields: object) -> list[bytes]:
+        """Return the texts of the project's lines."""
+        return [line.line for line in await self.read(LogQuery("shop", **fields))]
+
+    async def notices(self, **fields: object) -> list[str]:
+        """Return the notices of a query of the project."""
+        items = self.reader(LogQuery("shop", **fields)).stream_lines()
+        return [item.message async for item in items if isinstance(item, LogNotice)]
 
     async def read(self, query: LogQuery) -> list[LogLine]:
         """Return the lines of a query that ends."""
@@ -246,9 +264,9 @@ def test_positions_go_on_from_those_of_earlier_streams() -> None:
 
 
 async def test_what_a_job_wrote_stays_when_its_container_is_gone(rig: Talking) -> None:
-    """Who names the job or its run reads it, and goes on in it; that of services goes."""
+    """A query of the job or of its run reads it, and resumes in it."""
     run = "backup-run-7"
-    async with rig.daemon() as agent:
+    async with rig.daemon():
         entries = (an_entry(run, is_job=True), an_entry())
         await rig.assign(a_task(1, run), a_task(2), entries=entries)
         for number in (1, 2):
@@ -273,9 +291,7 @@ async def test_what_a_job_wrote_stays_when_its_container_is_gone(rig: Talking) -
         assert [line.line for line in await rig.read(rest)] == [b"2", b"3"]
         assert [line.line for line in await rig.read(LogQuery("shop", (run,), tail=1))] == [b"3"]
         later = LogQuery("shop", (run,), kept_since_unix_s=SystemClock().unix_s() + 60)
-        for nothing in (LogQuery("shop"), LogQuery("shop", ("web",)), later):
-            assert not await rig.read(nothing)
-        assert [each.attempt for each in await agent.job_logs.list_logs()] == [1]
+        assert not await rig.read(later)
 
 
 async def test_a_new_project_does_not_get_the_output_of_an_earlier_one(rig: Talking) -> None:
@@ -298,55 +314,193 @@ async def test_a_new_project_does_not_get_the_output_of_an_earlier_one(rig: Talk
         assert not await rig.read(later)
 
 
-async def test_only_the_last_outputs_of_a_job_are_kept(rig: Talking) -> None:
-    """And only the end of a long one."""
+async def test_removed_containers_are_read_after_a_daemon_restart(rig: Talking) -> None:
+    """By revision, as the previous one, by pattern, and to fill up a tail."""
+    async with rig.daemon():
+        await rig.deploy(1, b"a1", b"b1")
+    async with rig.daemon():
+        await rig.deploy(2, b"a2", b"b2")
+        await rig.deploy(3, b"a3", b"b3")
+    async with rig.daemon():
+        assert len(rig.engine.containers) == 1
+        assert await rig.texts() == [b"a1", b"b1", b"a2", b"b2", b"a3", b"b3"]
+        assert await rig.texts(services=("web",), revision=1) == [b"a1", b"b1"]
+        assert await rig.texts(services=("web",), revision=3, kept_revisions=(2,), grep="a") == [
+            b"a2",
+            b"a3",
+        ]
+        assert await rig.texts(previous=True) == [b"a2", b"b2"]
+        assert await rig.texts(attempts=(LogPosition(task_id(1), 1),), tail=1) == [b"b1"]
+        assert await rig.texts(tail=2) == [b"a3", b"b3"]
+        assert await rig.texts(tail=5) == [b"b1", b"a2", b"b2", b"a3", b"b3"]
+        assert await rig.texts(grep="^a", tail=1) == [b"a3"]
+        assert await rig.texts(grep="^a", tail=2) == [b"a2", b"a3"]
+        lines = await rig.read(LogQuery("shop"))
+        since, until = (lines[1].unix_ns / 1e9 - 0.5, lines[2].unix_ns / 1e9 + 0.5)
+        assert await rig.texts(since_unix_s=since, until_unix_s=until) == [b"b1", b"a2"]
+        assert await rig.texts(removed_since_unix_s=SystemClock().unix_s() + 60) == [b"a3", b"b3"]
+        assert not await rig.read(LogQuery("bank"))
+        assert not await rig.notices()
+
+
+async def test_all_attempts_of_a_crash_loop_are_kept(rig: Talking) -> None:
+    """A resumed stream repeats none of them, although it has positions only for the last two."""
+    async with rig.daemon():
+        await rig.assign(a_task(1), entries=(an_entry(restart=RestartPolicy(delay_s=0.0)),))
+        for attempt in range(1, 5):
+            container_id = (await rig.reached(S.RUNNING, attempt=attempt)).container_id
+            rig.say(container_id, b"%d" % attempt)
+            if attempt < 4:
+                rig.engine.end(container_id, 1)
+        assert await rig.texts(previous=True) == [b"3"]
+        await rig.assign()
+        await rig.gone()
+        lines = await rig.read(LogQuery("shop"))
+        assert [line.line for line in lines] == [b"1", b"2", b"3", b"4"]
+        positions = LogPositions()
+        positions.note(lines[:3])
+        assert await rig.read(positions.rest_of(LogQuery("shop"), 0.0)) == lines[3:]
+
+
+async def test_a_container_that_is_removed_during_a_query_is_read_from_the_archive(
+    rig: Talking, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The engine would return no lines, and no error."""
+
+    async def replace_container(*_: object) -> list[LogNotice]:
+        await rig.deploy(2)
+        return []
+
+    monkeypatch.setattr(LogReader, "_describe_missing_lines", replace_container)
+    async with rig.daemon():
+        await rig.deploy(1, b"a", b"b")
+        assert await rig.texts(tail=1) == [b"b"]
+
+
+async def test_a_search_follows_new_lines(rig: Talking) -> None:
+    """Each match comes once."""
+    async with rig.daemon():
+        await rig.deploy(1, b"error 1", b"fine")
+        container_id = await rig.deploy(2, b"error 2", b"fine")
+        async with rig.reading(LogQuery("shop", tail=5, follow=True, grep="error")) as lines:
+            assert [text for _, _, text in await taken(lines, 2)] == [b"error 1", b"error 2"]
+            rig.say(container_id, b"fine", b"error 3")
+            assert await taken(lines, 1) == [(1, 1, b"error 3")]
+
+
+async def test_a_log_of_many_blocks_is_read_exactly(
+    rig: Talking, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With its streams and any bytes; `zstd -dc` prints its text."""
+    monkeypatch.setattr(archiver, "BLOCK_LINES_MAX", 3)
+    texts = [b"", b"\xff\x00", *(b"%d" % number for number in range(300))]
+    async with rig.daemon():
+        container_id = await rig.deploy(1, *texts)
+        rig.engine.write_log(container_id, LogStream.STDERR, b"end")
+        before = await rig.read(LogQuery("shop"))
+        await rig.deploy(2)
+        assert await rig.read(LogQuery("shop")) == before
+        assert await rig.read(LogQuery("shop", tail=8)) == before[-8:]
+        assert await rig.texts(grep="^(7|297)$") == [b"7", b"297"]
+        assert await rig.texts(grep="99$", tail=2) == [b"199", b"299"]
+    data = await asyncio.to_thread(lambda: next(rig.folder.glob("logs/*.zst")).read_bytes())
+    assert blocks.zstd.decompress(data) == b"\n".join([*texts, b"end\n"])
+
+
+async def test_a_log_beyond_the_limits_keeps_its_end(
+    rig: Talking, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A query that covers the gap reports it."""
+    for name, value in {"BLOCK_LINES_MAX": 3, "END_LINES_MAX": 2, "SIZE_FRACTION_MAX": 0}.items():
+        monkeypatch.setattr(archiver, name, value)
+    async with rig.daemon():
+        await rig.deploy(1, *(b"%d" % number for number in range(10)))
+        await rig.deploy(2)
+        lines = await rig.read(LogQuery("shop"))
+        assert [line.line for line in lines] == [b"0", b"1", b"2", b"8", b"9"]
+        (notice,) = await rig.notices()
+        assert notice.startswith("lines of shop/web.1 before 2023-11-14T22:")
+        assert not await rig.notices(since_unix_s=lines[-1].unix_ns / 1e9)
+
+
+async def test_slow_archiving_does_not_hold_up_restarts(
+    rig: Talking, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The old containers stay until their logs are safe."""
+    may_save, save = asyncio.Event(), archiver.LogArchiver.save
+
+    async def save_later(*args: object, **options: object) -> None:
+        await may_save.wait()
+        await save(*args, **options)
+
+    monkeypatch.setattr(archiver.LogArchiver, "save", save_later)
+    monkeypatch.setattr("dray.node.agent.tasks.task_steps.REMOVAL_WAIT_S", 0.0)
+    async with rig.daemon():
+        await rig.assign(a_task(1), entries=(an_entry(restart=RestartPolicy(delay_s=0.0)),))
+        for attempt in range(1, 5):
+            container_id = (await rig.reached(S.RUNNING, attempt=attempt)).container_id
+            rig.say(container_id, b"%d" % attempt)
+            if attempt < 4:
+                rig.engine.end(container_id, 1)
+        assert len(rig.engine.containers) == 4
+        await rig.assign()
+        may_save.set()
+        await rig.gone()
+        assert not rig.engine.containers
+        assert await rig.texts() == [b"1", b"2", b"3", b"4"]
+
+
+async def test_expired_logs_are_reported(rig: Talking) -> None:
+    """Also by the next daemon; not to a query of a later time, service or project."""
     async with rig.daemon() as agent:
-        await rig.assign(a_task(1))
-        container_id = (await rig.reached(S.RUNNING)).container_id
-        rig.say(container_id, *(b"%d" % number + b" " * 60_000 for number in range(40)))
-        for number in range(LOGS_PER_JOB_MAX + 2):
-            slot = SlotKey("shop", f"backup-run-{number + 1}", 1)
-            await agent.job_logs.save_log(slot, task_id(number), 1, container_id)
-        found = await agent.job_logs.list_logs()
-        assert len(found) == LOGS_PER_JOB_MAX
-        assert all(each.size_bytes <= BYTES_PER_LOG_MAX for each in found)
-        lines = [line async for line in agent.job_logs.read_log(found[0], ContainerLogs())]
-        assert lines[-1].data.startswith(b"39 ")
+        await rig.deploy(1, b"old")
+        await rig.deploy(2, b"new")
+        agent.log_archive.retention = LogRetention(age_max_s=-1.0)
+        await agent.log_archive.prune()
+    async with rig.daemon():
+        assert await rig.texts() == [b"new"]
+        (notice,) = await rig.notices()
+        assert notice.startswith("node n1 no longer has all lines that removed containers of shop/")
+        assert await rig.notices(previous=True, tail=100) == [notice]
+        later = rig.engine.now_unix_s()
+        assert not await rig.notices(since_unix_s=later)
+        assert not await rig.notices(kept_since_unix_s=later)
+        assert not await rig.notices(services=("db",))
 
 
-async def test_outputs_hold_nothing_up(rig: Talking, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A container goes although its output cannot be read; small outputs have a limit, too."""
-    monkeypatch.setattr(job_logs, "TOTAL_LOGS_MAX", 3)
-    async with rig.daemon() as agent:
-        await rig.assign(a_task(1))
-        container_id = (await rig.reached(S.RUNNING)).container_id
-        rig.say(container_id, b"done")
-        for number in range(5):
-            slot = SlotKey(f"branch-{number}", "test", 1)
-            await agent.job_logs.save_log(slot, task_id(number), 1, container_id)
-        assert len(await agent.job_logs.list_logs()) == 3
+async def test_a_log_that_cannot_be_archived_or_read_is_reported(
+    rig: Talking, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The container is removed all the same, and the other logs are read."""
 
-        def broken(*_: object) -> None:
-            raise Unavailable("error from the log driver")
+    def fail(*_: object) -> None:
+        raise Unavailable("error from the log driver")
 
-        monkeypatch.setattr(agent.job_logs, "_runtime", SimpleNamespace(logs=broken))
-        await agent.job_logs.save_log(SlotKey("shop", "test", 1), task_id(9), 1, container_id)
-        assert len(await agent.job_logs.list_logs()) == 3
+    async with rig.daemon():
+        await rig.deploy(1, b"damaged")
+        await rig.deploy(2, b"unreadable")
+        with monkeypatch.context() as patch:
+            patch.setattr(FakeRuntime, "logs", fail)
+            await rig.deploy(3, b"fine")
+        await asyncio.to_thread(lambda: next(rig.folder.glob("logs/*.zst")).write_bytes(b"junk"))
+        for tail in (None, 5):
+            assert await rig.texts(tail=tail) == [b"fine"]
+        lost, damaged = await rig.notices()
+        assert "no longer has all lines" in lost
+        assert damaged.endswith("cannot read an archived log: its file is damaged")
 
 
-@pytest.mark.unmeasured
-@pytest.mark.parametrize("count", [12_000, 20_001])
-async def test_many_lines_of_a_job_are_kept(rig: Talking, count: int) -> None:
-    """More than one message may have; a reader is told when the first ones are missing."""
-    async with rig.daemon() as agent:
-        await rig.assign(a_task(1))
-        container_id = (await rig.reached(S.RUNNING)).container_id
-        rig.say(container_id, *(b"%d" % number for number in range(count)))
-        await agent.job_logs.save_log(SlotKey("shop", "seq-run-1", 1), task_id(9), 1, container_id)
-        (kept,) = await agent.job_logs.list_logs()
-        lines = [line.data async for line in agent.job_logs.read_log(kept, ContainerLogs())]
-        first = b"0" if count <= job_logs.LINES_PER_LOG_MAX else job_logs.TRUNCATION_NOTICE
-        assert lines == [first, *(b"%d" % number for number in range(1, count))]
+async def test_job_output_of_an_earlier_release_is_imported(rig: Talking) -> None:
+    """It was stored uncompressed, in another directory."""
+    line = LogLine(task_id(1), None, 0, 1_700_000_000 * 10**9, LineStream.STDERR, b"done")
+    path = rig.folder / "outputs" / f"shop~backup-run-7~1~1~{task_id(1)}"
+    await asyncio.to_thread(path.parent.mkdir)
+    await asyncio.to_thread(path.write_bytes, to_bytes(LogLines((line,))))
+    async with rig.daemon(), asyncio.timeout(30):
+        while await asyncio.to_thread(path.exists):
+            await asyncio.sleep(0)
+        expected = replace(line, slot=SlotKey("shop", "backup-run-7", 1), attempt=1)
+        assert await rig.read(LogQuery("shop", ("backup",))) == [expected]
 
 
 @pytest.mark.parametrize("follow", [True, False])

@@ -1,0 +1,1 @@
+"""Serves container logs, and archives them when their containers are removed."""

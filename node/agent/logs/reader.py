@@ -1,0 +1,437 @@
+"""Merges the logs of several containers into one stream, in time order and without gaps.
+
+Existing lines come first, merged by time; then, with `follow`, new lines as they arrive. An exited
+container is read to its last line; a new attempt, or another task of the slot, from its first.
+Removed containers are read from the archive.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import heapq
+import math
+from collections import deque
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dray.clock import Clock
+from dray.daemon.log_search import LinePattern
+from dray.errors import DrayError, FailedPrecondition
+from dray.names import ClusterId, TaskId, job_of_run
+from dray.node.agent.logs.archive import LogArchive
+from dray.node.agent.logs.blocks import BLOCK_BYTES, BLOCK_LINES_MAX, join_lines
+from dray.node.agent.logs.reader_counts import LogReaderCounts
+from dray.node.agent.logs.sources import (
+    LogSource,
+    describe_gap,
+    describe_losses,
+    filter_sources,
+    group_by_slot,
+    list_archived_sources,
+    predates_project,
+    query_matches_revision,
+    query_matches_slot,
+)
+from dray.node.agent.tasks.task_table import TaskTable
+from dray.node.runtime.interface import LogChunk, Runtime
+from dray.node.runtime.interface import LogQuery as ContainerLogs
+from dray.views import LogLine, LogNotice, LogQuery
+
+__all__ = ["QUEUE_LINES_MAX", "TAIL_LINES_MAX", "LogReader", "NodeLogs"]
+
+TAIL_LINES_MAX: Final = 100_000  # lines of one container
+CONTAINERS_PER_QUERY_MAX: Final = 1_024  # existing containers of one query
+QUEUE_LINES_MAX: Final = 1_000  # of all containers, waiting for the reader
+RETRY_INTERVAL_S: Final = 0.5
+_NS_PER_S: Final = 1_000_000_000
+
+_TOO_MANY_CONTAINERS_NOTICE: Final = (
+    f"more than {CONTAINERS_PER_QUERY_MAX} containers: this one's logs are not followed"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class NodeLogs:
+    """The parts of a node that log queries use."""
+
+    cluster_id: ClusterId
+    node_name: str
+    tasks: TaskTable
+    runtime: Runtime
+    archive: LogArchive
+    reader_counts: LogReaderCounts
+    clock: Clock
+    is_assigned: Callable[[TaskId], bool]
+    get_revision: Callable[[TaskId], int]
+
+
+class LogReader:
+    """Serves one log query on one node."""
+
+    def __init__(self, query: LogQuery, node: NodeLogs) -> None:
+        """Prepare the query; nothing is read yet."""
+        self._query = query
+        self._node = node
+        self._reader_counts = node.reader_counts
+        self._tasks = node.tasks
+        self._runtime = node.runtime
+        self._pattern: LinePattern | None = None
+        self._searched_ns_by_container: dict[str, int] = {}  # no unread match up to this time
+        self._foreign_task_ids: set[TaskId] = set()  # of an earlier project with this name
+        self._clock = node.clock
+        # By container: the time of the last line read, and how many lines with that time were read
+        # (the parts of a long line have the same time).
+        self._position_by_container: dict[str, tuple[int, int]] = {}
+        self._resume_positions = {
+            (position.task_id, position.attempt): (position.unix_ns, position.lines)
+            for position in query.read_to
+        }
+        self._follow_tasks: dict[str, asyncio.Task[None]] = {}
+        self._reader_holds = contextlib.ExitStack()  # keeps containers until they are followed
+        self._tail_lines = None if query.tail is None else min(query.tail, TAIL_LINES_MAX)
+        since, until = query.since_unix_s, query.until_unix_s
+        self._since_ns = None if since is None else int(since * _NS_PER_S) - 1
+        self._until_ns = None if until is None else int(until * _NS_PER_S)
+
+    async def stream_lines(self) -> AsyncGenerator[LogLine | LogNotice, None]:
+        """Yield lines, and notices about those that are missing.
+
+        Raises:
+            Unavailable: The engine is unreachable, and the query does not follow.
+            InvalidRequest: The pattern is malformed.
+        """
+        if self._query.grep:
+            self._pattern = await asyncio.to_thread(LinePattern, self._query.grep)
+        sources = await self._list_sources()
+        with self._reader_holds:
+            for source in sources:
+                if job_of_run(source.slot.service):
+                    self._reader_holds.enter_context(self._register_reader(source))
+            for notice in await self._describe_missing_lines(sources):
+                yield notice
+            async with contextlib.aclosing(self._merge_existing_lines(sources)) as merged:
+                async for item in merged:
+                    yield item
+            if self._query.follow:
+                async with contextlib.aclosing(self._follow_new_lines()) as followed:
+                    async for item in followed:
+                        yield item
+
+    def _register_reader(self, source: LogSource) -> contextlib.AbstractContextManager[None]:
+        is_run = bool(job_of_run(source.slot.service))
+        return self._reader_counts.track_reader(source.container_id, is_run=is_run)
+
+    async def _list_sources(self) -> list[LogSource]:
+        """Return the containers that the query covers, existing or removed."""
+        existing = await self._list_containers()
+        keys = {source.key for source in existing}
+        # Listed second: a container that is removed meanwhile has been archived.
+        archived = list_archived_sources(self._query, self._node.archive.list_logs())
+        sources = [*existing, *(source for source in archived if source.key not in keys)]
+        return sorted(
+            filter_sources(self._query, sources), key=lambda source: (source.slot, source.attempt)
+        )
+
+    async def _list_containers(self) -> list[LogSource]:
+        """Return the existing containers of the query's slots, also of earlier attempts."""
+        node, query, sources = self._node, self._query, []
+        states = self._tasks.states.values()
+        others = {task.container_id for task in states if not query_matches_slot(query, task.slot)}
+        if not any(query_matches_slot(query, task.slot) for task in states):
+            return []  # the archive does not need the engine
+        for container in await self._runtime.list_containers(node.cluster_id, but=others):
+            identity = container.identity
+            if identity is None or not container.started_unix_s:
+                continue
+            task_id, state = identity.task_id, self._tasks.states.get(identity.task_id)
+            has_ended = container.exit_code is not None
+            ended_unix_s = container.finished_unix_s if has_ended else math.inf
+            if not node.is_assigned(task_id) and predates_project(
+                query, container.started_unix_s, ended_unix_s
+            ):
+                self._foreign_task_ids.add(task_id)
+            elif state is not None and query_matches_slot(query, state.slot):
+                sources.append(
+                    LogSource(
+                        *(container.container_id, task_id, identity.slot, identity.attempt),
+                        *(node.get_revision(task_id), ended_unix_s),
+                    )
+                )
+        return sources[:CONTAINERS_PER_QUERY_MAX]
+
+    async def _describe_missing_lines(self, sources: list[LogSource]) -> list[LogNotice]:
+        """Return notices for lost lines that the query would have covered; none for a tail."""
+        query, node = self._query, self._node
+        notices: list[LogNotice] = []
+        wants_all = query.tail is None or (bool(query.grep) and query.tail > 0)
+        wants_removed = not query.removed_since_unix_s and not query.attempts and query.tail != 0
+        if wants_removed and (wants_all or not sources):
+            losses = node.archive.get_losses()
+            notices += describe_losses(query, losses, node.node_name, has_sources=bool(sources))
+        for newest_first in group_by_slot(sources) if wants_all else ():
+            for source in newest_first:
+                start_ns = max(self._since_ns or 0, self._get_read_position(source)[0])
+                if (end_ns := await self._find_gap_end(source)) > start_ns:
+                    notices.append(describe_gap(source, end_ns))
+                    break
+        return notices
+
+    async def _find_gap_end(self, source: LogSource) -> int:
+        """Return the time before which a container's lines may be missing; 0: none are."""
+        if source.archived is not None:
+            return source.archived.gap_end_unix_ns
+        if await self._runtime.is_log_rotated(source.container_id):
+            async with self._runtime.logs(source.container_id, ContainerLogs()) as chunks:
+                async for chunk in chunks:
+                    return chunk.unix_ns
+        return 0
+
+    # ---- existing lines --------------------------------------------------------------------------
+
+    async def _merge_existing_lines(
+        self, sources: list[LogSource]
+    ) -> AsyncGenerator[LogLine | LogNotice, None]:
+        """Yield the existing lines of all containers, in time order."""
+        if self._query.tail == 0:  # only new lines
+            now = (int(self._clock.unix_s() * _NS_PER_S), 0)
+            for source in sources:
+                position = self._resume_positions.get(source.key, now)
+                self._position_by_container[source.container_id] = position
+            return
+        if self._tail_lines is not None:
+            sources = [
+                source
+                for newest_first in group_by_slot(sources)
+                for source in await self._share_tail(newest_first, self._tail_lines)
+            ][::-1]
+        async with contextlib.AsyncExitStack() as stack:
+            # An archived log is first read when its time has come, which bounds the memory.
+            heads: list[tuple[int, int, LogChunk | None, AsyncIterator[LogChunk]]] = []
+            for number, source in enumerate(sources):
+                unread = contextlib.aclosing(self._read_unread(source, self._tail_lines))
+                start_ns = source.archived.started_unix_ns if source.archived else 0
+                heads.append((start_ns, number, None, await stack.enter_async_context(unread)))
+            heapq.heapify(heads)
+            while heads:
+                _, number, chunk, chunks = heapq.heappop(heads)
+                source = sources[number]
+                if chunk is not None:
+                    self._advance_position(source, chunk)
+                    yield source.to_log_line(chunk)
+                try:
+                    if (chunk := await anext(chunks, None)) is not None:
+                        heapq.heappush(heads, (chunk.unix_ns, number, chunk, chunks))
+                except FailedPrecondition as error:
+                    text = f"lines of {source.name} are missing: {error}"
+                    yield LogNotice(source.task_id, message=text)
+
+    async def _share_tail(self, newest_first: list[LogSource], lines: int) -> list[LogSource]:
+        """Return a slot's containers, and the archived logs that fill up its last lines."""
+        shared = [item for item in newest_first if not item.archived or self._has_position(item)]
+        archived = [source for source in newest_first if source not in shared]
+        times = ContainerLogs(since_unix_ns=self._since_ns, until_unix_ns=self._until_ns)
+        for source in shared if archived else ():
+            with contextlib.suppress(FailedPrecondition):  # reported when it is read
+                if source.archived is None and lines > 0:
+                    lines -= len(await self._list_last_times(source, times, lines))
+        for source in archived:
+            if lines <= 0:
+                break
+            assert source.archived is not None
+            tail = None
+            with contextlib.suppress(FailedPrecondition):  # reported when it is read
+                archive = self._node.archive
+                tail = await archive.find_tail(source.archived, times, self._pattern, lines)
+                lines -= tail.count
+            shared.append(replace(source, tail=tail))
+        return shared
+
+    async def _list_last_times(
+        self, source: LogSource, times: ContainerLogs, lines: int
+    ) -> deque[int]:
+        """Return the times of the last selected lines of an existing container."""
+        query = times if self._pattern else replace(times, tail_lines=lines)
+        last: deque[int] = deque(maxlen=lines)
+        async with self._open_log(source, query) as chunks:
+            async for chunk in chunks:
+                last.append(chunk.unix_ns)
+        return last
+
+    async def _read_unread(
+        self, source: LogSource, tail: int | None = None, *, follow: bool = False
+    ) -> AsyncGenerator[LogChunk, None]:
+        """Yield a container's lines after those read before, on this or an earlier stream."""
+        at_ns, lines = self._get_read_position(source)
+        query = ContainerLogs(
+            follow=follow,
+            # Lines with the last one's time are resent, and those that were read are dropped below.
+            since_unix_ns=(at_ns - 1 if lines else at_ns) if at_ns else self._since_ns,
+            until_unix_ns=self._until_ns,
+            tail_lines=None if at_ns else tail,
+        )
+        searched_ns = self._searched_ns_by_container.get(source.container_id, 0)
+        if follow and searched_ns > at_ns:
+            query = replace(query, since_unix_ns=searched_ns)
+        archive = self._node.archive
+        log = archive.get_log(*source.key)
+        if source.archived is None and log is not None and not log.gap_end_unix_ns:
+            source = replace(source, archived=log)  # it may be removed since it was listed
+            if query.tail_lines:
+                last = await archive.find_tail(log, query, self._pattern, query.tail_lines)
+                source = replace(source, tail=last)
+        if self._pattern and query.tail_lines and source.archived is None:
+            # The engine's tail would count all lines. Times take less memory than the matches.
+            lines_max, query = query.tail_lines, replace(query, tail_lines=None)
+            if not (times := await self._list_last_times(source, query, lines_max)):
+                return
+            query = replace(query, since_unix_ns=times[0] - 1)
+        async with self._open_log(source, query) as chunks:
+            async for chunk in chunks:
+                if lines and chunk.unix_ns == at_ns:
+                    lines -= 1
+                else:
+                    yield chunk
+
+    def _open_log(
+        self, source: LogSource, query: ContainerLogs
+    ) -> contextlib.AbstractAsyncContextManager[AsyncIterator[LogChunk]]:
+        if source.archived is not None:
+            archive = self._node.archive
+            return contextlib.aclosing(
+                archive.read(source.archived, query, self._pattern, source.tail)
+            )
+        if self._pattern is not None:
+            return contextlib.aclosing(self._search_container(source, query, self._pattern))
+        return self._runtime.logs(source.container_id, query)
+
+    async def _search_container(
+        self, source: LogSource, query: ContainerLogs, pattern: LinePattern
+    ) -> AsyncGenerator[LogChunk, None]:
+        """Yield the matching lines of an existing container."""
+        async with self._runtime.logs(source.container_id, query) as chunks:
+            while batch := await _read_batch(chunks, 1 if query.follow else BLOCK_LINES_MAX):
+                text = join_lines(batch)
+                for index in await self._node.archive.read_in_thread(pattern.find_lines, text):
+                    yield replace(batch[index], partial=False)  # its next part may not match
+                self._searched_ns_by_container[source.container_id] = batch[-1].unix_ns - 1
+                self._reader_counts.record_line_read(source.container_id)
+
+    def _has_position(self, source: LogSource) -> bool:
+        return source.key in self._resume_positions
+
+    def _get_read_position(self, source: LogSource) -> tuple[int, int]:
+        """Return the time of the last line read, and how many lines with that time were read."""
+        earlier = self._resume_positions.get(source.key, (0, 0))
+        return self._position_by_container.setdefault(source.container_id, earlier)
+
+    def _advance_position(self, source: LogSource, chunk: LogChunk) -> None:
+        """Record how far a container was read."""
+        self._reader_counts.record_line_read(source.container_id)
+        at_ns, count = self._position_by_container.get(source.container_id, (0, 0))
+        if chunk.unix_ns > at_ns:
+            self._position_by_container[source.container_id] = (chunk.unix_ns, 1)
+        elif chunk.unix_ns == at_ns:
+            self._position_by_container[source.container_id] = (at_ns, count + 1)
+
+    # ---- new lines -------------------------------------------------------------------------------
+
+    async def _follow_new_lines(self) -> AsyncGenerator[LogLine | LogNotice, None]:
+        """Yield new lines as they arrive, until cancelled."""
+        queue: asyncio.Queue[LogLine | LogNotice] = asyncio.Queue(QUEUE_LINES_MAX)
+        watching = asyncio.create_task(self._run_followers(queue), name="followed containers")
+        try:
+            while True:
+                yield await _get_item_or_raise(queue, watching)
+        finally:
+            watching.cancel()
+            await asyncio.wait({watching})
+
+    async def _run_followers(self, queue: asyncio.Queue[LogLine | LogNotice]) -> None:
+        """Follow all containers until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            await self._spawn_followers(group, queue)
+
+    async def _spawn_followers(
+        self, group: asyncio.TaskGroup, queue: asyncio.Queue[LogLine | LogNotice]
+    ) -> None:
+        """Follow every container of the query from its start."""
+        number = -1
+        while True:
+            number = await self._tasks.changed.wait(number)
+            for state in tuple(self._tasks.states.values()):
+                container_id, revision = state.container_id, self._node.get_revision(state.task_id)
+                if (
+                    not container_id
+                    or not state.started_unix_s
+                    or container_id in self._follow_tasks
+                    or state.task_id in self._foreign_task_ids
+                    or not query_matches_slot(self._query, state.slot)
+                    or not query_matches_revision(self._query, state.slot, revision)
+                ):
+                    continue
+                if len(self._follow_tasks) >= CONTAINERS_PER_QUERY_MAX:
+                    await queue.put(LogNotice(state.task_id, message=_TOO_MANY_CONTAINERS_NOTICE))
+                    return
+                source = LogSource(container_id, state.task_id, state.slot, state.attempt)
+                self._follow_tasks[container_id] = group.create_task(
+                    self._follow_container(source, queue), name=f"follow {container_id}"
+                )
+                await asyncio.sleep(0)  # the reader is counted now, so the container stays
+            self._reader_holds.close()
+
+    async def _follow_container(
+        self, source: LogSource, queue: asyncio.Queue[LogLine | LogNotice]
+    ) -> None:
+        """Put a container's new lines into the queue until it ends."""
+        with self._register_reader(source):
+            while True:
+                try:
+                    await self._enqueue_unread_lines(source, queue)
+                    return
+                except DrayError as error:
+                    if not error.retryable:
+                        await queue.put(LogNotice(source.task_id, message=str(error)))
+                        return
+                    await self._clock.sleep(
+                        RETRY_INTERVAL_S
+                    )  # containers and logs outlive the engine
+
+    async def _enqueue_unread_lines(
+        self, source: LogSource, queue: asyncio.Queue[LogLine | LogNotice]
+    ) -> None:
+        """Put the unread lines into the queue, each once."""
+        async with contextlib.aclosing(self._read_unread(source, follow=True)) as chunks:
+            async for chunk in chunks:
+                await queue.put(source.to_log_line(chunk))
+                self._advance_position(source, chunk)
+
+
+async def _read_batch(chunks: AsyncIterator[LogChunk], lines_max: int) -> list[LogChunk]:
+    """Return the next lines, at most a block; none at the end."""
+    batch, size_bytes = [], 0
+    async for chunk in chunks:
+        batch.append(chunk)
+        size_bytes += len(chunk.data)
+        if len(batch) >= lines_max or size_bytes >= BLOCK_BYTES:
+            break
+    return batch
+
+
+async def _get_item_or_raise(
+    queue: asyncio.Queue[LogLine | LogNotice], producer: asyncio.Task[None]
+) -> LogLine | LogNotice:
+    """Return the next item of a queue; raise the exception that ended the task filling it."""
+    if not queue.empty():
+        return queue.get_nowait()
+    getting = asyncio.create_task(queue.get())
+    try:
+        await asyncio.wait({getting, producer}, return_when=asyncio.FIRST_COMPLETED)
+        if not getting.done():
+            producer.result()
+        return await getting
+    finally:
+        if not getting.done():
+            getting.cancel()
+            await asyncio.wait({getting})
