@@ -11,6 +11,7 @@ from dray.names import dns_label
 __all__ = [
     "DOCKER_HUB",
     "IMAGES_PER_QUERY_MAX",
+    "PROJECT_IMAGE_HOST",
     "abbreviate_digests",
     "full_name",
     "is_digest",
@@ -27,6 +28,7 @@ __all__ = [
 
 DOCKER_HUB: Final = "docker.io"  # the registry of references that name none
 IMAGES_PER_QUERY_MAX: Final = 100  # images in one `ImageQuery`
+PROJECT_IMAGE_HOST: Final = "dray.invalid"  # in the names of tenants' images on nodes
 _LEGACY_HUB_HOST: Final = "index.docker.io"
 _DIGEST_PATTERN: Final = re.compile(r"sha256:[0-9a-f]{64}")
 _DIGEST_ABBREVIATION_PATTERN: Final = re.compile(r"(sha256:[0-9a-f]{12})[0-9a-f]{52}")
@@ -126,7 +128,7 @@ def project_image_name(project: str, reference: str) -> str:
     """
     tag = sha256(f"{project} {full_name(reference)}".encode()).hexdigest()[:32]
     name = dns_label(repository_of(reference).rpartition("/")[2]) or "image"
-    return f"dray.invalid/{dns_label(project)}/{name}:{tag}"
+    return f"{PROJECT_IMAGE_HOST}/{dns_label(project)}/{name}:{tag}"
 
 
 def reference_for_copied_image(reference: str) -> str:

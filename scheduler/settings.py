@@ -156,6 +156,13 @@ class SchedulerSettings(DaemonSettings):
         description="Address on which to receive the push webhooks of syncs, over plain HTTP. "
         "Without it, syncs only poll.",
     )
+    image_cleanup_percent: int = Field(
+        80,
+        ge=0,
+        le=100,
+        description="Use of a node's Docker disk above which unused images are removed, if their "
+        "registry still has them; the same for all schedulers. 100 turns this off.",
+    )
     prometheus_hosts: str = Field(
         "",
         max_length=4_096,

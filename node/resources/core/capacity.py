@@ -152,7 +152,7 @@ def find_disk_faults(disks: tuple[DiskReading, ...]) -> dict[FaultKind, str]:
             faults.setdefault(
                 FaultKind.DISK_FULL,
                 f"only {disk.free_bytes // _MIB} MiB are free at {disk.path}: remove unused "
-                "images (`docker image prune --all`), or use a larger disk",
+                "images (`dray system prune --all`), or use a larger disk",
             )
         if disk.inodes_total and disk.inodes_free < disk.inodes_total * INODES_FREE_MIN_FRACTION:
             faults.setdefault(

@@ -61,7 +61,7 @@ def test_disks_that_run_short_are_faults_with_the_next_step() -> None:
     assert find_disk_faults((DISK, DiskReading("/x", 0, 0))) == {}
     full = find_disk_faults((DiskReading("/d", 100 * GIB, GIB, 100, 2),))
     assert full.keys() == {FaultKind.DISK_FULL, FaultKind.INODES_LOW}
-    assert "docker image prune --all" in full[FaultKind.DISK_FULL]
+    assert "dray system prune --all" in full[FaultKind.DISK_FULL]
     small = DiskReading("/d", 10 * GIB, GIB)
     assert find_disk_faults((small,)) == {}
 
