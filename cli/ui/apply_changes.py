@@ -14,6 +14,7 @@ from dray.cli.storage.pruning import execute_prune_plans, fetch_needed_images
 from dray.cli.ui.core.changes import (
     ClusterChange,
     Confirmation,
+    PromoteService,
     RemoveImages,
     RemoveServices,
     RemoveVolumes,
@@ -24,6 +25,7 @@ from dray.cli.ui.core.changes import (
     SetAvailability,
     StartServices,
     availability_confirmation,
+    promote_confirmation,
     remove_images_confirmation,
     remove_services_confirmation,
     remove_volumes_confirmation,
@@ -86,6 +88,10 @@ async def preview_change(
                 if record.revision == revision
             )
             return revert_confirmation(change, reply.service, is_proven=is_proven)
+        case PromoteService(service, revision):
+            write = replace(_DRY_RUN, if_revision=revision)
+            await client.promote_service(service.project, service.service, write)
+            return promote_confirmation(change)
         case SetAvailability(nodes, wanted):
             actions: list[PlannedAction] = []
             staying: list[str] = []
@@ -134,6 +140,9 @@ async def apply_change(change: ClusterChange, client: Client) -> None:
                 await client.restart_services(project, names)
         case RevertService(service, revision):
             await client.revert_service(service.project, service.service, revision)
+        case PromoteService(service, revision):
+            write = Write(if_revision=revision)
+            await client.promote_service(service.project, service.service, write)
         case SetAvailability(nodes, wanted):
             for node in nodes:
                 await client.update_node(node, availability=wanted)

@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from dray.model import Event, ProjectSpec, ServiceKey
     from dray.views import UsageHistory
 
-__all__ = ["PageDataSources", "fetch_explanation", "load_page"]
+__all__ = ["PageDataSources", "fetch_explanation", "load_graphs", "load_page", "load_table"]
 
 EVENTS_MAX: Final = 2_000  # the newest
 JOBS_REFRESH_INTERVAL_S: Final = 3.0
@@ -94,7 +94,7 @@ async def load_page(page: Page, sources: PageDataSources, changed: Callable[[], 
             page.append_lines(TextLine(line) for line in ExplainView(reply).lines())
     elif isinstance(page, GraphPage):
         await _reload_periodically(
-            lambda: _load_graphs(page, sources), page, changed, GRAPHS_REFRESH_INTERVAL_S
+            lambda: load_graphs(page, sources), page, changed, GRAPHS_REFRESH_INTERVAL_S
         )
     elif isinstance(page, ListPage):
         if location.kind is PageKind.EVENTS:
@@ -104,7 +104,7 @@ async def load_page(page: Page, sources: PageDataSources, changed: Callable[[], 
             await _reload_periodically(lambda: load(page, sources), page, changed, interval_s)
         elif location.kind is PageKind.VOLUMES:
             await _follow_volumes(page, client, changed)
-        elif (table := await _load_table(location, sources)) is not None:
+        elif (table := await load_table(location, sources)) is not None:
             page.set_table(table, keys=[row[0] for row in table.rows])
     changed()
 
@@ -121,7 +121,7 @@ async def fetch_explanation(service: ServiceKey, client: Client) -> tuple[str, .
     )
 
 
-async def _load_table(location: PageLocation, sources: PageDataSources) -> Table | None:
+async def load_table(location: PageLocation, sources: PageDataSources) -> Table | None:
     """Return the table of a page that is as a command would print it; None: it is none."""
     project, service, client = location.project, location.service, sources.client
     match location.kind:
@@ -228,7 +228,7 @@ async def _follow_volumes(page: ListPage, client: Client, changed: Callable[[], 
     await _reload_periodically(load, page, changed, STORAGE_REFRESH_INTERVAL_S)
 
 
-async def _load_graphs(page: GraphPage, sources: PageDataSources) -> str:
+async def load_graphs(page: GraphPage, sources: PageDataSources) -> str:
     """Ask nodes for the last hour: the one that the page is about, or those that may have run it.
 
     Those that run it now come first; of a large cluster not all of the others are asked.

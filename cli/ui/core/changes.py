@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 __all__ = [
     "ClusterChange",
     "Confirmation",
+    "PromoteService",
     "RemoveImages",
     "RemoveServices",
     "RemoveVolumes",
@@ -35,6 +36,7 @@ __all__ = [
     "StartServices",
     "availability_confirmation",
     "describe_planned_actions",
+    "promote_confirmation",
     "remove_images_confirmation",
     "remove_services_confirmation",
     "remove_volumes_confirmation",
@@ -68,6 +70,14 @@ class RestartServices:
 @dataclass(frozen=True, slots=True)
 class RevertService:
     """Give a service the content of an older revision."""
+
+    service: ServiceKey
+    revision: int
+
+
+@dataclass(frozen=True, slots=True)
+class PromoteService:
+    """Promote the canary or blue-green update to a revision, if that is still the newest."""
 
     service: ServiceKey
     revision: int
@@ -135,6 +145,7 @@ ClusterChange: TypeAlias = (
     ScaleServices
     | RestartServices
     | RevertService
+    | PromoteService
     | SetAvailability
     | StartServices
     | RunJob
@@ -238,6 +249,17 @@ def revert_confirmation(
     elif not is_proven:
         lines.insert(0, f"Warning: revision {change.revision} failed or never served.")
     return Confirmation(change, title, tuple(lines), f"{name} has the content of {change.revision}")
+
+
+def promote_confirmation(change: PromoteService) -> Confirmation:
+    """Return the confirmation for promoting a canary or blue-green update."""
+    name = f"{change.service.project}/{change.service.service}"
+    return Confirmation(
+        change,
+        f"Promote revision {change.revision} of {name}",
+        ("The remaining steps are skipped, and the new revision gets all traffic.",),
+        f"{name} switches to revision {change.revision}",
+    )
 
 
 def start_confirmation(change: StartServices) -> Confirmation:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from dray.cli.ui.core.locations import PageLocation
     from dray.views import UsageHistory, UsageSeries
 
-__all__ = ["GraphPage", "draw_bar_chart", "graph_lines", "total_usage"]
+__all__ = ["HISTORY_MINUTES", "METRICS", "GraphPage", "draw_bar_chart", "graph_lines", "total_usage"]
 
 HISTORY_MINUTES: Final = 60
 _BAR_CHARACTERS: Final = " ▁▂▃▄▅▆▇█"
@@ -28,7 +28,7 @@ class GraphedMetric(NamedTuple):
     format_value: Callable[[int], str]
 
 
-_METRICS: Final = (
+METRICS: Final = (
     GraphedMetric("CPU", lambda used: used.cpu_millis, lambda value: f"{value / 10:.1f} %"),
     GraphedMetric("memory", lambda used: used.memory_bytes, format_size),
     GraphedMetric(
@@ -81,7 +81,7 @@ def _sum_series(series: Iterable[UsageSeries]) -> UsageSeries:
 
     all_series = list(series)
     columns = []
-    for measure in _METRICS:
+    for measure in METRICS:
         newest_first = (reversed(measure.select_values(usage)) for usage in all_series)
         sums = [sum(values) for values in zip_longest(*newest_first, fillvalue=0)]
         columns.append(tuple(reversed(sums)))
@@ -103,7 +103,7 @@ def graph_lines(used: UsageSeries, width: int, height: int) -> list[Line]:
     """Draw the graphs within `width` and `height`; short terminals get fewer of them."""
     if not used.cpu_millis:
         return [Line(), Line((Span("  there is no data for this hour", Tone.DIM),))]
-    measures = _METRICS[: max(1, (height - 1) // 2)]
+    measures = METRICS[: max(1, (height - 1) // 2)]
     graph_height, rest = divmod(
         max(height - 1, 0), len(measures)
     )  # lines of a graph with its title
