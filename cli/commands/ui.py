@@ -34,7 +34,7 @@ FIRST_SNAPSHOT_TIMEOUT_S: Final = 0.5  # for the cluster's initial state
 REDRAW_INTERVAL_S: Final = 0.05
 START_PAGE_NAMES: Final = (
     *("projects", "services", "tasks", "nodes", "events", "jobs", "use"),
-    *("images", "volumes", "routes", "secrets"),
+    *("images", "volumes", "routes", "secrets", "problems"),
 )
 
 

@@ -31,7 +31,12 @@ from dray.cli.ui.core.frame import render_frame
 from dray.cli.ui.core.spans import TONE_STYLES, Line
 from dray.cli.ui.core.state import Explanation
 from dray.cli.ui.core.usage import SAMPLE_INTERVAL_S
-from dray.cli.ui.sources import PageDataSources, fetch_explanation, load_page
+from dray.cli.ui.sources import (
+    PROBLEMS_REFRESH_INTERVAL_S,
+    PageDataSources,
+    fetch_explanation,
+    load_page,
+)
 from dray.clock import Clock, SystemClock
 from dray.errors import DrayError
 from dray.views import ExecStart
@@ -229,6 +234,16 @@ class ClusterApp(App[None]):
         self.set_interval(REFRESH_INTERVAL_S, self.refresh_from_cluster)
         self.set_interval(SAMPLE_INTERVAL_S, self._session.record_usage_sample)
         self.refresh_from_cluster()
+        self._run_in_background(self._count_problems(), group="problems")
+
+    async def _count_problems(self) -> None:
+        """Keep the header's number of problems up to date."""
+        session = self._session
+        while True:
+            with suppress(DrayError):  # the footer reports an outage, the problems page the rest
+                reply = await self._client.list_problems(session.project)
+                session.problem_count = len(reply.problems)
+            await asyncio.sleep(PROBLEMS_REFRESH_INTERVAL_S)
 
     def refresh_from_cluster(self) -> None:
         """Redraw with the latest cluster state; ages change even without updates."""

@@ -48,9 +48,17 @@ if TYPE_CHECKING:
     from dray.model import Event, ProjectSpec, ServiceKey
     from dray.views import UsageHistory
 
-__all__ = ["PageDataSources", "fetch_explanation", "load_graphs", "load_page", "load_table"]
+__all__ = [
+    "PROBLEMS_REFRESH_INTERVAL_S",
+    "PageDataSources",
+    "fetch_explanation",
+    "load_graphs",
+    "load_page",
+    "load_table",
+]
 
 EVENTS_MAX: Final = 2_000  # the newest
+PROBLEMS_REFRESH_INTERVAL_S: Final = 3.0
 JOBS_REFRESH_INTERVAL_S: Final = 3.0
 ROUTES_REFRESH_INTERVAL_S: Final = 5.0
 STORAGE_REFRESH_INTERVAL_S: Final = 15.0  # each refresh queries every node
@@ -182,6 +190,16 @@ async def _reload_periodically(
         await asyncio.sleep(interval_s)
 
 
+async def _load_problems(page: ListPage, sources: PageDataSources) -> str:
+    reply = await sources.client.list_problems(page.location.project)
+    if not reply.header.is_observed:
+        raise Unavailable("the problems are unknown: there is no leader", hint="see `dray status`")
+    page.set_entries(
+        [ListRow(f"{item.kind} {item.subject}", item.subject, item) for item in reply.problems]
+    )
+    return ""
+
+
 async def _load_jobs(page: ListPage, sources: PageDataSources) -> str:
     jobs = (await sources.client.list_jobs(page.location.project)).jobs
     names = [f"{job.project}/{job.service}" for job in jobs]
@@ -295,6 +313,7 @@ async def _load_secrets(page: ListPage, sources: PageDataSources) -> str:
 
 
 _LOADER_AND_INTERVAL_BY_PAGE: Final = {
+    PageKind.PROBLEMS: (_load_problems, PROBLEMS_REFRESH_INTERVAL_S),
     PageKind.JOBS: (_load_jobs, JOBS_REFRESH_INTERVAL_S),
     PageKind.IMAGES: (_load_images, STORAGE_REFRESH_INTERVAL_S),
     PageKind.ROUTES: (_load_routes, ROUTES_REFRESH_INTERVAL_S),
@@ -321,7 +340,8 @@ async def _follow_logs(page: TextPage, client: Client, changed: Callable[[], Non
         location.slots,
         tail=None if page.log_start_text else INITIAL_LOG_LINES,
         since_unix_s=_parse_since(page.log_start_text),
-        follow=True,
+        follow=not location.is_previous,
+        previous=location.is_previous,
     )
     decoder = LogLineDecoder()
     page.is_loading = False  # nothing may ever be written

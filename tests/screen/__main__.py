@@ -26,6 +26,7 @@ PICTURES: Final = {
     "history": "down enter down down down h",
     "revert": "down enter down down down h down V",
     "secrets": "down colon s e c r e t s enter",
+    "problems": "b",
     "nodes": "4",
     "events": "5",
     "jobs": "6",

@@ -46,6 +46,9 @@ from dray.views import (
     Job,
     ListJobsResponse,
     ListNodesResponse,
+    ListProblemsResponse,
+    ListProtectedVolumesResponse,
+    ListReplicatedVolumesResponse,
     ListRevisionsResponse,
     ListServicesResponse,
     ListTasksResponse,
@@ -55,7 +58,9 @@ from dray.views import (
     ObjectChange,
     PlannedAction,
     PlannedActionKind,
+    Problem,
     Project,
+    PromoteServiceResponse,
     RemoveProjectResponse,
     ResponseHeader,
     RestartServicesResponse,
@@ -236,10 +241,27 @@ class FakeClient:
     def events(self) -> list[Event]:
         """Return what happened to the shop."""
         kind, warning = EventKind.TASK, EventLevel.WARNING
+        message = f"shop/web.3 is unhealthy: {UNHEALTHY}"
         return [
             Event(1, NOW_S - 3_700, EventKind.SERVICE, EventLevel.INFO, "shop/web", "revision 3"),
-            Event(2, NOW_S - 190, kind, warning, "shop/web.3", "is unhealthy", "unhealthy"),
+            Event(2, NOW_S - 190, kind, warning, "shop/web.3", message, "unhealthy"),
         ]
+
+    async def list_problems(
+        self, project: str = "", *, with_ended: bool = False
+    ) -> ListProblemsResponse:
+        """Return that a replica is missing."""
+        message, step = f"2 of 3 replicas are ready: {UNHEALTHY}", "dray explain shop/web"
+        problem = Problem("replicas", "shop/web", "shop", "web", "", message, step, NOW_S - 190)
+        return ListProblemsResponse(HEADER, (problem,))
+
+    async def list_protected_volumes(self, project: str) -> ListProtectedVolumesResponse:
+        """Return none."""
+        return ListProtectedVolumesResponse(HEADER)
+
+    async def list_replicated_volumes(self, project: str) -> ListReplicatedVolumesResponse:
+        """Return none."""
+        return ListReplicatedVolumesResponse(HEADER)
 
     def _of(self, project: str, service: str) -> Service:
         found = (each.service for each in self.objects)
@@ -414,6 +436,13 @@ class FakeClient:
         change = ServiceChange(service, ChangeKind.REPLACED, 4, 3, (back,))
         return RevertServiceResponse(HEADER, change)
 
+    async def promote_service(
+        self, project: str, service: str, write: Any
+    ) -> PromoteServiceResponse:
+        """Record the revision that was meant."""
+        self._note(write, "promote", project, service, write.if_revision)
+        return PromoteServiceResponse(HEADER)
+
     async def get_node(self, node: str) -> GetNodeResponse:
         """Return a node."""
         nodes = (each.node for each in self.objects)
@@ -430,8 +459,14 @@ class FakeClient:
 
     async def stream_logs(self, query: LogQuery) -> AsyncIterator[StreamLogsResponse]:
         """Write a few lines of each slot, then nothing more."""
-        yield StreamLogsResponse(HEADER, tuple(self.lines(query)))
-        await asyncio.Event().wait()
+        lines = self.lines(query)
+        if query.previous:
+            lines = [replace(lines[0], line=b"panic: out of connections")]
+        yield StreamLogsResponse(
+            HEADER, tuple(it for it in lines if query.grep.encode() in it.line)
+        )
+        if query.follow:
+            await asyncio.Event().wait()
 
     def lines(self, query: LogQuery) -> list[LogLine]:
         """Return what the tasks have written."""

@@ -33,6 +33,7 @@ _PAGES_ABOUT_A_SERVICE: Final = _SERVICE_PAGES | {
     PageKind.LOGS,
     PageKind.HISTORY,
     PageKind.DIFF,
+    PageKind.PROBLEMS,
 }
 _OBJECT_PAGES: Final = _SERVICE_PAGES | {PageKind.PROJECTS, PageKind.NODES, PageKind.EVENTS}
 _PAGES_WITH_EXPLAIN: Final = _PAGES_ABOUT_A_SERVICE - {PageKind.EXPLAIN}
@@ -51,6 +52,7 @@ _PAGES_WITH_OPEN: Final = _OBJECT_PAGES | {
     PageKind.IMAGES,
     PageKind.VOLUMES,
     PageKind.ROUTES,
+    PageKind.PROBLEMS,
 }
 SCROLL_TO_END_ROWS: Final = 1_000_000_000  # rows
 PAGE_ALIASES: Final = {
@@ -158,6 +160,13 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "logs",
         ),
         Command(
+            "previous-logs",
+            "p",
+            "read the logs of their previous containers",
+            navigation.show_previous_logs,
+            _PAGES_WITH_LOGS | _LOG_PAGES,
+        ),
+        Command(
             "shell",
             "s",
             "open a shell in the container",
@@ -227,6 +236,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             )
             for number, (kind, text) in enumerate(TABS.items(), start=1)
         ),
+        Command("problems", "b", "show the problems: what is broken", navigation.show_problems),
         Command(
             "next-page",
             "tab ]",
@@ -528,7 +538,7 @@ def help_lines() -> list[TextLine]:
         )
         for command in commands:
             keys = " ".join(key_display_name(key) for key in command.keys.split()[:2])
-            texts.append(TextLine(f"  {keys:<14} {command.name:<12} {command.description}"))
+            texts.append(TextLine(f"  {keys:<13} {command.name:<13} {command.description}"))
     texts += [
         TextLine(""),
         TextLine("Click to select, twice to open, on a heading to sort;"),

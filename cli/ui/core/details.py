@@ -16,6 +16,7 @@ from dray.cli.ui.core.locations import PageKind
 from dray.cli.ui.core.spans import Line, Span, Tone, wrap_words
 from dray.cli.ui.core.usage import sparkline
 from dray.cli.views.jobs import job_lines, job_to_json
+from dray.cli.views.problems import problem_to_json
 from dray.cli.views.text import (
     enum_name,
     format_age,
@@ -26,7 +27,7 @@ from dray.cli.views.text import (
     pluralize,
     task_state_label,
 )
-from dray.views import Job, Node, Project, Service, SlotState, Task
+from dray.views import Job, Node, Problem, Project, Service, SlotState, Task
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -48,7 +49,7 @@ def details_title(entry: ListRow, kind: PageKind) -> str:
         case PageKind.TASKS | PageKind.USE:
             slot = entry.value.slot
             return f"{slot.project}/{slot.service}.{slot.slot}"
-        case PageKind.EVENTS:
+        case PageKind.EVENTS | PageKind.PROBLEMS:
             return str(entry.value.subject)
         case _:
             return entry.key if "/" in entry.key else entry.name
@@ -89,6 +90,8 @@ def detail_lines(
             texts = _describe_node(value, now_s)
         case PageKind.EVENTS:
             texts = _describe_event(value)
+        case PageKind.PROBLEMS:
+            texts = _describe_problem(value)
         case PageKind.IMAGES:
             texts = _describe_image(value, now_s)
         case PageKind.VOLUMES:
@@ -225,6 +228,15 @@ def _describe_event(event: Event) -> _StyledLines:
     ]
 
 
+def _describe_problem(problem: Problem) -> _StyledLines:
+    silenced = ", silenced" if problem.is_silenced else ""
+    return [
+        (problem.message, Tone.PLAIN),
+        (f"next: {problem.next_step}" if problem.next_step else "", Tone.STRONG),
+        (f"{problem.kind} since {format_timestamp(problem.since_unix_s)}{silenced}", Tone.DIM),
+    ]
+
+
 def _describe_image(placed: ClusterImage, now_s: float) -> _StyledLines:
     image = placed.image
     users = [
@@ -281,6 +293,8 @@ def copyable_values(entry: ListRow) -> list[tuple[str, str]]:
             }
         case NodeVolume() as volume:
             fields = _first_row(VolumesView([volume], 0.0).to_json())
+        case Problem() as problem:
+            fields = problem_to_json(problem)
         case event:
             fields = {"subject": event.subject, "message": event.message}
             fields["time"] = format_timestamp(event.unix_s)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from itertools import zip_longest
 from typing import Final
 
 from dray.cli.ui.core.commands import COMMANDS, find_commands, is_available_on, key_display_name
@@ -37,6 +38,7 @@ TERMINAL_HEIGHT_FOR_DETAILS_MIN: Final = 14  # lines; a shorter terminal shows n
 COLUMN_GAP: Final = "  "
 TERMINAL_WIDTH_FOR_WIDE_TABS_MIN: Final = 108  # from this width, the tab bar is spaced out
 LAST_COLUMN_WIDTH_MIN: Final = 24  # the least useful width of the last column
+WRAPPED_LINES_MAX: Final = 4  # of one row; the details pane has the rest
 NODE_LIST_HEIGHT_DIVISOR: Final = 3  # nodes get 1/N of the usage page's lines
 
 _ROW_NOUN_BY_PAGE: Final = {
@@ -121,6 +123,9 @@ def _healthy_nodes_span(session: Session) -> Span:
 def _breadcrumbs(session: Session, width: int) -> Line:
     """Return the breadcrumb line, with the page's filter and counts on the right."""
     right = _filter_and_count_spans(session)
+    if session.problem_count and session.page.location.kind is not PageKind.PROBLEMS:
+        problems = Span(pluralize(session.problem_count, "problem"), Tone.BAD, "problems")
+        right += [Span(COLUMN_GAP), problems]
     if width < TERMINAL_WIDTH_FOR_WIDE_TABS_MIN:
         right += [Span(COLUMN_GAP), _healthy_nodes_span(session)]
     available = width - 2 - sum(display_width(span.text) for span in right)
@@ -148,6 +153,8 @@ def _breadcrumb_text(location: PageLocation) -> str:
             return f"values of {location.object_key}"
         case PageKind.DIFF:
             return f"changes of revision {location.revision}"
+        case PageKind.LOGS if location.is_previous:
+            return f"previous logs of {location.subject}"
         case kind if location.subject and kind in _PAGES_WITH_SUBJECT:
             return f"{kind.value} of {location.subject}"
         case _:
@@ -169,6 +176,7 @@ def _filter_and_count_spans(session: Session) -> list[Span]:
     elif page.location.kind is PageKind.LOGS:
         assert isinstance(page, TextPage)
         state = "following" if page.is_following else "paused; End follows"
+        state = "ended" if page.location.is_previous else state
         since = f"since {page.log_start_text}, " if page.log_start_text else ""
         spans.append(Span(f"{since}{pluralize(len(page.lines), 'line')}, {state}", Tone.DIM))
     return [part for span in spans for part in (Span(COLUMN_GAP), span)][1:]
@@ -373,6 +381,8 @@ def _text_page_lines(page: TextPage, width: int, height: int) -> list[Line]:
     rows = page.wrapped_rows(width - 2)
     if not rows:
         empty = "no line contains these words" if page.filter_text else "there is no output yet"
+        if page.location.is_previous and not page.filter_text:
+            empty = "there is no output of a previous container"
         return [Line(), single_span_line(f"   {empty}", width, Tone.DIM)]
     lines = []
     before = rows[page.first_visible_row - 1][0] if page.first_visible_row else -1
@@ -484,32 +494,53 @@ def _list_page_lines(page: ListPage, width: int, height: int, now_s: float) -> l
             else _empty_list_message(page.location)
         )
         return [Line(), single_span_line(f"   {text}", width, Tone.DIM)]
-    last = max(0, len(page.entries) - page.height)
+    last = len(page.entries) if page.columns[-1].is_wrapped else len(page.entries) - page.height
     page.first_visible_row = min(
         max(page.first_visible_row, page.selected_index - page.height + 1),
         page.selected_index,
-        last,
+        max(0, last),
     )
     shown = page.entries[page.first_visible_row : page.first_visible_row + page.height]
     cells_of = [[column.format_cell(entry, now_s) for column in page.columns] for entry in shown]
     columns = _fit_columns(page, cells_of, width - 2)
-    lines = [_column_headings_line(page, columns, width)]
-    for at, (entry, texts) in enumerate(
-        zip(shown, cells_of, strict=True), start=page.first_visible_row
+    rows = [
+        _row_lines(page, at, texts, columns, width)
+        for at, texts in enumerate(cells_of, start=page.first_visible_row)
+    ]
+    while (
+        (  # wrapped rows above the selected one may push it off the page
+            above := page.selected_index - page.first_visible_row
+        )
+        and sum(map(len, rows[: above + 1])) > page.height
     ):
+        page.first_visible_row += 1
+        del rows[0]
+    return [_column_headings_line(page, columns, width), *(line for row in rows for line in row)]
+
+
+def _row_lines(
+    page: ListPage, at: int, texts: Sequence[str], columns: Sequence[tuple[int, int]], width: int
+) -> list[Line]:
+    """Return the lines of one row: several if its last column is wrapped."""
+    entry = page.entries[at]
+    cells = [[text] for text in texts]
+    for number, size in columns[-1:]:
+        if page.columns[number].is_wrapped:
+            parts = wrap_words(texts[number][: size * (WRAPPED_LINES_MAX + 1)], size)
+            if rest := " ".join(parts[WRAPPED_LINES_MAX - 1 :]):
+                parts[WRAPPED_LINES_MAX - 1 :] = [rest]
+            cells[number] = parts
+    lines = []
+    for parts_of_line in zip_longest(*cells, fillvalue=""):
         is_marked = entry.key in page.marked_keys
         spans = [Span("*", Tone.ACTIVE) if is_marked else Span(" ")]  # no underlined space
         for number, size in columns:
             column = page.columns[number]
-            text = pad_or_truncate(texts[number], size, is_right=column.is_number)
+            text = pad_or_truncate(parts_of_line[number], size, is_right=column.is_number)
             spans += [Span(text, column.cell_tone(entry)), Span(COLUMN_GAP)]
-        spans.pop()
-        line = Line(tuple(spans), at).fit_to_width(width)
-        lines.append(
-            line._replace(highlighted_span_count=len(line.spans))
-            if at == page.selected_index
-            else line
-        )
+        line = Line(tuple(spans[:-1]), at).fit_to_width(width)
+        highlighted = len(line.spans) if at == page.selected_index else 0
+        lines.append(line._replace(highlighted_span_count=highlighted))
     return lines
 
 
@@ -554,15 +585,26 @@ def _fit_columns(
         title = len(_column_heading(page, number))
         sizes[number] = max(sizes.get(number, 0), widest, title)
     visible = list(range(len(page.columns)))
+    last_width_min = LAST_COLUMN_WIDTH_MIN
+    if page.columns[-1].is_wrapped:  # it is the point of the page, so a long name must yield
+        last_width_min = width // 2
+        sizes = {number: min(size, width // 3) for number, size in sizes.items()}
+        sizes[visible[-1]] = page.column_widths[visible[-1]]
 
     def total() -> int:
         last = visible[-1]
-        least = min(sizes[last], max(LAST_COLUMN_WIDTH_MIN, len(page.columns[last].title)))
+        least = min(sizes[last], max(last_width_min, len(page.columns[last].title)))
         return sum(sizes[number] + len(COLUMN_GAP) for number in visible[:-1]) + least
 
+    priorities = [
+        0
+        if column.is_kept_if_nonzero and any(row[number] != "0" for row in rows)
+        else column.drop_priority
+        for number, column in enumerate(page.columns)
+    ]
     while total() > width:
-        dropped = max(visible, key=lambda number: page.columns[number].drop_priority)
-        if not page.columns[dropped].drop_priority or len(visible) == 1:
+        dropped = max(visible, key=priorities.__getitem__)
+        if not priorities[dropped] or len(visible) == 1:
             break
         visible.remove(dropped)
     widths, available = [], width

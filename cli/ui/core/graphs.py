@@ -14,7 +14,14 @@ if TYPE_CHECKING:
     from dray.cli.ui.core.locations import PageLocation
     from dray.views import UsageHistory, UsageSeries
 
-__all__ = ["HISTORY_MINUTES", "METRICS", "GraphPage", "draw_bar_chart", "graph_lines", "total_usage"]
+__all__ = [
+    "HISTORY_MINUTES",
+    "METRICS",
+    "GraphPage",
+    "draw_bar_chart",
+    "graph_lines",
+    "total_usage",
+]
 
 HISTORY_MINUTES: Final = 60
 _BAR_CHARACTERS: Final = " ▁▂▃▄▅▆▇█"

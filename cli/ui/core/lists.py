@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from dray.cli.storage.core import volume_display_name
@@ -97,6 +97,8 @@ class Column:
         drop_priority: Narrow terminals drop columns with the highest value first; 0 is never
             dropped.
         cell_tone: Returns the cell's colour.
+        is_wrapped: As the last column, it continues on further lines instead of being truncated.
+        is_kept_if_nonzero: It is not dropped while it shows a count other than 0.
     """
 
     title: str
@@ -105,6 +107,8 @@ class Column:
     is_number: bool = False
     drop_priority: int = 0
     cell_tone: Callable[[ListRow], Tone] = _default_tone
+    is_wrapped: bool = False
+    is_kept_if_nonzero: bool = False
 
 
 def natural_sort_key(name: str) -> tuple[str | int, ...]:
@@ -263,6 +267,14 @@ def _count_column(
     )
 
 
+def _restarts_column(count: Callable[[Any], int], spare: int) -> Column:
+    return replace(
+        _count_column("RESTARTS", lambda item: str(count(item)), count, spare),
+        cell_tone=lambda entry: Tone.WARNING if count(entry.value) else Tone.PLAIN,
+        is_kept_if_nonzero=True,
+    )
+
+
 _TASK_COLUMNS: Final = (
     Column("SLOT", lambda entry, _: entry.name, lambda entry: entry.value.slot),
     Column(
@@ -282,7 +294,7 @@ _TASK_COLUMNS: Final = (
     _age_column(
         "SINCE", lambda task: task.observed.since_unix_s if task.observed else 0.0, spare=5
     ),
-    _count_column("RESTARTS", lambda task: str(task_restart_count(task)), task_restart_count, 7),
+    _restarts_column(task_restart_count, 7),
     _text_column(
         "REV", lambda task: str(task.runs_revision or task.service_revision or ""), spare=7
     ),
@@ -304,12 +316,7 @@ _SERVICE_COLUMNS: Final = (
         lambda item: _running_count(item.slots),
     ),
     *_USAGE_COLUMNS,
-    _count_column(
-        "RESTARTS",
-        lambda item: str(_total_restarts(item.slots)),
-        lambda item: _total_restarts(item.slots),
-        8,
-    ),
+    _restarts_column(lambda item: _total_restarts(item.slots), 8),
     _count_column(
         "REV", lambda item: str(item.record.revision), lambda item: item.record.revision, 6
     ),
@@ -336,6 +343,7 @@ _PROJECT_COLUMNS: Final = (
     ),
     _count_column("SERVICES", lambda item: str(item.services), lambda item: item.services, 7),
     *_USAGE_COLUMNS,
+    _restarts_column(lambda item: _total_restarts(item.slots), 9),
     _age_column("CHANGED", lambda project: project.updated_unix_s, spare=9),
     _text_column("PORTS", lambda project: format_ports(project.ports), spare=8),
 )
@@ -389,10 +397,23 @@ _EVENT_COLUMNS: Final = (
     _text_column("SUBJECT", lambda event: event.subject),
     Column(
         "WHAT",
-        lambda entry, _: entry.value.message,
+        lambda entry, _: entry.value.message.removeprefix(f"{entry.value.subject} "),
         lambda entry: entry.value.message,
         cell_tone=lambda entry: _TONE_BY_EVENT_LEVEL.get(entry.value.level.name, Tone.PLAIN),
+        is_wrapped=True,
     ),
+)
+_PROBLEM_COLUMNS: Final = (
+    _age_column("FOR", lambda problem: problem.since_unix_s),
+    _text_column("SUBJECT", lambda problem: problem.subject),
+    Column(
+        "KIND",
+        lambda entry, _: entry.value.kind,
+        lambda entry: entry.value.kind,
+        drop_priority=1,
+        cell_tone=lambda entry: Tone.DIM if entry.value.is_silenced else Tone.BAD,
+    ),
+    replace(_text_column("CAUSE", lambda problem: problem.message), is_wrapped=True),
 )
 _IMAGE_COLUMNS: Final = (
     _name_column("IMAGE"),
@@ -427,12 +448,13 @@ COLUMNS_BY_PAGE: Final[Mapping[PageKind, tuple[Column, ...]]] = {
     PageKind.USE: _TASK_COLUMNS,
     PageKind.NODES: _NODE_COLUMNS,
     PageKind.EVENTS: _EVENT_COLUMNS,
+    PageKind.PROBLEMS: _PROBLEM_COLUMNS,
     PageKind.IMAGES: _IMAGE_COLUMNS,
     PageKind.VOLUMES: _VOLUME_COLUMNS,
 }
 """The columns of the pages that list objects of the cluster."""
 ON_DEMAND_PAGES: Final = frozenset(
-    {PageKind.EVENTS, PageKind.JOBS, PageKind.IMAGES, PageKind.VOLUMES}
+    {PageKind.EVENTS, PageKind.PROBLEMS, PageKind.JOBS, PageKind.IMAGES, PageKind.VOLUMES}
 )
 """The pages whose rows are fetched only while they are open."""
 

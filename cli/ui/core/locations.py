@@ -24,6 +24,7 @@ class PageKind(enum.Enum):
     IMAGES = "images"
     VOLUMES = "volumes"
     ROUTES = "routes"
+    PROBLEMS = "problems"
     SECRETS = "secrets"
     """Names of secrets and configs."""
     GRAPHS = "graphs"
@@ -68,6 +69,7 @@ class PageLocation:
         node: Only of this node, by name.
         revision: Of the service, for a diff.
         object_key: Of the object whose values are shown.
+        is_previous: For logs: those of the previous containers.
     """
 
     kind: PageKind
@@ -77,6 +79,7 @@ class PageLocation:
     node: str = ""
     revision: int = 0
     object_key: str = ""
+    is_previous: bool = False
 
     @property
     def service(self) -> str:

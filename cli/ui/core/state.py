@@ -93,6 +93,7 @@ class SessionState:
         usage_samples: The recent resource usage.
         usage_by_key: The current resource usage.
         explanation: The explanation for the selected service.
+        problem_count: The number of lasting problems; 0 if it is unknown.
     """
 
     def __init__(
@@ -112,6 +113,7 @@ class SessionState:
         self.usage_samples = UsageSamples()
         self.usage_by_key: dict[str, Usage] = {}
         self.explanation = Explanation()
+        self.problem_count = 0
         first = PageKind.SERVICES if project and kind is PageKind.PROJECTS else kind
         self.page_stack: list[Page] = [_create_page(PageLocation(first, project=project))]
 

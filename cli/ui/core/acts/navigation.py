@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
 
 from dray.cli.storage.core import ClusterImage, NodeVolume
 from dray.cli.ui.core.acts.selection import page_for_selection, selected_services
@@ -12,7 +13,7 @@ from dray.cli.ui.core.effects import CopyToClipboard, Effect, OpenShell, Quit, S
 from dray.cli.ui.core.locations import TABS, PageKind, PageLocation
 from dray.cli.ui.core.pages import ListPage, TextPage
 from dray.cli.views.tables import Table
-from dray.views import Job, Node, Project, Service, Task
+from dray.views import Job, Node, Problem, Project, Service, Task
 
 if TYPE_CHECKING:
     from dray.cli.ui.core.state import SessionState
@@ -36,6 +37,8 @@ __all__ = [
     "search_text",
     "set_filter",
     "set_log_start_time",
+    "show_previous_logs",
+    "show_problems",
     "show_secrets",
     "sort_by_column",
     "toggle_mark",
@@ -44,6 +47,8 @@ __all__ = [
     "toggle_wrap",
 ]
 
+_SELECTION_NEEDED: Final = "Select or mark services of one project"
+
 
 def make_open_page_handler(kind: PageKind) -> Callable[[SessionState, str], None]:
     """Return a handler that opens a page of a kind for the selection."""
@@ -51,13 +56,31 @@ def make_open_page_handler(kind: PageKind) -> Callable[[SessionState, str], None
     def act(session: SessionState, _: str) -> None:
         location = page_for_selection(session, kind)
         if location is None:
-            session.show_status("Mark items of one project only", is_bad=True)
+            session.show_status(_SELECTION_NEEDED, is_bad=True)
         elif kind in (PageKind.EXPLAIN, PageKind.HISTORY) and not location.service:
             session.show_status("Select one service", is_bad=True)
         else:
             session.open_page(location)
 
     return act
+
+
+def show_previous_logs(session: SessionState, _: str) -> None:
+    """Open the logs of the previous containers; on a log page, switch between the two."""
+    location = session.page.location
+    if location.kind is PageKind.LOGS:
+        session.page_stack.pop()
+        session.open_page(replace(location, is_previous=not location.is_previous))
+    elif (selected := page_for_selection(session, PageKind.LOGS)) is not None:
+        session.open_page(replace(selected, is_previous=True))
+    else:
+        session.show_status(_SELECTION_NEEDED, is_bad=True)
+
+
+def show_problems(session: SessionState, _: str) -> None:
+    """List the lasting problems."""
+    if session.page.location.kind is not PageKind.PROBLEMS:
+        session.open_page(PageLocation(PageKind.PROBLEMS, session.project))
 
 
 def show_secrets(session: SessionState, _: str) -> None:
@@ -112,7 +135,11 @@ def open_selected(session: SessionState, _: str) -> Effect | None:
             session.open_page(PageLocation(PageKind.LOGS, job.project, (job.service,)))
         case Node() as node:
             session.open_page(PageLocation(PageKind.TASKS, session.project, node=node.record.name))
-        case ClusterImage() | NodeVolume():
+        case Problem() as problem if problem.service:
+            session.open_page(PageLocation(PageKind.TASKS, problem.project, (problem.service,)))
+        case Problem() as problem if problem.node:
+            session.open_page(PageLocation(PageKind.TASKS, session.project, node=problem.node))
+        case ClusterImage() | NodeVolume() | Problem():
             return copy_selection(session, "")
         case _ if location.kind is PageKind.ROUTES:
             session.open_page(_page_for_event_subject(selected.value[1].rpartition(":")[0]))

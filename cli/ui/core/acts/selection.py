@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.ui.core.locations import PageKind, PageLocation
 from dray.cli.ui.core.pages import ListPage
 from dray.model import ServiceKey
-from dray.views import Job, Node, Project, Service, Task
+from dray.views import Job, Node, Problem, Project, Service, Task
 
 if TYPE_CHECKING:
     from dray.cli.ui.core.state import SessionState
@@ -32,6 +32,8 @@ def selected_services(session: SessionState) -> list[ServiceKey]:
                 keys.append(task.slot.service_key)
             case Job() as job:
                 keys.append(ServiceKey(job.project, job.service))
+            case Problem() as problem if problem.service:
+                keys.append(ServiceKey(problem.project, problem.service))
             case Service() as service:
                 keys.append(ServiceKey(service.record.project, service.record.spec.name))
             case Project() as project:

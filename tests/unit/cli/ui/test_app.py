@@ -158,3 +158,13 @@ async def test_jobs_events_and_explanations() -> None:
         await screen.press("", "is unhealthy", "2 events")
         await screen.press("enter", "web.3")
         await screen.press("e", "web.3: the check failed 3 times")
+
+
+async def test_from_a_problem_to_the_previous_logs() -> None:
+    """Every page counts the problems; `p` switches between previous and current logs."""
+    async with shown() as screen:
+        await screen.press("", "1 problem")
+        await screen.press("b", "2 of 3 replicas are ready", "next: dray explain shop/web")
+        await screen.press("p", "previous logs of shop/web", "panic: out of connections")
+        await screen.press("p", "following", "cannot connect to db")
+        await screen.press("escape enter", "web.3", "3 tasks")

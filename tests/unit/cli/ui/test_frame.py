@@ -7,10 +7,13 @@ from dataclasses import replace
 import pytest
 
 from dray.cli.ui.core.frame import render_frame
+from dray.cli.ui.core.lists import ListRow
 from dray.cli.ui.core.locations import PageKind
+from dray.cli.ui.core.pages import ListPage
 from dray.cli.ui.core.session import Session
 from dray.cli.ui.core.spans import display_width
-from dray.views import WatchResponse
+from dray.model import Event, EventKind, EventLevel
+from dray.views import SlotState, SlotStateCount, WatchResponse
 from tests.screen.cluster import HEADER, NOW_S, shop
 
 
@@ -82,3 +85,37 @@ def test_a_lost_connection_is_a_note_at_the_foot() -> None:
     lines = [line.text for line in render_frame(session, 80, 24, NOW_S + 3)]
     assert "this is the state of 3 s ago. Retrying: the leader" in lines[-2]
     assert any("shop" in line for line in lines)
+
+
+@pytest.mark.parametrize("kind", [PageKind.PROJECTS, PageKind.SERVICES, PageKind.TASKS])
+def test_restart_counts_fit_into_80_columns(kind: PageKind) -> None:
+    """The column displaces others once something has restarted."""
+    session = a_session(kind)
+    assert "RESTARTS" not in picture(session)[2]
+    objects, slots = session.cluster.displayed, (SlotStateCount(SlotState.RUNNING, 1, restarts=17),)
+    objects.projects["shop"] = replace(objects.projects["shop"], slots=slots)
+    objects.services["shop/db"] = replace(objects.services["shop/db"], slots=slots)
+    key, task = next(iter(objects.tasks.items()))
+    objects.tasks[key] = replace(task, observed=replace(task.observed, restarts_total=17))
+    session.refresh()
+    lines = picture(session)
+    assert "RESTARTS" in lines[2]
+    assert any("17" in line.split() for line in lines[3:9])
+
+
+def test_the_reason_of_every_event_is_readable_in_80_columns() -> None:
+    """It is wrapped, even beside a long subject, and the selected row stays in view."""
+    subject = "shop-staging-eu-central/background-worker-for-mail.12"
+    session = a_session(PageKind.EVENTS)
+    assert isinstance(session.page, ListPage)
+    rows = []
+    for number in range(30):
+        message = f"{subject} and 3 more keeps failing: exit code 137: out of memory, E{number}."
+        event = Event(number, NOW_S - number, EventKind.TASK, EventLevel.ERROR, subject, message)
+        rows.append(ListRow(str(number), subject, event))
+    session.page.set_entries(rows)
+    for number, key in (*((n, "down") for n in range(29)), *((n, "up") for n in range(29, 0, -1))):
+        lines = render_frame(session, 80, 24, NOW_S)
+        selected = " ".join(line.text for line in lines if line.highlighted_span_count)
+        assert f"exit code 137: out of memory, E{number}." in " ".join(selected.split())
+        session.handle_key(key)
