@@ -195,12 +195,12 @@ def nothing_left_over(request: pytest.FixtureRequest) -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True, scope="session")
-def nothing_blocks_the_loop() -> Iterator[None]:
+def nothing_blocks_the_loop() -> Iterator[BlockBuster]:
     """Make blocking calls raise while an event loop runs in the calling thread."""
     blockbuster = BlockBuster()
     _allow_imports(blockbuster)
     blockbuster.activate()
-    yield
+    yield blockbuster
     blockbuster.deactivate()
 
 

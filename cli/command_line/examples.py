@@ -92,6 +92,7 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
     "dns": {"dray dns db -p shop --service web": "resolve db as a container of web would"},
     "top": {"dray top -p shop --once": "print the resource usage of shop once"},
     "ui": {"dray ui nodes": "open the list of nodes"},
+    "web": {"dray web --port 7480": "serve the dashboard on a fixed port, for an SSH tunnel"},
     "images": {"dray images n1 n2": "list the images on two nodes"},
     "volume ls": {"dray volume ls -p shop --size": "list the volumes of shop with their sizes"},
     "volume cp": {"dray volume cp ./photos shop/media:/": "copy a directory into a volume"},

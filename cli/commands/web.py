@@ -1,0 +1,49 @@
+"""Serve a dashboard of the cluster on 127.0.0.1, with your certificate and role."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from typing import Final
+
+from dray.cli.context import Context
+from dray.cli.exit_status import ExitCode, UsageError
+
+__all__ = ["add_arguments", "run"]
+
+REQUIRED_MODULES: Final = ("jinja2", "leather", "starlette", "uvicorn")
+PORT_MAX: Final = 65_535
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the command's arguments."""
+    parser.add_argument(
+        "--port", type=int, default=0, help="the port to listen on (default: any free one)"
+    )
+
+
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
+    """Serve until Ctrl-C."""
+    import asyncio
+    import socket
+    from importlib.util import find_spec
+
+    if missing := [name for name in REQUIRED_MODULES if find_spec(name) is None]:
+        raise UsageError(
+            f"`dray web` needs the Python packages {', '.join(missing)}",
+            hint=f"`{sys.executable} -m pip install {' '.join(missing)}`",
+        )
+    if not 0 <= args.port <= PORT_MAX:
+        raise UsageError(f"--port takes 0 to {PORT_MAX}, not {args.port}")
+    try:
+        listener = socket.create_server(("127.0.0.1", args.port))
+    except OSError as error:
+        raise UsageError(
+            f"cannot listen on port {args.port}: {error.strerror}",
+            hint="choose another --port, or omit it",
+        ) from error
+    from dray.cli.web.server import serve
+
+    with listener:
+        asyncio.run(serve(listener, context))
+    return ExitCode.CONVERGED

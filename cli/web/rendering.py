@@ -1,0 +1,81 @@
+"""Renders the dashboard's templates, which escape every value, and its charts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from importlib.resources import files
+from typing import Final
+from urllib.parse import urlencode
+from xml.etree import ElementTree
+
+import jinja2
+import leather
+from markupsafe import Markup
+
+from dray.cli.ui.core.graphs import HISTORY_MINUTES
+from dray.cli.ui.core.spans import strip_control_characters
+from dray.cli.views.text import format_age, format_timestamp, pluralize
+
+__all__ = ["draw_chart", "render"]
+
+CHART_WIDTH: Final = 400  # SVG units; the page scales it
+CHART_HEIGHT: Final = 170
+
+
+def _build_url(path: str, **parameters: str | int) -> str:
+    query = urlencode({name: value for name, value in parameters.items() if value})
+    return f"{path}?{query}" if query else path
+
+
+def _strip_controls(value: object) -> object:
+    """Drop colour codes and bidirectional overrides from text; rendered markup stays."""
+    is_text = isinstance(value, str) and not isinstance(value, Markup)
+    return strip_control_characters(str(value)) if is_text else value
+
+
+def _read_templates() -> dict[str, str]:
+    """Read all templates at once, so that no request blocks on the disk."""
+    root = files("dray.cli.web") / "templates"
+    return {
+        prefix + file.name: file.read_text("utf-8")
+        for prefix in ("", "pages/", "panels/")
+        for file in (root / prefix).iterdir()
+        if file.is_file()
+    }
+
+
+_ENVIRONMENT: Final = jinja2.Environment(
+    loader=jinja2.DictLoader(_read_templates()),
+    autoescape=True,
+    undefined=jinja2.StrictUndefined,
+    finalize=_strip_controls,
+    trim_blocks=True,
+    lstrip_blocks=True,
+)
+_ENVIRONMENT.globals.update(
+    url=_build_url, format_age=format_age, format_timestamp=format_timestamp, pluralize=pluralize
+)
+
+
+def render(template: str, values: Mapping[str, object]) -> str:
+    """Return the HTML of a template."""
+    return _ENVIRONMENT.get_template(template).render(values)
+
+
+def draw_chart(values: Sequence[int], format_value: Callable[[int], str]) -> Markup:
+    """Return an SVG line chart of one value per minute, the newest last; CSS sets its colours."""
+    top = max(*values, 2)
+    points = list(enumerate(values[-HISTORY_MINUTES:], start=1 - min(len(values), HISTORY_MINUTES)))
+    chart = leather.Chart()
+    chart.add_x_scale(-HISTORY_MINUTES, 0)
+    chart.add_y_scale(0, top)
+    chart.add_x_axis(
+        ticks=[-HISTORY_MINUTES, -HISTORY_MINUTES // 2, 0],
+        tick_formatter=lambda minute, *_: f"{-minute} min ago" if minute else "now",
+    )
+    chart.add_y_axis(ticks=[0, top // 2, top], tick_formatter=lambda value, *_: format_value(value))
+    chart.add_line(points if len(points) > 1 else points * 2)  # one point is drawn as a dot
+    svg = ElementTree.Element("svg", viewBox=f"0 0 {CHART_WIDTH} {CHART_HEIGHT}")
+    svg.set("aria-hidden", "true")  # the caption has the figures
+    svg.append(chart.to_svg_group(CHART_WIDTH, CHART_HEIGHT))
+    return Markup(ElementTree.tostring(svg, encoding="unicode"))  # noqa: S704 - serialized XML

@@ -1,0 +1,233 @@
+"""The dashboard's routes, called as an ASGI application without a socket."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from dataclasses import replace
+from html import unescape
+from typing import NamedTuple
+
+import pytest
+
+from dray.cli.app import main
+from dray.cli.ui.core.cluster import ClusterState
+from dray.cli.ui.sources import PageDataSources
+from dray.cli.web.app import create_app
+from dray.cli.web.guard import Tokens
+from dray.cli.web.panels import LOADER_BY_PANEL
+from dray.clock import ManualClock
+from dray.errors import PermissionDenied, Unavailable
+from dray.views import ListProblemsResponse, ObjectChange, SlotState, WatchResponse
+from tests.screen.cluster import HEADER, NOW_S, FakeClient, a_screen_task, shop
+
+WEB = "project=shop&service=web"
+PAGES = ("/", "/projects", f"/service?{WEB}&revision=3", f"/logs?{WEB}", "/nodes")
+MARKUP = '"><script>alert(1)</script>'
+CALL_BY_ACTION = {
+    f"restart?{WEB}": ("restart", "shop", ["web"]),
+    f"scale?{WEB}&replicas=0": ("scale", "shop", {"web": 0}),
+    f"revert?{WEB}&revision=2": ("revert", "shop", "web", 2),
+    f"promote?{WEB}&revision=3": ("promote", "shop", "web", 3),
+    "drain?node=n1": ("node", "n1", "DRAIN"),
+    "activate?node=n1": ("node", "n1", "ACTIVE"),
+}
+
+
+class Reply(NamedTuple):
+    """An HTTP response."""
+
+    status: int
+    text: str
+    headers: dict[bytes, bytes]
+
+
+class Dashboard:
+    """The application on a fake cluster, with a browser that has logged in."""
+
+    def __init__(self, objects=None):
+        objects = objects or shop()
+        self.client, self.cluster, self.codes = FakeClient(objects), ClusterState(), []
+        self.cluster.apply_response(WatchResponse(HEADER, False, True, tuple(objects)), NOW_S)
+        tokens = Tokens(self.codes.append)
+        self.token = tokens.redeem(self.codes[0])
+        sources = PageDataSources(self.client, self.cluster, ManualClock(unix_s=NOW_S))
+        self.app = create_app(sources, tokens, "ann at prod")
+
+    async def request(self, method, url, **headers):
+        """Send a request; `headers` replace those of the browser."""
+        headers = {"host": "127.0.0.1:7480", "authorization": f"Bearer {self.token}", **headers}
+        path, _, query = url.partition("?")
+        scope = {"type": "http", "method": method, "path": path, "query_string": query.encode()}
+        scope["headers"] = [(name.encode(), text.encode()) for name, text in headers.items()]
+        sent = []
+
+        async def send(message):
+            sent.append(message)
+
+        await self.app(scope, asyncio.Queue().get, send)
+        body = b"".join(message.get("body", b"") for message in sent)
+        return Reply(sent[0]["status"], body.decode(), dict(sent[0]["headers"]))
+
+    async def load(self, page):
+        """Return a page's panels by name."""
+        frame = await self.request("GET", page)
+        assert frame.status == 200
+        panels = {}
+        for name, url in re.findall(r'id="([\w-]+)" class="panel" data-src="(.*?)"', frame.text):
+            reply = await self.request("GET", unescape(url))
+            assert reply.status == 200, reply.text
+            panels[name] = reply.text
+        return panels
+
+
+async def test_the_five_pages_show_the_cluster():
+    """Together they use every panel."""
+    dashboard, panels = Dashboard(), {}
+    for page in PAGES:
+        panels |= await dashboard.load(page)
+    assert panels.keys() == LOADER_BY_PANEL.keys()
+    assert "1 problem" in panels["status"]
+    assert 'href="/logs?project=shop&amp;service=web"' in panels["problems"]
+    assert "1 unhealthy" in panels["services"]
+    assert panels["replicas"].index("web.3") < panels["replicas"].index("web.1")
+    assert panels["graphs"].count("<svg") == 5
+    assert "<ins>registry.example/web:1.4</ins>" in panels["diff"]
+    assert "cannot connect to db:5432: connection refused" in panels["logs"]  # without colour codes
+    assert "shop/db.1" in panels["volumes"]
+
+
+async def test_log_filters_reach_the_cluster():
+    """The nodes search; the dashboard does not."""
+    dashboard = Dashboard()
+    found = (await dashboard.load(f"/logs?{WEB}&search=basket"))["logs"]
+    assert "/basket" in found
+    assert "/products" not in found
+    assert "panic" in (await dashboard.load(f"/logs?{WEB}&previous=1"))["logs"]
+
+
+async def test_without_the_token_there_is_no_data_and_no_action():
+    """The frames are public, and know nothing of the cluster."""
+    dashboard = Dashboard()
+    for wrong in ("", "Bearer ", "Bearer é", f"Bearer {dashboard.codes[-1]}"):
+        for name in LOADER_BY_PANEL:
+            reply = await dashboard.request("GET", f"/api/panels/{name}", authorization=wrong)
+            assert reply.status == 401
+        for action in CALL_BY_ACTION:
+            reply = await dashboard.request("POST", f"/api/apply/{action}", authorization=wrong)
+            assert reply.status == 401
+    assert not dashboard.client.calls
+    for page in ("/", "/projects", "/service", "/logs", "/nodes"):
+        reply = await dashboard.request("GET", page, authorization="")
+        assert not re.search(f"shop|ann at|{dashboard.token}|{dashboard.codes[-1]}", reply.text)
+        assert b"default-src 'none'" in reply.headers[b"content-security-policy"]
+
+
+async def test_a_login_code_works_once_and_sets_no_cookie():
+    """Using it announces the next one; a wrong one changes nothing."""
+    dashboard = Dashboard()
+    code = f"Bearer {dashboard.codes[-1]}"
+    assert (await dashboard.request("POST", "/login", authorization="Bearer x")).status == 401
+    reply = await dashboard.request("POST", "/login", authorization=code)
+    assert (reply.status, reply.text) == (200, dashboard.token)
+    assert b"set-cookie" not in reply.headers
+    assert (await dashboard.request("POST", "/login", authorization=code)).status == 401
+    assert len(set(dashboard.codes)) == 3
+
+
+@pytest.mark.parametrize(
+    ("headers", "status"),
+    [
+        ({"host": "rebound.example:7480"}, 421),
+        ({"host": "localhost.example"}, 421),
+        ({"origin": "https://other.example"}, 403),
+        ({"origin": "http://127.0.0.1:8000"}, 403),
+        ({"origin": "null"}, 403),
+        ({"host": "localhost:9000", "origin": "http://localhost:9000"}, 204),
+    ],
+    ids=["rebinding", "prefix", "other-site", "other-port", "opaque", "tunnel"],
+)
+async def test_other_hosts_and_origins_are_refused(headers, status):
+    """Even with the token."""
+    dashboard = Dashboard()
+    assert (await dashboard.request("POST", "/api/apply/drain?node=n1", **headers)).status == status
+    assert bool(dashboard.client.calls) == (status == 204)
+
+
+@pytest.mark.parametrize("action", CALL_BY_ACTION)
+async def test_an_action_is_previewed_then_applied(action):
+    """A preview and a GET change nothing, and a failure comes back with its message."""
+    dashboard = Dashboard()
+    assert "<h2>" in (await dashboard.request("POST", f"/api/preview/{action}")).text
+    assert (await dashboard.request("GET", f"/api/apply/{action}")).status == 405
+    for error, status in ((PermissionDenied("eve is a viewer"), 403), (Unavailable("gone"), 502)):
+        dashboard.client.refusal = error
+        reply = await dashboard.request("POST", f"/api/apply/{action}")
+        assert (reply.status, reply.text) == (status, error.message)
+    assert not dashboard.client.calls
+    dashboard.client.refusal = None
+    assert (await dashboard.request("POST", f"/api/apply/{action}")).status == 204
+    assert dashboard.client.calls == [CALL_BY_ACTION[action]]
+
+
+@pytest.mark.parametrize(
+    "action",
+    ["restart?project=shop", f"scale?{WEB}", f"scale?{WEB}&replicas=-1", f"revert?{WEB}", "drain"],
+)
+async def test_an_incomplete_action_is_refused(action):
+    """A missing name does not mean all, and a missing number does not mean 0."""
+    dashboard = Dashboard()
+    assert (await dashboard.request("POST", f"/api/apply/{action}")).status == 400
+    assert not dashboard.client.calls
+
+
+async def test_markup_stays_text():
+    """In names, labels, reasons, log lines and the URL."""
+    objects = [*shop(), ObjectChange(task=a_screen_task(9, "web", 4, reason=MARKUP))]
+    node = next(change.node for change in objects if change.node)
+    record = replace(node.record, name=MARKUP, labels=((MARKUP, MARKUP),))
+    dashboard = Dashboard([*objects, ObjectChange(node=replace(node, record=record))])
+    lines = dashboard.client.lines
+    dashboard.client.lines = lambda query: [replace(lines(query)[0], line=MARKUP.encode())]
+    panels = {}
+    for page in PAGES:
+        panels |= await dashboard.load(page)
+    panels["frame"] = (await dashboard.request("GET", f"/service?service={MARKUP}")).text
+    assert not any("<script>" in html for html in panels.values())
+    assert all(MARKUP in unescape(panels[name]) for name in ("nodes", "replicas", "logs", "frame"))
+
+
+async def test_a_page_of_2000_tasks_is_small():
+    """The unhealthy task is listed although it is the last, and the filter finds any other."""
+    tasks = [a_screen_task(slot, "web", slot) for slot in range(1, 2_000)]
+    tasks.append(a_screen_task(2_000, "web", 2_000, state=SlotState.FAILED))
+    dashboard = Dashboard([*shop(), *(ObjectChange(task=task) for task in tasks)])
+    replicas = (await dashboard.request("GET", f"/api/panels/replicas?{WEB}")).text
+    assert "200 of 2000" in replicas
+    assert ">web.2000<" in replicas
+    assert len(replicas) < 150_000
+    filtered = await dashboard.request("GET", f"/api/panels/replicas?{WEB}&search=web.1999")
+    assert ">web.1999<" in filtered.text
+    assert len((await dashboard.request("GET", f"/api/panels/logs?{WEB}")).text) < 150_000
+
+
+async def test_unknown_is_not_shown_as_healthy():
+    """Neither without a leader nor without a connection."""
+    dashboard = Dashboard()
+
+    async def list_problems(**_):
+        return ListProblemsResponse(replace(HEADER, is_observed=False))
+
+    dashboard.client.list_problems = list_problems
+    reply = await dashboard.request("GET", "/api/panels/problems")
+    assert (reply.status, "no leader" in reply.text) == (502, True)
+    assert "no problems" not in (await dashboard.request("GET", "/api/panels/status")).text
+    dashboard.cluster.mark_disconnected("refused", NOW_S - 5)
+    assert "No connection" in (await dashboard.request("GET", "/api/panels/status")).text
+
+
+def test_missing_packages_are_named(monkeypatch, capsys):
+    """They are an extra of the package."""
+    monkeypatch.setattr("dray.cli.commands.web.REQUIRED_MODULES", ("jinja2", "not_installed"))
+    assert main(["web"], {}) == 2
+    assert "-m pip install not_installed" in capsys.readouterr().err

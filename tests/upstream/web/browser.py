@@ -1,0 +1,57 @@
+"""Starts `dray web` and headless Chromium, for tests and benchmarks."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import shlex
+import shutil
+
+from playwright.sync_api import sync_playwright
+
+from tests.e2e.cluster import DRAY
+from tests.lab.process import program_environment
+
+
+@contextlib.contextmanager
+def chromium(directory=None, network_pid=None):
+    """Yield the Chromium on PATH; with `network_pid`, in that process's network namespace.
+
+    The script that enters the namespace is written to `directory`.
+    """
+    program = shutil.which("chromium")
+    assert program, "install Chromium: apt install chromium"
+    if network_pid is not None:
+        wrapper = directory / "chromium"
+        command = shlex.join(("nsenter", f"--net=/proc/{network_pid}/ns/net", program))
+        wrapper.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
+        wrapper.chmod(0o700)
+        program = wrapper
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=program, args=["--disable-gpu"])
+        try:
+            yield browser
+        finally:
+            browser.close()
+
+
+@contextlib.contextmanager
+def dashboard(cluster, log, **variables):
+    """Run `dray web` as an outside client; yield a function that returns its newest link."""
+    environment = program_environment({**cluster.access, **variables})
+    with log.open("wb") as output:
+        process = cluster.lab.switch_popen(
+            [*DRAY, "web"], stdout=output, stderr=output, environment=environment
+        )
+
+    def get_link():
+        return re.findall(r"http://\S+", log.read_text())[-1]
+
+    try:
+        cluster.wait(lambda: "#login=" in log.read_text() or process.poll() is not None, "a link")
+        assert process.poll() is None, log.read_text()
+        yield get_link
+    finally:
+        process.terminate()
+        process.wait(30)
+    assert "Traceback" not in log.read_text(), log.read_text()
