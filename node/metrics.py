@@ -16,6 +16,8 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
+from dray.cluster.metrics import Sample
+from dray.daemon.exposition import build_families
 from dray.daemon.tasks import LoopStatus
 from dray.model import (
     DURATIONS_S,
@@ -27,6 +29,7 @@ from dray.model import (
 )
 from dray.node.agent.core.task import TaskState
 from dray.node.dns.core.config import ServerCounts
+from dray.node.monitoring.core import containers
 
 __all__ = ["NodeMetrics"]
 
@@ -51,6 +54,7 @@ class NodeMetrics(Collector):
         lateness_s: Callable[[], float],
         names: Callable[[], ServerCounts],
         requests: Callable[[], Iterable[RouteRequests]],
+        samples: Callable[[], Iterable[Sample]] = tuple,
     ) -> None:
         """Set the functions that return the current values."""
         self._get_task_states = states
@@ -63,6 +67,7 @@ class NodeMetrics(Collector):
         self._get_gossip_lag_s = lateness_s
         self._get_dns_counts = names
         self._get_request_counts = requests
+        self._read_samples = samples
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics."""
@@ -94,6 +99,7 @@ class NodeMetrics(Collector):
             dns_queries.add_metric([what], float(count))
         yield dns_queries
         yield from _ingress_metrics(self._get_request_counts())
+        yield from build_families(containers.METRICS, self._read_samples())
 
     def _gossip_metrics(self) -> Iterator[Metric]:
         counted = CounterMetricFamily(

@@ -53,6 +53,7 @@ from dray.node.agent.logs.core import LogRetention
 from dray.node.agent.null_adapters import NullDiscovery, SingleDockerNetwork
 from dray.node.agent.session.identity_check import query_original_host
 from dray.node.agent.session.image_copy import stream_peer_image
+from dray.node.agent.session.metrics_fetch import fetch_metrics
 from dray.node.agent.session.relays import RelayDependencies, RelayServer
 from dray.node.agent.session.reports import StatusReporter
 from dray.node.agent.session.stream import Session, SessionDependencies, SessionSettings
@@ -79,6 +80,8 @@ from dray.node.host_shutdown import HostShutdownKind, detect_host_shutdown, exte
 from dray.node.ingress.proxy import ProxyConfigurator
 from dray.node.ingress.requests import AccessLogTailer
 from dray.node.interfaces import Discovery, NetworkConfig, NodeNetwork
+from dray.node.monitoring.endpoint import MetricsEndpoints
+from dray.node.monitoring.sampling import read_samples
 from dray.node.network.core.ipam import gateway_address_of
 from dray.node.network.core.table.ruleset import BRIDGE_NAME
 from dray.node.network.docker_network import DockerNetworkClient
@@ -347,6 +350,7 @@ class _Node:
             base.log,
             base.pool,
             self._fence,
+            render_metrics=self._render_metrics,
         )
         assert parts.replicas is not None
         certificate = base.session_settings.certificate
@@ -428,7 +432,24 @@ class _Node:
             lateness_s=self._gossip.lateness_s,
             names=self._dns.counts,
             requests=self._proxy_requests.route_counts,
+            samples=lambda: read_samples(
+                self._agent.tasks.states,
+                self._agent.assigned,
+                self._host_monitor,
+                self._base.clock.unix_s(),
+            ),
         )
+
+    def _render_metrics(self) -> bytes:
+        from dray.daemon.exposition import render_compressed
+
+        return render_compressed(self._make_metrics())
+
+    async def _serve_metrics_endpoints(self) -> None:
+        base = self._base
+        certificate, insecure = base.session_settings.certificate, self._settings.insecure
+        fetch = partial(fetch_metrics, self._session, certificate, insecure=insecure)
+        await MetricsEndpoints(self._agent, base.runtime, fetch, base.clock, base.log).run()
 
     async def fetch(self, project: str, ref: ContentRef) -> Content:
         """Fetch content from the leader."""
@@ -470,6 +491,7 @@ class _Node:
         add("clients", self._sync_dns_clients)
         add("ingress", self._proxy.run)
         add("requests", self._proxy_requests.run)
+        add("metrics", self._serve_metrics_endpoints)
         add("faults", self._collect_faults)
         add("engine", self._report_engine_changes)
         running = asyncio.create_task(self._supervisor.run(), name="loops")

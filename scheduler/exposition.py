@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from prometheus_client.core import (
     CounterMetricFamily,
@@ -13,7 +13,10 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
+from dray.cluster.metrics import Sample
+from dray.daemon.exposition import build_families
 from dray.scheduler.metrics import BUCKET_BOUNDS_S, DurationHistogram, Metrics, ScalarMetric
+from dray.scheduler.monitoring.core import cluster_metrics
 
 __all__ = ["MetricsCollector"]
 
@@ -21,8 +24,14 @@ __all__ = ["MetricsCollector"]
 class MetricsCollector(Collector):
     """A Prometheus collector for one scheduler. Called from the metrics server's thread."""
 
-    def __init__(self, metrics: Metrics, since_unix_s: float) -> None:
-        """Export `metrics`, which have been counted since `since_unix_s`."""
+    def __init__(
+        self,
+        metrics: Metrics,
+        since_unix_s: float,
+        list_samples: Callable[[], Iterable[Sample]] = tuple,
+    ) -> None:
+        """Export `metrics`, counted since `since_unix_s`, and the samples of the cluster."""
+        self._list_samples = list_samples
         self._metrics = metrics
         self._created_unix_s = since_unix_s
 
@@ -34,6 +43,7 @@ class MetricsCollector(Collector):
                 yield self._export_histogram(full, metric)
             else:
                 yield self._export_scalar(full, metric)
+        yield from build_families(cluster_metrics.METRICS, self._list_samples())
 
     def _export_scalar(self, name: str, metric: ScalarMetric) -> Metric:
         values = metric.values.copy()

@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import grpc
 
@@ -65,6 +65,7 @@ from dray.scheduler.leader.reencryption import reencrypt_secrets
 from dray.scheduler.leader.round import SchedulingLoop
 from dray.scheduler.leader.scaling import ScalingLoop
 from dray.scheduler.metrics import Metrics
+from dray.scheduler.monitoring.service import MonitoringService
 from dray.scheduler.nodes.service import NodeService, SchedulerIdentity
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.planning.placement.columns import arrays
@@ -94,9 +95,6 @@ from dray.tls import (
     server,
 )
 from dray.views import RoundStatus, ServiceScaling
-
-if TYPE_CHECKING:  # its package would stay in the daemon's memory
-    from prometheus_client.registry import Collector
 
 __all__ = ["Server"]
 
@@ -166,8 +164,9 @@ class Server:
                 if is_ip(settings.advertise.host):
                     await wait_for_local_address(settings.advertise.host, self._clock, self._log)
                 self._generation_checker = self._new_generation_checker(parts, files, certificates)
-            await stack.enter_async_context(self._serve_grpc(parts, state_file, tls, certificates))
-            metrics = MetricsServer(self._new_metrics_collector, settings.metrics_listen)
+            serving = self._serve_grpc(parts, state_file, tls, certificates)
+            monitoring = await stack.enter_async_context(serving)
+            metrics = MetricsServer(monitoring.create_collector, settings.metrics_listen)
             await asyncio.to_thread(metrics.start)
             stack.callback(metrics.stop)
             self._log.info(
@@ -357,8 +356,8 @@ class Server:
         state_file: StateFile,
         tls: Tls | None,
         certificates: CertificateIssuer | None,
-    ) -> AsyncIterator[None]:
-        """Serve the API to users and nodes until the block exits."""
+    ) -> AsyncIterator[MonitoringService]:
+        """Serve the API to users and nodes until the block exits; yield the source of metrics."""
         settings = self._settings
         server_tls = tls if certificates is None else certificates.server_tls
         bound = server(settings.listen, server_tls, insecure=settings.insecure)
@@ -400,20 +399,30 @@ class Server:
         api = ClusterService(environment, channel_to)
         api.add_to(bound.server)
         self._api = api
-        parts.nodes.add_to(bound.server, callers)
+        monitoring = MonitoringService(
+            environment, api.states, api.alerts.list_problems, self._metrics, self._started_unix_s
+        )
+        parts.nodes.read_metrics = monitoring.read
+        self._add_daemon_services(bound.server, parts, callers)
+        add_health_and_reflection(bound, (SERVICE_NAME, NODE_SERVICE_NAME))
+        await bound.server.start()
+        try:
+            yield monitoring
+        finally:
+            await bound.server.stop(STOP_GRACE_S)
+            await api.close()
+
+    def _add_daemon_services(
+        self, grpc_server: grpc.aio.Server, parts: _Components, callers: Authenticator
+    ) -> None:
+        """Register the RPCs that nodes and other managers call."""
+        parts.nodes.add_to(grpc_server, callers)
         if self._generation_checker is not None:
             ManagerService(
                 callers,
                 lambda: parts.mirror.snapshot.cluster,
                 self._generation_checker.handle_peer_generation,
-            ).add_to(bound.server)
-        add_health_and_reflection(bound, (SERVICE_NAME, NODE_SERVICE_NAME))
-        await bound.server.start()
-        try:
-            yield
-        finally:
-            await bound.server.stop(STOP_GRACE_S)
-            await api.close()
+            ).add_to(grpc_server)
 
     async def _remove_etcd_member(self, name: str) -> None:
         """Remove a node's etcd member, if it has one, unless that is the last member."""
@@ -424,11 +433,6 @@ class Server:
                 await members.remove(name)
         finally:
             await members.close()
-
-    def _new_metrics_collector(self) -> Collector:
-        from dray.scheduler.exposition import MetricsCollector
-
-        return MetricsCollector(self._metrics, self._started_unix_s)
 
     async def _run_background_loops(
         self, parts: _Components, state_file: StateFile, certificates: CertificateIssuer | None

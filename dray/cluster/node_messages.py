@@ -71,6 +71,7 @@ __all__ = [
     "IngressConfig",
     "IngressTarget",
     "MembersQuery",
+    "MetricsQuery",
     "NodeConfig",
     "NodeVolume",
     "NotLeader",
@@ -381,6 +382,11 @@ class MembersQuery:
 
 
 @dataclass(frozen=True, slots=True)
+class MetricsQuery:
+    """Asks for the node's Prometheus metrics."""
+
+
+@dataclass(frozen=True, slots=True)
 class ProjectImageRequest:
     """A tenant's request about the images of one project; exactly one of the three is set."""
 
@@ -413,6 +419,7 @@ class OpenRelay:
     backup: BackupJob | None = None
     serve_repository: RepositoryDirectory | None = None
     replicas: ReplicaSession | None = None
+    metrics: MetricsQuery | None = None
 
 
 @dataclass(frozen=True, slots=True)

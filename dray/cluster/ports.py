@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["API_PORT", "GOSSIP_PORT", "LEASE_PORT", "PEER_PORT", "STORE_PORT", "TUNNEL_PORT"]
+__all__ = [
+    "API_PORT",
+    "GOSSIP_PORT",
+    "LEASE_PORT",
+    "METRICS_ENDPOINT_PORT",
+    "PEER_PORT",
+    "STORE_PORT",
+    "TUNNEL_PORT",
+]
 
 API_PORT: Final = 7400
 GOSSIP_PORT: Final = 7401
@@ -16,3 +24,5 @@ PEER_PORT: Final = 7405
 """Peer port of managed etcd."""
 LEASE_PORT: Final = 7407
 """UDP port on which witnesses renew the write leases of replicated volumes."""
+METRICS_ENDPOINT_PORT: Final = 7408
+"""On 127.0.0.1 inside a container with `x-dray.read_metrics`; not a port of the host."""

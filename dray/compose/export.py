@@ -268,7 +268,7 @@ def _export_container(container: ContainerSpec) -> _Config:
     }
     return {
         **_export_image(container.image),
-        **_export_fields(container, *nested, "placeholders", "engine_socket"),
+        **_export_fields(container, *nested, "placeholders", "engine_socket", "read_metrics"),
         **_drop_empty(converted),
         **_export_fields(container.security),
         **_export_limits(container.limits),
@@ -429,4 +429,6 @@ def _export_task_extensions(task: TaskTemplate) -> _Config:
             exported["gpu"]["fraction"] = gpu.millis_per_gpu / GPU_MILLIS_WHOLE
     if task.container.engine_socket:
         exported["docker_socket"] = "engine"
+    if task.container.read_metrics:
+        exported["read_metrics"] = True
     return exported

@@ -349,6 +349,7 @@ class ContainerSpec:
             driver. Otherwise `{{` is ordinary text.
         engine_socket: Docker's socket among its mounts is that of the node's engine, not the
             cluster's.
+        read_metrics: The node serves the cluster's metrics on 127.0.0.1:7408 in the container.
     """
 
     image: ImageOptions
@@ -385,3 +386,4 @@ class ContainerSpec:
     isolation: str = ""
     placeholders: bool = False
     engine_socket: bool = False
+    read_metrics: bool = False

@@ -125,6 +125,15 @@ class HostMonitor:
         """Return the use of each task, sorted by task id."""
         return self._task_usages
 
+    @property
+    def host_reading(self) -> HostReading | None:
+        """The host's last counters; None: nothing was measured yet."""
+        return self._host_reading
+
+    def get_cgroup(self, container_id: str) -> CgroupFiles | None:
+        """Return a container's cgroup; None: it has not been measured yet, or has ended."""
+        return self._cgroup_by_container.get(container_id)
+
     # ---- measuring -------------------------------------------------------------------------------
 
     async def measure_host(self) -> None:

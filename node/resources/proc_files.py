@@ -16,6 +16,7 @@ from typing import Final
 import psutil
 
 from dray.machine.etcd_disk import is_etcd_disk_full
+from dray.node.monitoring.core.containers import ContainerCounters
 from dray.node.resources.core.capacity import DiskReading, HostReading
 from dray.node.resources.core.mounts import parse_network_mounts
 
@@ -25,6 +26,7 @@ __all__ = [
     "find_cgroup",
     "find_containerd_root",
     "read_boot_id",
+    "read_container_counters",
     "read_disk",
     "read_host_counters",
     "read_task_counters",
@@ -33,6 +35,7 @@ __all__ = [
 _PRESSURE_PATTERN = re.compile(r"some avg10=([0-9.]+)")
 _FILE_BYTES_MAX: Final = 65_536
 _MOUNTINFO_BYTES_MAX: Final = 4_194_304  # a container has several, of 300 B each
+_TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 _CGROUP_ROOT: Final = Path("/sys/fs/cgroup")
 _CONTAINERD_CONFIG: Final = Path("/etc/containerd/config.toml")
 _CONTAINERD_DIRECTORY: Final = "/var/lib/containerd"
@@ -115,6 +118,8 @@ class CgroupFiles:
         pids: Number of processes.
         io: Bytes read and written.
         is_v2: Whether the files have the format of cgroup v2.
+        path: The cgroup's path below the root of its hierarchy.
+        throttling: With cgroup v1, the effect of the CPU limit; None: there is no such controller.
     """
 
     pid: int
@@ -124,6 +129,8 @@ class CgroupFiles:
     pids: Path
     io: Path
     is_v2: bool
+    path: str = ""
+    throttling: Path | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,11 +152,13 @@ class TaskReading:
 def find_cgroup(pid: int) -> CgroupFiles | None:
     """Return the cgroup files of a container's main process; None: it has ended."""
     directories: dict[str, Path] = {}
+    paths: dict[str, str] = {}
     for line in _read_text(f"/proc/{pid}/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
         for controller in controllers.split(","):
             directory = _CGROUP_ROOT / controller if controller else _CGROUP_ROOT
             directories[controller] = directory / path.lstrip("/")
+            paths[controller] = path
     if "memory" in directories and "cpuacct" in directories:
         pids = directories.get("pids", directories["memory"])
         return CgroupFiles(
@@ -160,6 +169,8 @@ def find_cgroup(pid: int) -> CgroupFiles | None:
             pids / "pids.current",
             directories.get("blkio", directories["memory"]) / "blkio.throttle.io_service_bytes",
             is_v2=False,
+            path=paths["memory"],
+            throttling=directories["cpu"] / "cpu.stat" if "cpu" in directories else None,
         )
     if "" not in directories:
         return None
@@ -172,6 +183,7 @@ def find_cgroup(pid: int) -> CgroupFiles | None:
         unified / "pids.current",
         unified / "io.stat",
         is_v2=True,
+        path=paths[""],
     )
 
 
@@ -198,6 +210,54 @@ def read_task_counters(group: CgroupFiles, at_s: float) -> TaskReading | None:
         written,
         _read_accepted_connections(group.pid),
         sent_packets,
+    )
+
+
+def read_container_counters(group: CgroupFiles) -> ContainerCounters | None:
+    """Read all that the metrics of a container need; None: it has ended."""
+    try:
+        cpu = _read_bytes(group.cpu)
+        memory = int(_read_bytes(group.memory))
+        stat = _read_bytes(group.memory_stat)
+        cpu_s = _parse_counter(cpu, b"usage_usec") / 1e6 if group.is_v2 else int(cpu) / 1e9
+    except (OSError, ValueError):
+        return None
+    if group.is_v2:
+        user_s, system_s = (
+            _parse_counter(cpu, key) / 1e6 for key in (b"user_usec", b"system_usec")
+        )
+        throttling, throttled_s = cpu, _parse_counter(cpu, b"throttled_usec") / 1e6
+        memory_keys, events_file = (b"anon", b"file", b"inactive_file"), "memory.events"
+    else:
+        ticks = _read_or_empty(group.cpu.with_name("cpuacct.stat"))
+        user_s, system_s = (
+            _parse_counter(ticks, key) / _TICKS_PER_S for key in (b"user", b"system")
+        )
+        throttling = _read_or_empty(group.throttling) if group.throttling else b""
+        throttled_s = _parse_counter(throttling, b"throttled_time") / 1e9
+        memory_keys = (b"total_rss", b"total_cache", b"total_inactive_file")
+        events_file = "memory.oom_control"
+    rss, cache, inactive = (_parse_counter(stat, key) for key in memory_keys)
+    received, sent, _ = _read_network_counters(group.pid)
+    read, written = _read_block_io(group)
+    return ContainerCounters(
+        cgroup=group.path,
+        cpu_s=cpu_s,
+        cpu_user_s=user_s,
+        cpu_system_s=system_s,
+        cpu_periods=_parse_counter(throttling, b"nr_periods"),
+        throttled_periods=_parse_counter(throttling, b"nr_throttled"),
+        throttled_s=throttled_s,
+        memory_bytes=memory,
+        working_set_bytes=max(0, memory - inactive),
+        rss_bytes=rss,
+        cache_bytes=cache,
+        oom_kills=_parse_counter(_read_or_empty(group.memory.with_name(events_file)), b"oom_kill"),
+        threads=int(_read_or_empty(group.pids) or 0),
+        read_bytes=read,
+        written_bytes=written,
+        received_bytes=received,
+        sent_bytes=sent,
     )
 
 

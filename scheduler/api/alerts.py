@@ -16,11 +16,13 @@ from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvi
 from dray.scheduler.api.writes.handlers import WriteHandlers
 from dray.scheduler.problems.loop import ProblemLoop
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
+from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare
 from dray.views import (
     AlertTarget,
     ListAlertTargetsResponse,
     ListProblemsResponse,
+    Problem,
     Silence,
     TestAlertTargetResponse,
 )
@@ -70,14 +72,18 @@ class AlertService:
         finally:
             self._loop = None
 
+    def list_problems(self, snapshot: Snapshot) -> list[Problem]:
+        """Return the lasting problems, and those that have ended lately."""
+        log = self._loop.log if self._loop else snapshot.problem_log or ProblemLog()
+        return [item.problem for item in log.problems]
+
     async def _list_problems(self, request: cluster_pb2.ListProblemsRequest) -> HandlerResult:
         state = self._states.current()
-        log = self._loop.log if self._loop else state.snapshot.problem_log or ProblemLog()
         silences = routing.list_silences(state.snapshot, state.now_unix_s)
         problems = [
             replace(problem, is_silenced=routing.is_silenced(problem, silences))
-            for item in log.problems
-            if request.project in ("", (problem := item.problem).project)
+            for problem in self.list_problems(state.snapshot)
+            if request.project in ("", problem.project)
             and (request.with_ended or not problem.ended_unix_s)
         ]
         problems.sort(key=lambda p: (bool(p.ended_unix_s), -(p.ended_unix_s or p.since_unix_s)))

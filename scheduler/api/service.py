@@ -56,7 +56,7 @@ class ClusterService:
 
     def __init__(self, environment: ApiEnvironment, channel_to: ChannelFactory) -> None:
         """Build the handlers; `channel_to` opens channels to other schedulers."""
-        states = StateProvider(environment)
+        states = self.states = StateProvider(environment)
         commits = Committer(
             environment.store, environment.mirror, clock=environment.clock, ids=environment.ids
         )

@@ -20,7 +20,8 @@ from dray.addresses import HostPort, parse_host_port
 from dray.api.v1 import node_pb2, node_pb2_grpc, state_pb2
 from dray.clock import Clock, sleep_in_step
 from dray.cluster import node_messages as m
-from dray.convert import WIRE_MINOR, from_proto, to_proto
+from dray.cluster.metrics import MetricsDocument
+from dray.convert import CHUNK_BYTES_MAX, WIRE_MINOR, from_proto, to_proto
 from dray.convert.node_messages import LEADER_TO_NODE_CONVERTER, NODE_TO_LEADER_CONVERTER
 from dray.daemon.log import Logger
 from dray.errors import (
@@ -82,6 +83,8 @@ ContentReader: TypeAlias = Callable[[str, ContentRef], Awaitable[ContentRecord]]
 
 Raises `NotFound` when it is no longer kept.
 """
+MetricsReader: TypeAlias = Callable[[NodeId, TaskId, str], Awaitable[MetricsDocument]]
+"""Returns the document at a path to a task of a node, if that may read metrics."""
 LeaderProbeCallback: TypeAlias = Callable[[WitnessEvidence, Epoch], None]
 """Receives a node's probe result for the host of the leader of that epoch."""
 
@@ -144,6 +147,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             set()
         )  # subnets, by position, of nodes that are being registered
         self._authenticator: Authenticator | None = None
+        self.read_metrics: MetricsReader | None = None  # set before the server starts
         self.relays = NodeRelayBroker(self._current_streams, random_bits=random_bits, clock=clock)
         self._image_copies = ImageCopier(self.relays)
 
@@ -657,6 +661,23 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
                     await context.write(node_pb2.CopyImageResponse(archive=piece))
         except DrayError as error:
             await context.abort(grpc.StatusCode(_grpc_status(error)), error.message)
+
+    async def ReadMetrics(self, request: Any, context: Any) -> None:  # type: ignore[override]
+        """Send metrics or scrape targets to a node, for one of its tasks."""
+        assert self.read_metrics is not None
+        try:
+            node_id, task_id = NodeId(id_text(request.node_id)), TaskId(id_text(request.task_id))
+            self._check_member(context, node_id)
+            _check_connected(self._current_streams(), node_id, request.life)
+            document = await self.read_metrics(node_id, task_id, request.path)
+        except DrayError as error:
+            await context.abort(grpc.StatusCode(_grpc_status(error)), error.message)
+            raise
+        for start in range(0, len(document.compressed), CHUNK_BYTES_MAX):
+            piece = document.compressed[start : start + CHUNK_BYTES_MAX]
+            await context.write(
+                node_pb2.ReadMetricsResponse(content_type=document.content_type, compressed=piece)
+            )
 
     async def Relay(self, request_iterator: Any, context: Any) -> None:  # type: ignore[override]
         """Carry one call of a user to the node; see node.proto."""

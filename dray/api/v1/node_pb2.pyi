@@ -1696,6 +1696,83 @@ class CopyImageResponse(_message.Message):
 Global___CopyImageResponse: _TypeAlias = CopyImageResponse  # noqa: Y015
 
 @_typing.final
+class ReadMetricsRequest(_message.Message):
+    """A task's request to its metrics endpoint."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    LIFE_FIELD_NUMBER: _builtins.int
+    TASK_ID_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.bytes
+    """The node that asks."""
+    life: _builtins.int
+    """Its life; only that of its session is answered."""
+    task_id: _builtins.bytes
+    """A task of its assignment."""
+    path: _builtins.str
+    """The path of the HTTP request, such as "/nodes/host1/metrics"."""
+    def __init__(
+        self,
+        *,
+        node_id: _builtins.bytes = ...,
+        life: _builtins.int = ...,
+        task_id: _builtins.bytes = ...,
+        path: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["life", b"life", "node_id", b"node_id", "path", b"path", "task_id", b"task_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadMetricsRequest: _TypeAlias = ReadMetricsRequest  # noqa: Y015
+
+@_typing.final
+class ReadMetricsResponse(_message.Message):
+    """A piece of the response; the stream's end with OK means that it is complete."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CONTENT_TYPE_FIELD_NUMBER: _builtins.int
+    COMPRESSED_FIELD_NUMBER: _builtins.int
+    content_type: _builtins.str
+    """The media type of the whole response."""
+    compressed: _builtins.bytes
+    """A piece of the body, which is compressed with gzip; at most 64 KiB."""
+    def __init__(
+        self,
+        *,
+        content_type: _builtins.str = ...,
+        compressed: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compressed", b"compressed", "content_type", b"content_type"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadMetricsResponse: _TypeAlias = ReadMetricsResponse  # noqa: Y015
+
+@_typing.final
+class MetricsQuery(_message.Message):
+    """Asks for a node's metrics."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MetricsQuery: _TypeAlias = MetricsQuery  # noqa: Y015
+
+@_typing.final
 class OpenRelay(_message.Message):
     """Asks the node to open a relay within 5 s."""
 
@@ -1720,6 +1797,7 @@ class OpenRelay(_message.Message):
     BACKUP_FIELD_NUMBER: _builtins.int
     SERVE_REPOSITORY_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
+    METRICS_FIELD_NUMBER: _builtins.int
     relay_id: _builtins.bytes
     """Random, 16 bytes; names the relay and is the proof that it was asked for. Used once."""
     @_builtins.property
@@ -1796,6 +1874,10 @@ class OpenRelay(_message.Message):
     def replicas(self) -> _replication_pb2.ReplicaSession:
         """Execute commands for replicated volumes."""
 
+    @_builtins.property
+    def metrics(self) -> Global___MetricsQuery:
+        """Send the node's metrics as `archive`: Prometheus' text format, compressed with gzip."""
+
     def __init__(
         self,
         *,
@@ -1818,12 +1900,13 @@ class OpenRelay(_message.Message):
         backup: _backup_pb2.BackupJob | None = ...,
         serve_repository: _backup_pb2.RepositoryDirectory | None = ...,
         replicas: _replication_pb2.ReplicaSession | None = ...,
+        metrics: Global___MetricsQuery | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "project_images", b"project_images", "purpose", b"purpose", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "serve_repository", b"serve_repository", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "serve_repository", b"serve_repository", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "project_images", b"project_images", "purpose", b"purpose", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "serve_repository", b"serve_repository", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "serve_repository", b"serve_repository", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage", "inspect_images", "save_image", "project_images", "backup", "serve_repository", "replicas"]  # noqa: Y015
+    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage", "inspect_images", "save_image", "project_images", "backup", "serve_repository", "replicas", "metrics"]  # noqa: Y015
     _WhichOneofArgType_purpose: _TypeAlias = _typing.Literal["purpose", b"purpose"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_purpose) -> _WhichOneofReturnType_purpose | None: ...
 

@@ -60,6 +60,11 @@ class NodeServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_node__pb2.CopyImageRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_node__pb2.CopyImageResponse.FromString,
                 _registered_method=True)
+        self.ReadMetrics = channel.unary_stream(
+                '/dray.api.v1.NodeService/ReadMetrics',
+                request_serializer=dray_dot_api_dot_v1_dot_node__pb2.ReadMetricsRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_node__pb2.ReadMetricsResponse.FromString,
+                _registered_method=True)
 
 
 class NodeServiceServicer(object):
@@ -106,6 +111,14 @@ class NodeServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReadMetrics(self, request, context):
+        """Returns metrics or scrape targets to a task of the node that has `read_metrics`; refused
+        (PERMISSION_DENIED) for any other. UNIMPLEMENTED: the leader, or the node in the path, is older.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_NodeServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -133,6 +146,11 @@ def add_NodeServiceServicer_to_server(servicer, server):
                     servicer.CopyImage,
                     request_deserializer=dray_dot_api_dot_v1_dot_node__pb2.CopyImageRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_node__pb2.CopyImageResponse.SerializeToString,
+            ),
+            'ReadMetrics': grpc.unary_stream_rpc_method_handler(
+                    servicer.ReadMetrics,
+                    request_deserializer=dray_dot_api_dot_v1_dot_node__pb2.ReadMetricsRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_node__pb2.ReadMetricsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -271,6 +289,33 @@ class NodeService(object):
             '/dray.api.v1.NodeService/CopyImage',
             dray_dot_api_dot_v1_dot_node__pb2.CopyImageRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_node__pb2.CopyImageResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadMetrics(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/dray.api.v1.NodeService/ReadMetrics',
+            dray_dot_api_dot_v1_dot_node__pb2.ReadMetricsRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_node__pb2.ReadMetricsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -70,6 +70,10 @@ class NodeServiceStub:
     """Returns the image of one of the node's tasks from another node, when its registry does not
     give it. NOT_FOUND: no node has it that the task's project may copy it from.
     """
+    ReadMetrics: _grpc.UnaryStreamMultiCallable[_node_pb2.ReadMetricsRequest, _node_pb2.ReadMetricsResponse]
+    """Returns metrics or scrape targets to a task of the node that has `read_metrics`; refused
+    (PERMISSION_DENIED) for any other. UNIMPLEMENTED: the leader, or the node in the path, is older.
+    """
 
 @_typing.type_check_only
 class NodeServiceAsyncStub(NodeServiceStub):
@@ -94,6 +98,10 @@ class NodeServiceAsyncStub(NodeServiceStub):
     CopyImage: _aio.UnaryStreamMultiCallable[_node_pb2.CopyImageRequest, _node_pb2.CopyImageResponse]  # type: ignore[assignment]
     """Returns the image of one of the node's tasks from another node, when its registry does not
     give it. NOT_FOUND: no node has it that the task's project may copy it from.
+    """
+    ReadMetrics: _aio.UnaryStreamMultiCallable[_node_pb2.ReadMetricsRequest, _node_pb2.ReadMetricsResponse]  # type: ignore[assignment]
+    """Returns metrics or scrape targets to a task of the node that has `read_metrics`; refused
+    (PERMISSION_DENIED) for any other. UNIMPLEMENTED: the leader, or the node in the path, is older.
     """
 
 class NodeServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -146,6 +154,16 @@ class NodeServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_abc.Iterator[_node_pb2.CopyImageResponse], _abc.AsyncIterator[_node_pb2.CopyImageResponse]]:
         """Returns the image of one of the node's tasks from another node, when its registry does not
         give it. NOT_FOUND: no node has it that the task's project may copy it from.
+        """
+
+    @_abc_1.abstractmethod
+    def ReadMetrics(
+        self,
+        request: _node_pb2.ReadMetricsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_node_pb2.ReadMetricsResponse], _abc.AsyncIterator[_node_pb2.ReadMetricsResponse]]:
+        """Returns metrics or scrape targets to a task of the node that has `read_metrics`; refused
+        (PERMISSION_DENIED) for any other. UNIMPLEMENTED: the leader, or the node in the path, is older.
         """
 
 def add_NodeServiceServicer_to_server(servicer: NodeServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -2300,6 +2300,7 @@ class ContainerSpec(_message.Message):
     ISOLATION_FIELD_NUMBER: _builtins.int
     PLACEHOLDERS_FIELD_NUMBER: _builtins.int
     ENGINE_SOCKET_FIELD_NUMBER: _builtins.int
+    READ_METRICS_FIELD_NUMBER: _builtins.int
     user: _builtins.str
     """"uid[:gid]" or names; empty: the image's."""
     working_dir: _builtins.str
@@ -2329,6 +2330,8 @@ class ContainerSpec(_message.Message):
     """
     engine_socket: _builtins.bool
     """Docker's socket among its mounts is that of the node's engine, not the cluster's."""
+    read_metrics: _builtins.bool
+    """The node serves the cluster's metrics on 127.0.0.1:7408 in the container. Older nodes do not."""
     @_builtins.property
     def image(self) -> Global___ImageOptions:
         """Which image. Refused when absent."""
@@ -2450,10 +2453,11 @@ class ContainerSpec(_message.Message):
         isolation: _builtins.str = ...,
         placeholders: _builtins.bool = ...,
         engine_socket: _builtins.bool = ...,
+        read_metrics: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_hostname", b"_hostname", "_init", b"_init", "_stop_grace_s", b"_stop_grace_s", "command", b"command", "entrypoint", b"entrypoint", "healthcheck", b"healthcheck", "hostname", b"hostname", "image", b"image", "init", b"init", "limits", b"limits", "logging", b"logging", "security", b"security", "stop_grace_s", b"stop_grace_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_hostname", b"_hostname", "_init", b"_init", "_stop_grace_s", b"_stop_grace_s", "annotations", b"annotations", "command", b"command", "configs", b"configs", "devices", b"devices", "dns", b"dns", "dns_opt", b"dns_opt", "dns_search", b"dns_search", "domainname", b"domainname", "engine_socket", b"engine_socket", "entrypoint", b"entrypoint", "environment", b"environment", "extra_hosts", b"extra_hosts", "group_add", b"group_add", "healthcheck", b"healthcheck", "hostname", b"hostname", "image", b"image", "init", b"init", "isolation", b"isolation", "labels", b"labels", "limits", b"limits", "logging", b"logging", "mounts", b"mounts", "placeholders", b"placeholders", "post_start", b"post_start", "pre_stop", b"pre_stop", "runtime", b"runtime", "secrets", b"secrets", "security", b"security", "stdin_open", b"stdin_open", "stop_grace_s", b"stop_grace_s", "stop_signal", b"stop_signal", "tty", b"tty", "user", b"user", "working_dir", b"working_dir"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_hostname", b"_hostname", "_init", b"_init", "_stop_grace_s", b"_stop_grace_s", "annotations", b"annotations", "command", b"command", "configs", b"configs", "devices", b"devices", "dns", b"dns", "dns_opt", b"dns_opt", "dns_search", b"dns_search", "domainname", b"domainname", "engine_socket", b"engine_socket", "entrypoint", b"entrypoint", "environment", b"environment", "extra_hosts", b"extra_hosts", "group_add", b"group_add", "healthcheck", b"healthcheck", "hostname", b"hostname", "image", b"image", "init", b"init", "isolation", b"isolation", "labels", b"labels", "limits", b"limits", "logging", b"logging", "mounts", b"mounts", "placeholders", b"placeholders", "post_start", b"post_start", "pre_stop", b"pre_stop", "read_metrics", b"read_metrics", "runtime", b"runtime", "secrets", b"secrets", "security", b"security", "stdin_open", b"stdin_open", "stop_grace_s", b"stop_grace_s", "stop_signal", b"stop_signal", "tty", b"tty", "user", b"user", "working_dir", b"working_dir"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__hostname: _TypeAlias = _typing.Literal["hostname"]  # noqa: Y015
     _WhichOneofArgType__hostname: _TypeAlias = _typing.Literal["_hostname", b"_hostname"]  # noqa: Y015

@@ -152,6 +152,7 @@ _COMPOSE_PATHS_BY_MODEL_PATH: Final = {
     "task.container.healthcheck.start_period_s": "healthcheck.start_period",
     "task.container.healthcheck.start_interval_s": "healthcheck.start_interval",
     "task.container.engine_socket": "x-dray.docker_socket",
+    "task.container.read_metrics": "x-dray.read_metrics",
     "task.container": "",
     "task.reservations.cpu_millis": "deploy.resources.reservations.cpus",
     "task.reservations.memory_bytes": "deploy.resources.reservations.memory",

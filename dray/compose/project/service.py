@@ -144,7 +144,9 @@ def _convert_task(cursor: ConfigCursor, project: str, policy: RestartPolicy) -> 
                 )
     return TaskTemplate(
         container=replace(
-            convert_container(cursor, project), engine_socket=xdray.wants_engine_socket(cursor)
+            convert_container(cursor, project),
+            engine_socket=xdray.wants_engine_socket(cursor),
+            read_metrics=xdray.wants_metrics(cursor, net_mode),
         ),
         reservations=xdray.add_disk_and_gpu_reservations(cursor, convert_reservations(cursor)),
         restart=policy,

@@ -562,6 +562,12 @@ SERVICE_KEYS: Final = (
         choices=("cluster", "engine"),
     ),
     KeySpec(
+        "read_metrics",
+        XDrayValueKind.BOOLEAN,
+        "Serve the metrics of all nodes and projects on 127.0.0.1:7408 in its containers, for "
+        "Prometheus. Not for tenants.",
+    ),
+    KeySpec(
         "ingress",
         XDrayValueKind.STRING_OR_MAPPING_LIST,
         'Host names of the service: "shop.example.com:8000/https", or mappings.',

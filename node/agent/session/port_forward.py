@@ -8,21 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
 import os
 import socket
 from collections.abc import AsyncIterator
-from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from dray.errors import FailedPrecondition
 from dray.node.runtime.interface import Container
-from dray.node.runtime.process_exit import open_pidfd
+from dray.node.runtime.namespace_sockets import create_socket_in_netns
 
 __all__ = ["connect_to_container_port"]
 
 CONNECT_TIMEOUT_S: Final = 5.0
-_CLONE_NEWNET: Final = 0x4000_0000  # CLONE_NEWNET of setns(2)
 _LOOPBACK_ADDRESSES: Final = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
 
 
@@ -50,7 +47,7 @@ async def _connect_socket(container: Container, port: int) -> socket.socket:
         candidates.append((socket.AF_INET, container.ipv4_address))
     problem = "cannot enter its network namespace"
     for family, address in candidates:
-        sock = await _create_socket_in_netns(container, family)
+        sock = await create_socket_in_netns(container, family)
         if sock is None:
             if address != container.ipv4_address:
                 continue
@@ -68,40 +65,3 @@ async def _connect_socket(container: Container, port: int) -> socket.socket:
         f"cannot connect to port {port} of the container: {problem}",
         hint="check which port its program listens on",
     )
-
-
-async def _create_socket_in_netns(
-    container: Container, family: socket.AddressFamily
-) -> socket.socket | None:
-    """Return a socket in a container's network namespace, or None if it cannot be entered.
-
-    A throwaway thread enters the namespace; a pooled thread would run other work in it.
-    """
-    thread = ThreadPoolExecutor(1)
-    try:
-        return await asyncio.get_running_loop().run_in_executor(
-            thread, _setns_and_create_socket, container.pid, container.container_id, family
-        )
-    finally:
-        thread.shutdown(wait=False)
-
-
-def _setns_and_create_socket(
-    process_id: int, container_id: str, family: socket.AddressFamily
-) -> socket.socket | None:
-    process = open_pidfd(process_id, container_id)
-    if process is None:
-        return None
-    try:
-        network = os.open(f"/proc/{process_id}/ns/net", os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            if ctypes.CDLL(None, use_errno=True).setns(network, _CLONE_NEWNET):
-                return None
-        finally:
-            os.close(network)
-        sock = socket.socket(family, socket.SOCK_STREAM)
-    except OSError:
-        return None
-    finally:
-        os.close(process)
-    return sock

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import posixpath
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, Final
 
 import grpc
@@ -19,7 +19,7 @@ from dray.addresses import HostPort
 from dray.api.v1 import node_pb2, node_pb2_grpc, stream_pb2
 from dray.clock import Clock
 from dray.cluster.backup_jobs import BackupJob, RepositoryDirectory
-from dray.cluster.node_messages import MembersQuery, OpenRelay
+from dray.cluster.node_messages import MembersQuery, MetricsQuery, OpenRelay
 from dray.cluster.replication import ReplicaSession
 from dray.convert import CHUNK_BYTES_MAX, error_to_proto, from_proto, to_proto
 from dray.daemon.log import Logger
@@ -114,6 +114,7 @@ class RelayDependencies:
         log: Logger,
         pool: Pool | None = None,
         fence: Fence | None = None,
+        render_metrics: Callable[[], bytes] | None = None,
     ) -> None:
         """Hold the parts; without a pool and a fence, the node replicates no volumes."""
         self.agent = agent
@@ -127,6 +128,7 @@ class RelayDependencies:
         self.volume_transfers = VolumeTransfers(runtime, log)
         self.backup_jobs = BackupJobs(agent, runtime, self.volume_transfers, clock, log)
         self.fence = fence
+        self.render_metrics = render_metrics  # blocks
         self.replicas = (
             None
             if pool is None
@@ -287,6 +289,8 @@ class _Relay:
                     )
             case OpenRelay(replicas=ReplicaSession()) if self._parts.replicas and self._parts.fence:
                 await self._serve_replica_commands(self._parts.replicas, self._parts.fence)
+            case OpenRelay(metrics=MetricsQuery()) if self._parts.render_metrics:
+                await self._send_in_chunks(await asyncio.to_thread(self._parts.render_metrics))
             case _:
                 raise Unimplemented(
                     "this node's version of dray does not support this request",
@@ -301,6 +305,10 @@ class _Relay:
 
     async def _send(self, **message: Any) -> None:
         await self._call.write(node_pb2.RelayRequest(**message))
+
+    async def _send_in_chunks(self, data: bytes) -> None:
+        for start in range(0, len(data), CHUNK_BYTES_MAX):
+            await self._send(archive=data[start : start + CHUNK_BYTES_MAX])
 
     def _find_running_task(self, target: TaskTarget) -> TaskState:
         """Return the running task that a target names.

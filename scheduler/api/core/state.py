@@ -255,6 +255,22 @@ class ClusterState:
         """Return the number of slots of some services in each state that occurs."""
         return _count_by_state(slot for key in keys for slot in self._slot_summaries(key))
 
+    def count_replicas(self, key: ServiceKey) -> tuple[int, int, int]:
+        """Return how many replicas of a service should run, are ready, and are in an unknown state.
+
+        Replicas that have completed, or are scaled to zero, are none of these.
+        """
+        slots = ready = unknown = resting = 0
+        for state, _, report in self._slot_summaries(key):
+            slots += state is not SlotState.STOPPING
+            unknown += state is SlotState.UNKNOWN
+            resting += state is SlotState.COMPLETED
+            if state is SlotState.RUNNING and report is not None:
+                ready += report.health is not Health.STARTING
+        mode = self.snapshot.services[key].spec.mode
+        desired = mode.replicas if mode.kind in _REPLICATED_KINDS else slots
+        return max(0, desired - resting), ready, unknown
+
     def _slot_summaries(self, key: ServiceKey) -> Iterator[_SlotSummary]:
         """Yield what `tasks_of` would, without the cost of making its replies."""
         live = set()

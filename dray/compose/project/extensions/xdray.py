@@ -31,6 +31,7 @@ from dray.model import (
     Affinity,
     AffinityTarget,
     GpuRequest,
+    NetworkMode,
     PackingPolicy,
     RebalanceMode,
     ResourceReservations,
@@ -54,6 +55,7 @@ __all__ = [
     "suggest_alternative",
     "validate_keys",
     "wants_engine_socket",
+    "wants_metrics",
 ]
 
 _NUMBER_PATTERN: Final = re.compile(r"-?[0-9]{1,9}(\.[0-9]{1,9})?", re.ASCII)
@@ -177,6 +179,20 @@ def wants_engine_socket(service: ConfigCursor) -> bool:
     Call it after `convert_service_extensions`, which validates the keys.
     """
     return service.child(X_DRAY_KEY, "docker_socket").value == "engine"
+
+
+def wants_metrics(service: ConfigCursor, network_mode: NetworkMode) -> bool:
+    """Return whether the service reads the cluster's metrics.
+
+    Call it after `convert_service_extensions`, which validates the keys.
+    """
+    cursor = service.child(X_DRAY_KEY, "read_metrics")
+    is_wanted = str(cursor.value).lower() == "true"
+    if is_wanted and network_mode is not NetworkMode.CLUSTER:
+        cursor.report_load_error(
+            "it needs a container with a network of its own", "remove network_mode"
+        )
+    return is_wanted
 
 
 # ---- validation ----------------------------------------------------------------------------------

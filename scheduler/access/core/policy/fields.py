@@ -202,6 +202,7 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
         runtime=_require_each("runtime"),  # the node's default may be a sandbox, so also runc
         isolation=_require_each("isolation", "runtime", "default"),
         engine_socket=_require("x-dray.docker_socket", "docker_socket=engine"),
+        read_metrics=_forbid("x-dray.read_metrics"),  # metrics show all projects
     ),
     model.ImageOptions: _classify("reference platform pull_policy pull_refresh_after_s"),
     model.EnvVar: _classify("name value"),

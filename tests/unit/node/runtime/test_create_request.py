@@ -85,6 +85,7 @@ HANDLED_ELSEWHERE = {
     "placeholders": "the node has filled them in",
     "engine_socket": "the node has chosen the mount",
     "request.is_job": "Runtime.create chooses the log's limits by it",
+    "read_metrics": "the node listens in the running container",
     **{
         f"{kind}.{field}": "the node writes the file with them"
         for kind in ("configs", "secrets")

@@ -124,6 +124,7 @@ FORBIDDEN_KEYS = (
     "volumes.*.x-dray.every",  # `every` needs `copies`
     "volumes.*.x-dray.backup.consistent",
     f"{SERVICE}volumes[].x-dray",
+    f"{SERVICE}x-dray.read_metrics",
 )
 
 

@@ -284,6 +284,7 @@ SERVICE: Final[dict[str, _Case]] = {
     "x-dray.gpu.models": (_x("gpu", {"count": 1}), _x("gpu", {"count": 1, "models": ["a"]})),
     "x-dray.volume_loss": ({}, _x("volume_loss", "accept")),
     "x-dray.docker_socket": ({}, _x("docker_socket", "engine")),
+    "x-dray.read_metrics": ({}, _x("read_metrics", True)),
     "x-dray.session_affinity": ({}, _x("session_affinity", "client_ip")),
     "x-dray.ingress": ({}, _x("ingress", ["a.test:80/https"])),
     **{

@@ -1,0 +1,1 @@
+"""Metrics of containers, and the endpoint at which a container reads all metrics."""

@@ -1,0 +1,1 @@
+"""Computes the metrics of containers from their counters."""

@@ -1,0 +1,190 @@
+"""Serves the cluster's metrics inside the containers that have `x-dray.read_metrics`.
+
+The daemon listens on 127.0.0.1 in each such container's network namespace. No other container or
+host can connect there, so it needs neither a password nor a firewall rule.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import urllib.parse
+import zlib
+from collections.abc import Awaitable, Callable
+from http import HTTPStatus
+from typing import Final, TypeAlias
+
+import h11
+
+from dray.clock import Clock
+from dray.cluster.metrics import METRICS_BYTES_MAX, MetricsDocument
+from dray.cluster.ports import METRICS_ENDPOINT_PORT
+from dray.daemon.log import Logger
+from dray.errors import DrayError, ErrorCode, ResourceExhausted, Unavailable
+from dray.model import NetworkMode
+from dray.names import TaskId
+from dray.node.agent.agent import Agent
+from dray.node.runtime.interface import Runtime
+from dray.node.runtime.namespace_sockets import create_socket_in_netns
+
+__all__ = ["MetricsEndpoints", "serve_requests"]
+
+DEBOUNCE_S: Final = 0.2
+RETRY_INTERVAL_S: Final = 5.0
+REQUEST_TIMEOUT_S: Final = 30.0  # for the request, the leader's response and sending it
+CONNECTIONS_MAX: Final = 128  # of one container; more wait in the kernel's queue
+_HEAD_BYTES_MAX: Final = 8_192
+_PLAIN_BYTES_MAX: Final = 4 * METRICS_BYTES_MAX
+_GZIP_WINDOW_BITS: Final = 31
+_STATUS_BY_CODE: Final = {
+    ErrorCode.NOT_FOUND: HTTPStatus.NOT_FOUND,
+    ErrorCode.PERMISSION_DENIED: HTTPStatus.FORBIDDEN,
+    ErrorCode.UNIMPLEMENTED: HTTPStatus.NOT_IMPLEMENTED,
+}
+
+_Fetcher: TypeAlias = Callable[[str], Awaitable[MetricsDocument]]
+_Response: TypeAlias = tuple[HTTPStatus, list[tuple[str, str]], bytes]
+
+
+class MetricsEndpoints:
+    """Keeps a listening socket in each container that may read metrics."""
+
+    def __init__(
+        self,
+        agent: Agent,
+        runtime: Runtime,
+        fetch: Callable[[TaskId, str], Awaitable[MetricsDocument]],
+        clock: Clock,
+        log: Logger,
+    ) -> None:
+        """Prepare the endpoints; `fetch` asks the leader for a path on behalf of a task."""
+        self._agent = agent
+        self._runtime = runtime
+        self._fetch = fetch
+        self._clock = clock
+        self._log = log
+
+    async def run(self) -> None:
+        """Follow the node's tasks until cancelled."""
+        servers: dict[tuple[TaskId, str], asyncio.Task[None]] = {}
+        version = -1
+        async with asyncio.TaskGroup() as group:
+            while True:
+                version = await self._agent.tasks.changed.wait(version)
+                readers = self._find_readers()
+                for ended in servers.keys() - readers:
+                    servers.pop(ended).cancel()
+                for reader in readers - servers.keys():
+                    servers[reader] = group.create_task(self._serve(*reader), name="metrics")
+                await self._clock.sleep(DEBOUNCE_S)
+
+    def _find_readers(self) -> set[tuple[TaskId, str]]:
+        """Return the task and container ids of the running containers that may read metrics."""
+        assigned = self._agent.assigned
+        if assigned is None:
+            return set()
+        return {
+            (task_id, container_id)
+            for task_id, container_id in self._agent.container_ids.items()
+            if (task := assigned.tasks.get(task_id)) is not None
+            and (template := assigned.get_spec_entry(task).template).container.read_metrics
+            and template.network_mode is NetworkMode.CLUSTER  # others share their loopback
+        }
+
+    async def _serve(self, task_id: TaskId, container_id: str) -> None:
+        last_problem = ""
+        while True:
+            try:
+                with await self._create_socket(container_id) as listener:
+                    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                    listener.bind(("127.0.0.1", METRICS_ENDPOINT_PORT))
+                    listener.listen(socket.SOMAXCONN)
+                    await serve_requests(listener, lambda path: self._fetch(task_id, path))
+            except (DrayError, OSError) as error:
+                if str(error) != last_problem:
+                    last_problem = str(error)
+                    self._log.warning(
+                        "cannot serve metrics in a container", task_id=task_id, error=last_problem
+                    )
+            await self._clock.sleep(RETRY_INTERVAL_S)
+
+    async def _create_socket(self, container_id: str) -> socket.socket:
+        container = await self._runtime.inspect(container_id)
+        created = await create_socket_in_netns(container, socket.AF_INET) if container else None
+        if created is None:
+            raise Unavailable("cannot enter its network namespace")
+        return created
+
+
+async def serve_requests(listener: socket.socket, fetch: _Fetcher) -> None:
+    """Answer one HTTP request on each connection to a listening socket, until cancelled."""
+    listener.setblocking(False)
+    vacancies = asyncio.Semaphore(CONNECTIONS_MAX)
+    handlers: set[asyncio.Task[None]] = set()
+    try:
+        while True:
+            await vacancies.acquire()
+            client, _ = await asyncio.get_running_loop().sock_accept(listener)
+
+            def release(task: asyncio.Task[None], client: socket.socket = client) -> None:
+                client.close()
+                handlers.discard(task)
+                vacancies.release()
+
+            handler = asyncio.create_task(_serve_connection(client, fetch), name="scrape")
+            handler.add_done_callback(release)
+            handlers.add(handler)
+    finally:
+        for handler in handlers:
+            handler.cancel()
+        await asyncio.gather(*handlers, return_exceptions=True)
+
+
+async def _serve_connection(client: socket.socket, fetch: _Fetcher) -> None:
+    loop = asyncio.get_running_loop()
+    connection = h11.Connection(h11.SERVER, max_incomplete_event_size=_HEAD_BYTES_MAX)
+    with contextlib.suppress(OSError):  # the client has gone, or has timed out
+        async with asyncio.timeout(REQUEST_TIMEOUT_S):
+            try:
+                while (request := connection.next_event()) is h11.NEED_DATA:
+                    connection.receive_data(await loop.sock_recv(client, _HEAD_BYTES_MAX))
+                if not isinstance(request, h11.Request):
+                    return
+                status, headers, body = await _build_response(request, fetch)
+            except h11.RemoteProtocolError as error:
+                status, headers, body = _build_error(HTTPStatus(error.error_status_hint), "")
+            headers += [("Content-Length", str(len(body))), ("Connection", "close")]
+            head = h11.Response(status_code=status, reason=status.phrase, headers=headers)
+            await loop.sock_sendall(client, connection.send(head) + body)
+
+
+async def _build_response(request: h11.Request, fetch: _Fetcher) -> _Response:
+    if request.method != b"GET":
+        return HTTPStatus.METHOD_NOT_ALLOWED, [("Allow", "GET")], b""
+    path = urllib.parse.unquote(request.target.partition(b"?")[0])
+    try:
+        document = await fetch(path)
+        headers = [("Content-Type", document.content_type)]
+        if any(name == b"accept-encoding" and b"gzip" in value for name, value in request.headers):
+            return HTTPStatus.OK, [*headers, ("Content-Encoding", "gzip")], document.compressed
+        return HTTPStatus.OK, headers, await asyncio.to_thread(_decompress, document.compressed)
+    except DrayError as error:
+        status = _STATUS_BY_CODE.get(error.code, HTTPStatus.SERVICE_UNAVAILABLE)
+        return _build_error(status, error.message)
+
+
+def _build_error(status: HTTPStatus, message: str) -> _Response:
+    body = f"{message or status.phrase}\n".encode()
+    return status, [("Content-Type", "text/plain; charset=utf-8")], body
+
+
+def _decompress(compressed: bytes) -> bytes:
+    decompressor = zlib.decompressobj(_GZIP_WINDOW_BITS)
+    try:
+        plain = decompressor.decompress(compressed, _PLAIN_BYTES_MAX)
+    except zlib.error as error:
+        raise Unavailable(f"the response is damaged: {error}") from error
+    if not decompressor.eof:
+        raise ResourceExhausted("the response is too large; send Accept-Encoding: gzip")
+    return plain

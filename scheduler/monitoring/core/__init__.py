@@ -1,0 +1,1 @@
+"""Computes the cluster's metrics and scrape targets from its state."""
