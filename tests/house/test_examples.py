@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Final
 
@@ -9,6 +10,7 @@ import pytest
 
 from dray.cli.app import main
 from tests.house import tree
+from tests.manual import metrics
 
 EXAMPLES: Final = tree.TOP / "examples"
 PROJECTS: Final = sorted(path.parent for path in EXAMPLES.glob("*/compose.yaml"))
@@ -34,3 +36,14 @@ def test_every_example_is_listed() -> None:
     index = (EXAMPLES / "README.md").read_text()
     assert PROJECTS
     assert [path.name for path in PROJECTS if f"({path.name}/README.md)" not in index] == []
+
+
+def test_the_monitoring_example_queries_only_metrics_that_exist() -> None:
+    """`python -m benchmarks.metrics` checks that they have data in a real Prometheus."""
+    families = (*metrics.collect_node(), *metrics.collect_scheduler())
+    text = "".join(
+        (EXAMPLES / "monitoring" / name).read_text() for name in ("rules.yml", "dashboard.json")
+    )
+    queried = set(re.findall(r"\b(?:dray|container|machine)_\w+", text))
+    assert queried
+    assert queried - set(map(metrics.format_name, families)) == set()

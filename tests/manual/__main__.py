@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
-from tests.manual import api, commands, compose, man, roles, screen, settings, xdray
+from tests.manual import api, commands, compose, man, metrics, roles, screen, settings, xdray
 
 COMMAND: Final = "python -m tests.manual --write"
 DOCS: Final = Path(__file__).parents[2] / "docs"
@@ -24,6 +24,10 @@ TABLES: Final[Mapping[str, Callable[[], str]]] = {
     "compose.changes": compose.changes,
     "compose.keys": compose.keys,
     "compose.values": compose.values,
+    "metrics.cluster": metrics.list_cluster_metrics,
+    "metrics.containers": metrics.list_container_metrics,
+    "metrics.node": metrics.list_node_metrics,
+    "metrics.scheduler": metrics.list_scheduler_metrics,
     "screen.keys": screen.keys,
     "security.calls": roles.calls,
     "settings.command": settings.of_command,
