@@ -655,7 +655,7 @@ class Runtime(Protocol):
         ...
 
     async def list_containers(
-        self, cluster_id: ClusterId, *, but: Collection[str] = ()
+        self, cluster_id: ClusterId, *, but: Collection[str] = (), task_id: TaskId | None = None
     ) -> tuple[Container, ...]:
         """Return all containers with the cluster's label, running or not, sorted by name.
 
@@ -664,6 +664,7 @@ class Runtime(Protocol):
         Args:
             cluster_id: The cluster.
             but: Ids to leave out, which saves a request for each.
+            task_id: Only those with this task's label.
         """
         ...
 

@@ -25,7 +25,7 @@ from dray.model import (
     StringMap,
     string_map,
 )
-from dray.names import ClusterId
+from dray.names import ClusterId, TaskId
 from dray.node.core.volumes import LABEL_VOLUME_KEY, LABEL_VOLUME_PROJECT
 from dray.node.runtime.core.signals import SIGNAL_EXIT_CODE_BASE, signal_number
 from dray.node.runtime.core.volumes import find_volume_conflict, needs_recreation
@@ -293,7 +293,7 @@ class FakeRuntime:
         return None if container is None else container.seen()
 
     async def list_containers(
-        self, cluster_id: ClusterId, *, but: Collection[str] = ()
+        self, cluster_id: ClusterId, *, but: Collection[str] = (), task_id: TaskId | None = None
     ) -> tuple[Container, ...]:
         """Return all containers of the cluster but some, sorted by name."""
         engine = await self._get_engine()
@@ -302,6 +302,7 @@ class FakeRuntime:
             for container in engine.containers.values()
             if container.request.identity.cluster_id == cluster_id
             and container.container_id not in but
+            and task_id in (None, container.request.identity.task_id)
         ]
         return tuple(sorted(ours, key=lambda container: container.name))
 

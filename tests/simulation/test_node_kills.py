@@ -41,7 +41,7 @@ from dray.model import (
     RestartPolicy,
     VolumeSpec,
 )
-from dray.names import ClusterId
+from dray.names import ClusterId, TaskId
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.runtime.interface import (
@@ -237,7 +237,7 @@ class SeesNothing(FakeRuntime):
         return await super().inspect(container_id, seen_within_s=seen_within_s)
 
     async def list_containers(
-        self, cluster_id: ClusterId, *, but: Collection[str] = ()
+        self, cluster_id: ClusterId, *, but: Collection[str] = (), task_id: TaskId | None = None
     ) -> tuple[Container, ...]:
         """Return none."""
         return ()

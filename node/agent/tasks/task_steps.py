@@ -18,7 +18,7 @@ from dray.clock import Clock
 from dray.errors import DrayError
 from dray.model import Mount, PullPolicy, RestartCondition, ServiceKey, SlotKey
 from dray.names import TaskId
-from dray.node.agent.core.adoption import make_exit_event
+from dray.node.agent.core.adoption import explain_foreign_container, make_exit_event
 from dray.node.agent.core.anonymous_volumes import substitute_anonymous_volumes
 from dray.node.agent.core.container_request import (
     AttemptSpec,
@@ -652,10 +652,10 @@ class TaskStepExecutor:
         """Remove a task's containers, address and files from the node. Volumes stay."""
         await self.remove_precreated_container(work)
         await self._wait_for_removals(state.task_id)
-        # After quick crashes, the container of the attempt before the previous one may be left.
-        for attempt in range(max(1, state.attempt - 2), state.attempt + 2):
-            container = await self.find_container(replace(work, attempt=attempt))
-            if container is not None:
+        # Quick crashes and daemon restarts can leave containers of any earlier attempt.
+        containers = await self._runtime.list_containers(work.cluster_id, task_id=state.task_id)
+        for container in containers:
+            if not explain_foreign_container(container, known=()):
                 await self._remove_container(container)
         self._anonymous_volumes.forget_task(state.task_id)
         await self._network.release_addresses(state.task_id)

@@ -34,7 +34,7 @@ from dray.errors import (
     Unavailable,
 )
 from dray.model import Health, Healthcheck, ImageOptions, StringMap
-from dray.names import ClusterId
+from dray.names import ClusterId, TaskId
 from dray.node.runtime.core.volumes import find_volume_conflict, needs_recreation
 from dray.node.runtime.docker.client import (
     CONCURRENT_CALLS_MAX,
@@ -61,6 +61,7 @@ from dray.node.runtime.docker.core.answers import (
 )
 from dray.node.runtime.docker.core.create_request import (
     LABEL_CLUSTER_ID,
+    LABEL_TASK_ID,
     JsonObject,
     build_create_body,
     list_required_volumes,
@@ -477,10 +478,11 @@ class DockerRuntime:
         return response
 
     async def list_containers(
-        self, cluster_id: ClusterId, *, but: Collection[str] = ()
+        self, cluster_id: ClusterId, *, but: Collection[str] = (), task_id: TaskId | None = None
     ) -> tuple[Container, ...]:
         """Return all containers of the cluster but some, sorted by name."""
-        ids = [entry["Id"] for entry in await self._list_containers(cluster_id, all="1")]
+        labels = () if task_id is None else (f"{LABEL_TASK_ID}={task_id}",)
+        ids = [entry["Id"] for entry in await self._list_containers(cluster_id, *labels, all="1")]
         inspected = await _gather_all(
             [self._inspect_allowing_parse_error(item) for item in ids if item not in but]
         )
@@ -503,9 +505,11 @@ class DockerRuntime:
             for entry in await self._list_containers(cluster_id)
         }
 
-    async def _list_containers(self, cluster_id: ClusterId, **options: str) -> list[EngineJson]:
-        """Return the engine's list of the cluster's containers."""
-        filters = {"label": [f"{LABEL_CLUSTER_ID}={cluster_id}"]}
+    async def _list_containers(
+        self, cluster_id: ClusterId, *labels: str, **options: str
+    ) -> list[EngineJson]:
+        """Return the engine's list of the cluster's containers that have all these labels."""
+        filters = {"label": [f"{LABEL_CLUSTER_ID}={cluster_id}", *labels]}
         query = {"filters": json.dumps(filters), **options}
         entries: list[EngineJson] = await self._client.call("GET", "/containers/json", query=query)
         return entries

@@ -204,6 +204,9 @@ async def test_containers_are_adopted_by_their_labels(rig: Rig) -> None:
         assert by_id[second] == await again.inspect(second)
         assert await again.list_containers(rig.cluster_id, but={first, third}) == (by_id[second],)
         assert await again.list_containers(ClusterId(id_text(b"x" * 16))) == ()
+        own, other = TaskId(id_text(b"t" * 16)), TaskId(id_text(b"x" * 16))
+        assert await again.list_containers(rig.cluster_id, task_id=own) == found
+        assert await again.list_containers(rig.cluster_id, task_id=other) == ()
         assert await again.list_running_health(rig.cluster_id) == {second: Health.NONE}
         assert await again.list_running_health(ClusterId(id_text(b"x" * 16))) == {}
 

@@ -40,6 +40,7 @@ from dray.node.runtime.interface import (
 __all__ = [
     "API_VERSION_MIN",
     "LABEL_CLUSTER_ID",
+    "LABEL_TASK_ID",
     "LABEL_TASK_VOLUMES",
     "ApiVersion",
     "CreateBody",

@@ -161,6 +161,23 @@ async def test_what_crashes_is_restarted_with_its_number_kept(rig: FakeRig) -> N
         assert not rig.engine.containers
 
 
+async def test_a_removed_task_leaves_no_container_of_an_early_attempt(
+    rig: FakeRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The background removal of old containers may not have run yet."""
+
+    async def skip_removal(*_):
+        pass
+
+    async with rig.daemon() as agent:
+        monkeypatch.setattr(agent.steps, "remove_outdated_container", skip_removal)
+        await rig.assign(a_task(1), entries=(an_entry(command=CRASHES),))
+        await rig.reached(S.FAILED, attempt=5)
+        await rig.assign()
+        await rig.gone()
+        assert not rig.engine.containers
+
+
 async def test_a_task_whose_policy_says_so_stays_ended(rig: FakeRig) -> None:
     """What completed is reported once and kept for its output until it is unlisted."""
     async with rig.daemon():
