@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.figures import beside
+from benchmarks.told import about
 from dray.daemon.log import get_logger
 from dray.node.volumes.capture.mounts import find_mount, read_mounts
 from dray.node.volumes.pool import btrfs
@@ -135,7 +136,7 @@ def main() -> None:
         tempfile.TemporaryDirectory(prefix="dray-pool-", dir=args.directory) as directory,
         contextlib.redirect_stdout(sys.stderr),  # the pool's log
     ):
-        figures = asyncio.run(compare(Path(directory), args))
+        figures = about("pool") | asyncio.run(compare(Path(directory), args))
     print(json.dumps(figures, indent=1))
 
 
