@@ -42,7 +42,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             f"cannot listen on port {args.port}: {error.strerror}",
             hint="choose another --port, or omit it",
         ) from error
-    from dray.cli.web.server import serve
+    from dray.cli.web.serving import serve
 
     with listener:
         asyncio.run(serve(listener, context))
