@@ -229,7 +229,7 @@ def check_viewer_cannot_act(browser, cluster, directory):
 
 def test_dashboard(lab_factory, tmp_path):
     """An admin finds a crash and uses every action; a used link and a viewer get nowhere."""
-    lab = lab_factory(2)
+    lab = lab_factory(4)  # a node has addresses for 508 tasks
     with (
         joined_cluster_on(lab, 1) as cluster,
         chromium(tmp_path, lab.switch.pid) as browser,
