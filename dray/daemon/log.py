@@ -13,7 +13,7 @@ import enum
 import re
 import sys
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, Protocol, TextIO, cast
 
 from dray.clock import Clock
@@ -137,6 +137,21 @@ class Logger(Protocol):
         ...
 
 
+class _LossyStream:
+    """Drops what cannot be written: a daemon must keep running when its log's disk is full."""
+
+    def __init__(self, stream: TextIO) -> None:
+        self._stream = stream
+
+    def write(self, text: str) -> None:
+        with suppress(OSError):
+            self._stream.write(text)
+
+    def flush(self) -> None:
+        with suppress(OSError):
+            self._stream.flush()
+
+
 def configure_logging(
     *,
     level: LogLevel = LogLevel.INFO,
@@ -153,8 +168,9 @@ def configure_logging(
     _import_structlog_without_rich()
     import structlog
 
-    output = stream or sys.stdout
-    is_pretty = log_format is LogFormat.PRETTY or (log_format is LogFormat.AUTO and output.isatty())
+    stream = stream or sys.stdout
+    is_pretty = log_format is LogFormat.PRETTY or (log_format is LogFormat.AUTO and stream.isatty())
+    output = cast("TextIO", _LossyStream(stream))
     shared = _shared_processors()
     renderer = _create_renderers(is_pretty)
     structlog.configure(

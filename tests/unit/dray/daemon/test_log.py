@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import io
 import json
 import logging
@@ -53,6 +54,23 @@ def output() -> Iterator[_Output]:
     structlog.contextvars.clear_contextvars()
     root.handlers[:] = handlers
     root.setLevel(level)
+
+
+@pytest.mark.parametrize("method", ["write", "flush"])
+def test_logging_survives_a_full_disk(
+    output: _Output, monkeypatch: pytest.MonkeyPatch, method: str
+) -> None:
+    """It raises nothing, and continues when there is space."""
+
+    def fail(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(output, method, fail)
+        configure_logging(stream=output)
+        get_logger("node").warning("fault")
+    get_logger("node").info("fault cleared")
+    assert output.lines()[-1]["event"] == "fault cleared"
 
 
 def test_a_line_is_json_with_component_level_and_time(output: _Output) -> None:
