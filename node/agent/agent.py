@@ -180,7 +180,6 @@ class Agent:
             parts.disk.path, settings.log_retention, parts.clock, parts.log
         )
         self._log_archiver = LogArchiver(self.log_archive, parts.runtime, parts.clock, parts.log)
-        self._revision_by_task: dict[TaskId, int] = {}  # also of tasks that await their clean-up
         self._write_leases = WriteLeaseGate(parts.fence)
         self.steps = TaskStepExecutor(
             parts.runtime,
@@ -297,13 +296,17 @@ class Agent:
             )  # before the assignment is written, which would stop them otherwise
         if before != assigned:
             await asyncio.to_thread(self._parts.disk.write_assignment, assigned)
-        self._revision_by_task = {task: self._get_revision(task) for task in self.tasks.states}
+        for state in tuple(self.tasks.states.values()):
+            if not state.service_revision:  # stored by an earlier release, or adopted
+                revision = self._get_revision(state.task_id)
+                self.tasks.replace_state(replace(state, service_revision=revision))
         self.assigned = assigned
         # Again: adoption may have found unknown containers meanwhile.
         change = diff_assignment(assigned, before, self.tasks.states, self.tasks.orphan_ids)
         self.tasks.orphan_ids = frozenset(change.orphans)
         for task in change.to_start:
-            self.tasks.add(TaskState(task.task_id, task.slot, since_unix_s=self._clock.unix_s()))
+            state = TaskState(task.task_id, task.slot, since_unix_s=self._clock.unix_s())
+            self.tasks.add(replace(state, service_revision=task.service_revision))
             self._start_runner(task.task_id)
         for task_id in change.to_stop:
             if task_id in self.tasks.states:
@@ -407,7 +410,8 @@ class Agent:
     def _get_revision(self, task_id: TaskId) -> int:
         """Return the service revision of a task; 0: unknown."""
         task = self.assigned.tasks.get(task_id) if self.assigned else None
-        return task.service_revision if task else self._revision_by_task.get(task_id, 0)
+        known = task or self.tasks.states.get(task_id)
+        return known.service_revision if known else 0
 
     async def _archive_log(self, container: Container) -> None:
         assert container.identity is not None, container

@@ -336,6 +336,7 @@ class TaskState:
         remark: Settings that the node does not support; empty: none.
         restarts_total: How often a container ended by itself and was restarted.
         short_runs_s: Run times of the last containers that exited early; see `crash_loops`.
+        service_revision: Its revision, which its logs need once it is unassigned; 0: unknown.
     """
 
     task_id: TaskId
@@ -362,6 +363,7 @@ class TaskState:
     remark: str = ""
     restarts_total: int = 0
     short_runs_s: tuple[float, ...] = ()
+    service_revision: int = 0
 
     @property
     def has_attempt_ended(self) -> bool:
@@ -861,6 +863,7 @@ def _begin_next_attempt(
         failures=state.failures,
         restarts_total=state.restarts_total,
         short_runs_s=state.short_runs_s,
+        service_revision=state.service_revision,
     )
 
 

@@ -240,6 +240,7 @@ def _task_to_fields(state: TaskState) -> dict[str, Any]:
         "remark": state.remark,
         "restarts_total": state.restarts_total,
         "short_runs_s": list(state.short_runs_s),
+        "service_revision": state.service_revision,
     }
 
 
@@ -257,6 +258,7 @@ def _task_from_fields(fields: Mapping[str, Any]) -> TaskState:
         remark=str(fields.get("remark") or ""),  # this and the next are missing in older files
         restarts_total=int(fields.get("restarts_total") or 0),
         short_runs_s=tuple(float(ran_s) for ran_s in fields.get("short_runs_s") or ()),
+        service_revision=int(fields.get("service_revision") or 0),
     )
     return replace(base, **{name: fields[name] for name in _JSON_NATIVE_FIELDS})
 

@@ -450,6 +450,29 @@ async def test_slow_archiving_does_not_hold_up_restarts(
         assert await rig.texts() == [b"1", b"2", b"3", b"4"]
 
 
+async def test_the_next_daemon_archives_a_log_under_its_revision(
+    rig: Talking, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The stored assignment no longer has the task whose archiving was interrupted."""
+    is_saving = asyncio.Event()
+
+    async def never_save(*_: object, **__: object) -> None:
+        is_saving.set()
+        await asyncio.Event().wait()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(archiver.LogArchiver, "save", never_save)
+        async with rig.daemon() as agent, asyncio.timeout(60):
+            await rig.deploy(1, b"old")
+            await rig.assign()
+            await is_saving.wait()
+            await agent.tasks.flush()
+    async with rig.daemon():
+        await rig.assign()
+        await rig.gone()
+        assert await rig.texts(services=("web",), revision=1) == [b"old"]
+
+
 async def test_expired_logs_are_reported(rig: Talking) -> None:
     """Also by the next daemon; not to a query of a later time, service or project."""
     async with rig.daemon() as agent:
