@@ -336,6 +336,7 @@ class LogChunk:
     unix_ns: int
     data: bytes
     partial: bool = False
+    follows_damage: bool = False  # lines directly before this one may be lost
 
 
 @dataclass(frozen=True, slots=True)

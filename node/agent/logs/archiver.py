@@ -37,6 +37,7 @@ class _Draft:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.size_bytes = self.line_count = self.first_unix_ns = self.last_unix_ns = 0
+        self.damage_end_unix_ns = 0
         self._pending: list[LogChunk] = []
         self._pending_bytes = 0
 
@@ -44,6 +45,8 @@ class _Draft:
         """Add a line; return whether the block is full."""
         self.first_unix_ns = self.first_unix_ns or chunk.unix_ns
         self.last_unix_ns = max(self.last_unix_ns, chunk.unix_ns)
+        if chunk.follows_damage:
+            self.damage_end_unix_ns = chunk.unix_ns
         self.line_count += 1
         self._pending.append(chunk)
         self._pending_bytes += len(chunk.data)
@@ -124,7 +127,7 @@ class LogArchiver:
                 log,
                 started_unix_ns=min(log.started_unix_ns, draft.first_unix_ns),
                 ended_unix_ns=max(log.ended_unix_ns, draft.last_unix_ns),
-                gap_end_unix_ns=gap_end_ns,
+                gap_end_unix_ns=max(gap_end_ns, draft.damage_end_unix_ns),
             )
             await self._archive.add(log, draft.path)
         elif gap_end_ns:

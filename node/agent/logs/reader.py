@@ -79,6 +79,7 @@ class LogReader:
         self._runtime = node.runtime
         self._pattern: LinePattern | None = None
         self._searched_ns_by_container: dict[str, int] = {}  # no unread match up to this time
+        self._damage_notices: dict[str, LogNotice] = {}  # by container
         self._foreign_task_ids: set[TaskId] = set()  # of an earlier project with this name
         self._clock = node.clock
         # By container: the time of the last line read, and how many lines with that time were read
@@ -114,6 +115,8 @@ class LogReader:
             async with contextlib.aclosing(self._merge_existing_lines(sources)) as merged:
                 async for item in merged:
                     yield item
+            for notice in self._damage_notices.values():
+                yield notice
             if self._query.follow:
                 async with contextlib.aclosing(self._follow_new_lines()) as followed:
                     async for item in followed:
@@ -219,6 +222,7 @@ class LogReader:
                 source = sources[number]
                 if chunk is not None:
                     self._advance_position(source, chunk)
+                    self._record_damage(source, chunk)
                     yield source.to_log_line(chunk)
                 try:
                     if (chunk := await anext(chunks, None)) is not None:
@@ -312,11 +316,17 @@ class LogReader:
         """Yield the matching lines of an existing container."""
         async with self._runtime.logs(source.container_id, query) as chunks:
             while batch := await _read_batch(chunks, 1 if query.follow else BLOCK_LINES_MAX):
+                for chunk in batch:
+                    self._record_damage(source, chunk)
                 text = join_lines(batch)
                 for index in await self._node.archive.read_in_thread(pattern.find_lines, text):
                     yield replace(batch[index], partial=False)  # its next part may not match
                 self._searched_ns_by_container[source.container_id] = batch[-1].unix_ns - 1
                 self._reader_counts.record_line_read(source.container_id)
+
+    def _record_damage(self, source: LogSource, chunk: LogChunk) -> None:
+        if chunk.follows_damage:
+            self._damage_notices[source.container_id] = describe_gap(source, chunk.unix_ns)
 
     def _has_position(self, source: LogSource) -> bool:
         return source.key in self._resume_positions

@@ -143,7 +143,8 @@ def group_by_slot(sources: Iterable[LogSource]) -> list[list[LogSource]]:
 def describe_gap(source: LogSource, end_unix_ns: int) -> LogNotice:
     """Return the notice for a log that is incomplete before a time."""
     text = f"lines of {source.name} before {_format_time(end_unix_ns)} may be missing"
-    return LogNotice(source.task_id, message=f"{text}: its log was rotated or too large to keep")
+    cause = "its log was rotated, damaged or too large to keep"
+    return LogNotice(source.task_id, message=f"{text}: {cause}")
 
 
 def describe_losses(

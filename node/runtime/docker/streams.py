@@ -6,9 +6,11 @@ import asyncio
 import base64
 import contextlib
 import json
+import math
 import os
 import re
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -25,7 +27,9 @@ from dray.node.runtime.docker.client import EngineApiError, EngineClient
 from dray.node.runtime.docker.core.answers import parse_rfc3339_ns
 from dray.node.runtime.docker.core.create_request import JsonObject
 from dray.node.runtime.docker.core.errors import to_single_line
+from dray.node.runtime.docker.core.log_rotation import JSON_DRIVER
 from dray.node.runtime.docker.http import CHUNK_BYTES_MAX, EngineStream
+from dray.node.runtime.docker.log_files import read_last_unix_ns, read_records
 from dray.node.runtime.interface import ExecRequest, LogChunk, LogQuery, LogStream
 
 __all__ = [
@@ -65,16 +69,54 @@ async def open_logs(
             raise
         yield _empty_log()
         return
+    is_json = inspected.get("HostConfig", {}).get("LogConfig", {}).get("Type") == JSON_DRIVER
+    file = inspected.get("LogPath", "") if is_json else ""
+    end_ns = await asyncio.to_thread(read_last_unix_ns, file) if file and not query.follow else 0
     path = f"/containers/{container_id}/logs"
     async with client.stream("GET", path, query=_build_log_params(query)) as stream:
         if stream.status == 404:
             yield _empty_log()
         elif stream.status >= 400:
             raise await _read_log_error(stream)
-        elif inspected["Config"]["Tty"]:
-            yield filter_by_time(read_tty_log(stream), query)
         else:
-            yield filter_by_time(read_multiplexed_log(stream), query)
+            is_tty = inspected["Config"]["Tty"]
+            lines = read_tty_log(stream) if is_tty else read_multiplexed_log(stream)
+            if file:
+                lines = _complete_from_file(lines, query, file, end_ns, is_tty=is_tty)
+            yield filter_by_time(lines, query)
+
+
+async def _complete_from_file(
+    lines: AsyncIterator[LogChunk], query: LogQuery, file: str, end_ns: int, *, is_tty: bool
+) -> AsyncIterator[LogChunk]:
+    """Yield the engine's lines, then the later ones that its file has.
+
+    The engine stops at a damaged record: 20.10 silently, later versions with an error frame. When
+    it follows, 20.10 also drops what a container writes as it exits. `end_ns` is the time of the
+    file's last record before the request.
+    """
+    at_ns, count = query.since_unix_ns or 0, 0  # the parts of a long line have the same time
+    try:
+        async for line in lines:
+            if line.unix_ns > at_ns:
+                at_ns, count = line.unix_ns, 1
+            elif line.unix_ns == at_ns:
+                count += 1
+            yield line
+    except PeerMisbehaved:
+        if end_ns <= at_ns:
+            raise
+    if end_ns <= at_ns and not query.follow:
+        return
+    parts_to_skip = count if query.tail_lines is None else math.inf  # a tail may start among them
+    batches = read_records(file, at_ns, None if count else query.tail_lines)
+    while (batch := await asyncio.to_thread(next, batches, None)) is not None:
+        for record in batch:
+            parts_to_skip -= record.unix_ns == at_ns
+            if record.unix_ns > at_ns or (record.unix_ns == at_ns and parts_to_skip < 0):
+                data = _remove_carriage_return(record.data) if is_tty else record.data
+                for chunk in _split_line(record.stream, record.unix_ns, data):
+                    yield replace(chunk, follows_damage=True) if record.follows_damage else chunk
 
 
 async def _empty_log() -> AsyncIterator[LogChunk]:
@@ -140,11 +182,13 @@ async def read_tty_log(stream: EngineStream) -> AsyncIterator[LogChunk]:
             following = await stream.peek(_TIMESTAMP_LENGTH)
             if following and not _TIMESTAMP_PATTERN.match(following):
                 data += await stream.read_line()
-        is_whole = data.endswith(b"\n")
-        # A terminal ends its lines with "\r\n".
-        data = data.removesuffix(b"\n").removesuffix(b"\r") + (b"\n" if is_whole else b"")
-        for chunk in _split_log_message(LogStream.STDOUT, stamp + data):
+        for chunk in _split_log_message(LogStream.STDOUT, stamp + _remove_carriage_return(data)):
             yield chunk
+
+
+def _remove_carriage_return(data: bytes) -> bytes:
+    """Remove the carriage return with which a terminal ends a line."""
+    return data.removesuffix(b"\n").removesuffix(b"\r") + (b"\n" if data.endswith(b"\n") else b"")
 
 
 def _split_log_message(origin: LogStream, message: bytes) -> list[LogChunk]:
@@ -153,6 +197,10 @@ def _split_log_message(origin: LogStream, message: bytes) -> list[LogChunk]:
     unix_ns = parse_rfc3339_ns(stamp.decode("ascii", "replace"))
     if unix_ns is None:
         raise PeerMisbehaved("the Docker Engine sent a log line without its time")
+    return _split_line(origin, unix_ns, data)
+
+
+def _split_line(origin: LogStream, unix_ns: int, data: bytes) -> list[LogChunk]:
     is_whole = data.endswith(b"\n")
     data = data.removesuffix(b"\n")
     parts = [data[i : i + CHUNK_BYTES_MAX] for i in range(0, len(data), CHUNK_BYTES_MAX)] or [b""]

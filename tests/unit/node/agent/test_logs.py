@@ -18,7 +18,7 @@ from dray.model import AttemptState, RestartPolicy, ServiceRevision, SlotKey
 from dray.node.agent.logs import archiver, blocks
 from dray.node.agent.logs.core import LogRetention
 from dray.node.agent.logs.reader import QUEUE_LINES_MAX, LogReader
-from dray.node.runtime.interface import LogStream
+from dray.node.runtime.interface import LogChunk, LogStream
 from dray.views import LogLine, LogLines, LogNotice, LogPosition, LogPositions, LogQuery
 from dray.views import LogStream as LineStream
 from tests.fakes.engine import FakeEngine
@@ -421,6 +421,25 @@ async def test_a_log_beyond_the_limits_keeps_its_end(
         (notice,) = await rig.notices()
         assert notice.startswith("lines of shop/web.1 before 2023-11-14T22:")
         assert not await rig.notices(since_unix_s=lines[-1].unix_ns / 1e9)
+
+
+async def test_damage_in_a_log_is_reported(rig: Talking, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also to a search that does not match the next line, and after archiving."""
+    read_lines = FakeRuntime._lines
+
+    async def mark_damage(*args: object) -> AsyncIterator[LogChunk]:
+        async for chunk in read_lines(*args):
+            yield replace(chunk, follows_damage=chunk.data == b"b")
+
+    monkeypatch.setattr(FakeRuntime, "_lines", mark_damage)
+    async with rig.daemon():
+        await rig.deploy(1, b"a", b"b", b"c")
+        (notice,) = await rig.notices()
+        assert notice.startswith("lines of shop/web.1 before 2023-11-14T22:")
+        assert await rig.notices(grep="c") == [notice]
+        assert not await rig.notices(tail=1)
+        await rig.deploy(2)
+        assert await rig.notices() == [notice]
 
 
 async def test_slow_archiving_does_not_hold_up_restarts(

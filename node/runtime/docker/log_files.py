@@ -1,0 +1,109 @@
+"""Reads the files of a `json-file` log, for the lines that the Docker Engine does not send.
+
+A full disk leaves half a record in such a file, and a power cut leaves zeros. The engine stops
+there. These functions block; a file that cannot be read counts as empty.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import os
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import BinaryIO, Final
+
+from dray.node.runtime.docker.core.answers import parse_rfc3339_ns
+from dray.node.runtime.interface import LogStream
+
+__all__ = ["LogRecord", "read_last_unix_ns", "read_records"]
+
+BLOCK_BYTES: Final = 256 * 1024  # two records of 16 KiB, even if all their bytes are escaped
+_RECORD_START: Final = b'{"log":"'  # quotes within a record's text are escaped
+
+
+@dataclass(frozen=True, slots=True)
+class LogRecord:
+    """A line with its newline, or a part of one."""
+
+    stream: LogStream
+    unix_ns: int
+    data: bytes
+    follows_damage: bool = False
+
+
+def read_last_unix_ns(path: str) -> int:
+    """Return the time of a log's last record; 0: unknown."""
+    with contextlib.suppress(OSError), open(path, "rb") as file:
+        file.seek(max(0, file.seek(0, os.SEEK_END) - BLOCK_BYTES))
+        for line in reversed(file.read(BLOCK_BYTES).rsplit(b"\n", 2)[:-1]):
+            if record := _parse_record(line):
+                return record.unix_ns
+    return 0
+
+
+def read_records(path: str, since_unix_ns: int, tail: int | None) -> Iterator[list[LogRecord]]:
+    """Yield batches of a log's last `tail` records, from shortly before a time.
+
+    Compressed files are left out.
+    """
+    with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+        files = _open_files(path, stack)
+        sizes = [os.fstat(file.fileno()).st_size for file in files]
+        count = _seek_first_record(files, sizes, since_unix_ns, tail)
+        is_damaged = count is None and os.path.exists(f"{path}.{len(files)}.gz")
+        for file, size_bytes in reversed(list(zip(files, sizes, strict=True))[:count]):
+            while (start := file.tell()) < size_bytes:
+                batch, end = [], min(size_bytes, start + BLOCK_BYTES)
+                while file.tell() < end:
+                    if not (line := file.readline(BLOCK_BYTES)):  # truncated by rotation
+                        return
+                    record = _parse_record(line, follows_damage=is_damaged)
+                    is_damaged = record is None
+                    if record is not None:
+                        batch.append(record)
+                yield batch
+
+
+def _open_files(path: str, stack: contextlib.ExitStack) -> list[BinaryIO]:
+    """Open a log's files, the newest first; each once, although rotation may rename them."""
+    files: dict[int, BinaryIO] = {}
+    with contextlib.suppress(FileNotFoundError):
+        for number in itertools.count():
+            file = stack.enter_context(open(f"{path}.{number}" if number else path, "rb"))  # noqa: SIM115
+            files.setdefault(os.fstat(file.fileno()).st_ino, file)
+    return list(files.values())
+
+
+def _seek_first_record(
+    files: list[BinaryIO], sizes: list[int], since_unix_ns: int, tail: int | None
+) -> int | None:
+    """Search backwards for a line to start at; return how many files to read, or None for all."""
+    for count, (file, size_bytes) in enumerate(zip(files, sizes, strict=True), 1):
+        for end in range(size_bytes, 0, -BLOCK_BYTES):
+            start = max(0, end - BLOCK_BYTES)
+            block = os.pread(file.fileno(), end - start, start)
+            if tail is not None:
+                if block.count(b"\n") > tail:
+                    file.seek(start + len(block.rsplit(b"\n", tail + 1)[0]) + 1)
+                    return count
+                tail -= block.count(b"\n")
+            fragment, _, rest = block.partition(b"\n")
+            record = _parse_record(rest.partition(b"\n")[0])
+            if record and record.unix_ns < since_unix_ns:
+                file.seek(start + len(fragment) + 1)
+                return count
+    return None
+
+
+def _parse_record(line: bytes, *, follows_damage: bool = False) -> LogRecord | None:
+    """Return the record that a line ends with; the engine appends directly after the damage."""
+    for start in (0, max(0, line.rfind(_RECORD_START))):
+        with contextlib.suppress(ValueError, KeyError, TypeError, AttributeError, RecursionError):
+            fields = json.loads(line[start:].decode(errors="replace"))
+            if (unix_ns := parse_rfc3339_ns(fields["time"])) is not None:
+                stream = LogStream.STDERR if fields["stream"] == "stderr" else LogStream.STDOUT
+                data = fields["log"].encode(errors="replace")
+                return LogRecord(stream, unix_ns, data, follows_damage or start > 0)
+    return None

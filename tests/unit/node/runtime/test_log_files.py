@@ -1,0 +1,134 @@
+"""Lines that the Docker Engine does not send are read from the log's files, each once."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from dray.errors import PeerMisbehaved
+from dray.node.runtime.docker import log_files
+from dray.node.runtime.docker.http import EngineStream
+from dray.node.runtime.docker.streams import open_logs
+from dray.node.runtime.interface import LogChunk, LogQuery
+from tests.unit.node.runtime.test_docker_http import NS, frame, stream
+
+ERROR_FRAME = frame(3, b"Error grabbing logs: invalid character")
+
+
+def format_time(number: int) -> str:
+    """Return the time of a numbered line."""
+    return f"2024-01-01T00:00:00.{number:09d}Z"
+
+
+def records(*numbers: int, text: str = "{}\n") -> bytes:
+    """Return numbered lines as a file has them."""
+    fields = ({"log": text.format(n), "stream": "stdout", "time": format_time(n)} for n in numbers)
+    return "".join(json.dumps(item, separators=(",", ":")) + "\n" for item in fields).encode()
+
+
+def frames(*numbers: int, text: str = "{}\n") -> bytes:
+    """Return numbered lines as the engine sends them."""
+    return b"".join(frame(1, f"{format_time(n)} {text.format(n)}".encode()) for n in numbers)
+
+
+class Engine:
+    """A client whose only container has a log in a directory."""
+
+    def __init__(self, directory: Path) -> None:
+        self.path = directory / "c-json.log"
+        self.response = b""
+        self.is_tty = False
+
+    async def call(self, *_: object) -> dict[str, object]:
+        """Inspect the container."""
+        config = {"LogConfig": {"Type": "json-file"}}
+        return {"Config": {"Tty": self.is_tty}, "HostConfig": config, "LogPath": str(self.path)}
+
+    @contextlib.asynccontextmanager
+    async def stream(self, *_: object, **__: object) -> AsyncIterator[EngineStream]:
+        """Send the prepared response."""
+        yield stream(self.response)
+
+    async def write(self, *newest_first: bytes) -> None:
+        """Write the log's files."""
+        for number, data in enumerate(newest_first):
+            path = Path(f"{self.path}.{number}") if number else self.path
+            await asyncio.to_thread(path.write_bytes, data)
+
+    async def read(self, response: bytes, **fields: object) -> list[LogChunk]:
+        """Return the lines of a query to which the engine gives this response."""
+        self.response = response
+        async with open_logs(self, "c", LogQuery(**fields)) as lines:
+            return [line async for line in lines]
+
+    async def numbers(self, response: bytes, **fields: object) -> list[int]:
+        """Return the numbers of those lines."""
+        return [int(line.data) for line in await self.read(response, **fields)]
+
+
+@pytest.fixture
+def engine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Engine:
+    """Return an engine whose files have many blocks."""
+    monkeypatch.setattr(log_files, "BLOCK_BYTES", 300)
+    return Engine(tmp_path)
+
+
+@pytest.mark.parametrize("ending", [b"", ERROR_FRAME])
+@pytest.mark.parametrize("damage", [b"\0" * 50, b'{"l', b'{"log":"half', b'{"log":"x","stream"\n'])
+async def test_lines_after_damage_are_read(engine: Engine, damage: bytes, ending: bytes) -> None:
+    """Across rotated files, within the query's limits; the first of them is marked."""
+    before = range(1, 20)
+    await engine.write(records(*range(30, 40)), records(*before) + damage + records(*range(20, 30)))
+    lines = await engine.read(frames(*before) + ending)
+    assert [int(line.data) for line in lines] == list(range(1, 40))
+    assert [line.data for line in lines if line.follows_damage] == [b"20"]
+    assert await engine.numbers(frames(19) + ending, tail_lines=21) == list(range(19, 40))
+    assert await engine.numbers(ending, tail_lines=20) == list(range(20, 40))
+    assert await engine.numbers(ending, since_unix_ns=NS + 27, until_unix_ns=NS + 30) == [
+        28,
+        29,
+        30,
+    ]
+
+
+async def test_an_intact_log_gets_no_further_lines(engine: Engine) -> None:
+    """Not even if stdout and stderr are out of order, or the engine is writing a record."""
+    await engine.write(records(1, 2, 4, 3) + b'{"log":"5')
+    assert await engine.numbers(frames(1, 2, 4, 3)) == [1, 2, 4, 3]
+    assert await engine.numbers(frames(1, 2, 4, 3), follow=True) == [1, 2, 4, 3]
+    assert await engine.numbers(frames(3), tail_lines=1) == [3]
+    assert await engine.numbers(frames(1), until_unix_ns=NS + 1) == [1]
+    for follow in (False, True):
+        assert await engine.numbers(b"", tail_lines=0, follow=follow) == []
+        assert await engine.numbers(frames(4), since_unix_ns=NS + 4, follow=follow) == []
+
+
+async def test_following_gets_the_output_of_an_exit(engine: Engine) -> None:
+    """Also the last part of a long line, which has the time of the first."""
+    await engine.write(records(1) + records(2, text="long") + records(2, text="end"))
+    for sent in (frames(1), frames(1) + frames(2, text="long")):
+        lines = await engine.read(sent, follow=True)
+        assert [line.data for line in lines] == [b"1", b"long", b"end"]
+        assert not any(line.follows_damage for line in lines)
+
+
+async def test_lines_of_a_terminal_lose_their_carriage_return(engine: Engine) -> None:
+    """As those that the engine sends."""
+    engine.is_tty = True
+    await engine.write(b"\0" + records(1, text="{}\r\n"))
+    assert [(line.data, line.partial) for line in await engine.read(b"")] == [(b"1", False)]
+
+
+async def test_an_error_stays_if_the_file_cannot_replace_the_engine(engine: Engine) -> None:
+    """The file is out of reach, or new lines are awaited."""
+    assert await engine.numbers(frames(1), follow=True) == [1]
+    with pytest.raises(PeerMisbehaved):
+        await engine.read(frames(1) + ERROR_FRAME)
+    await engine.write(records(1) + b"\0" + records(2))
+    with pytest.raises(PeerMisbehaved):
+        await engine.read(frames(1) + ERROR_FRAME, follow=True)
