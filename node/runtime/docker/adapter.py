@@ -574,7 +574,7 @@ class DockerRuntime:
     async def is_log_rotated(self, container_id: str) -> bool:
         """Return whether rotation may have dropped lines of a container's log."""
         details = await self._inspect_raw(container_id)
-        return details is not None and await is_log_rotated(details)
+        return details is not None and await is_log_rotated(self._client, details)
 
     def exec(
         self, container_id: str, request: ExecRequest

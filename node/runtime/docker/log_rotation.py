@@ -6,20 +6,25 @@ import asyncio
 import contextlib
 import os
 from dataclasses import replace
+from typing import Final
 
+from dray.errors import FailedPrecondition
 from dray.model import ImageOptions, Logging, string_map
 from dray.node.runtime.docker.client import EngineApiError, EngineClient
-from dray.node.runtime.docker.core.answers import EngineJson
+from dray.node.runtime.docker.core.answers import EngineJson, parse_rfc3339_ns
 from dray.node.runtime.docker.core.create_request import JsonObject
 from dray.node.runtime.docker.core.log_rotation import (
-    JSON_DRIVER,
     add_default_rotation,
+    find_rotated_files,
     may_be_unlimited,
 )
 from dray.node.runtime.docker.storage import HELPER_LABELS
-from dray.node.runtime.interface import ContainerRequest
+from dray.node.runtime.docker.streams import open_logs
+from dray.node.runtime.interface import ContainerRequest, LogQuery
 
 __all__ = ["LogDefaults", "is_log_rotated"]
+
+FIRST_LINE_DELAY_MAX_NS: Final = 1_000_000_000  # after the start, in a log that counts as complete
 
 
 class LogDefaults:
@@ -73,15 +78,25 @@ class LogDefaults:
         return None
 
 
-async def is_log_rotated(details: EngineJson) -> bool:
-    """Return whether a container has all the log files that it may have, so older ones may be gone.
+async def is_log_rotated(client: EngineClient, details: EngineJson) -> bool:
+    """Return whether rotation may have dropped lines of a container's log.
+
+    That is so once it has all the files that it may have. A single file is emptied without a trace,
+    so it counts as complete only if it begins at the container's start.
 
     Args:
+        client: The engine.
         details: The response of `GET /containers/{id}/json`.
     """
-    config = (details.get("HostConfig") or {}).get("LogConfig") or {}
-    count = str((config.get("Config") or {}).get("max-file", ""))
-    if config.get("Type") != JSON_DRIVER or not count.isdecimal() or not details.get("LogPath"):
+    if (files := find_rotated_files(details)) is None:
         return False
-    oldest = f"{details['LogPath']}.{int(count) - 1}"
-    return await asyncio.to_thread(lambda: os.path.exists(oldest) or os.path.exists(f"{oldest}.gz"))
+    path, count = files
+    if count > 1:
+        names = (f"{path}.{count - 1}", f"{path}.{count - 1}.gz")
+        return await asyncio.to_thread(lambda: any(map(os.path.exists, names)))
+    started_ns = parse_rfc3339_ns(details["State"]["StartedAt"]) or 0
+    with contextlib.suppress(FailedPrecondition):  # reported when the log is read
+        async with open_logs(client, details["Id"], LogQuery()) as chunks:
+            async for chunk in chunks:
+                return chunk.unix_ns > started_ns + FIRST_LINE_DELAY_MAX_NS
+    return False

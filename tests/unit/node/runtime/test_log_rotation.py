@@ -1,11 +1,16 @@
-"""A container's log gets a limit unless its file or the engine sets one."""
+"""A container's log gets a limit unless its file or the engine sets one; rotation is detected."""
 
 from __future__ import annotations
+
+import asyncio
+from pathlib import Path
 
 import pytest
 
 from dray.model import Logging
 from dray.node.runtime.docker.core.log_rotation import add_default_rotation
+from dray.node.runtime.docker.log_rotation import is_log_rotated
+from tests.unit.node.runtime.test_log_files import Engine, frames
 
 JSON = Logging("json-file")
 SIZE, FILES, TAG = ("max-size", "10m"), ("max-file", "5"), ("tag", "x")
@@ -33,3 +38,52 @@ def test_only_an_unlimited_log_gets_limits(own: Logging, engine: Logging, option
 def test_a_job_gets_larger_files() -> None:
     """Its output may be a dump that `dray run` is still reading."""
     assert ("max-size", "1g") in add_default_rotation(Logging(), JSON, is_job=True).options
+
+
+def inspect(directory: Path, driver: str, options: dict, started_at: str = "") -> dict:
+    """Return the details of a container with this directory."""
+    return {
+        "Id": "c",
+        "State": {"StartedAt": started_at},
+        "HostConfig": {"LogConfig": {"Type": driver, "Config": options}},
+        "HostnamePath": f"{directory}/hostname",
+        "LogPath": f"{directory}/c-json.log" if driver == "json-file" else "",
+    }
+
+
+@pytest.mark.parametrize(
+    ("driver", "options", "oldest"),
+    [
+        ("json-file", dict([SIZE, FILES]), "c-json.log.4"),
+        ("local", {}, "local-logs/container.log.4.gz"),
+        ("local", {"max-file": "2"}, "local-logs/container.log.1"),
+        ("syslog", {}, "container-cached.log.4.gz"),
+    ],
+)
+async def test_a_log_with_all_its_files_is_rotated(
+    tmp_path: Path, driver: str, options: dict, oldest: str
+) -> None:
+    """Each driver has its own names and defaults."""
+    details = inspect(tmp_path, driver, options)
+    assert not await is_log_rotated(Engine(tmp_path), details)
+    await asyncio.to_thread((tmp_path / "local-logs").mkdir)
+    await asyncio.to_thread((tmp_path / oldest).touch)
+    assert await is_log_rotated(Engine(tmp_path), details)
+
+
+@pytest.mark.parametrize(
+    ("options", "started_at", "is_rotated"),
+    [
+        (dict([SIZE]), "2023-12-31T23:00:00Z", True),
+        (dict([SIZE]), "2023-12-31T23:59:59.9Z", False),
+        ({}, "2023-12-31T23:00:00Z", False),
+    ],
+)
+async def test_a_single_file_that_begins_late_may_be_rotated(
+    tmp_path: Path, options: dict, started_at: str, is_rotated: bool
+) -> None:
+    """Docker keeps one file if only `max-size` is set."""
+    engine = Engine(tmp_path)
+    engine.response = frames(1)
+    details = inspect(tmp_path, "json-file", options, started_at)
+    assert await is_log_rotated(engine, details) is is_rotated
