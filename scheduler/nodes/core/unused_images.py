@@ -40,18 +40,16 @@ def is_needed(image: StoredImage, needed_names: frozenset[str]) -> bool:
 
 
 def list_registry_references(image: StoredImage) -> tuple[str, ...]:
-    """Return the digests that registries must confirm before an image is removed.
+    """Return the digests and tags that registries must confirm before an image is removed.
 
     There are none for an image that was built, loaded or given a local name: no pull restores it.
+    A tag in a registry's repository may be local too, as `app:before-upgrade` is.
     """
     references = tuple(name for name in image.digests if registry_of(name) != PROJECT_IMAGE_HOST)
     repositories = set(map(repository_of, references))
-    is_local = any(
-        is_sent(tag) or repository_of(tag) not in repositories
-        for tag in image.tags
-        if registry_of(tag) != PROJECT_IMAGE_HOST
-    )
-    return () if is_local else references
+    tags = [tag for tag in image.tags if registry_of(tag) != PROJECT_IMAGE_HOST]
+    is_local = any(is_sent(tag) or repository_of(tag) not in repositories for tag in tags)
+    return () if is_local else (*references, *tags)
 
 
 def map_projects_by_repository(snapshot: Snapshot) -> Mapping[str, str]:

@@ -41,8 +41,9 @@ async def clean_up(made: Cluster, used_bytes: int, *images: StoredImage) -> list
                 removed.extend(request.remove_storage.images)
                 yield FakeRelay(map(StorageRemoved, request.remove_storage.images), request)
             elif request.inspect_images:
-                is_gone = request.inspect_images.images[0].reference.startswith("gone")
-                yield FakeRelay([ImageInfo(digests=() if is_gone else (DIGEST,))], request)
+                names = [lookup.reference for lookup in request.inspect_images.images]
+                infos = [ImageInfo(digests=() if "gone" in name else (DIGEST,)) for name in names]
+                yield FakeRelay(infos, request)
             else:
                 yield FakeRelay([StorageAnswer(images)], request)
 
@@ -69,6 +70,7 @@ async def test_needed_and_irreplaceable_images_stay() -> None:
             pulled("uploaded", tags=("uploaded:dray-0123456789ab",)),
             pulled("renamed", tags=("renamed:1", "mine:1")),
             pulled("gone"),
+            pulled("retagged", tags=("retagged:1", "retagged:gone")),
         )
         removed = await clean_up(made, 1_000, *kept, pulled("unused", 9.0))
         assert removed == ["unused:1", f"unused@{DIGEST}"]
