@@ -1,7 +1,8 @@
 """Reads the files of a `json-file` log, for the lines that the Docker Engine does not send.
 
 A full disk leaves half a record in such a file, and a power cut leaves zeros. The engine stops
-there. These functions block; a file that cannot be read counts as empty.
+there, or skips an arbitrary number of lines. These functions block; a file that cannot be read
+counts as empty.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
+import math
 import os
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -17,7 +19,7 @@ from typing import BinaryIO, Final
 from dray.node.runtime.docker.core.answers import parse_rfc3339_ns
 from dray.node.runtime.interface import LogStream
 
-__all__ = ["LogRecord", "read_last_unix_ns", "read_records"]
+__all__ = ["LogExtent", "LogRecord", "read_records", "scan_log"]
 
 BLOCK_BYTES: Final = 256 * 1024  # two records of 16 KiB, even if all their bytes are escaped
 _RECORD_START: Final = b'{"log":"'  # quotes within a record's text are escaped
@@ -33,8 +35,39 @@ class LogRecord:
     follows_damage: bool = False
 
 
-def read_last_unix_ns(path: str) -> int:
-    """Return the time of a log's last record; 0: unknown."""
+@dataclass(frozen=True, slots=True)
+class LogExtent:
+    """What a log's files hold, to check the engine's response against.
+
+    Attributes:
+        end_unix_ns: The time of the last record; 0: unknown.
+        damage_unix_ns: The time of the first record after damage; infinite: there is none.
+    """
+
+    end_unix_ns: int = 0
+    damage_unix_ns: float = math.inf
+
+
+def scan_log(path: str, since_unix_ns: int, tail: int | None) -> LogExtent:
+    """Find a log's end, and damage within its last `tail` records after a time."""
+    end_ns = _read_last_unix_ns(path)
+    blocks = _read_blocks(path, since_unix_ns, tail)
+    for batch in _parse_blocks(blocks, skips_intact=True):
+        for record in batch:
+            if record.follows_damage and record.unix_ns > since_unix_ns:
+                return LogExtent(max(end_ns, record.unix_ns), record.unix_ns)
+    return LogExtent(end_ns)
+
+
+def read_records(path: str, since_unix_ns: int, tail: int | None) -> Iterator[list[LogRecord]]:
+    """Yield batches of a log's last `tail` records, from shortly before a time.
+
+    Compressed files are left out, and count as damage.
+    """
+    return _parse_blocks(_read_blocks(path, since_unix_ns, tail), skips_intact=False)
+
+
+def _read_last_unix_ns(path: str) -> int:
     with contextlib.suppress(OSError), open(path, "rb") as file:
         file.seek(max(0, file.seek(0, os.SEEK_END) - BLOCK_BYTES))
         for line in reversed(file.read(BLOCK_BYTES).rsplit(b"\n", 2)[:-1]):
@@ -43,27 +76,37 @@ def read_last_unix_ns(path: str) -> int:
     return 0
 
 
-def read_records(path: str, since_unix_ns: int, tail: int | None) -> Iterator[list[LogRecord]]:
-    """Yield batches of a log's last `tail` records, from shortly before a time.
-
-    Compressed files are left out.
-    """
+def _read_blocks(path: str, since_unix_ns: int, tail: int | None) -> Iterator[bytes]:
+    """Yield blocks of whole lines; an empty one stands for the compressed files."""
     with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
         files = _open_files(path, stack)
         sizes = [os.fstat(file.fileno()).st_size for file in files]
         count = _seek_first_record(files, sizes, since_unix_ns, tail)
-        is_damaged = count is None and os.path.exists(f"{path}.{len(files)}.gz")
+        if count is None and os.path.exists(f"{path}.{len(files)}.gz"):
+            yield b""
         for file, size_bytes in reversed(list(zip(files, sizes, strict=True))[:count]):
-            while (start := file.tell()) < size_bytes:
-                batch, end = [], min(size_bytes, start + BLOCK_BYTES)
-                while file.tell() < end:
-                    if not (line := file.readline(BLOCK_BYTES)):  # truncated by rotation
-                        return
-                    record = _parse_record(line, follows_damage=is_damaged)
-                    is_damaged = record is None
-                    if record is not None:
-                        batch.append(record)
-                yield batch
+            while block := file.read(max(0, min(BLOCK_BYTES, size_bytes - file.tell()))):
+                yield block if block.endswith(b"\n") else block + file.readline(BLOCK_BYTES)
+
+
+def _parse_blocks(blocks: Iterator[bytes], *, skips_intact: bool) -> Iterator[list[LogRecord]]:
+    is_damaged = False
+    for block in blocks:
+        if skips_intact and not is_damaged and _looks_intact(block):
+            continue
+        batch = []
+        for line in block.removesuffix(b"\n").split(b"\n"):
+            record = _parse_record(line, follows_damage=is_damaged)
+            is_damaged = record is None
+            if record is not None:
+                batch.append(record)
+        yield batch
+
+
+def _looks_intact(block: bytes) -> bool:
+    """Return whether each line starts exactly one record; much faster than parsing them."""
+    starts = block.count(b"\n" + _RECORD_START) + block.startswith(_RECORD_START)
+    return b"\0" not in block and starts == block.count(b"\n") == block.count(_RECORD_START)
 
 
 def _open_files(path: str, stack: contextlib.ExitStack) -> list[BinaryIO]:

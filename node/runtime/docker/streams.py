@@ -29,7 +29,7 @@ from dray.node.runtime.docker.core.create_request import JsonObject
 from dray.node.runtime.docker.core.errors import to_single_line
 from dray.node.runtime.docker.core.log_rotation import JSON_DRIVER
 from dray.node.runtime.docker.http import CHUNK_BYTES_MAX, EngineStream
-from dray.node.runtime.docker.log_files import read_last_unix_ns, read_records
+from dray.node.runtime.docker.log_files import LogExtent, read_records, scan_log
 from dray.node.runtime.interface import ExecRequest, LogChunk, LogQuery, LogStream
 
 __all__ = [
@@ -71,7 +71,9 @@ async def open_logs(
         return
     is_json = inspected.get("HostConfig", {}).get("LogConfig", {}).get("Type") == JSON_DRIVER
     file = inspected.get("LogPath", "") if is_json else ""
-    end_ns = await asyncio.to_thread(read_last_unix_ns, file) if file and not query.follow else 0
+    extent = LogExtent()
+    if file and not query.follow:
+        extent = await asyncio.to_thread(scan_log, file, query.since_unix_ns or 0, query.tail_lines)
     path = f"/containers/{container_id}/logs"
     async with client.stream("GET", path, query=_build_log_params(query)) as stream:
         if stream.status == 404:
@@ -82,31 +84,32 @@ async def open_logs(
             is_tty = inspected["Config"]["Tty"]
             lines = read_tty_log(stream) if is_tty else read_multiplexed_log(stream)
             if file:
-                lines = _complete_from_file(lines, query, file, end_ns, is_tty=is_tty)
+                lines = _complete_from_file(lines, query, file, extent, is_tty=is_tty)
             yield filter_by_time(lines, query)
 
 
 async def _complete_from_file(
-    lines: AsyncIterator[LogChunk], query: LogQuery, file: str, end_ns: int, *, is_tty: bool
+    lines: AsyncIterator[LogChunk], query: LogQuery, file: str, extent: LogExtent, *, is_tty: bool
 ) -> AsyncIterator[LogChunk]:
-    """Yield the engine's lines, then the later ones that its file has.
+    """Yield the engine's lines up to any damage, then the later ones that its file has.
 
-    The engine stops at a damaged record: 20.10 silently, later versions with an error frame. When
-    it follows, 20.10 also drops what a container writes as it exits. `end_ns` is the time of the
-    file's last record before the request.
+    At a damaged record the engine stops or skips lines, with or without an error frame. When it
+    follows, 20.10 also drops what a container writes as it exits.
     """
     at_ns, count = query.since_unix_ns or 0, 0  # the parts of a long line have the same time
     try:
         async for line in lines:
+            if line.unix_ns >= extent.damage_unix_ns:
+                break
             if line.unix_ns > at_ns:
                 at_ns, count = line.unix_ns, 1
             elif line.unix_ns == at_ns:
                 count += 1
             yield line
     except PeerMisbehaved:
-        if end_ns <= at_ns:
+        if extent.end_unix_ns <= at_ns:
             raise
-    if end_ns <= at_ns and not query.follow:
+    if extent.end_unix_ns <= at_ns and not query.follow:
         return
     parts_to_skip = count if query.tail_lines is None else math.inf  # a tail may start among them
     batches = read_records(file, at_ns, None if count else query.tail_lines)

@@ -96,6 +96,24 @@ async def test_lines_after_damage_are_read(engine: Engine, damage: bytes, ending
     ]
 
 
+@pytest.mark.parametrize("damage", [b"{", b'{"log":"half', b'{"log":"a\0\0b"}\n', b"\0" * 900])
+async def test_lines_that_the_engine_skips_are_read(engine: Engine, damage: bytes) -> None:
+    """It may find a later record after the damage, and then reaches the end."""
+    await engine.write(records(*range(1, 9)) + damage + records(*range(9, 20)))
+    lines = await engine.read(frames(*range(1, 9), 18, 19))
+    assert [int(line.data) for line in lines] == list(range(1, 20))
+    assert [line.data for line in lines if line.follows_damage] == [b"9"]
+
+
+async def test_compressed_files_are_left_to_the_engine(engine: Engine) -> None:
+    """If it stops within them, the gap is marked."""
+    await engine.write(records(3, 4))
+    await asyncio.to_thread(Path(f"{engine.path}.1.gz").touch)
+    for response, marked in ((frames(1, 2, 3, 4), []), (frames(1), [b"3"])):
+        lines = await engine.read(response)
+        assert [line.data for line in lines if line.follows_damage] == marked
+
+
 async def test_an_intact_log_gets_no_further_lines(engine: Engine) -> None:
     """Not even if stdout and stderr are out of order, or the engine is writing a record."""
     await engine.write(records(1, 2, 4, 3) + b'{"log":"5')
