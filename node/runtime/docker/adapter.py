@@ -225,7 +225,7 @@ class DockerRuntime:
             if isinstance(image_entrypoint, Refused):
                 return image_entrypoint
             entrypoint = image_entrypoint
-        request = await self._log_defaults.apply(request)
+        request = await self._log_defaults.apply(request, self._acquire_start_slot)
         api, limits = await self._client.get_api_version(), request.spec.limits
         cpus = await self._get_cpu_count() if limits.cpu_millis is not None else 0
         prepared = build_create_body(request, api=api, image_entrypoint=entrypoint, cpus=cpus)

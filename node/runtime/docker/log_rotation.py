@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from typing import Final
 
@@ -37,20 +39,24 @@ class LogDefaults:
         """Start without knowing them."""
         self._client = client
         self._defaults: Logging | None = None
-        self._lock = asyncio.Lock()
 
     def forget(self) -> None:
         """Read them again when they are next needed; they change only when the engine restarts."""
         self._defaults = None
 
-    async def apply(self, request: ContainerRequest) -> ContainerRequest:
-        """Return a request whose log has a limit."""
+    async def apply(
+        self,
+        request: ContainerRequest,
+        acquire_slot: Callable[[], AbstractAsyncContextManager[None]],
+    ) -> ContainerRequest:
+        """Return a request whose log has a limit; `acquire_slot` limits concurrent creates."""
         spec = request.spec
         if not may_be_unlimited(spec.logging):
             return request
-        async with self._lock:
-            defaults = self._defaults = self._defaults or await self._read(spec.image)
-        if defaults is None:
+        if self._defaults is None:
+            async with acquire_slot():  # with a lock, the timeouts of a frozen engine would add up
+                self._defaults = self._defaults or await self._read(spec.image) or self._defaults
+        if (defaults := self._defaults) is None:
             return request
         logging = add_default_rotation(spec.logging, defaults, is_job=request.is_job)
         return replace(request, spec=replace(spec, logging=logging))
