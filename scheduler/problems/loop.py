@@ -16,6 +16,7 @@ from dray.scheduler.api.core.etcd_servers import etcd_statuses
 from dray.scheduler.api.core.state import ClusterState
 from dray.scheduler.planning.catch import call_catching_errors
 from dray.scheduler.problems.core import data, nodes, services
+from dray.scheduler.problems.core.relapses import RelapseWatch
 from dray.scheduler.problems.core.tracking import ProblemTracker, Symptom
 from dray.scheduler.store.core.alert_records import ProblemLog
 from dray.scheduler.store.core.codec import encode
@@ -72,6 +73,7 @@ class ProblemLoop:
         self._states = states
         self._fence = fence
         self._tracker = ProblemTracker()
+        self._relapses = RelapseWatch()
         self._etcd: Sequence[EtcdStatus] = ()
         self.log = self._stored = environment.mirror.snapshot.problem_log or ProblemLog()
         self.alerts = AlertDispatcher(environment, states)
@@ -94,13 +96,18 @@ class ProblemLoop:
     async def _poll(self, state: ClusterState, group: asyncio.TaskGroup) -> None:
         if state.leader_state is None:
             return
-        symptoms = await self._states.run_in_thread_if_large(
-            state, partial(list_symptoms, etcd=self._etcd)
-        )
+        symptoms = await self._states.run_in_thread_if_large(state, self._list_symptoms)
         symptoms[:0] = self.alerts.list_symptoms(state.snapshot)
         now_s = self._environment.clock.monotonic_s()
         log = self._tracker.advance(self.log, symptoms, now_s, state.now_unix_s)
         self.log = self.alerts.dispatch(self.log, log, state, self._tracker.next_opening_s, group)
+
+    def _list_symptoms(self, state: ClusterState) -> list[Symptom]:
+        relapses = call_catching_errors(
+            partial(self._relapses.list_symptoms, state, self.log.problems)
+        )
+        # A service that cannot be checked is reported by `list_symptoms`.
+        return list_symptoms(state, self._etcd) + (relapses if isinstance(relapses, list) else [])
 
     async def _store_log(self) -> None:
         """Store a changed log. Alerts go out even if that fails: a full etcd is worth one."""

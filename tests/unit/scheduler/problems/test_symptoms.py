@@ -27,7 +27,10 @@ from dray.scheduler.api.core.interfaces import LeaderState
 from dray.scheduler.api.core.state import ClusterState
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
 from dray.scheduler.problems.core import data
+from dray.scheduler.problems.core.relapses import RelapseWatch
+from dray.scheduler.problems.core.tracking import ProblemTracker
 from dray.scheduler.problems.loop import list_symptoms
+from dray.scheduler.store.core.alert_records import ProblemLog
 from dray.scheduler.store.core.backup_records import BackupStatus, BackupTargetRecord
 from dray.scheduler.store.core.records import (
     CronVerdict,
@@ -64,15 +67,20 @@ JOB = replace(
 DATA = VolumeKey("shop", "shop_data")
 
 
-def find(report=RUNNING, node=READY, spec=None, etcd=(), pending=None, **stored):
-    """Return kind and shortest grace of the symptoms of shop/web with one task on one node."""
+def build_state(report=RUNNING, node=READY, spec=None, pending=None, **stored):
+    """Return a cluster that has shop/web with one task on one node."""
     record = replace(a_record(spec or a_service(replicas=1)), created_unix_s=NOW_S - 60)
     snapshot = replace(a_snapshot([record], {1: [a_task(1, a_slot(1))] * bool(report)}), **stored)
     observed = ObservedState({node_id(1): node}, {task_id(1): report} if report else {})
     index = TaskIndex()
     index.update(snapshot)
     memory = LeaderState(observed, pending_reasons=pending or {})
-    symptoms = list_symptoms(ClusterState(snapshot, index, memory, NOW_S), etcd)
+    return ClusterState(snapshot, index, memory, NOW_S)
+
+
+def find(etcd=(), **given):
+    """Return kind and shortest grace of the symptoms."""
+    symptoms = list_symptoms(build_state(**given), etcd)
     return {s.problem.kind: s.grace_s for s in sorted(symptoms, key=lambda s: -s.grace_s)}
 
 
@@ -152,3 +160,25 @@ def test_a_check_that_crashes_stops_no_other(monkeypatch):
     """It is reported itself."""
     monkeypatch.setattr(data, "list_backup_symptoms", lambda *_: 1 / 0)
     assert find(node=DOWN).keys() == {"cluster", "node-down", "replicas"}
+
+
+def test_a_crash_loop_lasts_until_a_new_task_outlasts_its_runs():
+    """A task that has moved has no history. Runs of 70 s call for 108 s."""
+    tracker, watch, log, now_s = ProblemTracker(), RelapseWatch(), ProblemLog(), 0.0
+
+    def poll(report, **given):
+        nonlocal log, now_s
+        state = build_state(report, **given)
+        for _ in range(4):
+            now_s += 20.0
+            symptoms = list_symptoms(state, ()) + watch.list_symptoms(state, log.problems)
+            log = tracker.advance(log, symptoms, now_s, NOW_S)
+        return [(item.problem.kind, bool(item.problem.ended_unix_s)) for item in log.problems]
+
+    looping = replace(RUNNING, restarts=3, short_runs_s=(70.0,) * 3)
+    assert poll(looping) == poll(None) == [("crash-loop", False)]
+    assert poll(replace(RUNNING, started_unix_s=NOW_S - 100)) == [("crash-loop", False)]
+    assert poll(replace(RUNNING, started_unix_s=NOW_S - 110)) == [("crash-loop", True)]
+    assert poll(RUNNING) == [("crash-loop", True)]
+    assert poll(looping)[1:] == [("crash-loop", False)]
+    assert poll(None, services={})[1:] == [("crash-loop", True)]
