@@ -11,6 +11,7 @@ from dray.scheduler.api.core.state import ClusterState
 from dray.scheduler.api.core.stuck_runs import describe_stuck_runs
 from dray.scheduler.api.core.task_warnings import CRASH_LOOP_WARNING
 from dray.scheduler.ingress.core.status import format_time
+from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.problems.core.tracking import Symptom
 from dray.scheduler.store.core.records import RunVerdict
 from dray.views import Problem, RolloutState, SlotState, Task
@@ -21,6 +22,7 @@ CRASH_LOOP_GRACE_S: Final = 15.0  # a program may crash a few times until its da
 FAILURE_GRACE_S: Final = 30.0
 START_GRACE_S: Final = 600.0  # for pulls, dependencies, slow stops and reboots
 STUCK_RUN_GRACE_S: Final = 60.0
+DROPPED_TICK_GRACE_S: Final = 600.0  # `overlap: wait` also serves to run a job back to back
 ROLLED_BACK_TTL_S: Final = 3_600.0  # the service is well again, and may not be deployed for long
 _SERVING_STATES: Final = frozenset({SlotState.RUNNING, SlotState.COMPLETED})
 _FAILED_STATES: Final = frozenset({SlotState.FAILED, SlotState.UNHEALTHY})
@@ -104,6 +106,9 @@ def _list_scheduled_job_symptoms(
     for message in describe_stuck_runs(state.snapshot, record, state.tasks_of, state.now_unix_s):
         yield Symptom("job", STUCK_RUN_GRACE_S, _describe("job", key, message, "jobs"))
     cron = state.snapshot.cron_verdicts.get(key)
+    if cron is not None and cron.waits_unix_s:
+        for message in _describe_blocking_runs(state, record):
+            yield Symptom("job", 0.0, _describe("job", key, message, "jobs"))
     if cron is not None and cron.skipped_unix_s > (last.ended_unix_s if last else 0.0):
         message = f"the run of {format_time(cron.skipped_unix_s)} was skipped"
         yield Symptom(
@@ -114,6 +119,23 @@ def _list_scheduled_job_symptoms(
         yield Symptom(
             "job", 0.0, _describe("job", key, f"run {last.run.number} failed: {reason}", "logs")
         )
+
+
+def _describe_blocking_runs(state: ClusterState, job: ServiceRecord) -> Iterator[str]:
+    """Yield the runs that have outlasted two ticks; only one tick can wait for them."""
+    schedule = Schedule.parse(job.spec.dray.schedule, job.spec.dray.schedule_timezone)
+    for key, record in state.snapshot.services.items():
+        run = record.spec.dray.run
+        if run is None or (key.project, run.job) != (job.project, job.spec.name):
+            continue
+        first = schedule.next_time_after(record.created_unix_s)
+        second = first and schedule.next_time_after(first)
+        if second and state.now_unix_s >= second + DROPPED_TICK_GRACE_S:
+            yield (
+                f"scheduled runs are missed: run {run.number} of "
+                f"{format_time(record.created_unix_s)} has not ended; "
+                f"`dray stop {key.project}/{key.service}` stops it"
+            )
 
 
 def _find_reason(tasks: list[Task]) -> str:

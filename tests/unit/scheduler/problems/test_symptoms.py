@@ -182,3 +182,25 @@ def test_a_crash_loop_lasts_until_a_new_task_outlasts_its_runs():
     assert poll(RUNNING) == [("crash-loop", True)]
     assert poll(looping)[1:] == [("crash-loop", False)]
     assert poll(None, services={})[1:] == [("crash-loop", True)]
+
+
+@pytest.mark.parametrize(
+    ("schedule", "age_s", "is_reported"),
+    [
+        ("@every 30s", 300, False),
+        ("@every 30s", 700, True),
+        ("0 3 * * *", 86_400, False),
+        ("0 3 * * *", 2 * 86_400, True),
+    ],
+)
+def test_a_run_that_hangs_while_ticks_wait(schedule, age_s, is_reported):
+    """One late run is what `overlap: wait` asks for."""
+    job = replace(JOB, dray=ServiceExtensions(schedule=schedule))
+    run = replace(JOB, name="web-run-1", dray=ServiceExtensions(run=JobRun("web", 1)))
+    services = {
+        a_key(): a_record(job),
+        replace(a_key(), service=run.name): replace(a_record(run), created_unix_s=NOW_S - age_s),
+    }
+    waiting = {a_key(): CronVerdict(a_key(), NOW_S, waits_unix_s=NOW_S)}
+    symptoms = list_symptoms(build_state(None, services=services, cron_verdicts=waiting), ())
+    assert any("runs are missed: run 1" in s.problem.message for s in symptoms) == is_reported
