@@ -26,6 +26,11 @@ DROPPED_TICK_GRACE_S: Final = 600.0  # `overlap: wait` also serves to run a job 
 ROLLED_BACK_TTL_S: Final = 3_600.0  # the service is well again, and may not be deployed for long
 _SERVING_STATES: Final = frozenset({SlotState.RUNNING, SlotState.COMPLETED})
 _FAILED_STATES: Final = frozenset({SlotState.FAILED, SlotState.UNHEALTHY})
+_ROLLOUT_OUTCOMES: Final = {
+    RolloutState.PAUSED: "is paused",
+    RolloutState.ROLLING_BACK: "is being rolled back",
+    RolloutState.ROLLED_BACK: "was rolled back",
+}
 
 
 def find_newest_runs(state: ClusterState) -> dict[ServiceKey, RunVerdict]:
@@ -56,7 +61,7 @@ def list_service_symptoms(
             and state.now_unix_s - record.created_unix_s < ROLLED_BACK_TTL_S
         )
     ):
-        outcome = "is paused" if rollout.state is RolloutState.PAUSED else "failed"
+        outcome = _ROLLOUT_OUTCOMES[rollout.state]
         message = f"the update to revision {rollout.to_revision} {outcome}: {rollout.message}"
         yield Symptom("rollout", 0.0, _describe("rollout", key, message, "history"))
 

@@ -204,3 +204,10 @@ def test_a_run_that_hangs_while_ticks_wait(schedule, age_s, is_reported):
     waiting = {a_key(): CronVerdict(a_key(), NOW_S, waits_unix_s=NOW_S)}
     symptoms = list_symptoms(build_state(None, services=services, cron_verdicts=waiting), ())
     assert any("runs are missed: run 1" in s.problem.message for s in symptoms) == is_reported
+
+
+@pytest.mark.parametrize("state", [RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK])
+def test_a_rollback_is_named(state):
+    """Before the colon, where a target without logs gets it too."""
+    (symptom,) = list_symptoms(build_state(**roll_out(state)), ())
+    assert symptom.problem.message.partition(": ")[0].endswith("rolled back")
