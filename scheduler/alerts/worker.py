@@ -26,7 +26,9 @@ __all__ = ["main"]
 
 REQUEST_TIMEOUT_S: Final = 10.0
 _SECRET_PART: Final = re.compile(r"[^/?&=:@#]{6,}")
-_PLAIN_SERVICES: Final = frozenset({"E-Mail", "JSON", "XML", "Form", "ntfy"})  # no mentions
+_MAIL: Final = "E-Mail"
+_ENCODING_HINT: Final = "in a user name or password, write @ as %40, # as %23, / as %2F, ? as %3F"
+_PLAIN_SERVICES: Final = frozenset({_MAIL, "JSON", "XML", "Form", "ntfy"})  # no mentions
 
 
 def main() -> None:
@@ -57,6 +59,10 @@ def _serve(url: str, message: dict[str, Any] | None, name: str) -> tuple[str, st
         return _serve(url, message, "Webhook")
     name = str(plugin.service_name)
     if message is None:
+        # Apprise ends the password at the first @, and takes the rest of it for the server.
+        authority = re.split(r"[/?#]", url.partition("://")[2])[0]
+        if name == _MAIL and (authority.count("@") > 1 or not getattr(plugin, "smtp_host", "")):
+            return "", f"the URL names no valid mail server; {_ENCODING_HINT}"
         return name, ""
     title, text = message["title"], message["text"]
     if name not in _PLAIN_SERVICES:
@@ -101,6 +107,8 @@ def _request(method: str, url: str, body: object, *, is_check: bool) -> str:
     except requests.Timeout:
         return f"no response within {REQUEST_TIMEOUT_S:g} s"
     except (requests.RequestException, ValueError) as error:
+        if is_check:
+            return f"the URL is not valid; {_ENCODING_HINT}"
         cause: BaseException = error
         while (inner := cause.__cause__ or cause.__context__) is not None:
             cause = inner

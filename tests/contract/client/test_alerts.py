@@ -16,7 +16,7 @@ from dray.model import AttemptState
 from dray.scheduler.alerts import dispatcher
 from dray.scheduler.alerts.core.markup import defuse_markup
 from dray.scheduler.alerts.core.messages import build_message
-from dray.scheduler.alerts.sender import send_message
+from dray.scheduler.alerts.sender import identify_service, send_message
 from dray.scheduler.problems import loop
 from dray.scheduler.problems.core import services, tracking
 from dray.scheduler.store.core.keys import alert_target_key
@@ -188,3 +188,19 @@ async def test_log_lines_stay_text():
     assert "everyone" in chat
     for text in (chat, defuse_markup(message.text)):
         assert not [word for word in ("@everyone", "<!", ">", "](", "://", "\x1b") if word in text]
+
+
+@pytest.mark.parametrize(
+    "url", ["mailto://a:b@tail@", "mailto://a@b.test:tail@", "http://a:b#tail@"]
+)
+async def test_a_login_that_is_not_percent_encoded_is_refused(url):
+    """A part of it would be taken for the server's name."""
+    with pytest.raises(InvalidRequest, match="write @ as %40") as refusal:
+        await identify_service(f"{url}127.0.0.1?from=a@a.test&to=b@a.test", is_heartbeat=False)
+    assert "tail" not in str(refusal.value)
+
+
+async def test_a_percent_encoded_login_is_accepted():
+    """Addresses in the path and the query need no encoding."""
+    url = "mailtos://a%40b.test:c%23d@127.0.0.1/b@a.test?from=a@a.test"
+    assert await identify_service(url, is_heartbeat=False) == "E-Mail"
