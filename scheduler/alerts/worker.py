@@ -8,7 +8,6 @@ the URL.
 from __future__ import annotations
 
 import contextlib
-import io
 import json
 import logging
 import re
@@ -27,6 +26,7 @@ __all__ = ["main"]
 REQUEST_TIMEOUT_S: Final = 10.0
 _SECRET_PART: Final = re.compile(r"[^/?&=:@#]{6,}")
 _MAIL: Final = "E-Mail"
+_CAUSE_PREFIX: Final = "Socket Exception: "
 _ENCODING_HINT: Final = "in a user name or password, write @ as %40, # as %23, / as %2F, ? as %3F"
 _PLAIN_SERVICES: Final = frozenset({_MAIL, "JSON", "XML", "Form", "ntfy"})  # no mentions
 
@@ -54,7 +54,7 @@ def _serve(url: str, message: dict[str, Any] | None, name: str) -> tuple[str, st
     with _capture_warnings() as captured:
         plugin = apprise.Apprise.instantiate(url)
         if plugin is None and not is_http:
-            return "", f"Apprise does not accept the URL: {_find_last_line(captured.getvalue())}"
+            return "", f"Apprise does not accept the URL: {_find_reason(captured)}"
     if plugin is None:
         return _serve(url, message, "Webhook")
     name = str(plugin.service_name)
@@ -71,18 +71,32 @@ def _serve(url: str, message: dict[str, Any] | None, name: str) -> tuple[str, st
         title, text = defuse_markup(title), defuse_markup(text)
     kinds = {"firing": apprise.NotifyType.FAILURE, "resolved": apprise.NotifyType.SUCCESS}
     kind = kinds.get(message["status"], apprise.NotifyType.INFO)
-    with _capture_warnings() as captured:
+    with _capture_warnings(with_causes=name == _MAIL) as captured:
         result = apprise.Apprise(plugin).notify(text, title, kind, apprise.NotifyFormat.TEXT)
-        return name, "" if result else _find_last_line(captured.getvalue())
+        return name, "" if result else _find_reason(captured)
 
 
 @contextlib.contextmanager
-def _capture_warnings() -> Iterator[io.StringIO]:
-    """Collect Apprise's warnings, in which it gives the reason of a failure."""
-    logger, handler = logging.getLogger("apprise"), logging.StreamHandler(io.StringIO())
+def _capture_warnings(*, with_causes: bool = False) -> Iterator[list[str]]:
+    """Collect Apprise's warnings, in which it gives the reason of a failure.
+
+    It logs a mail server's response only at debug level. `with_causes` collects those lines too;
+    those of other services may hold their tokens.
+    """
+    logger, lines = logging.getLogger("apprise"), list[str]()
+
+    def collect(record: logging.LogRecord) -> bool:
+        line = record.getMessage()
+        if record.levelno >= logging.WARNING or line.startswith(_CAUSE_PREFIX):
+            lines.append(line)
+        return False
+
+    logger.setLevel(logging.DEBUG if with_causes else logging.WARNING)
+    handler = logging.StreamHandler()  # writes nothing: its filter rejects every record
+    handler.addFilter(collect)
     logger.addHandler(handler)
     try:
-        yield handler.stream
+        yield lines
     finally:
         logger.removeHandler(handler)
 
@@ -115,8 +129,10 @@ def _request(method: str, url: str, body: object, *, is_check: bool) -> str:
         return getattr(cause, "strerror", None) or f"the request failed: {type(error).__name__}"
 
 
-def _find_last_line(text: str) -> str:
-    return text.strip().rpartition("\n")[2] or "it gave no reason"
+def _find_reason(lines: list[str]) -> str:
+    """Return the last cause, or else the last warning, as one line."""
+    causes = [line.removeprefix(_CAUSE_PREFIX) for line in lines if line.startswith(_CAUSE_PREFIX)]
+    return (causes or lines or [""])[-1].strip().rpartition("\n")[2] or "it gave no reason"
 
 
 if __name__ == "__main__":

@@ -15,7 +15,7 @@ from dray.errors import AlreadyExists, FailedPrecondition, InvalidRequest, NotFo
 from dray.model import AttemptState
 from dray.scheduler.alerts import dispatcher
 from dray.scheduler.alerts.core.markup import defuse_markup
-from dray.scheduler.alerts.core.messages import build_message
+from dray.scheduler.alerts.core.messages import TEST_MESSAGE, build_message
 from dray.scheduler.alerts.sender import identify_service, send_message
 from dray.scheduler.problems import loop
 from dray.scheduler.problems.core import services, tracking
@@ -44,6 +44,11 @@ class Receiver:
         self.requests.put_nowait((self.status, await reader.readexactly(int(length or 0))))
         writer.write(b"HTTP/1.1 %d X\r\nContent-Length: 2\r\n\r\nok" % self.status)
         writer.close()
+
+    async def handle_RCPT(self, _server, _session, envelope, address, _options):
+        """Refuse one address."""
+        envelope.rcpt_tos.append(address)
+        return "550 no such mailbox" if address.startswith("gone@") else "250 OK"
 
     async def handle_DATA(self, _server, _session, envelope):
         """Queue a mail."""
@@ -204,3 +209,18 @@ async def test_a_percent_encoded_login_is_accepted():
     """Addresses in the path and the query need no encoding."""
     url = "mailtos://a%40b.test:c%23d@127.0.0.1/b@a.test?from=a@a.test"
     assert await identify_service(url, is_heartbeat=False) == "E-Mail"
+
+
+@pytest.mark.parametrize(
+    ("start", "to", "cause"),
+    [
+        ("mailtos://a:secret-token@", "ops", "STARTTLS"),
+        ("mailto://", "gone", "550.*no such mailbox"),
+    ],
+)
+async def test_a_failed_mail_has_its_cause(start, to, cause):
+    """Apprise's own warning is the same for a wrong password, certificate or port."""
+    async with receiving() as receiver:
+        url = f"{start}127.0.0.1:{receiver.smtp_port}?from=dray@a.test&to={to}@a.test"
+        with pytest.raises(FailedPrecondition, match=cause):
+            await send_message(url, TEST_MESSAGE)
