@@ -335,6 +335,7 @@ class TaskState:
         deadline_at_s: When starting has taken too long, monotonic; None: no limit now.
         remark: Settings that the node does not support; empty: none.
         restarts_total: How often a container ended by itself and was restarted.
+        oom_kills_total: How often a container exited after the kernel had killed for memory.
         short_runs_s: Run times of the last containers that exited early; see `crash_loops`.
         service_revision: Its revision, which its logs need once it is unassigned; 0: unknown.
     """
@@ -362,6 +363,7 @@ class TaskState:
     deadline_at_s: float | None = None
     remark: str = ""
     restarts_total: int = 0
+    oom_kills_total: int = 0
     short_runs_s: tuple[float, ...] = ()
     service_revision: int = 0
 
@@ -676,7 +678,8 @@ def _on_exited(
     assert isinstance(event, ContainerExited)
     is_success = event.exit_code == 0 and event.is_caused_by_task
     to = _Attempt.COMPLETED if is_success else _Attempt.FAILED
-    ended = replace(state, exit_code=event.exit_code)
+    oom_kills_total = state.oom_kills_total + event.oom_killed
+    ended = replace(state, exit_code=event.exit_code, oom_kills_total=oom_kills_total)
     exited_at = ClockReading(
         now.monotonic_s - event.report_delay_s, now.unix_s - event.report_delay_s
     )
@@ -862,6 +865,7 @@ def _begin_next_attempt(
         ends_unix_s=state.ends_unix_s,
         failures=state.failures,
         restarts_total=state.restarts_total,
+        oom_kills_total=state.oom_kills_total,
         short_runs_s=state.short_runs_s,
         service_revision=state.service_revision,
     )

@@ -239,6 +239,7 @@ def _task_to_fields(state: TaskState) -> dict[str, Any]:
         "is_timed": state.deadline_at_s is not None,
         "remark": state.remark,
         "restarts_total": state.restarts_total,
+        "oom_kills_total": state.oom_kills_total,
         "short_runs_s": list(state.short_runs_s),
         "service_revision": state.service_revision,
     }
@@ -257,6 +258,7 @@ def _task_from_fields(fields: Mapping[str, Any]) -> TaskState:
         deadline_at_s=0.0 if fields["is_timed"] else None,
         remark=str(fields.get("remark") or ""),  # this and the next are missing in older files
         restarts_total=int(fields.get("restarts_total") or 0),
+        oom_kills_total=int(fields.get("oom_kills_total") or 0),
         short_runs_s=tuple(float(ran_s) for ran_s in fields.get("short_runs_s") or ()),
         service_revision=int(fields.get("service_revision") or 0),
     )

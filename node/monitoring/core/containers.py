@@ -102,6 +102,11 @@ _RESTARTS: Final = MetricSpec(
     "How often a task's container exited and was restarted.",
     ("project", "service", "slot", "task"),
 )
+_OOM_EXITS: Final = MetricSpec(
+    "dray_task_oom_kills_total",
+    "How often a task's container exited because it was killed for memory.",
+    ("project", "service", "slot", "task"),
+)
 _CORES: Final = MetricSpec("machine_cpu_cores", "Logical CPUs of the node.")
 _HOST_MEMORY: Final = MetricSpec("machine_memory_bytes", "Memory of the node.")
 _DISK_SIZE: Final = MetricSpec("dray_node_disk_size_bytes", "Size of Docker's data disk.")
@@ -110,7 +115,7 @@ METRICS: Final = (
     *(_CPU, _CPU_USER, _CPU_SYSTEM, _PERIODS, _THROTTLED_PERIODS, _THROTTLED),
     *(_CPU_QUOTA, _CPU_PERIOD, _MEMORY, _WORKING_SET, _RSS, _CACHE, _MEMORY_LIMIT, _OOM_KILLS),
     *(_THREADS, _READ, _WRITTEN, _RECEIVED, _SENT, _STARTED, _SEEN),
-    *(_RESTARTS, _CORES, _HOST_MEMORY, _DISK_SIZE),
+    *(_RESTARTS, _OOM_EXITS, _CORES, _HOST_MEMORY, _DISK_SIZE),
 )
 
 
@@ -165,10 +170,11 @@ def list_container_samples(
 
 
 def list_restart_samples(tasks: Iterable[TaskState]) -> Iterator[Sample]:
-    """Yield the restarts of tasks, also of those whose container is down."""
+    """Yield the restarts and OOM kills of tasks, also of those whose container is down."""
     for task in tasks:
         labels = (task.slot.project, task.slot.service, str(task.slot.slot), task.task_id)
         yield Sample(_RESTARTS, labels, task.restarts_total)
+        yield Sample(_OOM_EXITS, labels, task.oom_kills_total)
 
 
 def list_host_samples(host: HostReading) -> Iterator[Sample]:

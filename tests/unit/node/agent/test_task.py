@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from dataclasses import replace
 
 import pytest
 
@@ -45,6 +46,7 @@ from dray.node.agent.core.task import (
     build_attempt_report,
     next_command,
 )
+from dray.node.monitoring.core.containers import list_restart_samples
 from dray.node.runtime.interface import RefusalKind, Refused
 
 S = AttemptState
@@ -401,3 +403,13 @@ def test_no_event_sends_any_state_back(at: AttemptState, event: TaskEvent) -> No
     if at in TERMINAL_ATTEMPT_STATES and after.attempt == before.attempt:
         assert after.state is before.state
     assert next_command(after).kind in CommandKind
+
+
+def test_oom_kills_outlast_their_container() -> None:
+    """The container's own counter is gone before it is scraped."""
+    state = a_state(S.RUNNING)
+    for is_oom in (True, False, True):
+        exited = ContainerExited(137, oom_killed=is_oom)
+        state = run(run(replace(state, state=S.RUNNING), exited), WaitElapsed())
+    samples = {sample.metric.name: sample.value for sample in list_restart_samples([state])}
+    assert samples == {"dray_task_restarts_total": 3, "dray_task_oom_kills_total": 2}
