@@ -135,6 +135,8 @@ def open_selected(session: SessionState, _: str) -> Effect | None:
             session.open_page(PageLocation(PageKind.LOGS, job.project, (job.service,)))
         case Node() as node:
             session.open_page(PageLocation(PageKind.TASKS, session.project, node=node.record.name))
+        case Problem(kind="job") as problem:  # its runs are services of their own, or gone
+            session.open_page(PageLocation(PageKind.LOGS, problem.project, (problem.service,)))
         case Problem() as problem if problem.service:
             session.open_page(PageLocation(PageKind.TASKS, problem.project, (problem.service,)))
         case Problem() as problem if problem.node:

@@ -17,7 +17,8 @@ from dray.cli.ui.core.session import Session
 from dray.cli.ui.following import follow_cluster
 from dray.clock import ManualClock
 from dray.errors import PermissionDenied
-from tests.screen.cluster import NOW_S, FakeClient, shop
+from dray.views import ListProblemsResponse, Problem
+from tests.screen.cluster import HEADER, NOW_S, FakeClient, shop
 
 DEADLINE_S = 20.0
 
@@ -168,3 +169,17 @@ async def test_from_a_problem_to_the_previous_logs() -> None:
         await screen.press("p", "previous logs of shop/web", "panic: out of connections")
         await screen.press("p", "following", "cannot connect to db")
         await screen.press("escape enter", "web.3", "3 tasks")
+
+
+async def test_the_problem_of_a_job_opens_its_logs(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A scheduled job has no tasks to list."""
+
+    async def list_problems(*_: object, **__: object) -> ListProblemsResponse:
+        return ListProblemsResponse(
+            HEADER, (Problem("job", "shop/web", "shop", "web", "", "run 1"),)
+        )
+
+    monkeypatch.setattr(FakeClient, "list_problems", list_problems)
+    async with shown() as screen:
+        await screen.press("b", "run 1")
+        await screen.press("enter", "logs of shop/web")
