@@ -20,10 +20,13 @@ from urllib.parse import unquote
 import requests
 
 from dray import __version__
+from dray.scheduler.alerts.core.markup import defuse_markup
+from dray.scheduler.alerts.core.summary import summarise_problems
 
 __all__ = ["main"]
 
 REQUEST_TIMEOUT_S: Final = 10.0
+_TITLE_MARKUP_CHARS_MAX: Final = 20
 _SECRET_PART: Final = re.compile(r"[^/?&=:@#]{6,}")
 _MAIL: Final = "E-Mail"
 _CAUSE_PREFIX: Final = "Socket Exception: "
@@ -64,11 +67,14 @@ def _serve(url: str, message: dict[str, Any] | None, name: str) -> tuple[str, st
         if name == _MAIL and (authority.count("@") > 1 or not getattr(plugin, "smtp_host", "")):
             return "", f"the URL names no valid mail server; {_ENCODING_HINT}"
         return name, ""
-    title, text = message["title"], message["text"]
-    if name not in _PLAIN_SERVICES:
-        from dray.scheduler.alerts.core.markup import defuse_markup
-
-        title, text = defuse_markup(title), defuse_markup(text)
+    escape = str if name in _PLAIN_SERVICES else defuse_markup
+    title, text = escape(message["title"]), escape(message["text"])
+    # By default Apprise sends any length, and a service would refuse every retry too.
+    if plugin.overflow_mode == apprise.OverflowMode.UPSTREAM:
+        plugin.overflow_mode = apprise.OverflowMode.TRUNCATE
+        chars_max = plugin.body_maxlen - len(title) - _TITLE_MARKUP_CHARS_MAX
+        if len(text) > chars_max and message["problems"]:
+            text = summarise_problems(message["problems"], chars_max, escape)
     kinds = {"firing": apprise.NotifyType.FAILURE, "resolved": apprise.NotifyType.SUCCESS}
     kind = kinds.get(message["status"], apprise.NotifyType.INFO)
     with _capture_warnings(with_causes=name == _MAIL) as captured:

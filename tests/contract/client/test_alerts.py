@@ -224,3 +224,17 @@ async def test_a_failed_mail_has_its_cause(start, to, cause):
         url = f"{start}127.0.0.1:{receiver.smtp_port}?from=dray@a.test&to={to}@a.test"
         with pytest.raises(FailedPrecondition, match=cause):
             await send_message(url, TEST_MESSAGE)
+
+
+@pytest.mark.parametrize(("count", "last"), [(8, "shop/web7: @"), (300, "more. `dray status`")])
+async def test_a_message_fits_its_chat_service(count, last):
+    """Mattermost takes 4,000 characters. Problems are listed rather than their log lines."""
+    problems = [Problem("crash-loop", f"shop/web{n}", message="@x" * 200) for n in range(count)]
+    message = build_message(problems, dict.fromkeys(problems, [b"y" * 200] * 5), "n1")
+    async with receiving() as receiver:
+        await send_message(receiver.url.replace("http", "mmost"), message)
+        chat = (await receiver.next_accepted())["text"]
+    assert len(chat) <= 4_000
+    assert last in chat
+    assert chat.endswith("lists all problems.")
+    assert "@x" not in chat

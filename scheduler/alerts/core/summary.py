@@ -1,0 +1,31 @@
+"""Summarises a message that is too long for a chat service."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
+
+__all__ = ["summarise_problems"]
+
+LINE_CHARS_MIN: Final = 80
+_FOOTER_CHARS_MAX: Final = 60
+
+
+def summarise_problems(
+    problems: Sequence[Mapping[str, Any]], chars_max: int, escape: Callable[[str], str]
+) -> str:
+    """Return one line for each problem that fits, and at least one; `escape` may add characters."""
+    free_chars = chars_max - _FOOTER_CHARS_MAX
+    line_chars_max = max(LINE_CHARS_MIN, free_chars // len(problems) - 1)
+    lines: list[str] = []
+    for problem in problems:
+        line = f"{'Resolved: ' * bool(problem['ended'])}{problem['subject']}: {problem['message']}"
+        line = escape("".join(char if char.isprintable() else " " for char in line))
+        line = line if len(line) <= line_chars_max else f"{line[: line_chars_max - 1]}…"
+        free_chars -= len(line) + 1
+        if free_chars < 0 and lines:
+            break
+        lines.append(line)
+    hidden = len(problems) - len(lines)
+    more = f"And {hidden} more. " if hidden else ""
+    return "\n".join([*lines, f"{more}`dray status` lists all problems."])
