@@ -182,8 +182,10 @@ def describe_planned_actions(actions: Sequence[PlannedAction]) -> list[str]:
                 where = f"starts on {action.to_node}" if action.to_node else "waits for a node"
             case "MOVE" if is_replacement(action):
                 where = f"on {action.from_node} is replaced"
+            case "MOVE" if action.to_node:
+                where = f"moves from {action.from_node} to {action.to_node}"
             case "MOVE":
-                where = f"moves from {action.from_node} to {action.to_node or 'another node'}"
+                where = f"leaves {action.from_node} when another node can take it"
             case _:
                 where = f"stops on {action.from_node}"
         lines.append(f"{slot} {where}")
