@@ -79,8 +79,9 @@ async function confirmAction(form) {
   const target = `${form.dataset.action}?${new URLSearchParams(new FormData(form))}`;
   const accepted = document.querySelector("#accepted");
   accepted.textContent = content.textContent = "";
+  let preview;
   try {
-    content.innerHTML = await request("POST", `/api/preview/${target}`);
+    content.innerHTML = preview = await request("POST", `/api/preview/${target}`);
     showError(error);
   } catch (reason) {
     showError(error, `Nothing was changed: ${reason.message}`);
@@ -90,6 +91,10 @@ async function confirmAction(form) {
     const title = content.firstElementChild.textContent;
     confirmButton.disabled = true;
     try {
+      // A revert would also undo a deployment that was made while the dialog was open.
+      if (target.startsWith("revert") && preview !== await request("POST", `/api/preview/${target}`)) {
+        throw new Error("the service has changed since this preview");
+      }
       await request("POST", `/api/apply/${target}`);
       accepted.textContent = `Accepted: ${title}`;
       dialog.close();

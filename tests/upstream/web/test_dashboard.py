@@ -143,6 +143,13 @@ def check_service_actions(page, cluster):
     (before,) = cluster.tasks("shop", "db")
     act(page, page.get_by_role("button", name="Restart"))
     cluster.wait(lambda: cluster.tasks("shop", "db")[0]["task_id"] != before["task_id"], "restart")
+    page.get_by_role("button", name="Revert").first.click()
+    expect(page.locator("dialog[open] h2")).to_contain_text("Revert")
+    cluster.dray("scale", "shop/db=0")
+    page.get_by_role("button", name="Confirm").click()
+    expect(page.locator("dialog .error")).to_contain_text("has changed since this preview")
+    page.keyboard.press("Escape")
+    cluster.dray("scale", "shop/db=1")
 
 
 def check_drain_by_keyboard(page, cluster):
