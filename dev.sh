@@ -6,7 +6,7 @@ set -euo pipefail
 readonly PYTHONS=(/usr/bin/python3 python3 python3.11 python3.12 python3.13 python3.14)
 readonly BASE=(ca-certificates venv)
 readonly HOSTS=(docker etcd etcdctl ip nft iptables conntrack busybox docker-registry ps nsenter
-  mmdebstrap debian-keyring)
+  mmdebstrap debian-keyring wg wireguard-go)
 readonly MACHINES=(qemu-system-x86_64 tcc mke2fs ssh ip busybox mmdebstrap debian-keyring)
 readonly COMPILERS=(tcc musl gcc) # to resolve names as on Alpine, and to shift the soak test's clocks
 readonly PROXIES=(caddy pebble)
@@ -78,6 +78,7 @@ packages_of() {
     venv) "$(find_python)" -c 'import sys; print("python%d.%d-venv" % sys.version_info[:2])' ;;
     ip) echo iproute2 ;;
     nft) echo nftables ;;
+    wg) echo wireguard-tools ;;
     busybox) echo busybox-static ;;
     ps) echo procps ;;
     nsenter) echo util-linux ;;

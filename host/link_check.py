@@ -18,6 +18,7 @@ from dray.host.addresses import find_source_address
 from dray.host.checks import read_routes
 from dray.host.core.link import explain_missing_link, select_peers
 from dray.host.steps import READY_TIMEOUT_S, SetupSteps
+from dray.model import NO_KEY
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.interfaces import NetworkPeer
 from dray.node.network.core.ipam import gateway_address_of
@@ -70,8 +71,11 @@ async def verify_link(
     source = await asyncio.to_thread(find_source_address, managers)
     faults = await _fetch_faults(await asyncio.to_thread(steps.ensure_node_id), managers, tls)
     await steps.service_manager.stop("node")  # or it would get tasks that nothing can reach
+    config = await asyncio.to_thread(DataDirectory(layout.node_data_directory).read_network)
     raise explain_missing_link(
-        address, source[0] if source else "", peers, faults, is_manager=is_manager
+        *(address, source[0] if source else "", peers, faults),
+        is_manager=is_manager,
+        key_number=config.sending_key_number if config else NO_KEY,
     )
 
 

@@ -37,6 +37,7 @@ from dray.node.network.doctor.connectivity import (
     connectivity_problems,
     probe_connectivity,
 )
+from dray.node.network.doctor.encryption import find_encryption_problems
 from dray.node.network.linux import kernel
 from dray.node.network.linux.firewall import Firewall
 from dray.node.network.peer_paths import read_route_mtus
@@ -60,6 +61,7 @@ class HostDiagnosis:
         connectivity: Connectivity test results; the tests run only if nothing else is wrong.
         restart_problems: Problems that a restart or reboot would cause, with their fixes.
         access_problems: Problems that keep the node from reaching the schedulers, with their fixes.
+        encryption_problems: What is wrong with WireGuard, with the fixes.
     """
 
     config: NetworkConfig
@@ -72,6 +74,7 @@ class HostDiagnosis:
     connectivity: ConnectivityReport | None = None
     restart_problems: tuple[tuple[str, str], ...] = ()
     access_problems: tuple[tuple[str, str], ...] = ()
+    encryption_problems: tuple[tuple[str, str], ...] = ()
 
 
 async def diagnose(settings: NodeSettings, out: TextIO) -> int:
@@ -146,6 +149,7 @@ async def check_host(config: NetworkConfig, engine: DockerNetworkClient) -> Host
         chains,
         await asyncio.to_thread(firewall.list_tunnel_peers),
         engine_problem=problem,
+        encryption_problems=await asyncio.to_thread(find_encryption_problems, config),
     )
     if any(list_problems(diagnosis)):
         return diagnosis
@@ -182,6 +186,7 @@ def print_problems(diagnosis: HostDiagnosis, out: TextIO) -> int:
 def list_problems(diagnosis: HostDiagnosis) -> Iterator[tuple[str, str]]:
     """Yield each problem with its repair; an empty repair: the problem's text says what to do."""
     yield from diagnosis.access_problems
+    yield from diagnosis.encryption_problems
     if diagnosis.engine_problem:
         yield diagnosis.engine_problem, "start the Docker Engine: systemctl start docker"
     for text in (

@@ -10,13 +10,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Protocol, TypeAlias
 
 from dray.addresses import HostPort
 from dray.model import (
+    NO_KEY,
     FactView,
     Fault,
     GossipKey,
+    NetworkEncryption,
     ProjectParts,
     PublishedPort,
     ServiceFacts,
@@ -34,9 +36,13 @@ __all__ = [
     "NetworkConfig",
     "NetworkPeer",
     "NodeNetwork",
+    "PublicKeys",
     "TaskNetworkAttachment",
     "ViewSource",
 ]
+
+PublicKeys: TypeAlias = tuple[tuple[int, str], ...]
+"""A node's WireGuard keys in base64, each after its key number."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,12 +54,14 @@ class NetworkPeer:
         address: IP address by which it is reached.
         subnet: Its share of the cluster's range, CIDR.
         subnet6: Its IPv6 share; empty without one.
+        public_keys: Its WireGuard keys.
     """
 
     node_id: NodeId
     address: str
     subnet: str
     subnet6: str = ""
+    public_keys: PublicKeys = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +79,8 @@ class NetworkConfig:
         peers: The other nodes, sorted by node id, including unreachable ones.
         closed_ports: TCP ports of nodes that containers may not reach: those of a control plane
             without authentication.
+        encryption: Of the tunnel; None: it was never switched on.
+        public_keys: This node's WireGuard keys for that.
     """
 
     node_id: NodeId
@@ -82,6 +92,13 @@ class NetworkConfig:
     range6_cidr: str = ""
     peers: tuple[NetworkPeer, ...] = ()
     closed_ports: tuple[int, ...] = ()
+    encryption: NetworkEncryption | None = None
+    public_keys: PublicKeys = ()
+
+    @property
+    def sending_key_number(self) -> int:
+        """The key that the tunnel sends with."""
+        return self.encryption.sending_key_number if self.encryption else NO_KEY
 
 
 @dataclass(frozen=True, slots=True)

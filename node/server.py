@@ -79,7 +79,7 @@ from dray.node.guard import Guard
 from dray.node.host_shutdown import HostShutdownKind, detect_host_shutdown, extend_stop_timeout
 from dray.node.ingress.proxy import ProxyConfigurator
 from dray.node.ingress.requests import AccessLogTailer
-from dray.node.interfaces import Discovery, NetworkConfig, NodeNetwork
+from dray.node.interfaces import Discovery, NetworkConfig, NodeNetwork, PublicKeys
 from dray.node.monitoring.endpoint import MetricsEndpoints
 from dray.node.monitoring.sampling import read_samples
 from dray.node.network.core.ipam import gateway_address_of
@@ -292,6 +292,7 @@ class _Node:
             log=base.log,
             resolv_conf=_build_resolv_conf,
         )
+        self._public_keys: PublicKeys = ()
         self._dns = self._make_dns()
         self._fence = Fence(
             *(settings.data_dir, settings.run_dir, identity.node_id, settings.advertise),
@@ -374,6 +375,7 @@ class _Node:
             base.faults,
             base.clock,
             self._proxy_requests.route_counts,
+            self._network.build_encryption_report,
         )
         parts = SessionDependencies(
             base.disk,
@@ -385,7 +387,7 @@ class _Node:
             base.rng,
             base.log,
             lambda life: _make_node_info(self._settings, self._identity, life, self._host_monitor),
-            self._on_config,
+            self._apply_config,
             self._relays.open,
             partial(rejoin, run_dir=self._settings.run_dir, log=base.log),
             self._proxy.set_config,
@@ -470,7 +472,7 @@ class _Node:
         await self._host_monitor.refresh_engine_info()
         await self._host_monitor.scan_gpus_quickly()
         await self._host_monitor.measure_host()
-        self._apply_config(self._config)
+        await self._apply_config(self._config)
         await asyncio.to_thread(self._metrics.start)
         add = self._supervisor.add
         add("gossip", self._run_gossip)
@@ -559,15 +561,14 @@ class _Node:
         if stop is HostShutdownKind.RESTART:
             await self._session.announce_reboot()
 
-    async def _on_config(self, config: NodeConfig) -> None:
-        """Apply a new configuration from the leader."""
-        self._apply_config(config)
-
-    def _apply_config(self, config: NodeConfig) -> None:
+    async def _apply_config(self, config: NodeConfig) -> None:
+        """Apply the stored configuration, or a new one from the leader."""
+        self._public_keys = await self._network.encryption.ensure_keys(config.cluster.encryption)
         self._config = config
         if config.keyring:
             self._gossip.set_keyring(config.keyring)
-        self._gossip.publish_fact(SUBNET_FACT_NAME, encode_subnet_fact(config.record))
+        fact = encode_subnet_fact(config.record, self._public_keys)
+        self._gossip.publish_fact(SUBNET_FACT_NAME, fact)
         if config.gossip_seeds:
             self._gossip.join(config.gossip_seeds)
         if config.removed_nodes:
@@ -586,7 +587,14 @@ class _Node:
             nonlocal before
             if before and clock.monotonic_s() > kept_until_s and has_other_members(view):
                 before = ()  # gossip knows all members by now
-            return build_network_config(self._config, address, view, before, closed_ports=closed)
+            return build_network_config(
+                self._config,
+                address,
+                view,
+                before,
+                closed_ports=closed,
+                public_keys=self._public_keys,
+            )
 
         async def ensure(wanted: NetworkConfig) -> None:
             await asyncio.to_thread(disk.write_network, wanted)

@@ -59,6 +59,7 @@ from dray.scheduler.leader.election.state_file import StateFile
 from dray.scheduler.leader.election.witnesses import LeaderHostFailureDetector
 from dray.scheduler.leader.image_cleanup import ImageCleanup
 from dray.scheduler.leader.leadership import SchedulerLeadership
+from dray.scheduler.leader.network_encryption import run_encryption_changes
 from dray.scheduler.leader.on_scale_hook import OnScaleHook
 from dray.scheduler.leader.rebalancing import RebalancingLoop
 from dray.scheduler.leader.reencryption import reencrypt_secrets
@@ -557,8 +558,11 @@ class Server:
         supervisor.add("volume backups", partial(self._api.backups.run_schedule, term.fence))
         supervisor.add("replication", partial(self._api.replication.run, term.fence, term.epoch))
         supervisor.add("problems", partial(self._api.alerts.run, term.fence))
-        images = ImageCleanup(self._api.syncs.environment, self._settings.image_cleanup_percent)
+        environment = self._api.syncs.environment
+        images = ImageCleanup(environment, self._settings.image_cleanup_percent)
         supervisor.add("image clean-up", images.run)
+        encryption = partial(run_encryption_changes, environment, streams.observations, term.fence)
+        supervisor.add("network encryption", encryption)
         self._add_store_maintenance(supervisor, parts, term)
         loading = asyncio.create_task(asyncio.to_thread(_import_numpy), name="load arrays")
         try:

@@ -98,6 +98,27 @@ class Client(AlertCalls, ReplicaCalls, ChunkedProjectCalls):
         request = cluster_pb2.RotateGossipKeyRequest()
         return await self._call_write(request, write, views.RotateGossipKeyResponse)
 
+    async def set_network_encryption(
+        self,
+        write: Write = _DEFAULT_WRITE,
+        *,
+        encrypt: bool = True,
+        rotate_key: bool = False,
+        force: bool = False,
+    ) -> views.SetNetworkEncryptionResponse:
+        """Start to change the encryption of container traffic; `get_cluster_info` shows progress.
+
+        Args:
+            write: Write options.
+            encrypt: Whether to encrypt.
+            rotate_key: Replace the keys of an encrypted network.
+            force: Do not wait for disconnected nodes. Without `encrypt`, ignore the test too.
+        """
+        request = cluster_pb2.SetNetworkEncryptionRequest(
+            is_off=not encrypt, rotate_key=rotate_key, force=force
+        )
+        return await self._call_write(request, write, views.SetNetworkEncryptionResponse)
+
     # --- access control ---
 
     async def join(

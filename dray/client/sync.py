@@ -179,6 +179,7 @@ class SyncClient:
     get_cluster_info = _blocking_call(Client.get_cluster_info)
     get_status = _blocking_call(Client.get_status)
     rotate_gossip_key = _blocking_call(Client.rotate_gossip_key)
+    set_network_encryption = _blocking_call(Client.set_network_encryption)
     join = _blocking_call(Client.join)
     renew_certificate = _blocking_call(Client.renew_certificate)
     create_token = _blocking_call(Client.create_token)

@@ -21,6 +21,7 @@ from dray.model import (
     Fault,
     GossipKey,
     IngressRoute,
+    NetworkEncryption,
     NodeCapacity,
     NodeInfo,
     NodeRecord,
@@ -58,6 +59,7 @@ __all__ = [
     "AssignmentResult",
     "AttemptReports",
     "Down",
+    "EncryptionReport",
     "EvidenceReport",
     "FaultReport",
     "Goodbye",
@@ -199,6 +201,15 @@ class RequestReport:
 
 
 @dataclass(frozen=True, slots=True)
+class EncryptionReport:
+    """The last step of the network's encryption that the node has tried, and what failed."""
+
+    step: int = 0
+    setup_problem: str = ""
+    test_problem: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class FaultReport:
     """All faults of the node."""
 
@@ -304,6 +315,7 @@ Up: TypeAlias = (
     | VolumeReport
     | GrantRequest
     | RequestReport
+    | EncryptionReport
 )
 
 
@@ -320,6 +332,7 @@ class NodeConfig:
     schedulers: tuple[HostPort, ...] = ()
     removed_nodes: tuple[NodeId, ...] = ()
     authorities: tuple[str, ...] = ()
+    encryption: NetworkEncryption | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,6 +12,7 @@ __all__ = [
     "PEER_PORT",
     "STORE_PORT",
     "TUNNEL_PORT",
+    "WIREGUARD_PORTS",
 ]
 
 API_PORT: Final = 7400
@@ -26,3 +27,5 @@ LEASE_PORT: Final = 7407
 """UDP port on which witnesses renew the write leases of replicated volumes."""
 METRICS_ENDPOINT_PORT: Final = 7408
 """On 127.0.0.1 inside a container with `x-dray.read_metrics`; not a port of the host."""
+WIREGUARD_PORTS: Final = (7409, 7410)
+"""UDP ports of encrypted overlay traffic, for even and odd key numbers."""

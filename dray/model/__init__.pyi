@@ -27,6 +27,9 @@ from .container import PullPolicy as PullPolicy
 from .container import Security as Security
 from .container import TmpfsOptions as TmpfsOptions
 from .container import VolumeOptions as VolumeOptions
+from .encryption import NO_KEY as NO_KEY
+from .encryption import EncryptionPhase as EncryptionPhase
+from .encryption import NetworkEncryption as NetworkEncryption
 from .endpoints import Endpoint as Endpoint
 from .endpoints import EndpointPort as EndpointPort
 from .extensions import FAILOVER_DELAY_MAX_S as FAILOVER_DELAY_MAX_S

@@ -6,6 +6,7 @@ import enum
 from dataclasses import dataclass
 
 from dray.images import project_image_name, reference_for_copied_image
+from dray.model.encryption import NetworkEncryption
 from dray.model.extensions import SessionAffinity
 from dray.model.service import GLOBAL_KINDS, JOB_KINDS, ServiceSpec
 from dray.model.state import Confinement, TaskSpecEntry
@@ -64,6 +65,7 @@ class ClusterRecord:
         failover_delay_s: How long a node must be down before its tasks are replaced, unless their
             service has a delay of its own.
         protected_labels: Label keys that nodes cannot give themselves, with `*` for any text.
+        encryption: Of container traffic between nodes; None: it was never switched on.
     """
 
     cluster_id: ClusterId
@@ -77,6 +79,7 @@ class ClusterRecord:
     created_unix_s: float = 0.0
     failover_delay_s: float = 0.0
     protected_labels: tuple[str, ...] = ()
+    encryption: NetworkEncryption | None = None
 
 
 @dataclass(frozen=True, slots=True)

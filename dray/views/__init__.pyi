@@ -148,6 +148,7 @@ from .status import LeaderStatus as LeaderStatus
 from .status import RotateGossipKeyResponse as RotateGossipKeyResponse
 from .status import RoundStatus as RoundStatus
 from .status import SchedulerStatus as SchedulerStatus
+from .status import SetNetworkEncryptionResponse as SetNetworkEncryptionResponse
 from .status import UpdateClusterResponse as UpdateClusterResponse
 from .storage import ListStorageResponse as ListStorageResponse
 from .storage import MoveVolumeResponse as MoveVolumeResponse

@@ -6,7 +6,7 @@ import enum
 from dataclasses import dataclass
 
 from dray.addresses import HostPort
-from dray.model import ClusterRecord, Epoch, NodeCondition
+from dray.model import ClusterRecord, Epoch, NetworkEncryption, NodeCondition
 from dray.names import NodeId, SchedulerId
 from dray.views.header import NO_HEADER, ResponseHeader
 from dray.views.ingress import CertificateStatus
@@ -22,6 +22,7 @@ __all__ = [
     "RotateGossipKeyResponse",
     "RoundStatus",
     "SchedulerStatus",
+    "SetNetworkEncryptionResponse",
     "UpdateClusterResponse",
 ]
 
@@ -181,3 +182,11 @@ class RotateGossipKeyResponse:
     header: ResponseHeader = NO_HEADER
     key_id: int = 0
     key_ids: tuple[int, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class SetNetworkEncryptionResponse:
+    """The state of the network's encryption when the change has begun, or none was needed."""
+
+    header: ResponseHeader = NO_HEADER
+    encryption: NetworkEncryption | None = None

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
-from dray.cluster.ports import GOSSIP_PORT, TUNNEL_PORT
+from dray.cluster.ports import GOSSIP_PORT
 from dray.errors import FailedPrecondition
 from dray.machine.core.ranges import HostRoute
+from dray.model import NO_KEY
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.network.core.table.ruleset import TUNNEL_NAME
+from dray.node.network.core.wireguard import describe_tunnel_ports
 
 __all__ = ["explain_missing_link", "select_peers"]
 
@@ -38,6 +40,7 @@ def explain_missing_link(
     faults: Sequence[str],
     *,
     is_manager: bool,
+    key_number: int = NO_KEY,
 ) -> FailedPrecondition:
     """Return the error for a new node that reaches no other node through the tunnel.
 
@@ -47,16 +50,18 @@ def explain_missing_link(
         peers: The nodes that were pinged; none if gossip has found none.
         faults: The faults that the node reports.
         is_manager: Whether it has joined etcd, which has its address too.
+        key_number: The key that its tunnel sends with.
     """
+    ports = describe_tunnel_ports(key_number)
     if peers:
         addresses = ", ".join(peer.address for peer in peers)
         problem = f"gets no response through the tunnel from {addresses}"
-        hint = f"open UDP port {TUNNEL_PORT} between all nodes, and run this command again"
+        hint = f"open {ports} between all nodes, and run this command again"
     else:
         problem = "has no connection to any other node"
         hint = (
-            f"check that the other nodes run, open TCP and UDP port {GOSSIP_PORT} and UDP port "
-            f"{TUNNEL_PORT} between all nodes, and run this command again"
+            f"check that the other nodes run, open TCP and UDP port {GOSSIP_PORT} and {ports} "
+            "between all nodes, and run this command again"
         )
     if source_address not in ("", address):
         problem += f"; it reaches the managers from {source_address}"

@@ -17,11 +17,13 @@ from pathlib import Path
 from typing import Final
 
 from dray.clock import Clock
+from dray.cluster.node_messages import EncryptionReport
 from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, Unavailable
 from dray.machine.core.ranges import describe_static_ip_conflicts
 from dray.machine.tools import CommandFailed
 from dray.model import (
+    NO_KEY,
     Fault,
     NetworkMode,
     ProjectParts,
@@ -53,8 +55,11 @@ from dray.node.network.core.plan import (
     to_host_routes,
 )
 from dray.node.network.core.table.handover import HANDOVER_MAX_S
+from dray.node.network.core.table.ruleset import TUNNEL_NAME
 from dray.node.network.core.unbridged_links import BRIDGE_JOIN_TIMEOUT_S
+from dray.node.network.core.wireguard import get_interface_name, list_key_numbers
 from dray.node.network.docker_network import DockerNetworkClient
+from dray.node.network.encryption import TunnelEncryption
 from dray.node.network.faults import NetworkFaults
 from dray.node.network.linux import kernel
 from dray.node.network.linux.container_sockets import count_open_connections, is_listening
@@ -112,6 +117,8 @@ class OverlayNetwork:
             directory, self._port_claims, self._table_writer, self._table_worker, clock, resolv_conf
         )
         self._peer_monitor = PeerPathMonitor(clock.monotonic_s())
+        self.encryption = TunnelEncryption(directory, self._host_worker, self._faults, log)
+        self._wanted_config: NetworkConfig | None = None
         self._config: NetworkConfig | None = None
         self._is_ready = False  # a check has succeeded since the node got its subnet
         self._repair_lock = asyncio.Lock()
@@ -124,8 +131,15 @@ class OverlayNetwork:
 
     async def ensure(self, config: NetworkConfig) -> None:
         """Configure and repair the host's network; see `NodeNetwork.ensure`."""
+        self._wanted_config = config
+        await self._ensure_wanted_config()
+
+    async def _ensure_wanted_config(self) -> None:
+        """Apply the newest configuration, which may have changed while a check waited."""
         async with self._repair_lock:
-            before = self._config
+            before, config = self._config, self._wanted_config
+            assert config is not None
+            await self.encryption.ensure(config)  # first: a new tunnel must not send plain text
             await self._adopt_config(config)
             try:
                 if before is None or not await self._try_apply_peer_changes(before, config):
@@ -306,18 +320,22 @@ class OverlayNetwork:
     async def _run_periodic_check(self, config: NetworkConfig) -> None:
         """Check everything once; a failure is a fault, and the next check tries again."""
         with contextlib.suppress(DrayError):
-            await self.ensure(config)
+            await self._ensure_wanted_config()
         with contextlib.suppress(DrayError):
             await self._table_writer.write(LoadBalancerTable.retry_port_claims)
-        await self._configure_firewalld()
+        await self._configure_firewalld(config)
         if self._clock.monotonic_s() >= self._peer_monitor.next_probe_at_s:
             with contextlib.suppress(DrayError):
                 await self._probe_peer_paths(config)
 
-    async def _configure_firewalld(self) -> None:
+    async def _configure_firewalld(self, config: NetworkConfig) -> None:
         """Let firewalld accept the tunnel's packets; a failure does not hold up the network."""
         try:
-            await self._host_worker.run(add_tunnel_to_trusted_zone)
+            for name in (
+                TUNNEL_NAME,
+                *map(get_interface_name, list_key_numbers(config.encryption)),
+            ):
+                await self._host_worker.run(add_tunnel_to_trusted_zone, name)
         except DrayError as error:
             self._faults.replace_faults(
                 "firewalld", (f"firewalld rejects containers' packets: {error}",)
@@ -328,15 +346,26 @@ class OverlayNetwork:
     async def _probe_peer_paths(self, config: NetworkConfig) -> None:
         """Report peers that do not answer through the tunnel, or not to large packets."""
         mtus = self._peer_monitor.path_mtus_by_subnet
-        await self._peer_monitor.probe_peers(self._alive_peers(), self._clock.monotonic_s())
+        await self._peer_monitor.probe_peers(
+            self._alive_peers(), self._clock.monotonic_s(), config.sending_key_number
+        )
         self._faults.replace_faults("tunnel", self._peer_monitor.unreachable_messages)
-        self._faults.replace_faults("size", self._peer_monitor.describe_mtu_problems(config.peers))
+        self._faults.replace_faults("size", self._peer_monitor.describe_mtu_problems(config))
         if mtus != self._peer_monitor.path_mtus_by_subnet:
-            await self.ensure(config)
+            await self._ensure_wanted_config()
+
+    async def build_encryption_report(self) -> EncryptionReport | None:
+        """Return how far the node is with the cluster's encryption; None: nothing to report yet."""
+        if not self._is_ready:  # the peers to test are not known
+            return None
+        return await self.encryption.build_report(self._alive_peers)
 
     async def unreachable_peers(self) -> list[str]:
         """Return a sentence for every living peer that does not answer through the tunnel."""
-        return await self._peer_monitor.ping_and_describe_unreachable(self._alive_peers())
+        key_number = self._config.sending_key_number if self._config else NO_KEY
+        return await self._peer_monitor.ping_and_describe_unreachable(
+            self._alive_peers(), key_number
+        )
 
     def _alive_peers(self) -> list[NetworkPeer]:
         if self._config is None or not self._is_ready:

@@ -11,12 +11,14 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from dray.cluster.ports import TUNNEL_PORT
-from dray.node.interfaces import NetworkPeer
+from dray.model import NO_KEY
+from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.network.core.ipam import gateway_address_of
 from dray.node.network.core.observed import ObservedNetwork
+from dray.node.network.core.plan import count_wireguard_bytes
 from dray.node.network.core.steps import ENCAPSULATION_BYTES
 from dray.node.network.core.table.ruleset import TUNNEL_NAME
+from dray.node.network.core.wireguard import describe_tunnel_ports
 from dray.node.network.linux.ping import PROBE_BYTES_MIN, probe_path_mtus
 
 __all__ = ["PeerPathMonitor", "describe_low_path_mtu", "read_route_mtus"]
@@ -51,26 +53,32 @@ class PeerPathMonitor:
             self.path_mtus_by_subnet = read_route_mtus(observed)
         self._tunnel_mtu = observed.links[TUNNEL_NAME].mtu
 
-    async def ping_and_describe_unreachable(self, peers: Collection[NetworkPeer]) -> list[str]:
+    async def ping_and_describe_unreachable(
+        self, peers: Collection[NetworkPeer], key_number: int = NO_KEY
+    ) -> list[str]:
         """Return a sentence for each of these peers that does not answer now.
 
         Raises:
             FailedPrecondition: The process may not ping.
         """
         return [
-            _describe_unreachable(peer)
+            _describe_unreachable(peer, key_number)
             for peer, size in (await self._probe_mtus(peers)).items()
             if not size
         ]
 
-    async def probe_peers(self, peers: Collection[NetworkPeer], now_s: float) -> None:
+    async def probe_peers(
+        self, peers: Collection[NetworkPeer], now_s: float, key_number: int = NO_KEY
+    ) -> None:
         """Ping living peers; what was found is in `path_mtus_by_subnet` and `unreachable_messages`.
 
         Raises:
             FailedPrecondition: The process may not ping.
         """
         sizes = await self._probe_mtus(peers)
-        silent = tuple(_describe_unreachable(peer) for peer, size in sizes.items() if not size)
+        silent = tuple(
+            _describe_unreachable(peer, key_number) for peer, size in sizes.items() if not size
+        )
         self.unreachable_messages = tuple(
             problem for problem in silent if problem in self._last_unreachable_messages
         )
@@ -82,11 +90,16 @@ class PeerPathMonitor:
             subnet: size for subnet, size in known.items() if size < self._tunnel_mtu
         }
 
-    def describe_mtu_problems(self, peers: Collection[NetworkPeer]) -> tuple[str, ...]:
-        """Return a sentence for each of these peers that only smaller packets reach."""
+    def describe_mtu_problems(self, config: NetworkConfig) -> tuple[str, ...]:
+        """Return a sentence for each peer that only smaller packets reach."""
         return tuple(
-            describe_low_path_mtu(peer, self.path_mtus_by_subnet[peer.subnet], self._tunnel_mtu)
-            for peer in peers
+            describe_low_path_mtu(
+                peer,
+                self.path_mtus_by_subnet[peer.subnet],
+                self._tunnel_mtu,
+                count_wireguard_bytes(config),
+            )
+            for peer in config.peers
             if peer.subnet in self.path_mtus_by_subnet
         )
 
@@ -105,9 +118,13 @@ def read_route_mtus(observed: ObservedNetwork) -> dict[str, int]:
     return {route.destination: route.mtu for route in routes}
 
 
-def describe_low_path_mtu(peer: NetworkPeer, path_mtu: int, tunnel_mtu: int) -> str:
-    """Return the sentence for a peer that only smaller packets reach; both in bytes."""
-    outside, wanted = path_mtu + ENCAPSULATION_BYTES, tunnel_mtu + ENCAPSULATION_BYTES
+def describe_low_path_mtu(
+    peer: NetworkPeer, path_mtu: int, tunnel_mtu: int, wireguard_bytes: int = 0
+) -> str:
+    """Return the sentence for a peer that only smaller packets reach; all sizes in bytes."""
+    outside, wanted = (
+        mtu + ENCAPSULATION_BYTES + wireguard_bytes for mtu in (path_mtu, tunnel_mtu)
+    )
     return (
         f"packets of more than {outside} bytes do not reach {peer.address} and back, "
         f"although the interface allows {wanted}: smaller ones are used for it. Set the "
@@ -116,8 +133,8 @@ def describe_low_path_mtu(peer: NetworkPeer, path_mtu: int, tunnel_mtu: int) -> 
     )
 
 
-def _describe_unreachable(peer: NetworkPeer) -> str:
+def _describe_unreachable(peer: NetworkPeer, key_number: int) -> str:
     return (
         f"{peer.address} does not respond through the tunnel, although gossip reaches it: "
-        f"open UDP port {TUNNEL_PORT} between all nodes"
+        f"open {describe_tunnel_ports(key_number)} between all nodes"
     )

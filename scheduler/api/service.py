@@ -174,6 +174,7 @@ def _state_rpcs(reads: ReadHandlers, writes: WriteHandlers) -> tuple[UnaryRpc, .
         UnaryRpc("GetClusterInfo", reads.get_cluster_info),
         UnaryRpc("GetStatus", reads.get_status, prefers_leader=True),
         UnaryRpc("RotateGossipKey", writes.rotate_gossip_key),
+        UnaryRpc("SetNetworkEncryption", writes.set_network_encryption),
         UnaryRpc("UpdateCluster", writes.update_cluster),
         UnaryRpc("ApplyProject", writes.apply_project),
         UnaryRpc("GetConfig", reads.get_config),

@@ -552,6 +552,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             seeds,
             _scheduler_addresses(snapshot),
             authorities=self._trusted_ca_ids(snapshot),
+            encryption=snapshot.cluster.encryption,
         )
         return m.Welcome(
             snapshot.cluster,
@@ -600,7 +601,8 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
                     record = snapshot.nodes.get(node_id)
                     if record is not None:
                         config = m.NodeConfig(
-                            record, snapshot.keyring, (), schedulers, removed, authorities
+                            *(record, snapshot.keyring, (), schedulers, removed, authorities),
+                            encryption=snapshot.cluster.encryption,
                         )
                         streams.send_node_config(node_id, config)
 
@@ -723,6 +725,7 @@ def _has_same_node_config(one: Snapshot, other: Snapshot) -> bool:
         and one.schedulers is other.schedulers
         and one.leader == other.leader
         and one.keyring == other.keyring
+        and one.cluster.encryption == other.cluster.encryption
     )
 
 

@@ -832,6 +832,78 @@ class RoundStatus(_message.Message):
 Global___RoundStatus: _TypeAlias = RoundStatus  # noqa: Y015
 
 @_typing.final
+class SetNetworkEncryptionRequest(_message.Message):
+    """Asks for a change of the network's encryption."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    IS_OFF_FIELD_NUMBER: _builtins.int
+    ROTATE_KEY_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
+    is_off: _builtins.bool
+    """Send plain text; otherwise encrypt."""
+    rotate_key: _builtins.bool
+    """Replace the keys of an encrypted network."""
+    force: _builtins.bool
+    """Do not wait for disconnected nodes. With `is_off`, ignore the test too."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        is_off: _builtins.bool = ...,
+        rotate_key: _builtins.bool = ...,
+        force: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "header", b"header", "is_off", b"is_off", "rotate_key", b"rotate_key", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetNetworkEncryptionRequest: _TypeAlias = SetNetworkEncryptionRequest  # noqa: Y015
+
+@_typing.final
+class SetNetworkEncryptionResponse(_message.Message):
+    """The change has begun, or none was needed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    ENCRYPTION_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """Who answers."""
+
+    @_builtins.property
+    def encryption(self) -> _state_pb2.NetworkEncryption:
+        """The state now."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        encryption: _state_pb2.NetworkEncryption | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["encryption", b"encryption", "header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["encryption", b"encryption", "header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetNetworkEncryptionResponse: _TypeAlias = SetNetworkEncryptionResponse  # noqa: Y015
+
+@_typing.final
 class RotateGossipKeyRequest(_message.Message):
     """Asks for a new gossip key."""
 

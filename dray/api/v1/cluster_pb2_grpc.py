@@ -80,6 +80,11 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RotateGossipKeyRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RotateGossipKeyResponse.FromString,
                 _registered_method=True)
+        self.SetNetworkEncryption = channel.unary_unary(
+                '/dray.api.v1.ClusterService/SetNetworkEncryption',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetNetworkEncryptionRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetNetworkEncryptionResponse.FromString,
+                _registered_method=True)
         self.ApplyProject = channel.unary_unary(
                 '/dray.api.v1.ClusterService/ApplyProject',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ApplyProjectRequest.SerializeToString,
@@ -589,6 +594,14 @@ class ClusterServiceServicer(object):
 
     def RotateGossipKey(self, request, context):
         """Replaces a gossip key by a new one, without a pause: all nodes learn it before it seals.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetNetworkEncryption(self, request, context):
+        """Starts to switch the encryption of container traffic on or off, or to rotate its keys.
+        `GetClusterInfo` shows the progress.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1272,6 +1285,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.RotateGossipKey,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RotateGossipKeyRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RotateGossipKeyResponse.SerializeToString,
+            ),
+            'SetNetworkEncryption': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetNetworkEncryption,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetNetworkEncryptionRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetNetworkEncryptionResponse.SerializeToString,
             ),
             'ApplyProject': grpc.unary_unary_rpc_method_handler(
                     servicer.ApplyProject,
@@ -1963,6 +1981,33 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/RotateGossipKey',
             dray_dot_api_dot_v1_dot_cluster__pb2.RotateGossipKeyRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.RotateGossipKeyResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetNetworkEncryption(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/SetNetworkEncryption',
+            dray_dot_api_dot_v1_dot_cluster__pb2.SetNetworkEncryptionRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.SetNetworkEncryptionResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -67,6 +67,10 @@ class ClusterServiceStub:
     """Keeps problems out of alerts for a time."""
     RotateGossipKey: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RotateGossipKeyRequest, _cluster_pb2.RotateGossipKeyResponse]
     """Replaces a gossip key by a new one, without a pause: all nodes learn it before it seals."""
+    SetNetworkEncryption: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetNetworkEncryptionRequest, _cluster_pb2.SetNetworkEncryptionResponse]
+    """Starts to switch the encryption of container traffic on or off, or to rotate its keys.
+    `GetClusterInfo` shows the progress.
+    """
     ApplyProject: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ApplyProjectRequest, _cluster_pb2.ApplyProjectResponse]
     """Makes a project what the given one says, or says what that would do."""
     ApplyLargeProject: _grpc.StreamStreamMultiCallable[_cluster_pb2.ApplyLargeProjectRequest, _cluster_pb2.ApplyLargeProjectResponse]
@@ -285,6 +289,10 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Keeps problems out of alerts for a time."""
     RotateGossipKey: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RotateGossipKeyRequest, _cluster_pb2.RotateGossipKeyResponse]  # type: ignore[assignment]
     """Replaces a gossip key by a new one, without a pause: all nodes learn it before it seals."""
+    SetNetworkEncryption: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetNetworkEncryptionRequest, _cluster_pb2.SetNetworkEncryptionResponse]  # type: ignore[assignment]
+    """Starts to switch the encryption of container traffic on or off, or to rotate its keys.
+    `GetClusterInfo` shows the progress.
+    """
     ApplyProject: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ApplyProjectRequest, _cluster_pb2.ApplyProjectResponse]  # type: ignore[assignment]
     """Makes a project what the given one says, or says what that would do."""
     ApplyLargeProject: _aio.StreamStreamMultiCallable[_cluster_pb2.ApplyLargeProjectRequest, _cluster_pb2.ApplyLargeProjectResponse]  # type: ignore[assignment]
@@ -554,6 +562,16 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.RotateGossipKeyResponse, _abc.Awaitable[_cluster_pb2.RotateGossipKeyResponse]]:
         """Replaces a gossip key by a new one, without a pause: all nodes learn it before it seals."""
+
+    @_abc_1.abstractmethod
+    def SetNetworkEncryption(
+        self,
+        request: _cluster_pb2.SetNetworkEncryptionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.SetNetworkEncryptionResponse, _abc.Awaitable[_cluster_pb2.SetNetworkEncryptionResponse]]:
+        """Starts to switch the encryption of container traffic on or off, or to rotate its keys.
+        `GetClusterInfo` shows the progress.
+        """
 
     @_abc_1.abstractmethod
     def ApplyProject(

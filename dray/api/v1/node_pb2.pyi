@@ -222,6 +222,7 @@ class SessionRequest(_message.Message):
     VOLUMES_FIELD_NUMBER: _builtins.int
     GRANT_REQUEST_FIELD_NUMBER: _builtins.int
     REQUESTS_FIELD_NUMBER: _builtins.int
+    ENCRYPTION_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """The cluster that the node belongs to; empty only in the Hello of a node that has not joined
     one yet.
@@ -274,6 +275,10 @@ class SessionRequest(_message.Message):
     def requests(self) -> Global___RequestReport:
         """What its proxy has answered."""
 
+    @_builtins.property
+    def encryption(self) -> Global___EncryptionReport:
+        """How far it is with the network's encryption (wire_minor 11)."""
+
     def __init__(
         self,
         *,
@@ -290,12 +295,13 @@ class SessionRequest(_message.Message):
         volumes: Global___VolumeReport | None = ...,
         grant_request: Global___GrantRequest | None = ...,
         requests: Global___RequestReport | None = ...,
+        encryption: Global___EncryptionReport | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "message", b"message", "orphans", b"orphans", "pong", b"pong", "requests", b"requests", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "message", b"message", "orphans", b"orphans", "pong", b"pong", "requests", b"requests", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "cluster_id", b"cluster_id", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "message", b"message", "orphans", b"orphans", "pong", b"pong", "requests", b"requests", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "cluster_id", b"cluster_id", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "message", b"message", "orphans", b"orphans", "pong", b"pong", "requests", b"requests", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "attempts", "usage", "faults", "evidence", "pong", "goodbye", "assignment_result", "orphans", "volumes", "grant_request", "requests"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "attempts", "usage", "faults", "evidence", "pong", "goodbye", "assignment_result", "orphans", "volumes", "grant_request", "requests", "encryption"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -580,6 +586,36 @@ class RouteRequests(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RouteRequests: _TypeAlias = RouteRequests  # noqa: Y015
+
+@_typing.final
+class EncryptionReport(_message.Message):
+    """The last step of `NetworkEncryption` that the node has tried, sent when it changes."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STEP_FIELD_NUMBER: _builtins.int
+    SETUP_PROBLEM_FIELD_NUMBER: _builtins.int
+    TEST_PROBLEM_FIELD_NUMBER: _builtins.int
+    step: _builtins.int
+    """The step."""
+    setup_problem: _builtins.str
+    """Why it could not be applied; empty: it was."""
+    test_problem: _builtins.str
+    """Why the next key does not reach all peers; empty: it does, or is not being tested."""
+    def __init__(
+        self,
+        *,
+        step: _builtins.int = ...,
+        setup_problem: _builtins.str = ...,
+        test_problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["setup_problem", b"setup_problem", "step", b"step", "test_problem", b"test_problem"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EncryptionReport: _TypeAlias = EncryptionReport  # noqa: Y015
 
 @_typing.final
 class FaultReport(_message.Message):
@@ -1416,6 +1452,7 @@ class NodeConfig(_message.Message):
     SCHEDULERS_FIELD_NUMBER: _builtins.int
     REMOVED_NODES_FIELD_NUMBER: _builtins.int
     AUTHORITIES_FIELD_NUMBER: _builtins.int
+    ENCRYPTION_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def record(self) -> _state_pb2.NodeRecord:
         """Its registry entry: name, subnet, labels, availability."""
@@ -1442,6 +1479,10 @@ class NodeConfig(_message.Message):
         node whose files differ renews its certificate. Empty: the cluster issues none.
         """
 
+    @_builtins.property
+    def encryption(self) -> _state_pb2.NetworkEncryption:
+        """The current `ClusterRecord.encryption`. Absent: the node keeps what it has."""
+
     def __init__(
         self,
         *,
@@ -1451,10 +1492,11 @@ class NodeConfig(_message.Message):
         schedulers: _abc.Iterable[_types_pb2.Address] | None = ...,
         removed_nodes: _abc.Iterable[_builtins.bytes] | None = ...,
         authorities: _abc.Iterable[_builtins.str] | None = ...,
+        encryption: _state_pb2.NetworkEncryption | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["record", b"record"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["encryption", b"encryption", "record", b"record"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["authorities", b"authorities", "gossip_seeds", b"gossip_seeds", "keyring", b"keyring", "record", b"record", "removed_nodes", b"removed_nodes", "schedulers", b"schedulers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["authorities", b"authorities", "encryption", b"encryption", "gossip_seeds", b"gossip_seeds", "keyring", b"keyring", "record", b"record", "removed_nodes", b"removed_nodes", "schedulers", b"schedulers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -349,6 +349,38 @@ REACH_KIND_ACCEPTED: ReachKind.ValueType  # 4
 """Its kernel accepted the TCP connection, no user space answered."""
 Global___ReachKind: _TypeAlias = ReachKind  # noqa: Y015
 
+class _EncryptionPhase:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _EncryptionPhaseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_EncryptionPhase.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    ENCRYPTION_PHASE_UNSPECIFIED: _EncryptionPhase.ValueType  # 0
+    """Not sent."""
+    ENCRYPTION_PHASE_STABLE: _EncryptionPhase.ValueType  # 1
+    """No change is in progress."""
+    ENCRYPTION_PHASE_TESTING: _EncryptionPhase.ValueType  # 2
+    """Nodes accept the next key too, and test it."""
+    ENCRYPTION_PHASE_SWITCHING: _EncryptionPhase.ValueType  # 3
+    """Nodes send with the next key, and still accept the old one."""
+    ENCRYPTION_PHASE_CLOSING: _EncryptionPhase.ValueType  # 4
+    """Nodes stop accepting the old key."""
+
+class EncryptionPhase(_EncryptionPhase, metaclass=_EncryptionPhaseEnumTypeWrapper):
+    """The phases of a change of the network's keys, in order."""
+
+ENCRYPTION_PHASE_UNSPECIFIED: EncryptionPhase.ValueType  # 0
+"""Not sent."""
+ENCRYPTION_PHASE_STABLE: EncryptionPhase.ValueType  # 1
+"""No change is in progress."""
+ENCRYPTION_PHASE_TESTING: EncryptionPhase.ValueType  # 2
+"""Nodes accept the next key too, and test it."""
+ENCRYPTION_PHASE_SWITCHING: EncryptionPhase.ValueType  # 3
+"""Nodes send with the next key, and still accept the old one."""
+ENCRYPTION_PHASE_CLOSING: EncryptionPhase.ValueType  # 4
+"""Nodes stop accepting the old key."""
+Global___EncryptionPhase: _TypeAlias = EncryptionPhase  # noqa: Y015
+
 class _RevisionOutcome:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -1632,6 +1664,7 @@ class ClusterRecord(_message.Message):
     CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
     FAILOVER_DELAY_S_FIELD_NUMBER: _builtins.int
     PROTECTED_LABELS_FIELD_NUMBER: _builtins.int
+    ENCRYPTION_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """Random id, made once by `dray init`."""
     generation: _builtins.int
@@ -1658,6 +1691,10 @@ class ClusterRecord(_message.Message):
     def protected_labels(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Label keys that nodes cannot give themselves, with `*` for any text."""
 
+    @_builtins.property
+    def encryption(self) -> Global___NetworkEncryption:
+        """The encryption of container traffic between nodes. Absent: it was never switched on."""
+
     def __init__(
         self,
         *,
@@ -1672,10 +1709,11 @@ class ClusterRecord(_message.Message):
         created_unix_s: _builtins.float = ...,
         failover_delay_s: _builtins.float = ...,
         protected_labels: _abc.Iterable[_builtins.str] | None = ...,
+        encryption: Global___NetworkEncryption | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "generation", b"generation", "limits", b"limits", "node_prefix_length", b"node_prefix_length", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "encryption", b"encryption", "generation", b"generation", "limits", b"limits", "node_prefix_length", b"node_prefix_length", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "cluster_id", b"cluster_id", "created_unix_s", b"created_unix_s", "failover_delay_s", b"failover_delay_s", "generation", b"generation", "limits", b"limits", "min_version", b"min_version", "node_prefix_length", b"node_prefix_length", "protected_labels", b"protected_labels", "range6_cidr", b"range6_cidr", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "cluster_id", b"cluster_id", "created_unix_s", b"created_unix_s", "encryption", b"encryption", "failover_delay_s", b"failover_delay_s", "generation", b"generation", "limits", b"limits", "min_version", b"min_version", "node_prefix_length", b"node_prefix_length", "protected_labels", b"protected_labels", "range6_cidr", b"range6_cidr", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__generation: _TypeAlias = _typing.Literal["generation"]  # noqa: Y015
     _WhichOneofArgType__generation: _TypeAlias = _typing.Literal["_generation", b"_generation"]  # noqa: Y015
@@ -1695,6 +1733,60 @@ class ClusterRecord(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__vip_range_cidr) -> _WhichOneofReturnType__vip_range_cidr | None: ...
 
 Global___ClusterRecord: _TypeAlias = ClusterRecord  # noqa: Y015
+
+@_typing.final
+class NetworkEncryption(_message.Message):
+    """Which WireGuard keys the nodes use. Each node makes its own key pair for a key number."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STEP_FIELD_NUMBER: _builtins.int
+    PHASE_FIELD_NUMBER: _builtins.int
+    KEY_NUMBER_FIELD_NUMBER: _builtins.int
+    NEXT_KEY_NUMBER_FIELD_NUMBER: _builtins.int
+    STEP_UNIX_S_FIELD_NUMBER: _builtins.int
+    KEY_UNIX_S_FIELD_NUMBER: _builtins.int
+    IS_FORCED_FIELD_NUMBER: _builtins.int
+    WAITING_FIELD_NUMBER: _builtins.int
+    FAILURE_FIELD_NUMBER: _builtins.int
+    step: _builtins.int
+    """Raised whenever the nodes must act."""
+    phase: Global___EncryptionPhase.ValueType
+    """How far a change has come. Absent: STABLE."""
+    key_number: _builtins.int
+    """The key in force; 0: traffic is not encrypted."""
+    next_key_number: _builtins.int
+    """What replaces it; equal to it unless TESTING or SWITCHING."""
+    step_unix_s: _builtins.float
+    """When the step began."""
+    key_unix_s: _builtins.float
+    """When the key came into force."""
+    is_forced: _builtins.bool
+    """The change does not wait for disconnected nodes."""
+    waiting: _builtins.str
+    """What a slow step waits for; empty: nothing yet."""
+    failure: _builtins.str
+    """Why the last change was abandoned; empty: it was not."""
+    def __init__(
+        self,
+        *,
+        step: _builtins.int = ...,
+        phase: Global___EncryptionPhase.ValueType = ...,
+        key_number: _builtins.int = ...,
+        next_key_number: _builtins.int = ...,
+        step_unix_s: _builtins.float = ...,
+        key_unix_s: _builtins.float = ...,
+        is_forced: _builtins.bool = ...,
+        waiting: _builtins.str = ...,
+        failure: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failure", b"failure", "is_forced", b"is_forced", "key_number", b"key_number", "key_unix_s", b"key_unix_s", "next_key_number", b"next_key_number", "phase", b"phase", "step", b"step", "step_unix_s", b"step_unix_s", "waiting", b"waiting"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NetworkEncryption: _TypeAlias = NetworkEncryption  # noqa: Y015
 
 @_typing.final
 class GossipKey(_message.Message):

@@ -35,6 +35,7 @@ from dray.compose.treatment.lookup import (
     find_unapplied_keys,
     unknown_key_at,
 )
+from dray.compose.treatment.network_security import ENCRYPTED_OPTION
 from dray.compose.types import Build, Position, Problem
 from dray.errors import DrayError
 from dray.model import MountKind, ProjectSpec, ServiceSpec, UpdateOrder
@@ -100,9 +101,7 @@ def to_project(
     canonical = _RewrittenConfigView(canonical, rewrite.config)
     all_findings = _find_unapplied_compose_keys(canonical)
     refused = [finding for finding in all_findings if finding.is_unsupported]
-    dropped = [
-        finding for finding in refused if allow_ignored and not finding.support.is_never_ignorable
-    ]
+    dropped = _list_ignorable_keys(canonical, refused) if allow_ignored else []
     state = ConversionState(canonical, frozenset(finding.path for finding in dropped))
     state.ignored_key_warnings += [state.make_problem(*item) for item in rewrite.warnings]
     state.deploy_errors += [state.make_problem(*item) for item in rewrite.errors]
@@ -151,6 +150,25 @@ def _find_unapplied_compose_keys(canonical: CanonicalView) -> list[UnappliedKey]
         finding
         for finding in find_unapplied_keys(canonical.config)
         if not (finding.is_unknown and xdray.X_DRAY_KEY in finding.path)
+    ]
+
+
+def _list_ignorable_keys(
+    canonical: CanonicalView, refused: list[UnappliedKey]
+) -> list[UnappliedKey]:
+    ignorable = [finding for finding in refused if not finding.support.is_never_ignorable]
+    return [*ignorable, *_find_encryption_requirements(canonical)]
+
+
+def _find_encryption_requirements(canonical: CanonicalView) -> list[UnappliedKey]:
+    """Return each `encrypted` of a network, which a cluster without encryption would refuse."""
+    networks = canonical.config.get("networks")
+    reason = "traffic is encrypted only if `dray network status` says so"
+    support = replace(ENCRYPTED_OPTION.support, status=SupportStatus.UNSUPPORTED, reason=reason)
+    return [
+        UnappliedKey(("networks", key, "driver_opts", ENCRYPTED_OPTION.key), support)
+        for key, network in (networks.items() if isinstance(networks, dict) else ())
+        if isinstance(network, dict) and ENCRYPTED_OPTION.key in (network.get("driver_opts") or ())
     ]
 
 

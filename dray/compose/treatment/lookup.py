@@ -177,6 +177,11 @@ def _check_key(value: object, path: Path, parent: _TrieNode) -> Iterator[Unappli
         yield from options
         if options:
             return
+        if override.support.status is SupportStatus.SUPPORTED and isinstance(value, dict):
+            others = (str(key) for key in value if key != override.key)
+            if branch.support is not None and branch.support.status is SupportStatus.IGNORED:
+                yield from (UnappliedKey((*path, key), branch.support) for key in others)
+                return
         override = override if rejects_item else None
     row = branch.support if override is None else override.support
     if row is not None and _should_report(value, row):

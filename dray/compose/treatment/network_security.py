@@ -1,4 +1,4 @@
-"""Lists Docker network options that provide isolation or encryption, which dray must reject.
+"""Lists Docker network options that provide isolation or encryption, which dray never ignores.
 
 Ignoring them would silently weaken security; other driver options are ignored. Their behaviour is
 defined in Docker's `daemon/libnetwork/drivers/bridge` and `overlay`.
@@ -10,7 +10,7 @@ from typing import Final
 
 from dray.compose.treatment.kinds import KeySupport, SupportStatus, ValueSupport
 
-__all__ = ["UNSUPPORTED_SECURITY_OPTIONS"]
+__all__ = ["ENCRYPTED_OPTION", "UNSUPPORTED_SECURITY_OPTIONS"]
 
 _DRIVER_OPTS_PATH: Final = "networks.*.driver_opts"
 _FALSE_STRINGS: Final = ("0", "f", "F", "false", "False", "FALSE")  # as Go reads a boolean
@@ -24,13 +24,13 @@ def _unsupported_option(
     return ValueSupport(_DRIVER_OPTS_PATH, values, row, key)
 
 
+ENCRYPTED_OPTION: Final = ValueSupport(
+    _DRIVER_OPTS_PATH,
+    ("*",),  # any value turns it on, "false" too
+    KeySupport(_DRIVER_OPTS_PATH, reason="the cluster must encrypt: `dray network encrypt`"),
+    "encrypted",
+)
 UNSUPPORTED_SECURITY_OPTIONS: Final[tuple[ValueSupport, ...]] = (
-    _unsupported_option(
-        "encrypted",
-        ("*",),  # any value turns it on, "false" too
-        "traffic between nodes is not encrypted",
-        "encrypt it in the application or connect the nodes by a VPN, and remove it",
-    ),
     _unsupported_option(
         _BRIDGE_OPTION_PREFIX + "enable_icc",
         _FALSE_STRINGS,

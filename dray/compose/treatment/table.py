@@ -20,7 +20,7 @@ from dray.compose.schema.xdray_keys import (
     XDrayValueKind,
 )
 from dray.compose.treatment.kinds import KeySupport, SupportStatus, ValueSupport
-from dray.compose.treatment.network_security import UNSUPPORTED_SECURITY_OPTIONS
+from dray.compose.treatment.network_security import ENCRYPTED_OPTION, UNSUPPORTED_SECURITY_OPTIONS
 
 __all__ = ["KEY_SUPPORT_TABLE", "VALUE_SUPPORT_TABLE"]
 
@@ -189,6 +189,7 @@ VALUE_SUPPORT_TABLE: Final[tuple[ValueSupport, ...]] = (
             _SERVICE_PATH_PREFIX + "deploy.resources.reservations.devices[]",
         )
     ),
+    ENCRYPTED_OPTION,
     *UNSUPPORTED_SECURITY_OPTIONS,
 )
 """Values that are treated or documented apart from their key; the first match wins."""

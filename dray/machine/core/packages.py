@@ -14,6 +14,7 @@ DEBIAN_PACKAGES_BY_PROGRAM: Final = {  # of Debian, for what the node daemon cal
     "iptables": "iptables",
     "modprobe": "kmod",
     "nft": "nftables",
+    "wg": "wireguard-tools",
 }
 _COMMON_PACKAGES: Final = {
     **DEBIAN_PACKAGES_BY_PROGRAM,

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable
+from dataclasses import replace
 from typing import Final
 
 from dray.model import FactKey, FactView, MemberState, NodeRecord
 from dray.names import NodeId
 from dray.node.agent.core.identity import NodeConfig
-from dray.node.interfaces import NetworkConfig, NetworkPeer
+from dray.node.interfaces import NetworkConfig, NetworkPeer, PublicKeys
 
 __all__ = [
     "SUBNET_FACT_NAME",
@@ -20,12 +22,17 @@ __all__ = [
 ]
 
 SUBNET_FACT_NAME: Final = "node:subnet"
-"""Name of the fact with the subnets of a node's containers: "IPv4 [IPv6]", CIDR."""
+"""Name of the fact with a node's subnets and WireGuard keys: "IPv4 [IPv6] [NUMBER=KEY]…".
+
+It is one fact, so that no peer sees a restarted node without its keys and drops their session.
+"""
+_PUBLIC_KEY_PATTERN: Final = re.compile(r"(\d{1,18})=([A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=)")
 
 
-def encode_subnet_fact(record: NodeRecord) -> bytes:
+def encode_subnet_fact(record: NodeRecord, public_keys: PublicKeys = ()) -> bytes:
     """Return the value of `SUBNET_FACT_NAME` for a node."""
-    return " ".join(filter(None, (record.subnet, record.subnet6))).encode("ascii")
+    keys = (f"{number}={key}" for number, key in public_keys)
+    return " ".join(filter(None, (record.subnet, record.subnet6, *keys))).encode("ascii")
 
 
 def list_network_peers(view: FactView, own_node_id: NodeId) -> tuple[NetworkPeer, ...]:
@@ -44,7 +51,9 @@ def list_network_peers(view: FactView, own_node_id: NodeId) -> tuple[NetworkPeer
         subnet = next((word for word in words if ":" not in word), "")
         subnet6 = next((word for word in words if ":" in word), "")
         if subnet and member.address:
-            peers.append(NetworkPeer(member.node_id, member.address, subnet, subnet6))
+            matches = filter(None, map(_PUBLIC_KEY_PATTERN.fullmatch, words))
+            keys = tuple((int(match[1]), match[2]) for match in matches)
+            peers.append(NetworkPeer(member.node_id, member.address, subnet, subnet6, keys))
     return tuple(sorted(peers, key=lambda peer: peer.node_id))
 
 
@@ -85,6 +94,7 @@ def build_network_config(
     before: Iterable[NetworkPeer] = (),
     *,
     closed_ports: tuple[int, ...] = (),
+    public_keys: PublicKeys = (),
 ) -> NetworkConfig:
     """Return the configuration of the node's network.
 
@@ -94,6 +104,7 @@ def build_network_config(
         view: What gossip knows.
         before: The peers that the previous daemon had, until gossip knows all members.
         closed_ports: See `NetworkConfig`.
+        public_keys: See `NetworkConfig`.
     """
     record, cluster = config.record, config.cluster
     gossiped = list_network_peers(view, record.node_id)
@@ -108,6 +119,24 @@ def build_network_config(
         cluster.vip_range_cidr,
         record.subnet6,
         cluster.range6_cidr,
-        tuple(sorted(peers, key=lambda peer: peer.node_id)),
+        _drop_keys_of_replaced_peers(sorted(peers, key=lambda peer: peer.node_id), view),
         closed_ports,
+        cluster.encryption,
+        public_keys,
+    )
+
+
+def _drop_keys_of_replaced_peers(
+    peers: Collection[NetworkPeer], view: FactView
+) -> tuple[NetworkPeer, ...]:
+    """Leave the keys of an address to one node: a reinstalled host joins as a new node."""
+
+    def rank(peer: NetworkPeer) -> tuple[bool, int]:
+        member = view.member(peer.node_id)
+        return (member.state is not MemberState.DEAD, member.life) if member else (False, 0)
+
+    owners = {peer.address: peer for peer in sorted((p for p in peers if p.public_keys), key=rank)}
+    return tuple(
+        peer if owners.get(peer.address, peer) is peer else replace(peer, public_keys=())
+        for peer in peers
     )

@@ -24,6 +24,7 @@ from dray.model import (
     Epoch,
     GossipKey,
     Health,
+    NetworkEncryption,
     NodeRecord,
     ProjectParts,
     SlotKey,
@@ -134,8 +135,15 @@ def unpack_config(data: bytes) -> NodeConfig:
 
 
 def pack_network(config: NetworkConfig) -> bytes:
-    """Encode the node's network configuration."""
-    return _dump_versioned_json(**dataclasses.asdict(config))
+    """Encode the node's network configuration; without encryption, as earlier releases read it."""
+    fields = dataclasses.asdict(dataclasses.replace(config, encryption=None))
+    del fields["encryption"]
+    for owner in (fields, *fields["peers"]):
+        if not owner["public_keys"]:
+            del owner["public_keys"]
+    if config.encryption is not None:
+        fields["encryption"] = _to_base64(to_bytes(config.encryption))
+    return _dump_versioned_json(**fields)
 
 
 def unpack_network(data: bytes) -> NetworkConfig:
@@ -148,6 +156,10 @@ def unpack_network(data: bytes) -> NetworkConfig:
     fields = _load_versioned_json(data, what)
     try:
         del fields["format"]
+        for owner in (fields, *fields["peers"]):
+            owner["public_keys"] = tuple(map(tuple, owner.get("public_keys", ())))
+        if "encryption" in fields:
+            fields["encryption"] = from_bytes(_from_base64(fields["encryption"]), NetworkEncryption)
         peers = tuple(NetworkPeer(**peer) for peer in fields.pop("peers"))
         closed_ports = tuple(int(port) for port in fields.pop("closed_ports", ()))
         return NetworkConfig(**fields, peers=peers, closed_ports=closed_ports)

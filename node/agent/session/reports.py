@@ -15,6 +15,7 @@ from typing import Final, Protocol
 from dray.clock import Clock, sleep_in_step
 from dray.cluster.node_messages import (
     AttemptReports,
+    EncryptionReport,
     EvidenceReport,
     FaultReport,
     NodeVolume,
@@ -51,6 +52,7 @@ USAGE_REPORT_INTERVAL_S: Final = 5.0
 REQUEST_REPORT_INTERVAL_S: Final = 2.0
 PULL_REPORT_INTERVAL_S: Final = 1.0
 VOLUME_REPORT_INTERVAL_S: Final = 60.0
+ENCRYPTION_REPORT_INTERVAL_S: Final = 1.0
 
 SendToLeader = Callable[[Up], Awaitable[None]]
 """Sends one message to the leader."""
@@ -84,6 +86,7 @@ class StatusReporter:
         faults: FaultRegistry,
         clock: Clock,
         requests: Callable[[], Sequence[RouteRequests]] = tuple,
+        build_encryption_report: Callable[[], Awaitable[EncryptionReport | None]] | None = None,
     ) -> None:
         """Report on these components; `requests` returns the ingress proxy's counters."""
         self._agent = agent
@@ -93,6 +96,7 @@ class StatusReporter:
         self._faults = faults
         self._clock = clock
         self._get_request_counts = requests
+        self._build_encryption_report = build_encryption_report
 
     async def run(self, send: SendToLeader) -> None:
         """Send everything, then what changes, until cancelled."""
@@ -106,6 +110,7 @@ class StatusReporter:
                 self._report_faults,
                 self._report_probe_results,
                 self._report_volumes,
+                self._report_encryption,
                 self._send_lease_requests,
             ):
                 group.create_task(loop(send), name=loop.__name__)
@@ -202,6 +207,15 @@ class StatusReporter:
         while True:
             number = await self._faults.changed.wait(number)
             await send(FaultReport(tuple(self._faults.list_faults())))
+
+    async def _report_encryption(self, send: SendToLeader) -> None:
+        sent = None
+        while self._build_encryption_report is not None:
+            report = await self._build_encryption_report()
+            if report is not None and report != sent:
+                await send(report)
+            sent = report
+            await sleep_in_step(self._clock, ENCRYPTION_REPORT_INTERVAL_S)
 
     async def _report_probe_results(self, send: SendToLeader) -> None:
         number = -1

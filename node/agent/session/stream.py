@@ -413,7 +413,8 @@ class Session:
         """Save and apply the cluster and node configuration in the leader's Welcome."""
         config = _to_node_config(welcome.cluster, welcome.config)
         self.trusted_ca_ids = welcome.config.authorities
-        await self._store_config(_inherit_gossip_seeds(config, self.config))
+        config = _inherit_absent_parts(config, self.config)
+        await self._store_config(config)
         identity = replace(self.identity, cluster_id=cluster_id, epoch=epoch)
         if identity != self.identity:
             is_new = self.identity.cluster_id is None
@@ -572,7 +573,7 @@ class Session:
 
     async def _on_config(self, message: node_messages.NodeConfig) -> None:
         assert self.config is not None
-        config = _inherit_gossip_seeds(_to_node_config(self.config.cluster, message), self.config)
+        config = _inherit_absent_parts(_to_node_config(self.config.cluster, message), self.config)
         self.trusted_ca_ids = message.authorities
         await self._store_config(config)
         await self._parts.on_config(config)
@@ -700,7 +701,7 @@ def _to_node_config(cluster: ClusterRecord, message: node_messages.NodeConfig) -
     """
     _check_addresses(*message.gossip_seeds, *message.schedulers)
     return NodeConfig(
-        cluster,
+        replace(cluster, encryption=message.encryption),
         message.record,
         message.keyring,
         message.gossip_seeds,
@@ -709,9 +710,17 @@ def _to_node_config(cluster: ClusterRecord, message: node_messages.NodeConfig) -
     )
 
 
-def _inherit_gossip_seeds(new: NodeConfig, old: NodeConfig | None) -> NodeConfig:
-    """Return a configuration with the old gossip seeds if it has none: only `Welcome` names any."""
-    return new if old is None or new.gossip_seeds else replace(new, gossip_seeds=old.gossip_seeds)
+def _inherit_absent_parts(new: NodeConfig, old: NodeConfig | None) -> NodeConfig:
+    """Return a configuration with those parts of the old one that the leader has not sent.
+
+    Only `Welcome` names gossip seeds. A leader of an earlier release names no encryption, which
+    must not switch it off; a restored backup without encryption does.
+    """
+    if old is None:
+        return new
+    if new.cluster.encryption is None and new.cluster.generation == old.cluster.generation:
+        new = replace(new, cluster=replace(new.cluster, encryption=old.cluster.encryption))
+    return replace(new, gossip_seeds=new.gossip_seeds or old.gossip_seeds)
 
 
 def _check_addresses(*addresses: HostPort) -> None:

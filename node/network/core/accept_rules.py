@@ -6,7 +6,8 @@ An accept in dray's table does not override a drop in another table. So dray's f
 - `FORWARD`: packets to containers and through the tunnel. The rules go in `DOCKER-USER`, which
   Docker preserves, or in `FORWARD` itself if Docker does not manage that chain, as with its
   nftables backend.
-- `INPUT`: DNS queries from containers and pings from other nodes, which ufw would drop.
+- `INPUT`: DNS queries from containers and pings from other nodes, which ufw would drop, and the
+  tunnel's packets after WireGuard has decrypted them.
 - `PREROUTING` of the `raw` table: Docker 28.2 and later drops packets to a container's address
   that do not come from its bridge. New networks are created without that drop (`is_open`);
   networks created by an older engine need the accept rule.
@@ -20,9 +21,11 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
+from dray.cluster.ports import TUNNEL_PORT
 from dray.node.network.core.observed import ObservedNetwork
 from dray.node.network.core.steps import RepairStep, RepairStepKind
 from dray.node.network.core.table.ruleset import BRIDGE_NAME, TUNNEL_NAME, AddressLayout
+from dray.node.network.core.wireguard import INTERFACE_PREFIX
 
 __all__ = [
     "DOCKER_NFT_TABLE",
@@ -30,6 +33,7 @@ __all__ = [
     "find_dray_rule_handles",
     "find_dray_rules",
     "plan_accept_rules",
+    "plan_wireguard_accept_rule",
     "select_forward_chain",
 ]
 
@@ -40,11 +44,13 @@ _DOCKER_USER_CHAIN: Final = "DOCKER-USER"
 # Docker's iptables backend jumps from FORWARD to one of these: since 28.0.1, and before.
 _DOCKER_IPTABLES_CHAINS: Final = ("DOCKER-FORWARD", "DOCKER-ISOLATION-STAGE-1")
 _DNS_PORT: Final = 53
+_DECRYPTED_MATCH: Final = f"INPUT -i {INTERFACE_PREFIX}+ -p udp -m udp --dport {TUNNEL_PORT}"
 # What `plan_accept_rules` has added for whichever subnet the node had, as `iptables -S` prints it.
 _DRAY_RULE_PATTERN: Final = re.compile(
     rf"-A (?:(?:FORWARD|DOCKER-USER) -[io] (?:{BRIDGE_NAME}|{TUNNEL_NAME})"
     rf"|INPUT -d \S+ -i {BRIDGE_NAME} -p (?:udp -m udp|tcp -m tcp) --dport {_DNS_PORT}"
     rf"|INPUT -d \S+ -i {TUNNEL_NAME} -p icmp -m icmp --icmp-type 8"
+    rf"|{re.escape(_DECRYPTED_MATCH)}"
     rf"|PREROUTING -d \S+ -i {TUNNEL_NAME}) -j ACCEPT"
 )
 _DRAY_RULE_HANDLE_PATTERN: Final = re.compile(
@@ -70,6 +76,13 @@ def plan_accept_rules(layout: AddressLayout, observed: ObservedNetwork) -> Itera
     network = observed.docker_network
     if network is not None and not network.is_nat_unprotected:
         yield from _plan_docker_accept_rules(layout, observed)
+
+
+def plan_wireguard_accept_rule(observed: ObservedNetwork) -> Iterator[RepairStep]:
+    """Yield a step if the host's firewall may drop the tunnel's decrypted packets."""
+    if f"-A {_DECRYPTED_MATCH} -j ACCEPT" not in observed.input_rules:
+        problem = "the host's firewall does not accept decrypted packets of the tunnel"
+        yield RepairStep(RepairStepKind.ACCEPT_RULE, f"-I {_DECRYPTED_MATCH} -j ACCEPT", problem)
 
 
 def _plan_forward_rules(observed: ObservedNetwork) -> Iterator[RepairStep]:

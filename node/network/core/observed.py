@@ -26,6 +26,7 @@ __all__ = [
     "parse_nft_chains",
     "parse_nft_set_elements",
     "parse_routes",
+    "read_underlay_mtu",
 ]
 
 _Json: TypeAlias = "Mapping[str, object]"
@@ -300,3 +301,8 @@ def find_links_with_address(address: str, links: Mapping[str, Link]) -> Iterator
     for link in links.values():
         if any(cidr.partition("/")[0] == address for cidr in link.addresses):
             yield link
+
+
+def read_underlay_mtu(address: str, links: Mapping[str, Link]) -> int:
+    """Return the MTU of the interface with the node's address, in bytes; Ethernet's if none."""
+    return next((link.mtu for link in find_links_with_address(address, links)), 1_500)

@@ -23,17 +23,19 @@ from dray.cluster.ports import TUNNEL_PORT
 from dray.machine.core.ranges import HostRoute, describe_range_conflicts
 from dray.names import DOCKER_NETWORK
 from dray.node.interfaces import NetworkConfig
-from dray.node.network.core.accept_rules import plan_accept_rules
+from dray.node.network.core.accept_rules import plan_accept_rules, plan_wireguard_accept_rule
 from dray.node.network.core.observed import (
     DockerNetwork,
     Link,
     ObservedNetwork,
     Route,
     find_links_with_address,
+    read_underlay_mtu,
 )
 from dray.node.network.core.steps import ENCAPSULATION_BYTES, RepairStep, RepairStepKind
 from dray.node.network.core.table.isolation import derive_mac_address
 from dray.node.network.core.table.ruleset import BRIDGE_NAME, TUNNEL_NAME, AddressLayout
+from dray.node.network.core.wireguard import WIREGUARD_BYTES, list_key_numbers
 
 __all__ = [
     "ENCAPSULATION_BYTES",
@@ -44,6 +46,8 @@ __all__ = [
     "RepairStep",
     "RepairStepKind",
     "build_address_layout",
+    "count_wireguard_bytes",
+    "derive_tunnel_mac",
     "desired_docker_network",
     "plan_network_repairs",
     "plan_peer_changes",
@@ -128,10 +132,12 @@ def plan_network_repairs(
         waiting = ("the Docker Engine does not respond, and the containers' bridge does not exist",)
     else:
         steps += _plan_bridge(config, observed)
-    steps += _plan_tunnel(config, observed, mtu)
+    steps += _plan_tunnel(config, observed, mtu - count_wireguard_bytes(config))
     steps += _plan_routes(config, observed, path_mtus, has_bridge=not waiting)
     steps += _plan_sysctls(observed)
     steps += plan_accept_rules(build_address_layout(config), observed)
+    if list_key_numbers(config.encryption):
+        steps += plan_wireguard_accept_rule(observed)
     if not observed.is_nft_table_intact:
         steps.append(
             RepairStep(
@@ -185,8 +191,12 @@ def _find_bridge_conflicts(config: NetworkConfig, observed: ObservedNetwork) -> 
 
 
 def _container_mtu(config: NetworkConfig, observed: ObservedNetwork) -> int:
-    underlay = next(find_links_with_address(config.address, observed.links), None)
-    return max(MTU_MIN, (underlay.mtu if underlay else 1_500) - ENCAPSULATION_BYTES)
+    return max(MTU_MIN, read_underlay_mtu(config.address, observed.links) - ENCAPSULATION_BYTES)
+
+
+def count_wireguard_bytes(config: NetworkConfig) -> int:
+    """Return how much the tunnel's MTU is below the containers', which cannot change."""
+    return WIREGUARD_BYTES if list_key_numbers(config.encryption) else 0
 
 
 def _plan_kernel_modules(observed: ObservedNetwork) -> Iterator[RepairStep]:
@@ -304,7 +314,7 @@ def _plan_tunnel(
     if not is_configured:
         yield RepairStep(
             RepairStepKind.IP_COMMAND,
-            f"link add {TUNNEL_NAME} address {_tunnel_mac(config.subnet)} type vxlan "
+            f"link add {TUNNEL_NAME} address {derive_tunnel_mac(config.subnet)} type vxlan "
             f"id {VXLAN_VNI} dstport {TUNNEL_PORT} local {config.address} nolearning noudpcsum",
             f"the tunnel {TUNNEL_NAME} to the other nodes is missing",
         )
@@ -326,7 +336,7 @@ def _is_tunnel_configured(link: Link, config: NetworkConfig) -> bool:
     }
     return (
         link.kind == "vxlan"
-        and link.mac_address == _tunnel_mac(config.subnet)
+        and link.mac_address == derive_tunnel_mac(config.subnet)
         and all(link.link_options.get(name) == value for name, value in wanted.items())
         # iproute2 before 6.4 leaves out flags that are off.
         and all(link.link_options.get(name, "false") == "false" for name in ("external", "gpe"))
@@ -340,7 +350,7 @@ def _tunnel_next_hop(subnet: str) -> str:
 
 
 @functools.lru_cache(maxsize=4_096)
-def _tunnel_mac(subnet: str) -> str:
+def derive_tunnel_mac(subnet: str) -> str:
     """Return the hardware address of a node's end of the tunnel."""
     return derive_mac_address(_tunnel_next_hop(subnet))
 
@@ -449,7 +459,7 @@ def _desired_tunnel_entries(config: NetworkConfig, path_mtus: Mapping[str, int])
             routes[peer.subnet] = Route(
                 peer.subnet, TUNNEL_NAME, gateway=router, source=source, mtu=mtu
             )
-            neighbours[router] = _tunnel_mac(peer.subnet)
+            neighbours[router] = derive_tunnel_mac(peer.subnet)
             ends[neighbours[router]] = peer.address
     return _TunnelEntries(routes, neighbours, ends)
 

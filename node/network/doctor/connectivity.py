@@ -13,14 +13,14 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Final
 
-from dray.cluster.ports import TUNNEL_PORT
 from dray.machine.admin_firewall import list_active_firewalls
 from dray.machine.core.firewall_rules import find_default_drop_chains, open_ports_command
 from dray.machine.tools import run_tool
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.network.core.ipam import gateway_address_of
-from dray.node.network.core.plan import build_address_layout
+from dray.node.network.core.plan import build_address_layout, count_wireguard_bytes
 from dray.node.network.core.table.ruleset import BRIDGE_NAME, TUNNEL_NAME, AddressLayout
+from dray.node.network.core.wireguard import describe_tunnel_ports, list_tunnel_ports
 from dray.node.network.doctor.container_probe import ContainerProbeResult, probe_as_container
 from dray.node.network.linux.ping import PROBE_BYTES_MIN, probe_path_mtus
 from dray.node.network.peer_paths import describe_low_path_mtu
@@ -130,17 +130,18 @@ def connectivity_problems(
     config: NetworkConfig, found: ConnectivityReport
 ) -> Iterator[tuple[str, str]]:
     """Yield (problem, suggested fix) for each failed test."""
-    open_command = open_ports_command((f"{TUNNEL_PORT}/udp",), found.firewall_tools)
+    ports = tuple(f"{port}/udp" for port in list_tunnel_ports(config.sending_key_number))
+    open_command = open_ports_command(ports, found.firewall_tools)
     for peer in found.unreachable_peers:
         yield (
             f"{peer.address} does not respond through the tunnel",
             (
-                f"open UDP port {TUNNEL_PORT} between all nodes; if that node is down, ignore "
-                f"this: {open_command}"
+                f"open {describe_tunnel_ports(config.sending_key_number)} between all nodes; if "
+                f"that node is down, ignore this: {open_command}"
             ),
         )
     for peer, size in found.path_mtus.items():
-        yield describe_low_path_mtu(peer, size, found.tunnel_mtu), ""
+        yield describe_low_path_mtu(peer, size, found.tunnel_mtu, count_wireguard_bytes(config)), ""
     for peer in found.peers_with_unreachable_containers:
         yield (
             f"the node {peer.address} responds, but its containers do not",

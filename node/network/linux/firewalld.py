@@ -1,4 +1,4 @@
-"""Adds the VXLAN tunnel to firewalld's `trusted` zone, if firewalld is running.
+"""Adds the tunnel's interfaces to firewalld's `trusted` zone, if firewalld is running.
 
 firewalld rejects forwarded packets from an interface without a zone. Docker assigns a zone to its
 bridges, including dray's, and fails if they are in another, so only the tunnel is touched. Only the
@@ -16,27 +16,27 @@ from dray.node.network.core.table.ruleset import TUNNEL_NAME
 __all__ = ["add_tunnel_to_trusted_zone", "remove_tunnel_from_trusted_zone"]
 
 
-def add_tunnel_to_trusted_zone() -> None:
+def add_tunnel_to_trusted_zone(name: str = TUNNEL_NAME) -> None:
     """Add the tunnel to the zone, unless it has a zone or firewalld is not running; blocks.
 
     Raises:
         DrayError: firewalld refuses, or does not answer.
     """
-    if _is_tunnel_in_zone() is False:
-        run_tool("firewall-cmd", "--zone=trusted", f"--change-interface={TUNNEL_NAME}")
+    if _is_tunnel_in_zone(name) is False:
+        run_tool("firewall-cmd", "--zone=trusted", f"--change-interface={name}")
 
 
-def remove_tunnel_from_trusted_zone() -> None:
+def remove_tunnel_from_trusted_zone(name: str = TUNNEL_NAME) -> None:
     """Take the tunnel out of the zone, where firewalld runs; blocks.
 
     Raises:
         DrayError: firewalld refuses, or does not answer.
     """
-    if _is_tunnel_in_zone():
-        run_tool("firewall-cmd", "--zone=trusted", f"--remove-interface={TUNNEL_NAME}")
+    if _is_tunnel_in_zone(name):
+        run_tool("firewall-cmd", "--zone=trusted", f"--remove-interface={name}")
 
 
-def _is_tunnel_in_zone() -> bool | None:
+def _is_tunnel_in_zone(name: str) -> bool | None:
     """Return whether the tunnel is in a zone; None: firewalld does not run."""
     if shutil.which("firewall-cmd", path=TOOL_SEARCH_PATH) is None:
         return None
@@ -44,4 +44,4 @@ def _is_tunnel_in_zone() -> bool | None:
         rules = run_tool("nft", "-s", "-t", "list", "table", "inet", "firewalld")
     except CommandFailed:  # it does not run
         return None
-    return f'"{TUNNEL_NAME}"' in rules
+    return f'"{name}"' in rules

@@ -34,6 +34,7 @@ __all__ = [
     "read_docker_nft_chains",
     "read_network_state",
     "read_routes",
+    "set_sysctl",
 ]
 
 _SYSCTL_DIRECTORY: Final = Path("/proc/sys")
@@ -131,7 +132,7 @@ def _apply_commands(kind: RepairStepKind, commands: list[str], chain: str) -> No
         run_tool("bridge", "-force", "-batch", "-", text="\n".join(commands) + "\n")
     elif kind is RepairStepKind.SYSCTL:
         for command in commands:
-            _set_sysctl(*command.split("=", 1))
+            set_sysctl(*command.split("=", 1))
     elif kind is RepairStepKind.FORWARD_RULE:
         for rule in commands:
             run_tool(*IPTABLES_COMMAND, "-I", chain, *rule.split())
@@ -165,7 +166,12 @@ def _sysctl_path(name: str) -> Path:
     return _SYSCTL_DIRECTORY / name.replace(".", "/")
 
 
-def _set_sysctl(name: str, value: str) -> None:
+def set_sysctl(name: str, value: str) -> None:
+    """Change a kernel setting.
+
+    Raises:
+        CommandFailed: The kernel refuses.
+    """
     try:
         _sysctl_path(name).write_text(value)
     except OSError as error:

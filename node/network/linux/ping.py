@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import os
 import socket
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from types import TracebackType
 from typing import Final, Self
 
@@ -132,9 +132,16 @@ class _Pinger:
         return next(filter(self.replied_sizes, addresses), "")
 
     async def ping_and_wait(
-        self, sizes: Mapping[str, Collection[int]], largest: int, timeout_s: float = PING_TIMEOUT_S
+        self,
+        sizes: Mapping[str, Collection[int]],
+        largest: int,
+        timeout_s: float = PING_TIMEOUT_S,
+        send: Callable[[bytes, str], None] | None = None,
     ) -> None:
-        """Send a request of each size; return once the largest are back, or after a while."""
+        """Send a request of each size; return once the largest are back, or after a while.
+
+        `send` takes a request and its address, to send it another way than the kernel would.
+        """
         self._awaited_replies = {(address, largest) for address in sizes}
         self._all_replied.clear()
         for address, wanted in sizes.items():
@@ -142,7 +149,10 @@ class _Pinger:
                 # No route, or larger than the interface takes: the same as no answer.
                 with contextlib.suppress(OSError):
                     request = build_echo_request(self._identifier, size, size)
-                    self._socket.sendto(request, (address, 0))
+                    if send is None:
+                        self._socket.sendto(request, (address, 0))
+                    else:
+                        send(request, address)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self._all_replied.wait()

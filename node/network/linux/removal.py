@@ -19,8 +19,10 @@ from dray.node.network.core.accept_rules import (
 from dray.node.network.core.observed import parse_iptables_rules, parse_links
 from dray.node.network.core.plan import UNREACHABLE_ROUTE_METRIC
 from dray.node.network.core.table.ruleset import BRIDGE_NAME, NFT_TABLE_NAME, TUNNEL_NAME
+from dray.node.network.core.wireguard import INTERFACE_NAMES
 from dray.node.network.linux import kernel
 from dray.node.network.linux.firewalld import remove_tunnel_from_trusted_zone
+from dray.node.network.linux.wireguard import remove_wireguard
 
 __all__ = ["remove_host_network_config"]
 
@@ -49,7 +51,9 @@ def remove_host_network_config() -> None:
     run_tool(
         "nft", f"add table ip {NFT_TABLE_NAME}; delete table ip {NFT_TABLE_NAME}"
     )  # whether it exists or not
-    remove_tunnel_from_trusted_zone()
+    remove_wireguard()
+    for name in (TUNNEL_NAME, *INTERFACE_NAMES):
+        remove_tunnel_from_trusted_zone(name)
 
 
 def _remove_accept_rules(table: str) -> None:

@@ -132,6 +132,7 @@ RIGHT_BY_RPC: Final[Mapping[str, Right]] = {
             "UpdateRebalancing",
             "SetSilence",
             "RotateGossipKey",
+            "SetNetworkEncryption",
             "RenewIngressCertificates",
             "RemoveStorage",
             "CreateToken",

@@ -51,6 +51,7 @@ from dray.scheduler.api.writes.commit import Committer, WriteIntent, WriteOutcom
 from dray.scheduler.api.writes.core import projects, runs
 from dray.scheduler.api.writes.core.cluster import nodes
 from dray.scheduler.api.writes.core.cluster.cluster_settings import update_cluster
+from dray.scheduler.api.writes.core.cluster.network_encryption import set_network_encryption
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.api.writes.core.project_revert import revert_project
 from dray.scheduler.api.writes.core.promotion import promote_service
@@ -429,6 +430,22 @@ class WriteHandlers:
 
         def draft(snapshot: Snapshot, _: WriteContext) -> Draft:
             return nodes.rotate_gossip_key(snapshot, self._environment.random_bytes)
+
+        return await self.commit_or_dry_run(request, draft)
+
+    async def set_network_encryption(
+        self, request: cluster_pb2.SetNetworkEncryptionRequest
+    ) -> HandlerResult:
+        """Start a change of the encryption of container traffic."""
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            return set_network_encryption(
+                snapshot,
+                call,
+                encrypt=not request.is_off,
+                rotate_key=request.rotate_key,
+                force=request.force,
+            )
 
         return await self.commit_or_dry_run(request, draft)
 

@@ -20,6 +20,7 @@ from typing import Final
 from dray.cluster.node_messages import Hello, Refused, RefusedReason
 from dray.errors import InvalidRequest
 from dray.model import (
+    NO_KEY,
     ClusterRecord,
     Epoch,
     NodeRecord,
@@ -28,6 +29,7 @@ from dray.model import (
     string_map,
 )
 from dray.names import NodeId, check_label
+from dray.scheduler.nodes.core.encryption import ENCRYPTION_WIRE_MINOR
 from dray.scheduler.nodes.core.protected_labels import is_label_protected
 from dray.scheduler.nodes.core.subnets import subnet6_of, subnet_count, subnet_of
 from dray.scheduler.store.core.codec import encode
@@ -103,6 +105,13 @@ def check_hello(hello: Hello, cluster: ClusterRecord, epoch: Epoch, version: str
             RefusedReason.TOO_OLD,
             f"{name} has dray {hello.node.version}, the cluster needs {cluster.min_version}: "
             "upgrade the node",
+            _RETRY_DELAY_FOR_OPERATOR_S,
+        )
+    is_encrypted = cluster.encryption and cluster.encryption.sending_key_number != NO_KEY
+    if is_encrypted and hello.wire_minor < ENCRYPTION_WIRE_MINOR:
+        return Refused(
+            RefusedReason.TOO_OLD,
+            f"the cluster encrypts its traffic, which the dray on {name} cannot: upgrade the node",
             _RETRY_DELAY_FOR_OPERATOR_S,
         )
     if _parse_version(version) < _parse_version(hello.min_version):

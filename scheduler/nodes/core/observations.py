@@ -19,6 +19,7 @@ from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.cluster.node_messages import (
     AssignmentResult,
     AttemptReports,
+    EncryptionReport,
     EvidenceReport,
     FaultReport,
     Goodbye,
@@ -121,6 +122,7 @@ class _NodeState:
     task_usage: dict[TaskId, TaskUsage] = field(default_factory=dict)
     faults: tuple[Fault, ...] = ()
     clone_fault: Fault | None = None
+    encryption: EncryptionReport | None = None
     goodbye: Goodbye | None = None
     assignment_refusal: str = ""
     tasks: set[TaskId] = field(default_factory=set)
@@ -220,7 +222,7 @@ class Observations:
         self._mark_connected(hello.node.node_id, node, now_s)
         node.incarnation, node.info = hello.node.life, hello.node
         node.decode_error = ""
-        node.goodbye = None
+        node.goodbye = node.encryption = None
         node.is_catching_up = bool(node.tasks)
         self._lease_requested_at_s.pop(hello.node.node_id, None)
         self._forget_reporter(hello.node.node_id)
@@ -279,6 +281,11 @@ class Observations:
         """Return what a node last reported about itself in this term, or None."""
         node = self._nodes.get(node_id)
         return node.info if node else None
+
+    def get_encryption_report(self, node_id: NodeId) -> EncryptionReport | None:
+        """Return a node's last report about encryption on its newest stream."""
+        node = self._nodes.get(node_id)
+        return node.encryption if node else None
 
     def record_clone_fault(self, node_id: NodeId, message: str, now_unix_s: float) -> None:
         """Record a fault for a node whose id another daemon uses, while that keeps connecting."""
@@ -380,6 +387,9 @@ class Observations:
                 return True
             case AssignmentResult():
                 return self._apply_assignment_result(node, message)
+            case EncryptionReport():
+                node.encryption = message
+                return False
             case OrphanReport():
                 node.orphans = message.orphans
                 return False

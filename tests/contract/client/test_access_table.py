@@ -58,7 +58,7 @@ TABLE = {
     "SetSync": "admin deployer tenant",
     "UpdateNode RemoveNode": f"{OPERATORS} admin-task node",
     "UpdateCluster RemoveOrphans UpdateRebalancing RotateGossipKey RenewIngressCertificates "
-    "SetSilence RemoveStorage ListTokens RemoveToken": OPERATORS,
+    "SetNetworkEncryption SetSilence RemoveStorage ListTokens RemoveToken": OPERATORS,
     "CreateToken": "admin operator",
     "SetUser RemoveUser CreateDeployKey ListDeployKeys RemoveDeployKey GetAuthority "
     "ReplaceAuthority RetireAuthorities GetSecretsKeys RotateSecretsKey RetireSecretsKeys": "admin",

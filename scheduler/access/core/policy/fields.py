@@ -125,7 +125,7 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     model.NetworkSpec: _classify(
         "key name external internal attachable ipam_pools enable_ipv4 enable_ipv6 shared_with",
         driver=_require_each("driver", "network_driver", "bridge|overlay"),
-        driver_opts=_require_names("driver_opts", "network_option"),
+        driver_opts=_require_names("driver_opts", "network_option", "encrypted"),
         ipam_driver=_require_each("ipam.driver", "network_driver", "default"),
         labels=_LABELS,
     ),

@@ -12,7 +12,7 @@ from typing import Final
 
 from dray.access.allowances import normalize_capability
 from dray.cluster.docker_sockets import is_socket_mount
-from dray.cluster.ports import API_PORT, PEER_PORT, TUNNEL_PORT
+from dray.cluster.ports import API_PORT, PEER_PORT, TUNNEL_PORT, WIREGUARD_PORTS
 from dray.model import (
     AffinityTarget,
     ContainerSpec,
@@ -54,7 +54,15 @@ _SAFE_SECURITY_OPTION: Final = re.compile(
 )
 _SYSTEM_PORT_MAX: Final = 1023
 # Of Docker's and etcd's APIs, and dray's own: a service could take one while its daemon restarts.
-_DAEMON_PORTS: Final = (2375, 2376, 2379, 2380, TUNNEL_PORT, *range(API_PORT, PEER_PORT + 1))
+_DAEMON_PORTS: Final = (
+    2375,
+    2376,
+    2379,
+    2380,
+    TUNNEL_PORT,
+    *WIREGUARD_PORTS,
+    *range(API_PORT, PEER_PORT + 1),
+)
 _RESERVED_LABEL_PREFIXES: Final = ("dray.", "com.docker.swarm.")
 _STACK_LABEL: Final = "com.docker.stack.namespace"
 _VOLUME_NAME: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")

@@ -53,6 +53,7 @@ from dray.scheduler.api.writes.core.rules.checks import (
     check_replica_capacity,
 )
 from dray.scheduler.api.writes.core.rules.contents import without_services_and_contents
+from dray.scheduler.api.writes.core.rules.encryption import check_encrypted_networks
 from dray.scheduler.api.writes.core.rules.image_pins import with_image_pins
 from dray.scheduler.api.writes.core.rules.published_ports import assign_published_ports
 from dray.scheduler.api.writes.core.rules.replication import check_replication_conflicts
@@ -133,7 +134,9 @@ def apply_project(
     others = _specs_in_use(snapshot, project, call)
     requested_networks = {network.key for network in wanted.spec.networks}
     wanted = _complete_partial_apply(record, wanted, before, others)
-    check_project(_without_stored_network_options(wanted.spec, requested_networks), before)
+    checked = _without_stored_network_options(wanted.spec, requested_networks)
+    check_project(checked, before)
+    check_encrypted_networks(snapshot.cluster, checked.networks)
     check_replica_capacity(snapshot, project, wanted.spec.services)
     _refuse_if_being_removed(record)
     services = tuple(services_with_current_replicas(with_image_pins(wanted.spec, before), before))

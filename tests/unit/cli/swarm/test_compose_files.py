@@ -236,13 +236,13 @@ def test_networks_that_protect_stay_so() -> None:
     }
 
 
-def test_an_encrypted_network_is_refused_with_its_line() -> None:
+def test_an_encrypted_network_keeps_its_option() -> None:
     """Nothing that protects is dropped in silence."""
     network = a_network("shop_default", "shop", Options={"encrypted": ""})
     files = written(SwarmSnapshot((a_listed_service("shop_web", "shop"),), networks=(network,)))
     found = load(LoadRequest((PATH,)), Files(files))
     assert isinstance(found, Loaded)
-    assert [each.path for each in found.refusals] == ["networks.default.driver_opts.encrypted"]
+    assert found.project.networks[0].driver_opts == (("encrypted", "true"),)
 
 
 def test_services_of_no_stack() -> None:

@@ -16,7 +16,7 @@ from tests.compose_cases.files import FOLDER, MemoryFiles
 # A value for each key that is refused and that a project can hold; of rows below others, the top.
 REFUSED: Final[dict[str, Any]] = {
     "networks.*.driver": "macvlan",
-    "networks.*.driver_opts": {"encrypted": ""},
+    "networks.*.driver_opts": {"com.docker.network.bridge.enable_icc": "false"},
     "secrets.*.driver": "vault",
     "secrets.*.driver_opts": {"path": "a"},
     "services.*.isolation": "hyperv",

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from dray.model import Fact, FactKey, FactVersion, Member, MemberState
+from dray.model import ClusterRecord, Fact, FactKey, FactVersion, Member, MemberState, NodeRecord
 from dray.names import NodeId, id_text
+from dray.node.agent.core.identity import NodeConfig
 from dray.node.agent.core.peers import (
     SUBNET_FACT_NAME,
+    build_network_config,
+    encode_subnet_fact,
     list_network_peers,
     list_stored_peers_to_keep,
 )
@@ -42,3 +45,18 @@ def test_peers_that_left_or_were_removed_are_not_remembered() -> None:
     store = FactStore()
     heard(store, PEER, MemberState.LEFT)
     assert list_stored_peers_to_keep(store.view(), BEFORE, (OTHER,)) == ()
+
+
+def test_of_two_nodes_at_one_address_the_living_one_has_keys() -> None:
+    """A reinstalled host. A malformed key is left out, since it would reach `wg`."""
+    store, key = FactStore(), "A" * 43 + "="
+    for node, state, subnet in (
+        (PEER, MemberState.ALIVE, "10.192.4.0/23"),
+        (OTHER, MemberState.DEAD, "10.192.6.0/23"),
+    ):
+        heard(store, node, state)
+        value = encode_subnet_fact(NodeRecord(node, OWN, "n", subnet), ((1, key), (2, "[Peer]")))
+        store.merge(Fact(FactKey(node, SUBNET_FACT_NAME), FactVersion(1, 1), value), 0.0)
+    own = NodeConfig(ClusterRecord(OWN), NodeRecord(OWN, OWN, "own", "10.192.0.0/23"))
+    peers = build_network_config(own, "10.0.0.1", store.view()).peers
+    assert [(peer.subnet6, peer.public_keys) for peer in peers] == [("", ((1, key),)), ("", ())]

@@ -66,9 +66,11 @@ def test_a_job_that_has_failed_is_run_again(exit_code: int, is_failed: bool) -> 
 
 def test_what_is_stored_goes_on_to_work() -> None:
     """A network with an option that was refused later can still be reverted to, not be applied."""
-    network = NetworkSpec("back", "shop_back", driver_opts=(("encrypted", ""),))
+    network = NetworkSpec(
+        "back", "shop_back", driver_opts=(("com.docker.network.bridge.enable_icc", "false"),)
+    )
     project = ProjectSpec("shop", networks=(network,))
-    with pytest.raises(InvalidRequest, match="encrypted"):
+    with pytest.raises(InvalidRequest, match="enable_icc"):
         check_project(project)
     old, new = a_record(revision=1), a_record(a_service(replicas=3), revision=2)
     snapshot = replace(

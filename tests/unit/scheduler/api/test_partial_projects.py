@@ -17,7 +17,7 @@ from tests.builders import a_container, a_record, a_service, a_snapshot, an_id
 
 CALL = WriteContext(RequestId(an_id(3)), 1_000.0)
 DATA, OLD = VolumeSpec("data", "shop_data"), VolumeSpec("old", "shop_old")
-ENCRYPTED = NetworkSpec("back", "shop_back", driver_opts=(("encrypted", ""),))  # refused today
+ENCRYPTED = NetworkSpec("back", "shop_back", driver_opts=(("encrypted", ""),))  # refused here
 
 
 def a_store() -> Snapshot:

@@ -7,7 +7,14 @@ from dataclasses import replace
 import pytest
 
 from dray.cluster.node_messages import Hello, Refused, RefusedReason
-from dray.model import ClusterLimits, ClusterRecord, Epoch, StoreRevision, string_map
+from dray.model import (
+    ClusterLimits,
+    ClusterRecord,
+    Epoch,
+    NetworkEncryption,
+    StoreRevision,
+    string_map,
+)
 from dray.scheduler.nodes.core.admission import (
     Registration,
     check_cluster_id,
@@ -55,6 +62,14 @@ def test_what_a_hello_is_refused_for(hello: Hello, reason: RefusedReason) -> Non
 def test_what_a_hello_is_not_refused_for(hello: Hello) -> None:
     """A new node, one from before an election or a restore, and neighbouring versions."""
     assert check_hello(hello, CLUSTER, EPOCH, "0.2.5") is None
+
+
+def test_a_node_that_cannot_encrypt_is_refused_by_an_encrypted_cluster() -> None:
+    """It would get tasks that nothing reaches."""
+    cluster = replace(CLUSTER, encryption=NetworkEncryption(3, key_number=1, next_key_number=1))
+    refused = check_hello(replace(HELLO, wire_minor=10), cluster, EPOCH, "0.2.5")
+    assert refused.reason is RefusedReason.TOO_OLD
+    assert check_hello(replace(HELLO, wire_minor=11), cluster, EPOCH, "0.2.5") is None
 
 
 def test_a_node_of_another_cluster_is_refused() -> None:

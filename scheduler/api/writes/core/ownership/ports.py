@@ -9,7 +9,14 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from dray.cluster.ingress import PROXY_PORTS, with_ports_of_proxy
-from dray.cluster.ports import API_PORT, GOSSIP_PORT, PEER_PORT, STORE_PORT, TUNNEL_PORT
+from dray.cluster.ports import (
+    API_PORT,
+    GOSSIP_PORT,
+    PEER_PORT,
+    STORE_PORT,
+    TUNNEL_PORT,
+    WIREGUARD_PORTS,
+)
 from dray.errors import PermissionDenied
 from dray.model import PortProtocol, PublishedPort, PublishMode, ServiceSpec
 from dray.scheduler.api.writes.core.ownership.rights import WriterRights
@@ -18,7 +25,7 @@ from dray.views import RolloutState
 
 __all__ = ["check_tenant_ports"]
 
-_DAEMON_PORTS: Final = (API_PORT, GOSSIP_PORT, PEER_PORT, STORE_PORT, TUNNEL_PORT)
+_DAEMON_PORTS: Final = (API_PORT, GOSSIP_PORT, PEER_PORT, STORE_PORT, TUNNEL_PORT, *WIREGUARD_PORTS)
 
 
 def check_tenant_ports(

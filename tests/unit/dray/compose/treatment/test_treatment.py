@@ -127,9 +127,6 @@ def test_a_key_without_effect_is_told_once(check_text) -> None:
 @pytest.mark.parametrize(
     "options",
     [
-        {"encrypted": ""},
-        {"encrypted": "false"},  # any value turns it on
-        {"encrypted": None},
         {"com.docker.network.bridge.enable_icc": "false"},
         {"com.docker.network.bridge.enable_ip_masquerade": "0"},
         {"com.docker.network.bridge.gateway_mode_ipv4": "isolated"},
@@ -145,12 +142,21 @@ def test_what_protects_is_never_passed_over(options: dict[str, Any], check_text)
     check_text(refusal)
 
 
+@pytest.mark.parametrize("value", ["", "true", "false", None])
+def test_encrypted_reaches_the_cluster(value) -> None:
+    """Any value turns it on; only the other options have no effect."""
+    result = project_of(a_config({}, networks={"a": {"driver_opts": {"encrypted": value, "b": 1}}}))
+    assert not result.unsupported_keys
+    assert [each.path for each in result.ignored_keys] == ["networks.a.driver_opts.b"]
+    assert "encrypted" in dict(result.project.networks[0].driver_opts)
+
+
 def test_each_option_that_protects_is_told() -> None:
     """Also with --allow-ignored, which goes without them."""
     options = {"encrypted": "", "com.docker.network.bridge.enable_icc": "false"}
     config = a_config({}, networks={"a": {"driver_opts": options}})
     paths = [f"networks.a.driver_opts.{key}" for key in sorted(options)]
-    assert [each.path for each in project_of(config).unsupported_keys] == paths
+    assert [each.path for each in project_of(config).unsupported_keys] == paths[:1]
     result = project_of(config, allow_ignored=True)
     assert [each.path for each in result.ignored_keys] == paths
     assert result.project.networks[0].driver_opts == ()

@@ -1,0 +1,111 @@
+"""Encrypt the traffic between containers on different nodes, with WireGuard.
+
+A change is first tested between all nodes, and abandoned if the test fails. Containers and their
+connections are not interrupted.
+"""
+
+from __future__ import annotations
+
+import argparse
+from typing import TYPE_CHECKING, Any, Final
+
+from dray.cli.command_line.arguments import add_format_flag, parse_duration_s
+from dray.cli.context import Context
+from dray.cli.exit_status import ExitCode
+
+if TYPE_CHECKING:
+    from dray.client import Client
+    from dray.model import NetworkEncryption
+
+__all__ = ["add_arguments", "run"]
+
+POLL_INTERVAL_S: Final = 0.5
+DEFAULT_TIMEOUT_S: Final = 300.0
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the actions and their arguments."""
+    actions: Any = parser.add_subparsers(
+        title="actions", metavar="ACTION", dest="action", required=True
+    )
+    add_format_flag(actions.add_parser("status", help="show whether traffic is encrypted"))
+    encrypt = actions.add_parser("encrypt", help="switch encryption on or off")
+    encrypt.add_argument("--off", action="store_true", help="send plain text again")
+    rotate = actions.add_parser("rotate-key", help="make all nodes replace their WireGuard keys")
+    rotate.set_defaults(off=False)
+    for action in (encrypt, rotate):
+        action.add_argument(
+            "--force",
+            action="store_true",
+            help="skip disconnected nodes, whose containers are cut off until they return",
+        )
+        action.add_argument(
+            "--timeout",
+            type=parse_duration_s,
+            default=DEFAULT_TIMEOUT_S,
+            metavar="DURATION",
+            help="how long to wait; the change then continues (default: 5m)",
+        )
+
+
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
+    """Run the chosen action, and print the state."""
+    from dray.cli.connection import call_cluster
+    from dray.cli.views.network import EncryptionView
+    from dray.clock import SystemClock
+
+    if args.action == "status":
+        state = call_cluster(context, _fetch_state)
+        context.print_result(EncryptionView(state, SystemClock().unix_s()))
+    else:
+        state = call_cluster(context, lambda client: _change(client, args, context))
+        print(EncryptionView(state, SystemClock().unix_s()).describe_traffic(), file=context.out)
+    return ExitCode.CONVERGED
+
+
+async def _fetch_state(client: Client) -> NetworkEncryption:
+    from dray.model import NetworkEncryption
+
+    cluster = (await client.get_cluster_info()).cluster
+    assert cluster is not None, "every response names the cluster"
+    return cluster.encryption or NetworkEncryption()
+
+
+async def _change(client: Client, args: argparse.Namespace, context: Context) -> NetworkEncryption:
+    """Start a change and wait for its end.
+
+    Raises:
+        FailedPrecondition: It was abandoned.
+        DeadlineExceeded: It is still in progress.
+    """
+    import contextlib
+
+    from dray.cli.views.network import describe_progress
+    from dray.clock import SystemClock
+    from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
+    from dray.model import EncryptionPhase
+
+    clock = SystemClock()
+    deadline_s, shown = clock.monotonic_s() + args.timeout, ""
+    response = await client.set_network_encryption(
+        encrypt=not args.off, rotate_key=args.action == "rotate-key", force=args.force
+    )
+    assert response.encryption is not None
+    state = begun = response.encryption
+    while state.phase is not EncryptionPhase.STABLE:
+        if (progress := describe_progress(state)) != shown:
+            context.warn(shown := progress)
+        if clock.monotonic_s() >= deadline_s:
+            raise DeadlineExceeded(
+                "the change is still in progress", hint="`dray network status` shows how far it is"
+            )
+        await clock.sleep(POLL_INTERVAL_S)
+        with contextlib.suppress(Unavailable, DeadlineExceeded):  # the next leader continues
+            newer = await _fetch_state(client)
+            state = newer if newer.step >= state.step else state
+    if state.key_number != begun.next_key_number:
+        raise FailedPrecondition(
+            state.failure or "another change has replaced this one",
+            hint="traffic was not interrupted; fix the cause, and run the command again",
+        )
+    return state

@@ -1,0 +1,277 @@
+"""Plans the WireGuard interfaces below the VXLAN tunnel, and the routing into them. Pure.
+
+The tunnel's entries do not change. A policy routing rule sends its UDP packets to a table whose
+default route is a WireGuard interface, so switching to another key replaces one route. An interface
+has only one key, so there are two, for even and odd key numbers.
+
+While plain traffic is not accepted, two independent guards keep it off the wire if an interface or
+the rule disappears: an `unreachable` route, and a drop in an nftables table.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from dray.cluster.ports import TUNNEL_PORT, WIREGUARD_PORTS
+from dray.model import NO_KEY, NetworkEncryption
+from dray.node.interfaces import NetworkConfig
+from dray.node.network.core.observed import Link, Route
+from dray.node.network.core.table.ruleset import TUNNEL_NAME
+
+__all__ = [
+    "GUARD_TABLE_NAME",
+    "INTERFACE_NAMES",
+    "INTERFACE_PREFIX",
+    "PLAIN_PROBE_MARK",
+    "ROUTING_TABLE",
+    "WIREGUARD_BYTES",
+    "ObservedWireGuard",
+    "WireGuardInterface",
+    "WireGuardStep",
+    "WireGuardStepKind",
+    "describe_tunnel_ports",
+    "get_interface_name",
+    "list_key_numbers",
+    "list_tunnel_ports",
+    "parse_wireguard_dump",
+    "plan_wireguard",
+    "plan_wireguard_removal",
+    "render_guard_table",
+]
+
+WIREGUARD_BYTES: Final = 60  # IPv4 20, UDP 8, WireGuard 32
+INTERFACE_PREFIX: Final = "dray-wg"
+INTERFACE_NAMES: Final = (f"{INTERFACE_PREFIX}0", f"{INTERFACE_PREFIX}1")
+GUARD_TABLE_NAME: Final = "dray_wireguard"
+ROUTING_TABLE: Final = 7_777
+PLAIN_PROBE_MARK: Final = 7_777  # of test packets that bypass WireGuard before it is switched off
+# A node that has lost its sessions calls first; its peers would notice only after 15 s.
+KEEPALIVE_INTERVAL_S: Final = 25
+# Packets arrive with a source that is routed through another interface. Loose reverse path
+# filtering accepts that only on an interface with an address, so each has one that is never used.
+_UNUSED_ADDRESS: Final = "169.254.77.77/32"
+_LOOSE_RP_FILTER: Final = "2"
+_GUARD_ROUTE_METRIC: Final = 9_999
+_TUNNEL_PACKETS: Final = f"iif lo ipproto udp dport {TUNNEL_PORT}"
+# By priority, ahead of the rules of VPNs. systemd-networkd deletes rules of other protocols.
+_RULES: Final = {
+    76: f"{_TUNNEL_PACKETS} fwmark {PLAIN_PROBE_MARK} lookup main protocol kernel",
+    77: f"{_TUNNEL_PACKETS} lookup {ROUTING_TABLE} protocol kernel",
+}
+
+
+class WireGuardStepKind(enum.Enum):
+    """How a step is applied."""
+
+    CREATE_INTERFACE = 1
+    SET_KEY = 2
+    """Gives the interface its private key and its port."""
+    ADD_PEERS = 3
+    """`text` is a configuration for `wg addconf`, which keeps the sessions of other peers."""
+    REMOVE_PEERS = 4
+    """`text` has their public keys."""
+    IP_COMMAND = 5
+    SYSCTL = 6
+    """`text` is "name=value"."""
+
+
+@dataclass(frozen=True, slots=True)
+class WireGuardStep:
+    """One change, with the problem that it fixes, and the key number of its interface if any."""
+
+    kind: WireGuardStepKind
+    problem: str
+    text: str = ""
+    key_number: int = NO_KEY
+
+
+@dataclass(frozen=True, slots=True)
+class WireGuardInterface:
+    """What `wg` shows of an interface; `peers` has the allowed addresses by public key."""
+
+    public_key: str = ""
+    port: int = 0
+    peers: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class ObservedWireGuard:
+    """The host's state.
+
+    Attributes:
+        links: All interfaces, by name.
+        interfaces: dray's WireGuard interfaces that respond to `wg`, by name.
+        rp_filters: Their sysctl `rp_filter`, by name.
+        rule_priorities: Those of dray's routing rules.
+        routes: Those of `ROUTING_TABLE`.
+    """
+
+    links: Mapping[str, Link]
+    interfaces: Mapping[str, WireGuardInterface] = field(default_factory=dict)
+    rp_filters: Mapping[str, str] = field(default_factory=dict)
+    rule_priorities: frozenset[int] = frozenset()
+    routes: tuple[Route, ...] = ()
+
+
+def parse_wireguard_dump(text: str) -> WireGuardInterface:
+    """Parse the output of `wg show NAME dump`."""
+    (_, public_key, port, *_), *peers = (line.split("\t") for line in text.splitlines())
+    return WireGuardInterface(public_key, int(port), {peer[0]: peer[3] for peer in peers})
+
+
+def get_interface_name(key_number: int) -> str:
+    """Return the interface of a key."""
+    assert key_number != NO_KEY
+    return INTERFACE_NAMES[key_number % 2]
+
+
+def list_key_numbers(state: NetworkEncryption | None) -> list[int]:
+    """Return the keys that a node needs an interface for."""
+    return sorted({state.key_number, state.next_key_number} - {NO_KEY}) if state else []
+
+
+def list_tunnel_ports(key_number: int) -> tuple[int, ...]:
+    """Return the UDP ports that must be open between nodes to send with a key and rotate it."""
+    return (TUNNEL_PORT,) if key_number == NO_KEY else WIREGUARD_PORTS
+
+
+def describe_tunnel_ports(key_number: int) -> str:
+    """Return `list_tunnel_ports` as words."""
+    ports = list_tunnel_ports(key_number)
+    return f"UDP port{'s' * (len(ports) > 1)} {' and '.join(map(str, ports))}"
+
+
+def render_guard_table(address: str, state: NetworkEncryption | None) -> str:
+    """Return the nftables transaction that replaces the guard table, or only deletes it."""
+    lines = [f"table ip {GUARD_TABLE_NAME}", f"delete table ip {GUARD_TABLE_NAME}"]
+    if state is not None and list_key_numbers(state):
+        wireguard, tunnel = f'"{INTERFACE_PREFIX}*"', f"udp dport {TUNNEL_PORT}"
+        lines += [
+            f"table ip {GUARD_TABLE_NAME} {{",
+            "chain received {",
+            "type filter hook prerouting priority -310; policy accept;",
+            f"iifname {wireguard} ip daddr {address} {tunnel} accept",
+            f"iifname {wireguard} drop",
+            f"{tunnel} fib daddr type local drop" if state.is_enforced else "",
+            "}",
+            "chain sent {",
+            "type filter hook output priority -5; policy accept;",
+            f"{tunnel} oifname != {wireguard} drop" if state.is_enforced else "",
+            "}",
+            # Containers keep their MTU, which is above the tunnel's.
+            "chain clamp {",
+            "type filter hook forward priority -10; policy accept;",
+            f'oifname "{TUNNEL_NAME}" tcp flags & (syn|rst) == syn '
+            "tcp option maxseg size set rt mtu",
+            "}",
+            "}",
+        ]
+    return "\n".join(lines) + "\n"
+
+
+def plan_wireguard(
+    config: NetworkConfig, observed: ObservedWireGuard, underlay_mtu: int
+) -> list[WireGuardStep]:
+    """Return the steps to the desired state, in order; none if the host is in it."""
+    numbers = list_key_numbers(config.encryption)
+    if config.encryption is None or not numbers:
+        return plan_wireguard_removal(observed)
+    sending = config.encryption.sending_key_number
+    steps = list(_plan_rules(observed, is_enforced=config.encryption.is_enforced))
+    # The key in use first: a failure of the other one must not keep it from being repaired.
+    for number in sorted(numbers, key=lambda number: number != sending):
+        steps += _plan_interface(config, observed, number, underlay_mtu - WIREGUARD_BYTES)
+        if number == sending:
+            steps += _plan_default_route(observed, sending)
+    if sending == NO_KEY:
+        steps = [*_plan_default_route(observed, NO_KEY), *steps]
+    unused = set(INTERFACE_NAMES) - set(map(get_interface_name, numbers))
+    return [*steps, *(_delete_link(name) for name in sorted(unused & observed.links.keys()))]
+
+
+def plan_wireguard_removal(observed: ObservedWireGuard) -> list[WireGuardStep]:
+    """Return the steps that remove dray's rules, routes and WireGuard interfaces."""
+    steps = [
+        _ip(f"rule delete priority {priority} {rule}", "a routing rule for encryption is left")
+        for priority, rule in _RULES.items()
+        if priority in observed.rule_priorities
+    ]
+    if observed.routes:
+        steps.append(_ip(f"route flush table {ROUTING_TABLE}", "routes for encryption are left"))
+    return [*steps, *(_delete_link(name) for name in INTERFACE_NAMES if name in observed.links)]
+
+
+def _ip(command: str, problem: str) -> WireGuardStep:
+    return WireGuardStep(WireGuardStepKind.IP_COMMAND, problem, command)
+
+
+def _delete_link(name: str) -> WireGuardStep:
+    return _ip(f"link delete {name}", f"the interface {name} is no longer used")
+
+
+def _plan_rules(observed: ObservedWireGuard, *, is_enforced: bool) -> Iterator[WireGuardStep]:
+    guard = f"unreachable default table {ROUTING_TABLE} metric {_GUARD_ROUTE_METRIC}"
+    has_guard = any(route.kind == "unreachable" for route in observed.routes)
+    if is_enforced and not has_guard:
+        yield _ip(f"route replace {guard}", "the route that stops plain traffic is missing")
+    elif has_guard and not is_enforced:
+        yield _ip(f"route delete {guard}", "a route stops plain traffic")
+    for priority, rule in _RULES.items():
+        if priority not in observed.rule_priorities:
+            yield _ip(f"rule add priority {priority} {rule}", f"routing rule {priority} is missing")
+
+
+def _plan_default_route(observed: ObservedWireGuard, key_number: int) -> Iterator[WireGuardStep]:
+    device = next((route.device for route in observed.routes if route.kind == "unicast"), "")
+    if key_number == NO_KEY:
+        if device:
+            command = f"route delete default dev {device} table {ROUTING_TABLE}"
+            yield _ip(command, "the tunnel is still encrypted")
+    elif device != (name := get_interface_name(key_number)) or name not in observed.interfaces:
+        command = f"route replace default dev {name} table {ROUTING_TABLE}"
+        yield _ip(command, f"the tunnel is not routed through {name}")
+
+
+def _plan_interface(
+    config: NetworkConfig, observed: ObservedWireGuard, number: int, mtu: int
+) -> Iterator[WireGuardStep]:
+    name, kinds = get_interface_name(number), WireGuardStepKind
+    link, interface = observed.links.get(name), observed.interfaces.get(name)
+    rp_filter = observed.rp_filters.get(name)
+    if link is None or interface is None:
+        if link is not None:
+            yield _ip(f"link delete {name}", f"the interface {name} does not respond to `wg`")
+        yield WireGuardStep(kinds.CREATE_INTERFACE, f"the interface {name} is missing", "", number)
+        link, interface, rp_filter = Link(name, is_up=False), WireGuardInterface(), None
+    own_key, port = dict(config.public_keys)[number], WIREGUARD_PORTS[number % 2]
+    if (interface.public_key, interface.port) != (own_key, port):
+        yield WireGuardStep(kinds.SET_KEY, f"{name} lacks its key or its port", "", number)
+    if _UNUSED_ADDRESS not in link.addresses:
+        command = f"address replace {_UNUSED_ADDRESS} dev {name} scope host"
+        yield _ip(command, f"{name} has no address")
+    if rp_filter != _LOOSE_RP_FILTER:
+        setting = f"net.ipv4.conf.{name}.rp_filter={_LOOSE_RP_FILTER}"
+        yield WireGuardStep(kinds.SYSCTL, f"reverse path filtering may drop on {name}", setting)
+    if not link.is_up or link.mtu != mtu:
+        yield _ip(f"link set {name} mtu {mtu} up", f"{name} is down or has the wrong MTU")
+    addresses = {
+        key: peer.address
+        for peer in config.peers
+        if (key := dict(peer.public_keys).get(number, own_key)) != own_key
+    }
+    if removed := sorted(interface.peers.keys() - addresses.keys()):
+        problem = f"{name} accepts keys that no node has"
+        yield WireGuardStep(kinds.REMOVE_PEERS, problem, " ".join(removed), number)
+    if added := {
+        key: at for key, at in addresses.items() if interface.peers.get(key) != f"{at}/32"
+    }:
+        sections = (
+            f"[Peer]\nPublicKey = {key}\nAllowedIPs = {address}/32\nEndpoint = {address}:{port}\n"
+            f"PersistentKeepalive = {KEEPALIVE_INTERVAL_S}\n"
+            for key, address in added.items()
+        )
+        problem = f"{name} lacks the key of {', '.join(sorted(added.values())[:3])}"
+        yield WireGuardStep(kinds.ADD_PEERS, problem, "".join(sections), number)

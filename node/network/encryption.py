@@ -1,0 +1,110 @@
+"""Keeps the host's WireGuard interfaces in the state that the leader asks for, and reports it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from pathlib import Path
+from typing import Final
+
+from dray.cluster.node_messages import EncryptionReport
+from dray.daemon.log import Logger
+from dray.errors import DrayError
+from dray.model import NO_KEY, EncryptionPhase, NetworkEncryption
+from dray.node.interfaces import NetworkConfig, NetworkPeer, PublicKeys
+from dray.node.network.core.observed import read_underlay_mtu
+from dray.node.network.core.wireguard import list_key_numbers, plan_wireguard, render_guard_table
+from dray.node.network.faults import NetworkFaults
+from dray.node.network.key_test import find_key_problem
+from dray.node.network.linux import wireguard
+from dray.node.network.wireguard_keys import WireGuardKeys
+from dray.node.network.worker import SerialThreadWorker
+
+__all__ = ["TunnelEncryption"]
+
+LOGGED_REPAIRS_MAX: Final = 8
+
+
+class TunnelEncryption:
+    """The encryption of this node's tunnel. Its failures do not hold up other repairs."""
+
+    def __init__(
+        self, directory: Path, worker: SerialThreadWorker, faults: NetworkFaults, log: Logger
+    ) -> None:
+        """Change nothing yet; `directory` holds the private keys."""
+        self._keys = WireGuardKeys(directory, log)
+        self._worker = worker
+        self._faults = faults
+        self._log = log
+        self._config: NetworkConfig | None = None
+        self._tested_config: NetworkConfig | None = None  # the last one whose next key passed
+        self._public_keys: PublicKeys = ()
+        self._announced_numbers: list[int] = []  # ahead of the configuration that uses them
+        self._setup_problem = ""
+        self._underlay_mtu = 0
+        self._written_guard = ("", "")  # the transaction, and how nft listed its result
+
+    async def ensure_keys(self, state: NetworkEncryption | None) -> PublicKeys:
+        """Return the public keys that a state needs, creating missing ones."""
+        numbers = self._announced_numbers = list_key_numbers(state)
+        if numbers != [number for number, _ in self._public_keys]:  # the worker may be busy
+            self._public_keys = await self._worker.run(self._keys.ensure_keys, numbers)
+        return self._public_keys
+
+    async def ensure(self, config: NetworkConfig) -> None:
+        """Apply a configuration, or repair it. A failure is reported, and nothing is sent plain."""
+        try:
+            await self._worker.run(self._apply, config)
+        except DrayError as error:
+            self._setup_problem = str(error)
+        else:
+            self._setup_problem = ""
+        self._config = config
+        is_sending = config.sending_key_number != NO_KEY
+        message = f"traffic to other nodes cannot be encrypted: {self._setup_problem}"
+        self._faults.replace_faults(
+            "encryption", (message,) if self._setup_problem and is_sending else ()
+        )
+
+    def _apply(self, config: NetworkConfig) -> None:
+        numbers = list_key_numbers(config.encryption)
+        if numbers:
+            try:
+                self._ensure_guard_table(config)
+            finally:  # its guard route works without the table
+                self._ensure_interfaces(config)
+        elif self._keys.has_keys():
+            wireguard.remove_wireguard()
+        self._keys.delete_keys(kept={*numbers, *self._announced_numbers})
+
+    def _ensure_guard_table(self, config: NetworkConfig) -> None:
+        guard = render_guard_table(config.address, config.encryption)
+        if (guard, wireguard.list_guard_table()) != self._written_guard:
+            wireguard.write_guard_table(guard)
+            self._written_guard = (guard, wireguard.list_guard_table())
+
+    def _ensure_interfaces(self, config: NetworkConfig) -> None:
+        observed = wireguard.read_state()
+        self._underlay_mtu = read_underlay_mtu(config.address, observed.links)
+        steps = plan_wireguard(config, observed, self._underlay_mtu)
+        for step in steps[:LOGGED_REPAIRS_MAX]:
+            self._log.info("repairing network", reason=step.problem)
+        wireguard.apply_steps(steps, self._keys.get_private_key)
+
+    async def build_report(
+        self, list_alive_peers: Callable[[], Collection[NetworkPeer]]
+    ) -> EncryptionReport | None:
+        """Return the step that was applied, after testing its key if due; None: there is none."""
+        config = self._config
+        if config is None or (state := config.encryption) is None:
+            return None
+        is_testing = state.phase is EncryptionPhase.TESTING and config != self._tested_config
+        if self._setup_problem or not is_testing:
+            return EncryptionReport(state.step, self._setup_problem)
+        try:
+            problem = await find_key_problem(
+                config, state.next_key_number, list_alive_peers(), self._underlay_mtu
+            )
+        except DrayError as error:
+            problem = str(error)
+        self._tested_config = None if problem else config
+        return EncryptionReport(state.step, test_problem=problem)

@@ -1,0 +1,158 @@
+"""Reads and changes the host's WireGuard interfaces, routing rules and guard table.
+
+`wg` drives both the kernel's module and wireguard-go. The functions block.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import shutil
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+from dray.cluster.ports import TUNNEL_PORT, WIREGUARD_PORTS
+from dray.errors import FailedPrecondition
+from dray.machine.tools import TOOL_SEARCH_PATH, CommandFailed, run_tool
+from dray.node.network.core.observed import Link, parse_links, parse_routes
+from dray.node.network.core.wireguard import (
+    GUARD_TABLE_NAME,
+    INTERFACE_NAMES,
+    ROUTING_TABLE,
+    ObservedWireGuard,
+    WireGuardInterface,
+    WireGuardStep,
+    WireGuardStepKind,
+    get_interface_name,
+    parse_wireguard_dump,
+    plan_wireguard_removal,
+    render_guard_table,
+)
+from dray.node.network.linux.kernel import set_sysctl
+from dray.node.systemd_scope import start_detached
+
+__all__ = ["apply_steps", "list_guard_table", "read_state", "remove_wireguard", "write_guard_table"]
+
+
+def read_state(*, with_keys: bool = True) -> ObservedWireGuard:
+    """Return the host's state; without keys, `wg` is not needed.
+
+    Raises:
+        DrayError: A tool is missing or failed.
+    """
+    links = parse_links(run_tool("ip", "-j", "-d", "address", "show"))
+    names = [name for name in INTERFACE_NAMES if name in links and with_keys]
+    rules, routes = [], "[]"
+    with contextlib.suppress(CommandFailed):  # the kernel has no policy routing
+        rules = json.loads(run_tool("ip", "-j", "-4", "rule", "show") or "[]")
+    with contextlib.suppress(CommandFailed):  # the table does not exist
+        routes = run_tool("ip", "-j", "-4", "route", "show", "table", str(ROUTING_TABLE))
+    return ObservedWireGuard(
+        links,
+        {name: found for name in names if (found := _read_interface(links[name]))},
+        {name: _read_rp_filter(name) for name in names},
+        frozenset(rule["priority"] for rule in rules if rule.get("dport") == TUNNEL_PORT),
+        parse_routes(routes),
+    )
+
+
+def _read_interface(link: Link) -> WireGuardInterface | None:
+    """Return None if nothing configures the interface, as after its control socket was deleted."""
+    try:
+        return parse_wireguard_dump(run_tool("wg", "show", link.name, "dump"))
+    except CommandFailed:
+        if link.kind == "wireguard":
+            raise
+        return None
+
+
+def _read_rp_filter(name: str) -> str:
+    try:
+        return Path("/proc/sys/net/ipv4/conf", name, "rp_filter").read_text().strip()
+    except OSError:
+        return ""
+
+
+def apply_steps(steps: Iterable[WireGuardStep], get_private_key: Callable[[int], str]) -> None:
+    """Apply steps in order.
+
+    Raises:
+        DrayError: One failed; the later ones were not tried.
+    """
+    for step in steps:
+        if step.kind is WireGuardStepKind.IP_COMMAND:
+            run_tool("ip", *step.text.split())
+        elif step.kind is WireGuardStepKind.SYSCTL:
+            set_sysctl(*step.text.split("=", 1))
+        elif step.kind is WireGuardStepKind.CREATE_INTERFACE:
+            _create_interface(get_interface_name(step.key_number))
+        elif step.kind is WireGuardStepKind.SET_KEY:
+            _set_key(step.key_number, get_private_key(step.key_number))
+        elif step.kind is WireGuardStepKind.ADD_PEERS:
+            _add_config(step.key_number, step.text)
+        else:
+            words = (word for key in step.text.split() for word in ("peer", key, "remove"))
+            run_tool("wg", "set", get_interface_name(step.key_number), *words)
+
+
+def _add_config(key_number: int, text: str) -> None:
+    run_tool("wg", "addconf", get_interface_name(key_number), "/dev/stdin", text=text)
+
+
+def _set_key(key_number: int, private_key: str) -> None:
+    port = WIREGUARD_PORTS[key_number % 2]
+    try:
+        # Up first: only then is the port bound, so that a conflict shows here.
+        run_tool("ip", "link", "set", get_interface_name(key_number), "up")
+        _add_config(key_number, f"[Interface]\nPrivateKey = {private_key}\nListenPort = {port}\n")
+    except CommandFailed as error:
+        if "in use" not in error.message:
+            raise
+        raise FailedPrecondition(
+            f"another program uses WireGuard's UDP port {port}",
+            hint=f"`ss -ulnp sport = {port}` shows it",
+        ) from error
+
+
+def _create_interface(name: str) -> None:
+    run_tool("wg", "--version")  # so that no interface is left that nothing can configure
+    try:
+        run_tool("ip", "link", "add", name, "type", "wireguard")
+    except CommandFailed as error:
+        program = shutil.which("wireguard-go", path=TOOL_SEARCH_PATH)
+        if program is None:
+            raise FailedPrecondition(
+                "the kernel has no WireGuard, and wireguard-go is not installed",
+                hint="install the package wireguard-go, or a kernel with the module",
+            ) from error
+        if not start_detached((program, name), name, "WireGuard for dray's containers"):
+            raise CommandFailed(
+                "wireguard-go does not start", hint=f"`wireguard-go -f {name}` shows why"
+            ) from error
+
+
+def list_guard_table() -> str:
+    """Return the guard table as `nft` lists it; empty: there is none."""
+    try:
+        return run_tool("nft", "-s", "list", "table", "ip", GUARD_TABLE_NAME)
+    except CommandFailed:
+        return ""
+
+
+def write_guard_table(transaction: str) -> None:
+    """Apply the result of `render_guard_table`.
+
+    Raises:
+        DrayError: The table stays as it was.
+    """
+    run_tool("nft", "-f", "-", text=transaction)
+
+
+def remove_wireguard() -> None:
+    """Remove all that encryption has added to the host; wireguard-go exits with its interface.
+
+    Raises:
+        DrayError: A tool is missing or failed.
+    """
+    apply_steps(plan_wireguard_removal(read_state(with_keys=False)), lambda _: "")
+    write_guard_table(render_guard_table("", None))

@@ -1,0 +1,62 @@
+"""The encryption of a running cluster's traffic, with wireguard-go."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.e2e.cluster import Failed, cluster_on
+from tests.e2e.encryption import capture, deploy, reaches, traffic
+from tests.lab.etcd import EtcdCluster
+
+
+def check_faults_send_no_plain_text(cluster, first, second):
+    """Without the routing rule and the interface nothing is sent, until a daemon repairs them."""
+    cluster.nodes[first.index].kill()
+    assert reaches(first, second)
+    first.exec(["ip", "rule", "delete", "priority", "77"])
+    assert not reaches(first, second)
+    first.exec(["sh", "-c", "ip link delete dray-wg0 || ip link delete dray-wg1"])
+    cluster.start_node(first)
+    cluster.wait(lambda: reaches(first, second), "the tunnel is repaired")
+
+
+@pytest.mark.timeout(600)
+def test_encryption_changes_without_a_failed_request(lab_factory, tmp_path):
+    """On, with a rotation and faults, and off again."""
+    lab = lab_factory(2)
+    first, second = lab.hosts
+    second.exec(["sysctl", "-w", "net.ipv4.conf.all.rp_filter=1"])  # as on RHEL
+    with (
+        EtcdCluster(1, tmp_path, hosts=[first]) as etcd,
+        cluster_on(lab, etcd, [first], lab.hosts) as cluster,
+    ):
+        with pytest.raises(Failed, match="dray network encrypt"):
+            deploy(cluster, is_encrypted=True)
+        deploy(cluster)
+        cluster.wait(lambda: reaches(first, second), "the containers reach each other")
+        with traffic(first, second) as counts:
+            with capture(first) as before:
+                assert "is encrypted" in cluster.dray("network", "encrypt")
+            with capture(first) as after:
+                key = cluster.json("network", "status")["key"]
+                cluster.dray("network", "rotate-key")
+                assert cluster.json("network", "status")["key"] > key
+        assert counts.keys() == {"requests", "long_lived", "datagrams"}, counts
+        assert before["plain"]
+        assert after["wireguard"]
+        assert not after["plain"]
+
+        deploy(cluster, is_encrypted=True)
+        with pytest.raises(Failed, match="wire_default"):
+            cluster.dray("network", "encrypt", "--off")
+        with capture(first) as during_faults:
+            check_faults_send_no_plain_text(cluster, first, second)
+        assert not during_faults["plain"]
+
+        deploy(cluster)
+        with traffic(first, second) as counts:
+            assert "not encrypted" in cluster.dray("network", "encrypt", "--off")
+        assert counts.keys() == {"requests", "long_lived", "datagrams"}, counts
+        left = "ip link; ip rule; nft list tables; ls /var/lib/dray/node/network"
+        output = second.exec(["sh", "-c", left]).stdout
+        assert not [word for word in ("dray-wg", "7777", "wireguard") if word in output]

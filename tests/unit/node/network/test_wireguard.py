@@ -1,0 +1,128 @@
+"""The plan for WireGuard's interfaces, the node's keys, and their stored form."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from dray.clock import SystemClock
+from dray.daemon.log import get_logger
+from dray.model import EncryptionPhase, NetworkEncryption
+from dray.node.agent.disk.disk_format import pack_network, unpack_network
+from dray.node.interfaces import NetworkConfig, NetworkPeer
+from dray.node.network.core.observed import Link, Route
+from dray.node.network.core.wireguard import (
+    ObservedWireGuard,
+    WireGuardStepKind,
+    parse_wireguard_dump,
+    plan_wireguard,
+    render_guard_table,
+)
+from dray.node.network.encryption import TunnelEncryption
+from dray.node.network.faults import NetworkFaults
+from dray.node.network.linux import wireguard
+from dray.node.network.wireguard_keys import WireGuardKeys
+from dray.node.network.worker import SerialThreadWorker
+from tests.builders import node_id
+
+PEER = NetworkPeer(node_id(2), "192.0.2.2", "10.192.2.0/23", public_keys=((1, "PEER"),))
+STABLE = NetworkEncryption(step=3, key_number=1, next_key_number=1)
+CONFIG = NetworkConfig(
+    *(node_id(1), "192.0.2.1", "10.192.0.0/23", "10.192.0.0/11", "10.224.0.0/16"),
+    peers=(PEER,),
+    encryption=STABLE,
+    public_keys=((1, "OWN"), (4, "NEXT")),
+)
+DUMP = "PRIVATE\tOWN\t7410\toff\nPEER\t(none)\t192.0.2.2:7410\t192.0.2.2/32\t0\t0\t0\t25\n"
+CORRECT = ObservedWireGuard(
+    {"dray-wg1": Link("dray-wg1", "wireguard", 1440, addresses=("169.254.77.77/32",))},
+    {"dray-wg1": parse_wireguard_dump(DUMP)},
+    {"dray-wg1": "2"},
+    frozenset({76, 77}),
+    (Route("default", "dray-wg1"), Route("default", kind="unreachable", metric=9999)),
+)
+
+
+def plan(observed=CORRECT, **changes):
+    """Return the steps for a changed configuration."""
+    return plan_wireguard(replace(CONFIG, **changes), observed, 1500)
+
+
+def test_a_correct_host_needs_nothing():
+    """So sessions survive a restart of the daemon."""
+    assert plan() == []
+
+
+def test_the_guard_comes_before_the_interface():
+    """Whatever step fails on a new host, nothing is routed around WireGuard."""
+    steps = plan(ObservedWireGuard({}))
+    assert [step.text.split()[:2] for step in steps[:3]] == [
+        ["route", "replace"],
+        *[["rule", "add"]] * 2,
+    ]
+    assert "unreachable" in steps[0].text
+    assert steps[-1].text == "route replace default dev dray-wg1 table 7777"
+
+
+@pytest.mark.parametrize("keys", [(), ((1, "OWN"),), ((2, "OTHER"),)])
+def test_a_peer_without_a_usable_key_is_shut_out(keys):
+    """WireGuard ignores a peer with the interface's own key."""
+    (step,) = plan(peers=(replace(PEER, public_keys=keys),))
+    assert (step.kind, step.text) == (WireGuardStepKind.REMOVE_PEERS, "PEER")
+
+
+def test_a_moved_peer_gets_its_new_address():
+    """The other peers are not touched."""
+    (step,) = plan(peers=(replace(PEER, address="192.0.2.9"),))
+    assert "AllowedIPs = 192.0.2.9/32\nEndpoint = 192.0.2.9:7410" in step.text
+
+
+def test_a_test_leaves_the_route_alone():
+    """The next key gets the other interface."""
+    steps = plan(encryption=replace(STABLE, phase=EncryptionPhase.TESTING, next_key_number=4))
+    assert steps[0].kind is WireGuardStepKind.CREATE_INTERFACE
+    assert not [step for step in steps if "route" in step.text or "dray-wg1" in step.problem]
+
+
+def test_plain_packets_are_dropped_only_while_no_node_may_send_them():
+    """In both directions."""
+    switching_off = replace(STABLE, phase=EncryptionPhase.SWITCHING, next_key_number=0)
+    assert render_guard_table("192.0.2.1", STABLE).count(" drop") == 3
+    assert render_guard_table("192.0.2.1", switching_off).count(" drop") == 1
+    assert [step.text.split()[:2] for step in plan(encryption=switching_off)] == [
+        ["route", "delete"]
+    ] * 2
+
+
+def test_keys_are_kept_private_and_deleted(tmp_path):
+    """A damaged file is replaced."""
+    first = WireGuardKeys(tmp_path, get_logger("test")).ensure_keys([1, 4])
+    (tmp_path / "wireguard-4.key").write_text("damaged")
+    keys = WireGuardKeys(tmp_path, get_logger("test"))
+    again = keys.ensure_keys([1, 4])
+    assert again[0] == first[0]
+    assert again[1] != first[1]
+    assert (tmp_path / "wireguard-1.key").stat().st_mode & 0o077 == 0
+    keys.delete_keys(kept=[4])
+    assert [path.name for path in tmp_path.iterdir()] == ["wireguard-4.key"]
+
+
+def test_the_stored_form_has_new_fields_only_with_encryption():
+    """Earlier releases refuse fields that they do not know."""
+    assert unpack_network(pack_network(CONFIG)) == CONFIG
+    plain = replace(CONFIG, encryption=None, public_keys=(), peers=(replace(PEER, public_keys=()),))
+    stored = json.loads(pack_network(plain))
+    assert not {"encryption", "public_keys"} & {*stored, *stored["peers"][0]}
+
+
+async def test_a_check_keeps_a_key_that_was_just_announced(tmp_path, monkeypatch):
+    """It may still run with the configuration from before."""
+    monkeypatch.setattr(wireguard, "remove_wireguard", lambda: None)
+    log, worker = get_logger("test"), SerialThreadWorker("test")
+    encryption = TunnelEncryption(tmp_path, worker, NetworkFaults(SystemClock(), log), log)
+    announced = await encryption.ensure_keys(STABLE)
+    await encryption.ensure(replace(CONFIG, encryption=None))
+    assert await worker.run(WireGuardKeys(tmp_path, log).ensure_keys, [1]) == announced
+    worker.close()
