@@ -16,11 +16,12 @@ from typing import Final
 
 from tests.lab.errors import LabError
 from tests.machines.cluster import Machines
+from tests.machines.encryption import Encryption
 from tests.machines.moves import Moves
 from tests.machines.story import Story, Transcript
 
 COUNT: Final = 3  # as in the README
-STORIES: Final = {"quickstart": Story, "moves": Moves}
+STORIES: Final = {"quickstart": Story, "moves": Moves, "encryption": Encryption}
 TRANSCRIPT: Final = Path(".dev/machines.txt")
 
 
@@ -52,8 +53,8 @@ def _parser() -> argparse.ArgumentParser:
         "--story",
         choices=STORIES,
         default="quickstart",
-        help="the README's quick start, or a cluster with an etcd of its own that gets "
-        "certificates, new addresses and a backup (default: quickstart)",
+        help="the README's quick start; a cluster with an etcd of its own that gets "
+        "certificates, new addresses and a backup; or encrypted traffic (default: quickstart)",
     )
     parser.add_argument(
         "--count", type=int, choices=(1, 2, 3), default=COUNT, help="of machines, for moves"

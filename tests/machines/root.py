@@ -30,7 +30,7 @@ PACKAGES: Final = (
     *("docker.io", "docker-cli", "apparmor", "ufw", "iputils-ping", "procps", "ca-certificates"),
     # What the quick start installs: there is no source of packages, so its command finds them here.
     *("python3-venv", "etcd-server", "etcd-client"),
-    *("nftables", "iptables", "iproute2"),
+    *("nftables", "iptables", "iproute2", "wireguard-tools"),
 )
 FORMAT: Final = "2"  # part of the cache's key: raise it when `_finish` changes
 # The quick start's project runs an image that the machines cannot pull: this one has its name.
