@@ -187,6 +187,8 @@ def _is_failure_explained(timeline: Timeline, command: Command) -> bool:
     since, end = command.start - RECOVERY_S, command.end
     if timeline.operations(FAULT_KINDS, since, end):
         return True
+    if command.kind == Kind.CHANGE_ENCRYPTION:  # it needs all nodes
+        return bool(timeline.operations([Kind.REPLACE_MANAGER], since, end))
     # These stream through daemons and a scheduler.
     if command.kind in (Kind.MOVE_VOLUME, Kind.BACK_UP, Kind.RESTORE_VOLUME):
         return bool(timeline.operations([*_DISTURBANCES, Kind.DRAIN], since, end))

@@ -30,6 +30,7 @@ class Kind(enum.StrEnum):
     DRAIN = "drain"
     RESTART_DAEMON = "restart_daemon"
     REPLACE_MANAGER = "replace_manager"
+    CHANGE_ENCRYPTION = "change_encryption"
     BLIP = "blip"
     POWER_CUT = "power_cut"
     FAIL_OVER = "fail_over"

@@ -66,6 +66,7 @@ class Operator:
         self._lock = threading.Lock()
         self._busy: set[Host] = set()
         self._has_history = False
+        self._is_encrypted = False  # True only if the last command has shown it
         self.is_deployed = False
         """Whether the last command that changed the project succeeded."""
         self._variables = {
@@ -280,6 +281,15 @@ class Operator:
         self._run(action, "node", "drain", host.name)
         self._cluster.sleep(action.rng.uniform(2, 25))
         self._retry(action, "node", "activate", host.name)
+
+    def _change_encryption(self, action: Action) -> None:
+        """Switch it on; then mostly rotate its keys. It excuses no broken connection."""
+        words = ["encrypt"]
+        if self._is_encrypted:
+            words = action.rng.choices([["rotate-key"], ["encrypt", "--off"]], (4, 1))[0]
+        action.fields["detail"] = " ".join(words)
+        command = self._run(action, "network", *words, *WAIT)
+        self._is_encrypted = not command.exit_code and "--off" not in words
 
     def _restart_daemon(self, action: Action) -> None:
         """Stop daemons as an upgrade does; `dray run` starts them again."""

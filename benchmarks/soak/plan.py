@@ -24,6 +24,7 @@ FAULT_KINDS: Final = (
 _LANES: Final = {
     "project": (PROJECT_KINDS, (1, 8)),
     "nodes": ((*NODE_KINDS, Kind.RESTART_DAEMON, Kind.RESTART_DAEMON), (5, 30)),
+    "encryption": ((Kind.CHANGE_ENCRYPTION,), (5, 60)),
     "faults": ((*FAULT_KINDS, Kind.BLIP, Kind.BLIP), (15, 60)),
     "more faults": (FAULT_KINDS, (90, 240)),
 }
