@@ -87,6 +87,7 @@ def measure_changes(cluster: Cluster, requests: int) -> dict[str, Any]:
 
     def change(*words: str) -> None:
         began_s = time.monotonic()
+        print(time.strftime("%T"), *words, file=sys.stderr)
         cluster.dray("network", *words, on=third)
         change_s.append(time.monotonic() - began_s)
 
@@ -96,6 +97,7 @@ def measure_changes(cluster: Cluster, requests: int) -> dict[str, Any]:
             change("encrypt")
             with capture(first) as wire:
                 for host in itertools.islice(hosts, 2):
+                    print(time.strftime("%T"), "restart", host.name, file=sys.stderr)
                     cluster.start_node(host)  # kills the one that runs
                     cluster.start_scheduler(host)
                     cluster.wait_ready(3)

@@ -25,7 +25,7 @@ MARKER = "plain-text-marker"
 ECHO_PORT = 7100
 # Each program prints "ready", runs until SIGTERM, and prints its counts.
 PREAMBLE = f"""
-import collections, json, signal, socket, sys, threading, time
+import collections, contextlib, json, signal, socket, sys, threading, time
 counts, MARKER, PORT = collections.Counter(), b"{MARKER}", {ECHO_PORT}
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
 def start(function, *arguments):
@@ -38,7 +38,7 @@ print(json.dumps(dict(counts)), flush=True)
 """
 SERVER = """
 def echo(client):
-    with client:
+    with client, contextlib.suppress(ConnectionResetError):
         while data := client.recv(65536):
             client.sendall(data)
 def accept(listener):
@@ -70,11 +70,13 @@ def send_datagram():
     datagrams.recv(2000)
 def repeat(name, action):
     while True:
+        began = time.strftime("%T")
         try:
             action()
             counts[name] += 1
-        except OSError:
+        except OSError as error:
             counts[f"{name}_failed"] += 1
+            print(began, name, repr(error), file=sys.stderr)
         time.sleep(pause_s)
 lasting = socket.create_connection(address, 10)
 datagrams = socket.socket(type=socket.SOCK_DGRAM)
@@ -91,8 +93,9 @@ def capture(wire):
         port = int.from_bytes(frame[36:38]) if frame[23] == socket.IPPROTO_UDP else 0
         counts["plain"] += MARKER in frame or port == 4790
         counts["wireguard"] += port in (7409, 7410)
-wire = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
-wire.bind(("eth0", 0))
+# With a protocol, the socket would get the frames of all interfaces until it is bound.
+wire = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
+wire.bind(("eth0", 3))
 start(capture, wire)
 """
 
