@@ -6,13 +6,14 @@ import subprocess
 from typing import Final
 
 from dray.errors import DeadlineExceeded, DrayError, ErrorCode, FailedPrecondition
-from dray.machine.core.packages import DEBIAN_PACKAGES_BY_PROGRAM
+from dray.machine.core.packages import DEBIAN_PACKAGES_BY_PROGRAM, OPTIONAL_PACKAGES_BY_PROGRAM
 
 __all__ = ["TOOL_SEARCH_PATH", "TOOL_TIMEOUT_S", "CommandFailed", "run_tool"]
 
 TOOL_SEARCH_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 TOOL_TIMEOUT_S: Final = 30.0  # the largest table takes a second
 ERROR_OUTPUT_CHARS_MAX: Final = 500
+_PACKAGES_BY_PROGRAM: Final = {**DEBIAN_PACKAGES_BY_PROGRAM, **OPTIONAL_PACKAGES_BY_PROGRAM}
 
 
 class CommandFailed(DrayError):
@@ -51,7 +52,7 @@ def run_tool(*argv: str, text: str = "") -> str:
     except FileNotFoundError as error:
         raise FailedPrecondition(
             f"the program {argv[0]} is not installed",
-            hint=f"install the package {DEBIAN_PACKAGES_BY_PROGRAM.get(argv[0], argv[0])}",
+            hint=f"install the package {_PACKAGES_BY_PROGRAM.get(argv[0], argv[0])}",
         ) from error
     except subprocess.TimeoutExpired as error:
         raise DeadlineExceeded(f"{argv[0]} timed out after {TOOL_TIMEOUT_S:g} s") from error

@@ -6,7 +6,12 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["DEBIAN_PACKAGES_BY_PROGRAM", "Distribution", "find_distribution"]
+__all__ = [
+    "DEBIAN_PACKAGES_BY_PROGRAM",
+    "OPTIONAL_PACKAGES_BY_PROGRAM",
+    "Distribution",
+    "find_distribution",
+]
 
 DEBIAN_PACKAGES_BY_PROGRAM: Final = {  # of Debian, for what the node daemon calls
     "bridge": "iproute2",
@@ -14,8 +19,8 @@ DEBIAN_PACKAGES_BY_PROGRAM: Final = {  # of Debian, for what the node daemon cal
     "iptables": "iptables",
     "modprobe": "kmod",
     "nft": "nftables",
-    "wg": "wireguard-tools",
 }
+OPTIONAL_PACKAGES_BY_PROGRAM: Final = {"wg": "wireguard-tools"}  # a host can join without them
 _COMMON_PACKAGES: Final = {
     **DEBIAN_PACKAGES_BY_PROGRAM,
     "chronyd": "chrony",
