@@ -157,10 +157,12 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
     "node run": {"dray node run": "run the node daemon in the foreground"},
     "node config": {"dray node config": "show each setting and its source"},
     "node doctor": {"dray node doctor": "find firewall rules that block containers on this node"},
-    "network": {
+    "network encrypt": {
         "dray network encrypt": "test WireGuard between all nodes, then switch to it",
-        "dray network status": "show whether traffic is encrypted",
+        "dray network encrypt --off": "send plain text again",
     },
+    "network rotate-key": {"dray network rotate-key": "replace the keys of all nodes now"},
+    "network status": {"dray network status": "show whether traffic is encrypted"},
     "rebalance": {
         "dray rebalance": "show the moves that would balance the nodes",
         "dray rebalance --apply": "make them",
