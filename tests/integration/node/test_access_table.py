@@ -32,6 +32,11 @@ TABLE = {
         {"n1"},
         set(),
     ),
+    "ReadMetrics": (
+        node_pb2.ReadMetricsRequest(node_id=NODE, task_id=id_bytes(task_id(1))),
+        {"n1"},
+        set(),
+    ),
     # It says only whether another host runs with the caller's own id.
     "CheckIdentity": (
         node_pb2.CheckIdentityRequest(cluster_id=CLUSTER, node_id=NODE),

@@ -13,6 +13,7 @@ from dray.cluster.node_messages import (
     AssignmentResult,
     AttemptReports,
     Down,
+    EncryptionReport,
     EvidenceReport,
     FaultReport,
     Goodbye,
@@ -71,6 +72,7 @@ UPS: dict[str, Up] = {
     "orphans": OrphanReport((Orphan(task_id(1)),)),
     "volumes": VolumeReport(False, (NodeVolume("shop", "data", "shop_data"),), ("x",)),
     "grant_request": GrantRequest(3, is_complete=True),
+    "encryption": EncryptionReport(2, "no wg", "blocked"),
     "requests": RequestReport(
         (RouteRequests(ServiceKey("shop", "web"), "https://a.test", task_id(1), 2, 1, (1, 1)),)
     ),
