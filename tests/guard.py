@@ -26,6 +26,7 @@ import inspect
 import itertools
 import linecache
 import os
+import re
 import secrets
 import signal
 import time
@@ -113,6 +114,8 @@ class Guard:
         nothing in a PID namespace, which shows none of those outside.
         """
         ours = {int(thing.identity.partition(":")[0]) for thing in self.processes.things()}
+        if creator := re.match(r"dray-test-(\d+)-", path.name):  # it may be empty for a while
+            return int(creator[1]) == os.getpid()
         if not path.name.startswith(LAB_CGROUP_PREFIX):
             members = machine.cgroup_processes(path)
             return not members or bool(members & ours)

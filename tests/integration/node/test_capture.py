@@ -201,7 +201,9 @@ class Writer:
         self.rig = FakeRig()
         request = self.rig.request(mounts=(Mount(MountKind.BIND, str(data), "/data"),))
         container_id = asyncio.run(running(self.rig.connect(), request))
-        self.cgroup = Path(hierarchy, f"dray-test-{secrets.token_hex(4)}-{container_id}")
+        self.cgroup = Path(
+            hierarchy, f"dray-test-{os.getpid()}-{secrets.token_hex(4)}-{container_id}"
+        )
         self.cgroup.mkdir()
         script = 'while :; do echo x >> "$0/first"; echo x >> "$0/second"; done'
         self.process = subprocess.Popen(["nice", "sh", "-c", script, data])

@@ -63,7 +63,7 @@ class Cluster:
         """Start a process that mounts the volume, ignores SIGTERM and exits with 5 on SIGUSR1."""
         container_id = secrets.token_hex(32)
         hierarchy = FREEZER_V1 if FREEZER_V1.is_dir() else FREEZER_V1.parent
-        cgroup = hierarchy / f"dray-test-{container_id}"
+        cgroup = hierarchy / f"dray-test-{os.getpid()}-{container_id}"
         paths = (self.directory / "pool/volumes" / self.volume / "data", self.directory / target)
         for path in (*paths, cgroup):
             path.mkdir(parents=True, exist_ok=True)
