@@ -666,11 +666,11 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
 
     async def ReadMetrics(self, request: Any, context: Any) -> None:  # type: ignore[override]
         """Send metrics or scrape targets to a node, for one of its tasks."""
-        assert self.read_metrics is not None
         try:
             node_id, task_id = NodeId(id_text(request.node_id)), TaskId(id_text(request.task_id))
             self._check_member(context, node_id)
             _check_connected(self._current_streams(), node_id, request.life)
+            assert self.read_metrics is not None
             document = await self.read_metrics(node_id, task_id, request.path)
         except DrayError as error:
             await context.abort(grpc.StatusCode(_grpc_status(error)), error.message)
