@@ -15,6 +15,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from packaging.requirements import Requirement
+
 from dray.cluster.ports import API_PORT, GOSSIP_PORT, PEER_PORT, STORE_PORT, TUNNEL_PORT
 from dray.errors import DeadlineExceeded, DrayError, Unavailable
 from dray.host.addresses import read_interface_address
@@ -215,20 +217,22 @@ def _etcd_version() -> str:
 
 def _find_missing_python_packages(is_manager: bool) -> Iterator[str]:
     """Yield the requirements of the daemons that this Python does not have."""
-    extras = "node|scheduler" if is_manager else "node"
+    extras = ("node", "scheduler") if is_manager else ("node",)
     try:
         required = importlib.metadata.requires("dray") or []
     except importlib.metadata.PackageNotFoundError:  # a checkout that was not installed
         return
-    for text in dict.fromkeys(
-        requirement.partition(";")[0].strip()
-        for requirement in required
-        if re.search(rf"""extra == ["']({extras})["']""", requirement)
+    # A marker may also name Python versions: a backport is not needed by the newest.
+    for name, specifier in dict.fromkeys(
+        (requirement.name, requirement.specifier)
+        for requirement in map(Requirement, required)
+        if requirement.marker
+        and any(requirement.marker.evaluate({"extra": extra}) for extra in extras)
     ):
         try:
-            importlib.metadata.distribution(re.split(r"[^\w.-]", text)[0])
+            importlib.metadata.distribution(name)
         except importlib.metadata.PackageNotFoundError:
-            yield text
+            yield f"{name}{specifier}"
 
 
 async def _inspect_engine(docker_host: str) -> EngineFacts:

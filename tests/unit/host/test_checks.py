@@ -198,3 +198,17 @@ def test_selinux_is_read_from_the_kernel(tmp_path: Path, monkeypatch: pytest.Mon
     for mode, severity in (("0", "warning"), ("1", "problem")):
         write(tmp_path, {"sys/fs/selinux/enforce": mode})
         assert said(tmp_path).startswith(f"{severity}  the Docker Engine confines containers")
+
+
+def test_a_backport_is_required_only_by_the_pythons_that_it_names(monkeypatch):
+    """A requirement's marker is evaluated whole, not only its extra."""
+    required = [
+        "absent-backport>=1; (python_version < '3') and extra == 'node'",
+        "absent-library>=2; (python_version >= '3') and extra == 'node'",
+        "absent-solver; extra == 'scheduler'",
+        "psutil>=7; extra == 'node'",
+    ]
+    monkeypatch.setattr(checks.importlib.metadata, "requires", lambda name: required)
+
+    assert list(checks._find_missing_python_packages(is_manager=False)) == ["absent-library>=2"]
+    assert "absent-solver" in checks._find_missing_python_packages(is_manager=True)
