@@ -1,10 +1,11 @@
-"""Finds this host's IPv4 addresses, and the one that it uses towards another host."""
+"""Finds this host's addresses, and the one that it uses towards another host."""
 
 from __future__ import annotations
 
 import contextlib
 import fcntl
 import ipaddress
+import itertools
 import socket
 import struct
 from collections.abc import Iterable
@@ -13,27 +14,39 @@ from typing import Final
 from dray.addresses import HostPort
 from dray.host.core.proc import is_virtual_interface
 
-__all__ = ["find_source_address", "list_interface_addresses", "read_interface_address"]
+__all__ = [
+    "find_default_ipv6_address",
+    "find_source_address",
+    "list_interface_addresses",
+    "read_interface_address",
+]
 
 _SIOCGIFADDR: Final = 0x8915
+_ANY_IPV6_HOST: Final = HostPort("2001:db8::1", 9)  # selects the default route; nothing is sent
 
 
 def find_source_address(destinations: Iterable[HostPort]) -> tuple[str, HostPort] | None:
     """Return the source address towards the first destination that has a route, and that one.
 
     Nothing is sent. Loopback addresses, as of an SSH tunnel, say nothing about the network and are
-    skipped. Blocks while a name is resolved.
+    skipped. A name leads to IPv6 only if it has no IPv4 route. Blocks while a name is resolved.
     """
-    for destination in destinations:
+    for destination, family in itertools.product(destinations, (socket.AF_INET, socket.AF_INET6)):
         with (
-            contextlib.suppress(OSError, UnicodeError),  # no route, or no IPv4 address
-            socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe,
+            contextlib.suppress(OSError, UnicodeError),  # no route, or no address of this family
+            socket.socket(family, socket.SOCK_DGRAM) as probe,
         ):
             probe.connect((destination.host, destination.port))
             source: str = probe.getsockname()[0]
-            if not ipaddress.IPv4Address(source).is_loopback:
+            if not ipaddress.ip_address(source).is_loopback:
                 return source, destination
     return None
+
+
+def find_default_ipv6_address() -> str:
+    """Return the source address of the default IPv6 route; empty if there is none."""
+    source = find_source_address([_ANY_IPV6_HOST])
+    return source[0] if source and not ipaddress.ip_address(source[0]).is_link_local else ""
 
 
 def read_interface_address(device: str) -> str:

@@ -134,6 +134,7 @@ def _inspect_network(root: Path) -> HostFacts:
     """Return only the facts that determine which address ranges are free."""
     return HostFacts(
         addresses=parse_local_addresses(_read_text_or_empty(root / "proc/net/fib_trie")),
+        ipv6_addresses=proc.parse_ipv6_addresses(_read_text_or_empty(root / "proc/net/if_inet6")),
         routes=read_routes(root),
         product_name=_read_text_or_empty(root / "sys/class/dmi/id/product_name").strip(),
     )

@@ -17,9 +17,11 @@ from typing import Final
 from dray.access.tls_probe import ProbeResult, probe_scheduler
 from dray.addresses import HostPort
 from dray.client import Client, ClientLimits
+from dray.cluster.mesh import derive_mesh_address, is_mesh_address
 from dray.cluster.ports import API_PORT
 from dray.errors import DrayError, FailedPrecondition
 from dray.host.clone_guard import adopt_node_identity
+from dray.host.core.addresses import IPV6_NEEDS_ENCRYPTION, check_mesh_node
 from dray.host.layout import HostLayout
 from dray.host.settings_files import read_environment_file
 from dray.host.steps import HostOptions, SetupSteps
@@ -62,6 +64,8 @@ class _LocalNode:
     host_options: HostOptions
     schedulers: tuple[HostPort, ...]
     cluster_cidrs: tuple[str, str]
+    is_encrypted: bool = False
+    is_ipv6: bool = False
 
 
 class HostReaddresser:
@@ -87,13 +91,16 @@ class HostReaddresser:
         self._steps = SetupSteps(layout, services, report)
         self._steps.is_existing_member = True
 
-    async def run(self, host: HostPort | None, address: str, *, is_alone: bool) -> ReaddressResult:
+    async def run(
+        self, host: HostPort | None, address: str, *, is_alone: bool, is_behind_nat: bool = False
+    ) -> ReaddressResult:
         """Switch to the new address, and wait until the node is ready there.
 
         Args:
             host: The current address of a manager; None to try the known ones.
             address: This host's IP address; empty to detect it.
             is_alone: On a manager, continue without the others if none of them runs.
+            is_behind_nat: Switch to a mesh address. A node keeps one unless `address` is given.
 
         Raises:
             FailedPrecondition: The host is in no cluster, no manager responds, or a preflight check
@@ -110,6 +117,16 @@ class HostReaddresser:
         is_manager = await asyncio.to_thread(layout.etcd_settings_file.exists)
         if is_alone and not is_manager:
             raise FailedPrecondition("this node is not a manager: omit --alone")
+        if is_behind_nat:
+            check_mesh_node(
+                "is behind NAT",
+                is_manager=is_manager,
+                is_encrypted=local.is_encrypted,
+                is_ipv6=local.is_ipv6,
+            )
+            address = derive_mesh_address(local.node_id)
+        elif ":" in address and not local.is_encrypted:
+            raise FailedPrecondition(IPV6_NEEDS_ENCRYPTION, hint="`dray network encrypt`")
         await steps.check_preflight(
             local.host_options,
             address,
@@ -190,12 +207,16 @@ class HostReaddresser:
         if config is None:
             raise FailedPrecondition("this host has not joined its cluster yet", hint="dray join")
         cluster = config.cluster
+        if not address and is_mesh_address(settings.advertise):
+            address = settings.advertise
         return _LocalNode(
             config.record.node_id,
             config.record.cluster_id,
             HostOptions(settings.name, address, settings.docker_host),
             tuple(dict.fromkeys((*settings.scheduler, *config.schedulers))),
             (cluster.range_cidr, cluster.vip_range_cidr),
+            cluster.encryption is not None and cluster.encryption.is_enforced,
+            ":" in settings.advertise,
         )
 
     async def _find_responding_managers(

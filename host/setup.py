@@ -26,6 +26,7 @@ from dray.access.token import Token
 from dray.addresses import HostPort, parse_host_port
 from dray.client import Client
 from dray.client.joining import JoinResult, join_with_token
+from dray.cluster.mesh import is_mesh_address
 from dray.cluster.ports import API_PORT
 from dray.errors import DeadlineExceeded, FailedPrecondition, InvalidRequest, Unavailable
 from dray.host.checks import check_ranges, choose_ranges, report
@@ -280,6 +281,12 @@ class HostSetup:
         async with Client([host], tls=admitted.tls) as client:
             cluster = (await client.get_cluster_info()).cluster
         assert cluster is not None, "a cluster without a record"
+        if not steps.is_existing_member or is_promoted:
+            address = await steps.confirm_address(
+                *(options, address, _list_advertised(admitted), admitted.tls),
+                is_manager=is_manager,
+                is_encrypted=cluster.encryption is not None and cluster.encryption.is_enforced,
+            )
         ranges = (cluster.range_cidr, cluster.vip_range_cidr)
         await steps.check_preflight(
             options, address, is_manager=is_manager, ranges=ranges, is_new=False
@@ -292,6 +299,8 @@ class HostSetup:
             schedulers = (str(HostPort(address, API_PORT)), *schedulers)
         elif former is not None:
             await steps.remove_scheduler()
+        elif is_mesh_address(address):  # it may not reach the advertised ones
+            schedulers = (str(host), *schedulers)
         await asyncio.to_thread(steps.write_node_certificate, admitted.tls)
         await steps.start_node("join", options, address, tuple(dict.fromkeys(schedulers)))
         await steps.wait_until_joined()
@@ -443,13 +452,17 @@ class HostSetup:
         )
 
 
+def _list_advertised(admitted: JoinResult) -> list[HostPort]:
+    return [parse_host_port(text, API_PORT) for text in admitted.reply.schedulers]
+
+
 def _list_managers(host: HostPort, admitted: JoinResult) -> list[HostPort]:
     """Return the schedulers in the order in which they determine this host's address.
 
     Nodes talk to the addresses that managers advertise. The one that the user gave may be another,
     such as a manager's public address, and then comes last.
     """
-    advertised = [parse_host_port(text, API_PORT) for text in admitted.reply.schedulers]
+    advertised = _list_advertised(admitted)
     return sorted(
         {*advertised, host},
         key=lambda manager: (manager not in advertised, manager != host, str(manager)),

@@ -24,17 +24,23 @@ from dray.access.files import write_certificate
 from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
 from dray.access.key_proof import load_private_key
 from dray.access.token import Token
-from dray.addresses import HostPort
+from dray.addresses import HostPort, is_loopback
 from dray.client import Client, ClientLimits
 from dray.client.joining import join_with_token
 from dray.clock import SystemClock
+from dray.cluster.mesh import derive_mesh_address, is_mesh_address
 from dray.cluster.ports import API_PORT, STORE_PORT
 from dray.errors import DrayError, FailedPrecondition
-from dray.host.addresses import find_source_address, list_interface_addresses
+from dray.host.addresses import (
+    find_default_ipv6_address,
+    find_source_address,
+    list_interface_addresses,
+)
 from dray.host.checks import detect_advertise_address, report, run_preflight_checks
-from dray.host.core.addresses import describe_public_address
+from dray.host.core.addresses import check_address_family, check_mesh_node, describe_public_address
 from dray.host.layout import HostLayout
 from dray.host.live_restore import enable_live_restore
+from dray.host.nat import detect_nat
 from dray.host.settings_files import remove_overriding_env_vars, write_daemon_settings
 from dray.host.store.certificate import (
     issue_etcd_certificate,
@@ -67,11 +73,13 @@ class HostOptions:
         name: The node's name.
         address: The IP address to advertise; empty to detect it.
         docker_host: The Docker Engine's socket.
+        is_behind_nat: Advertise a mesh address, even if no NAT is detected.
     """
 
     name: str
     address: str = ""
     docker_host: str = "unix:///var/run/docker.sock"
+    is_behind_nat: bool = False
 
 
 class SetupSteps:
@@ -108,6 +116,8 @@ class SetupSteps:
             address, origin = source[0], f"towards {source[1].host}"
         else:
             address = await asyncio.to_thread(detect_advertise_address, self.layout.root)
+            if not address and await asyncio.to_thread(_is_ipv6_only):
+                address = await asyncio.to_thread(find_default_ipv6_address)
             origin = "of this host's default interface"
         if not address:
             raise FailedPrecondition(
@@ -121,6 +131,46 @@ class SetupSteps:
             own = () if source else await asyncio.to_thread(list_interface_addresses)
             if warning := describe_public_address(address, own):
                 self.report_progress(f"warning: {warning}")
+        return address
+
+    async def confirm_address(
+        self,
+        options: HostOptions,
+        address: str,
+        advertised: Sequence[HostPort],
+        tls: Tls,
+        *,
+        is_manager: bool,
+        is_encrypted: bool,
+    ) -> str:
+        """Return the address to advertise in a cluster: a mesh address if the host is behind NAT.
+
+        Args:
+            options: This host's options; an address in them is not questioned.
+            address: The result of `resolve_advertise_address`.
+            advertised: The schedulers, at their advertised addresses.
+            tls: The node's credentials.
+            is_manager: Whether it will run etcd and a scheduler.
+            is_encrypted: Whether the cluster encrypts its network.
+
+        Raises:
+            FailedPrecondition: It cannot be a node of this cluster at its address.
+        """
+        if options.is_behind_nat or is_mesh_address(options.address):
+            reason = "is behind NAT"
+        elif options.address or not advertised:
+            reason = ""
+        elif (seen := await detect_nat(advertised, tls)) is not None:
+            reason = seen and f"is behind NAT: the managers see it as {seen}"
+        else:  # a firewall may block only the API's port, which an SSH tunnel bypasses
+            reason = f"does not reach {advertised[0]}" if is_encrypted and not is_manager else ""
+        is_ipv6 = any(":" in manager.host for manager in advertised)
+        if not reason:
+            check_address_family(address, is_ipv6=is_ipv6)
+            return address
+        check_mesh_node(reason, is_manager=is_manager, is_encrypted=is_encrypted, is_ipv6=is_ipv6)
+        address = derive_mesh_address(await asyncio.to_thread(self.ensure_node_id))
+        self.report_progress(f"{'address':<10} {address} (inside WireGuard: this host {reason})")
         return address
 
     async def check_preflight(
@@ -464,3 +514,7 @@ async def _accepts_connections(address: HostPort) -> bool:
         return False
     writer.close()
     return True
+
+
+def _is_ipv6_only() -> bool:
+    return all(map(is_loopback, list_interface_addresses()))

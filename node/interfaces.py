@@ -8,11 +8,12 @@ permission) raises a `DrayError`, or is a fault in `list_faults` if the part rep
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Protocol, TypeAlias
 
 from dray.addresses import HostPort
+from dray.cluster.mesh import is_mesh_address
 from dray.model import (
     NO_KEY,
     FactView,
@@ -55,6 +56,9 @@ class NetworkPeer:
         subnet: Its share of the cluster's range, CIDR.
         subnet6: Its IPv6 share; empty without one.
         public_keys: Its WireGuard keys.
+        is_relay: It forwards packets for nodes with a mesh address.
+        hosts: Further IP addresses at which its WireGuard port may be reached.
+        shares_plain_zone: It is in this node's zone, and accepts plain text inside it.
     """
 
     node_id: NodeId
@@ -62,6 +66,9 @@ class NetworkPeer:
     subnet: str
     subnet6: str = ""
     public_keys: PublicKeys = ()
+    is_relay: bool = False
+    hosts: tuple[str, ...] = ()
+    shares_plain_zone: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +88,8 @@ class NetworkConfig:
             without authentication.
         encryption: Of the tunnel; None: it was never switched on.
         public_keys: This node's WireGuard keys for that.
+        is_relay: This node forwards packets for nodes with a mesh address.
+        plain_zone: Its zone, if it accepts plain text inside it; otherwise empty.
     """
 
     node_id: NodeId
@@ -94,6 +103,23 @@ class NetworkConfig:
     closed_ports: tuple[int, ...] = ()
     encryption: NetworkEncryption | None = None
     public_keys: PublicKeys = ()
+    is_relay: bool = False
+    plain_zone: str = ""
+
+    @property
+    def has_relays(self) -> bool:
+        """Whether the leader has named relays, as it does once a node is behind NAT."""
+        return self.is_relay or any(peer.is_relay for peer in self.peers)
+
+    @property
+    def has_mesh(self) -> bool:
+        """Whether this node exchanges packets with mesh addresses."""
+        return is_mesh_address(self.address) or self.has_relays
+
+    def list_plain_peers(self, zones: Collection[str]) -> list[NetworkPeer]:
+        """Return the peers in this node's zone, if that is one of these plain zones."""
+        is_plain = self.plain_zone in zones
+        return [peer for peer in self.peers if is_plain and peer.shares_plain_zone]
 
     @property
     def sending_key_number(self) -> int:

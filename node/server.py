@@ -21,6 +21,7 @@ from dray import __version__
 from dray.addresses import HostPort
 from dray.clock import Clock, SystemClock, sleep_in_step
 from dray.cluster.etcd_directories import OWN_FOLDER
+from dray.cluster.mesh import is_mesh_address
 from dray.cluster.ports import PEER_PORT, STORE_PORT
 from dray.daemon.log import Logger
 from dray.daemon.metrics_server import MetricsServer
@@ -42,7 +43,9 @@ from dray.node.agent.core.peers import (
     SUBNET_FACT_NAME,
     build_network_config,
     encode_subnet_fact,
+    find_plain_zone,
     has_other_members,
+    list_gossip_seeds,
 )
 from dray.node.agent.core.published_endpoints import list_dns_clients
 from dray.node.agent.core.task import TaskState
@@ -488,6 +491,7 @@ class _Node:
         add("machine", self._host_monitor.run)
         add("network", self._reconcile_network)
         add("network-repair", self._network.keep)
+        add("paths", partial(self._network.encryption.paths.run, self._settings.scheduler))
         add("balance", lambda: self._network.follow(self._gossip))
         add("dns", self._dns.run)
         add("clients", self._sync_dns_clients)
@@ -518,6 +522,8 @@ class _Node:
         await wait_for_first(
             self._agent.endpoints_published.wait(), self._base.clock.sleep(ADOPTION_WAIT_S + 1)
         )
+        if is_mesh_address(self._settings.advertise):  # the network assigns it to the host
+            await self._network.encryption.was_applied.wait()
         await self._gossip.run()
 
     async def _stop_if_clone(self) -> None:
@@ -567,10 +573,11 @@ class _Node:
         self._config = config
         if config.keyring:
             self._gossip.set_keyring(config.keyring)
-        fact = encode_subnet_fact(config.record, self._public_keys)
+        plain_zone = find_plain_zone(config, self._settings.advertise)
+        fact = encode_subnet_fact(config.record, self._public_keys, plain_zone)
         self._gossip.publish_fact(SUBNET_FACT_NAME, fact)
-        if config.gossip_seeds:
-            self._gossip.join(config.gossip_seeds)
+        if seeds := list_gossip_seeds(config, self._settings.gossip_port):
+            self._gossip.join(seeds)
         if config.removed_nodes:
             self._gossip.remove_nodes(config.removed_nodes)
         self._network_reconciler.mark_reconfigured()

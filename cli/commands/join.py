@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from dray.host.legacy_membership import LegacyNode
     from dray.host.setup import HostOptions, HostSetup
 
-__all__ = ["add_arguments", "add_host_flags", "prepare_host_setup", "run"]
+__all__ = ["add_arguments", "add_host_flags", "add_nat_flag", "prepare_host_setup", "run"]
 
 DEFAULT_DOCKER_HOST: Final = "unix:///var/run/docker.sock"
 
@@ -43,7 +43,18 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="DURATION",
         help="how long to keep trying until the manager accepts the token (default: not at all)",
     )
+    add_nat_flag(parser)
     add_host_flags(parser)
+
+
+def add_nat_flag(parser: argparse.ArgumentParser) -> None:
+    """Add the flag that `dray join` and `dray readdress` share."""
+    parser.add_argument(
+        "--behind-nat",
+        action="store_true",
+        help="the other nodes cannot call this worker, or its address changes: reach it through "
+        "WireGuard and the managers (default: if NAT is detected)",
+    )
 
 
 def add_host_flags(parser: argparse.ArgumentParser) -> None:
@@ -71,6 +82,7 @@ def add_host_flags(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Join the cluster, and print this node's role."""
     import asyncio
+    from dataclasses import replace
 
     from dray.addresses import parse_host_port
     from dray.cli.access.token_input import read_token
@@ -82,6 +94,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.host.legacy_membership import read_legacy_node
     from dray.host.setup import JoinedNode
 
+    if args.behind_nat and args.advertise:
+        raise UsageError("a node behind NAT advertises no address of its own: omit --advertise")
     try:
         address = parse_host_port(args.address, API_PORT)
     except InvalidRequest as error:
@@ -94,13 +108,14 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             await wait_for_scheduler(address, token, args.wait)
         legacy = read_legacy_node(HostLayout())
         setup, options = prepare_host_setup(args, context, legacy)
+        options = replace(options, is_behind_nat=args.behind_nat)
         return await setup.join_cluster(
             address, token, options, is_manager=args.manager, former=legacy
         )
 
     joined = asyncio.run(join())
     if joined.is_certificate_renewal:
-        if args.advertise:
+        if args.advertise or args.behind_nat:
             context.warn("warning: its address has not changed; `dray readdress` changes it")
         print(f"{joined.name} has a new certificate", file=context.out)
         return ExitCode.CONVERGED

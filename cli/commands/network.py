@@ -30,9 +30,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     add_format_flag(actions.add_parser("status", help="show whether traffic is encrypted"))
     encrypt = actions.add_parser("encrypt", help="switch encryption on or off")
-    encrypt.add_argument("--off", action="store_true", help="send plain text again")
+    extent = encrypt.add_mutually_exclusive_group()
+    extent.add_argument("--off", action="store_true", help="send plain text again")
+    extent.add_argument(
+        "--except-zone",
+        action="append",
+        default=[],
+        metavar="ZONE",
+        help="send plain text between the nodes of this zone; repeat the flag for more",
+    )
     rotate = actions.add_parser("rotate-key", help="make all nodes replace their WireGuard keys")
-    rotate.set_defaults(off=False)
+    rotate.set_defaults(off=False, except_zone=[])
     for action in (encrypt, rotate):
         action.add_argument(
             "--force",
@@ -88,7 +96,10 @@ async def _change(client: Client, args: argparse.Namespace, context: Context) ->
     clock = SystemClock()
     deadline_s, shown = clock.monotonic_s() + args.timeout, ""
     response = await client.set_network_encryption(
-        encrypt=not args.off, rotate_key=args.action == "rotate-key", force=args.force
+        encrypt=not args.off,
+        rotate_key=args.action == "rotate-key",
+        force=args.force,
+        plain_zones=args.except_zone,
     )
     assert response.encryption is not None
     state = begun = response.encryption

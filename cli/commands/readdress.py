@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
+from dray.cli.commands.join import add_nat_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
@@ -33,6 +34,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="this node's new IP address (default: its address towards the other "
         "managers, or else that of the default route)",
     )
+    add_nat_flag(parser)
     parser.add_argument(
         "--alone",
         action="store_true",
@@ -58,6 +60,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
     if args.manager and args.alone:
         raise UsageError("--alone takes no address of another manager")
+    if args.behind_nat and args.advertise:
+        raise UsageError("a node behind NAT advertises no address of its own: omit --advertise")
     try:
         host = parse_host_port(args.manager, API_PORT) if args.manager else None
     except InvalidRequest as error:
@@ -71,7 +75,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         context.warn,
         lambda others: args.yes or _confirm_without_other_managers(others, context),
     )
-    result = asyncio.run(readdressing.run(host, args.advertise, is_alone=args.alone))
+    result = asyncio.run(
+        readdressing.run(host, args.advertise, is_alone=args.alone, is_behind_nat=args.behind_nat)
+    )
     _update_saved_contexts(result, context)
     print(f"{result.name} is in the cluster at {result.address}", file=context.out)
     if result.schedulers == (HostPort(result.address, API_PORT),):  # the only manager that responds

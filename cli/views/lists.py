@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from dray.cli.views.network import describe_paths, paths_to_json
 from dray.cli.views.tables import Table
 from dray.cli.views.taints import taints_to_json
 from dray.cli.views.tasks import task_revision
@@ -104,17 +105,19 @@ class NodesView:
 
     def table(self) -> Table:
         """Return one row per node."""
+        has_paths = any(node.paths for node in self.nodes)
         return Table(
             (
-                *("NODE", "ROLE", "CONDITION", "AVAILABILITY", "ADDRESS", "TASKS"),
-                *("CPU RESERVED", "MEMORY RESERVED", "FAULTS"),
+                *("NODE", "ROLE", "CONDITION", "AVAILABILITY", "ADDRESS"),
+                *(("PATH",) if has_paths else ()),
+                *("TASKS", "CPU RESERVED", "MEMORY RESERVED", "FAULTS"),
             ),
-            tuple(self._table_row(node) for node in self.nodes),
+            tuple(self._table_row(node, has_paths=has_paths) for node in self.nodes),
             has_notes_column=True,
             optional_columns=("ADDRESS", "ROLE"),
         )
 
-    def _table_row(self, node: Node) -> tuple[str, ...]:
+    def _table_row(self, node: Node, *, has_paths: bool) -> tuple[str, ...]:
         info = node.info
         return (
             node.record.name,
@@ -122,6 +125,7 @@ class NodesView:
             enum_name(node.condition),
             enum_name(node.record.availability),
             info.advertise_address if info else "",
+            *((describe_paths(node.paths),) if has_paths else ()),
             str(node.tasks),
             *format_reserved_cpu_and_memory(node.reserved, info.capacity if info else None),
             ", ".join(enum_name(fault.kind) for fault in node.faults),
@@ -156,6 +160,7 @@ class NodesView:
             "role": _node_role(node),
             "engine_labels": dict(info.engine_labels) if info else {},
             "taints": taints_to_json(node.record.taints),
+            "paths": paths_to_json(node.paths),
         }
 
 

@@ -1,4 +1,4 @@
-"""Formats the state of the network's encryption."""
+"""Formats the state of the network's encryption, and the paths of nodes behind NAT."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from typing import Final
 
 from dray.cli.views.tables import Table
 from dray.cli.views.text import format_age, format_timestamp
-from dray.model import NO_KEY, EncryptionPhase, NetworkEncryption
+from dray.model import NO_KEY, EncryptionPhase, NetworkEncryption, NodePaths
 
-__all__ = ["EncryptionView", "describe_progress"]
+__all__ = ["EncryptionView", "describe_paths", "describe_progress", "paths_to_json"]
 
 _PROGRESS_BY_PHASE: Final = {
     EncryptionPhase.STABLE: "none",
@@ -17,6 +17,23 @@ _PROGRESS_BY_PHASE: Final = {
     EncryptionPhase.SWITCHING: "switching to {}",
     EncryptionPhase.CLOSING: "closing the old tunnel",
 }
+
+
+def describe_paths(paths: NodePaths | None) -> str:
+    """Return whether a node's paths are direct or relayed, with the longest round trip."""
+    if paths is None:
+        return ""
+    if not paths.direct + paths.relayed:
+        return "none"
+    kind = f"{paths.relayed} relayed, {paths.direct} direct" if paths.relayed else "direct"
+    return f"{kind}, {paths.round_trip_ms} ms"
+
+
+def paths_to_json(paths: NodePaths | None) -> object:
+    """Return an object, or None for a node with a fixed address."""
+    if paths is None:
+        return None
+    return {"direct": paths.direct, "relayed": paths.relayed, "round_trip_ms": paths.round_trip_ms}
 
 
 def describe_progress(state: NetworkEncryption) -> str:
@@ -41,7 +58,9 @@ class EncryptionView:
         """Return whether traffic is encrypted, as a sentence."""
         if not self._is_encrypted:
             return "traffic between nodes is not encrypted"
-        return f"traffic between nodes is encrypted with key {self.state.key_number}"
+        zones = ", ".join(self.state.accepted_plain_zones)
+        exceptions = f", except inside {zones}" if zones else ""
+        return f"traffic between nodes is encrypted with key {self.state.key_number}{exceptions}"
 
     def table(self) -> Table:
         """Return one row per fact."""
@@ -50,6 +69,8 @@ class EncryptionView:
         if self._is_encrypted:
             age = format_age(state.key_unix_s, self.now_s)
             rows.append(("key", f"{state.key_number}, created {age} ago"))
+            if state.accepted_plain_zones:
+                rows.append(("not encrypted inside", ", ".join(state.accepted_plain_zones)))
         rows.append(("change in progress", describe_progress(state)))
         if state.failure:
             first, *others = state.failure.split("; ")
@@ -66,4 +87,5 @@ class EncryptionView:
             "phase": state.phase.name.lower(),
             "waiting": state.waiting,
             "failure": state.failure,
+            "plain_zones": list(state.accepted_plain_zones),
         }

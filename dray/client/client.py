@@ -105,6 +105,7 @@ class Client(AlertCalls, ReplicaCalls, ChunkedProjectCalls):
         encrypt: bool = True,
         rotate_key: bool = False,
         force: bool = False,
+        plain_zones: Sequence[str] = (),
     ) -> views.SetNetworkEncryptionResponse:
         """Start to change the encryption of container traffic; `get_cluster_info` shows progress.
 
@@ -113,9 +114,10 @@ class Client(AlertCalls, ReplicaCalls, ChunkedProjectCalls):
             encrypt: Whether to encrypt.
             rotate_key: Replace the keys of an encrypted network.
             force: Do not wait for disconnected nodes. Without `encrypt`, ignore the test too.
+            plain_zones: Zones inside which traffic stays plain text. A rotation keeps them.
         """
         request = cluster_pb2.SetNetworkEncryptionRequest(
-            is_off=not encrypt, rotate_key=rotate_key, force=force
+            is_off=not encrypt, rotate_key=rotate_key, force=force, plain_zones=plain_zones
         )
         return await self._call_write(request, write, views.SetNetworkEncryptionResponse)
 

@@ -10,9 +10,11 @@ import hashlib
 import ipaddress
 from typing import Final
 
-__all__ = ["MESH_RANGE", "derive_mesh_address", "is_mesh_address"]
+__all__ = ["MESH_RANGE", "PUBLIC_ADDRESS_LABEL", "derive_mesh_address", "is_mesh_address"]
 
 MESH_RANGE: Final = ipaddress.IPv4Network("248.0.0.0/6")
+PUBLIC_ADDRESS_LABEL: Final = "public-address"
+"""Label of a manager: where nodes outside its own network reach it, comma-separated."""
 _MESH_PREFIXES: Final = ("248.", "249.", "250.", "251.")
 
 

@@ -15,6 +15,7 @@ __all__ = [
     "ENGINE_LABELS",
     "NODE_ATTRIBUTES",
     "NODE_LABELS",
+    "ZONE_LABEL",
     "Subnet",
     "architecture_of",
     "attribute_name",
@@ -82,3 +83,6 @@ def is_within(address: str, subnet: Subnet) -> bool:
         return ipaddress.ip_address(address) in subnet
     except ValueError:
         return False
+
+
+ZONE_LABEL: Final = "zone"

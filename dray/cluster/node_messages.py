@@ -21,9 +21,11 @@ from dray.model import (
     Fault,
     GossipKey,
     IngressRoute,
+    MeshEntry,
     NetworkEncryption,
     NodeCapacity,
     NodeInfo,
+    NodePaths,
     NodeRecord,
     NodeUsage,
     ProjectParts,
@@ -33,6 +35,7 @@ from dray.model import (
     StoreRevision,
     TaskSpecEntry,
     TaskUsage,
+    WireGuardKey,
     WitnessEvidence,
 )
 from dray.names import NodeId, SchedulerId, TaskId
@@ -73,6 +76,7 @@ __all__ = [
     "IngressConfig",
     "IngressTarget",
     "MembersQuery",
+    "MeshPeer",
     "MetricsQuery",
     "NodeConfig",
     "NodeVolume",
@@ -207,6 +211,8 @@ class EncryptionReport:
     step: int = 0
     setup_problem: str = ""
     test_problem: str = ""
+    keys: tuple[WireGuardKey, ...] = ()
+    paths: NodePaths | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -323,6 +329,17 @@ Up: TypeAlias = (
 
 
 @dataclass(frozen=True, slots=True)
+class MeshPeer:
+    """A node that the leader introduces; `hosts` are further IP addresses of a relay."""
+
+    node_id: NodeId
+    subnet: str
+    entry: MeshEntry
+    is_relay: bool = False
+    hosts: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class NodeConfig:
     """What a node needs to know about itself and the cluster. Always sent complete."""
 
@@ -333,6 +350,7 @@ class NodeConfig:
     removed_nodes: tuple[NodeId, ...] = ()
     authorities: tuple[str, ...] = ()
     encryption: NetworkEncryption | None = None
+    mesh_peers: tuple[MeshPeer, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

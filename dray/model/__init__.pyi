@@ -67,6 +67,9 @@ from .ingress import RequestCounts as RequestCounts
 from .ingress import RouteRequests as RouteRequests
 from .members import MemberState as MemberState
 from .members import ReachKind as ReachKind
+from .mesh import MeshEntry as MeshEntry
+from .mesh import NodePaths as NodePaths
+from .mesh import WireGuardKey as WireGuardKey
 from .node import UNPUBLISHED as UNPUBLISHED
 from .node import Availability as Availability
 from .node import Fault as Fault

@@ -38,6 +38,8 @@ class NetworkEncryption:
         is_forced: The change does not wait for disconnected nodes.
         waiting: What a slow step waits for; empty: nothing yet.
         failure: Why the last change was abandoned; empty: it was not.
+        plain_zones: Zones inside which traffic is plain text while `key_number` is in force.
+        next_plain_zones: The same for `next_key_number`.
     """
 
     step: int = 0
@@ -49,6 +51,8 @@ class NetworkEncryption:
     is_forced: bool = False
     waiting: str = ""
     failure: str = ""
+    plain_zones: tuple[str, ...] = ()
+    next_plain_zones: tuple[str, ...] = ()
 
     @property
     def sending_key_number(self) -> int:
@@ -56,6 +60,17 @@ class NetworkEncryption:
         return self.next_key_number if self.phase is EncryptionPhase.SWITCHING else self.key_number
 
     @property
+    def sending_plain_zones(self) -> tuple[str, ...]:
+        """The zones inside which nodes send plain text."""
+        is_switching = self.phase is EncryptionPhase.SWITCHING
+        return self.next_plain_zones if is_switching else self.plain_zones
+
+    @property
+    def accepted_plain_zones(self) -> tuple[str, ...]:
+        """The zones inside which nodes accept plain text."""
+        return tuple(sorted({*self.plain_zones, *self.next_plain_zones}))
+
+    @property
     def is_enforced(self) -> bool:
-        """Whether all traffic is encrypted, and stays so after the change in progress."""
+        """Whether traffic is encrypted, except in plain zones, and stays so after a change."""
         return NO_KEY not in (self.key_number, self.next_key_number)

@@ -11,6 +11,7 @@ from typing import Final
 
 from dray.model.extensions import TaintEffect, Toleration
 from dray.model.members import ReachKind
+from dray.model.mesh import MeshEntry
 from dray.model.resources import NodeCapacity
 from dray.model.values import StringMap
 from dray.names import ClusterId, NodeId
@@ -190,6 +191,7 @@ class NodeRecord:
         by: The user who changed it last; empty: unknown.
         is_manager: Its role is manager: its host runs a scheduler, or did lately.
         key_sha256: SHA-256 of the public key that was last certified for it; empty: unknown.
+        mesh: Its address and keys; None: no node needs them from the leader.
     """
 
     node_id: NodeId
@@ -205,6 +207,7 @@ class NodeRecord:
     by: str = ""
     is_manager: bool = False
     key_sha256: str = ""
+    mesh: MeshEntry | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ from dray.model import (
     NodeCapacity,
     NodeCondition,
     NodeInfo,
+    NodePaths,
     NodeRecord,
     NodeUsage,
     ReachKind,
@@ -59,6 +60,7 @@ class Node:
         reserved: Resources reserved by its tasks.
         tasks: Number of its tasks.
         revision: Revision of the registry entry, for `if_revision`.
+        paths: How it reaches the other nodes; None: it has no mesh address, or it is unknown.
     """
 
     record: NodeRecord
@@ -71,6 +73,7 @@ class Node:
     reserved: NodeCapacity | None = None
     tasks: int = 0
     revision: int = 0
+    paths: NodePaths | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -127,13 +127,14 @@ class EngineAccess(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class GetClusterInfoResponse:
-    """The cluster's record, the responding scheduler's version, and the caller's engine access."""
+    """The cluster's record, the responding scheduler's version, and facts about the caller."""
 
     header: ResponseHeader = NO_HEADER
     cluster: ClusterRecord | None = None
     version: str = ""
     wire_minor: int = 0
     engine_access: EngineAccess | None = None
+    caller_address: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -86,6 +86,7 @@ class HostFacts:
             if unknown. The port of dray's own tunnel is omitted.
         own_ports: The ports that dray's own daemons hold.
         addresses: The host's IPv4 addresses.
+        ipv6_addresses: Its IPv6 addresses.
         routes: Its routes.
         free_bytes: The free space for dray's data directory.
         is_clock_synchronized: Whether the clock is synchronized.
@@ -108,6 +109,7 @@ class HostFacts:
     holders: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
     own_ports: frozenset[str] = frozenset()
     addresses: tuple[str, ...] = ()
+    ipv6_addresses: tuple[str, ...] = ()
     routes: tuple[HostRoute, ...] = ()
     free_bytes: int | None = None
     is_clock_synchronized: bool | None = None

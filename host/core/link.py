@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
+from dray.cluster.mesh import is_mesh_address
 from dray.cluster.ports import GOSSIP_PORT
 from dray.errors import FailedPrecondition
 from dray.machine.core.ranges import HostRoute
@@ -63,7 +64,9 @@ def explain_missing_link(
             f"check that the other nodes run, open TCP and UDP port {GOSSIP_PORT} and {ports} "
             "between all nodes, and run this command again"
         )
-    if source_address not in ("", address):
+    if is_mesh_address(address):
+        hint = f"open {ports} on the managers, and run this command again"
+    elif source_address not in ("", address):
         problem += f"; it reaches the managers from {source_address}"
         hint = (
             f"run {'`dray leave`, then ' if is_manager else ''}this command again with "

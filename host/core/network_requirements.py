@@ -7,6 +7,7 @@ import itertools
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from dray.cluster.mesh import is_mesh_address
 from dray.host.core.findings import PreflightFinding
 from dray.host.core.host_facts import HostFacts, SetupPlan
 from dray.machine.core.firewall_rules import open_ports_command
@@ -72,14 +73,16 @@ def _check_advertise_address(facts: HostFacts, plan: SetupPlan) -> Iterator[Pref
         for candidate in facts.addresses
         if not ipaddress.ip_address(candidate).is_loopback
     ]
-    if address.version != 4:
-        yield PreflightFinding(f"the address {address} is IPv6; nodes are connected over IPv4")
+    if is_mesh_address(str(address)):
+        return  # the node daemon assigns it
+    if address.version == 6 and (address.is_link_local or str(address) not in facts.ipv6_addresses):
+        yield PreflightFinding(f"{address} is not a global IPv6 address of this host")
     elif address.is_loopback:
         yield PreflightFinding(
             f"{address} can only be reached from this host itself, so no other node could join",
             is_fatal=not plan.is_new_cluster,
         )
-    elif usable and str(address) not in usable:
+    elif address.version == 4 and usable and str(address) not in usable:
         yield PreflightFinding(
             f"{address} is not an address of this host: choose one of its own with "
             f"--advertise ({', '.join(usable[:_ITEMS_PER_MESSAGE_MAX])})"

@@ -18,6 +18,7 @@ __all__ = [
     "default_interface",
     "is_virtual_interface",
     "parse_bound_ports",
+    "parse_ipv6_addresses",
     "parse_routes",
     "process_display_name",
 ]
@@ -88,6 +89,12 @@ def default_interface(host_routes: Sequence[HostRoute]) -> str:
             return route.device
     devices = {route.device for route in host_routes if not is_virtual_interface(route.device)}
     return devices.pop() if len(devices) == 1 else ""
+
+
+def parse_ipv6_addresses(text: str) -> tuple[str, ...]:
+    """Return the addresses in /proc/net/if_inet6."""
+    words = re.findall(r"^[0-9a-f]{32}", text, re.MULTILINE)
+    return tuple(str(ipaddress.IPv6Address(bytes.fromhex(word))) for word in words)
 
 
 def is_virtual_interface(device: str) -> bool:

@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Collection
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from dray.clock import Clock
+from dray.cluster.mesh import is_mesh_address
 from dray.cluster.node_messages import EncryptionReport
 from dray.daemon.log import Logger
 from dray.errors import DrayError
-from dray.model import NO_KEY, EncryptionPhase, NetworkEncryption
+from dray.model import NO_KEY, EncryptionPhase, NetworkEncryption, WireGuardKey
 from dray.node.interfaces import NetworkConfig, NetworkPeer, PublicKeys
+from dray.node.network.core.mesh.selector import list_probed_peers
 from dray.node.network.core.observed import read_underlay_mtu
 from dray.node.network.core.wireguard import list_key_numbers, plan_wireguard, render_guard_table
 from dray.node.network.faults import NetworkFaults
-from dray.node.network.key_test import find_key_problem
+from dray.node.network.key_test import find_change_problem
 from dray.node.network.linux import wireguard
+from dray.node.network.mesh_paths import MeshPaths
 from dray.node.network.wireguard_keys import WireGuardKeys
 from dray.node.network.worker import SerialThreadWorker
 
@@ -28,16 +34,24 @@ class TunnelEncryption:
     """The encryption of this node's tunnel. Its failures do not hold up other repairs."""
 
     def __init__(
-        self, directory: Path, worker: SerialThreadWorker, faults: NetworkFaults, log: Logger
+        self,
+        directory: Path,
+        worker: SerialThreadWorker,
+        faults: NetworkFaults,
+        clock: Clock,
+        log: Logger,
     ) -> None:
         """Change nothing yet; `directory` holds the private keys."""
         self._keys = WireGuardKeys(directory, log)
+        self.paths = MeshPaths(self._keys, faults, clock, log)
+        self.was_applied = asyncio.Event()  # at least once, with or without success
         self._worker = worker
         self._faults = faults
         self._log = log
         self._config: NetworkConfig | None = None
         self._tested_config: NetworkConfig | None = None  # the last one whose next key passed
         self._public_keys: PublicKeys = ()
+        self._reported_keys: tuple[WireGuardKey, ...] = ()
         self._announced_numbers: list[int] = []  # ahead of the configuration that uses them
         self._setup_problem = ""
         self._underlay_mtu = 0
@@ -59,7 +73,12 @@ class TunnelEncryption:
         else:
             self._setup_problem = ""
         self._config = config
+        self.paths.configure(config)
+        self.was_applied.set()
         is_sending = config.sending_key_number != NO_KEY
+        next_number = config.encryption.next_key_number if config.encryption else NO_KEY
+        if is_mesh_address(config.address) and next_number == NO_KEY:
+            self._setup_problem = "a node behind NAT or with an IPv6 address needs WireGuard"
         message = f"traffic to other nodes cannot be encrypted: {self._setup_problem}"
         self._faults.replace_faults(
             "encryption", (message,) if self._setup_problem and is_sending else ()
@@ -77,10 +96,10 @@ class TunnelEncryption:
         self._keys.delete_keys(kept={*numbers, *self._announced_numbers})
 
     def _ensure_guard_table(self, config: NetworkConfig) -> None:
-        guard = render_guard_table(config.address, config.encryption)
-        if (guard, wireguard.list_guard_table()) != self._written_guard:
+        guard, with_probes = render_guard_table(config), bool(list_probed_peers(config))
+        if (guard, wireguard.list_guard_table(with_probes=with_probes)) != self._written_guard:
             wireguard.write_guard_table(guard)
-            self._written_guard = (guard, wireguard.list_guard_table())
+            self._written_guard = (guard, wireguard.list_guard_table(with_probes=with_probes))
 
     def _ensure_interfaces(self, config: NetworkConfig) -> None:
         observed = wireguard.read_state()
@@ -98,13 +117,17 @@ class TunnelEncryption:
         if config is None or (state := config.encryption) is None:
             return None
         is_testing = state.phase is EncryptionPhase.TESTING and config != self._tested_config
+        keys = tuple(WireGuardKey(*key) for key in config.public_keys)
+        report = EncryptionReport(state.step, self._setup_problem, "", keys, self.paths.summary)
         if self._setup_problem or not is_testing:
-            return EncryptionReport(state.step, self._setup_problem)
+            return report
+        if keys != self._reported_keys:  # the test needs them delivered first
+            self._reported_keys = keys
+            if config.has_relays:
+                return replace(report, test_problem="it has not tested the key yet")
         try:
-            problem = await find_key_problem(
-                config, state.next_key_number, list_alive_peers(), self._underlay_mtu
-            )
+            problem = await find_change_problem(config, list_alive_peers(), self._underlay_mtu)
         except DrayError as error:
             problem = str(error)
         self._tested_config = None if problem else config
-        return EncryptionReport(state.step, test_problem=problem)
+        return replace(report, test_problem=problem)

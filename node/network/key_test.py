@@ -17,6 +17,7 @@ from dray.model import NO_KEY
 from dray.node.core.icmp import PACKET_BYTES_MIN
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.network.core.ipam import gateway_address_of
+from dray.node.network.core.mesh.layout import limit_mtu
 from dray.node.network.core.steps import ENCAPSULATION_BYTES
 from dray.node.network.core.tunnel_probe import encapsulate_ping
 from dray.node.network.core.wireguard import (
@@ -27,26 +28,44 @@ from dray.node.network.core.wireguard import (
 )
 from dray.node.network.linux.ping import PING_ATTEMPTS, open_pinger
 
-__all__ = ["find_key_problem"]
+__all__ = ["find_change_problem"]
 
+_OVERHEAD_BYTES: Final = ENCAPSULATION_BYTES + WIREGUARD_BYTES
 _SMALL_BYTES: Final = PACKET_BYTES_MIN + 4  # differs from the size of an ordinary ping
 _SEND_BUFFER_BYTES: Final = 4 * 1024 * 1024  # for two pings to each of 1,000 peers
 _SO_SNDBUFFORCE: Final = 32  # asm-generic/socket.h
 
 
-async def find_key_problem(
-    config: NetworkConfig, key_number: int, peers: Collection[NetworkPeer], underlay_mtu: int
+async def find_change_problem(
+    config: NetworkConfig, peers: Collection[NetworkPeer], underlay_mtu: int
 ) -> str:
-    """Return why traffic with a key would not reach all these peers; empty: it would.
+    """Return why traffic would not reach all these peers after the change; empty: it would.
 
     Raises:
         FailedPrecondition: The test cannot be made.
     """
-    if key_number != NO_KEY and (
-        keyless := [peer for peer in peers if key_number not in dict(peer.public_keys)]
+    state = config.encryption
+    assert state is not None
+    number = state.next_key_number
+    if number != NO_KEY and (
+        keyless := [peer for peer in peers if number not in dict(peer.public_keys)]
     ):
         return f"it has not received the key of {_name_peers(keyless)}"
-    full_bytes = underlay_mtu - ENCAPSULATION_BYTES - WIREGUARD_BYTES
+    plain = set(config.list_plain_peers(state.next_plain_zones))
+    groups: dict[tuple[int, int], list[NetworkPeer]] = {}
+    for peer in peers:
+        size = limit_mtu(config, peer, underlay_mtu - _OVERHEAD_BYTES)
+        groups.setdefault((NO_KEY if peer in plain else number, size), []).append(peer)
+    for (key_number, size), group in groups.items():
+        if problem := await _find_key_problem(config, key_number, group, size):
+            return problem
+    return ""
+
+
+async def _find_key_problem(
+    config: NetworkConfig, key_number: int, peers: Collection[NetworkPeer], full_bytes: int
+) -> str:
+    underlay_mtu = full_bytes + _OVERHEAD_BYTES
     by_gateway = {gateway_address_of(peer.subnet): peer for peer in peers}
     with _open_socket(config.address, key_number) as sender, open_pinger() as pinger:
 

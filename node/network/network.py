@@ -23,7 +23,6 @@ from dray.errors import DrayError, FailedPrecondition, Unavailable
 from dray.machine.core.ranges import describe_static_ip_conflicts
 from dray.machine.tools import CommandFailed
 from dray.model import (
-    NO_KEY,
     Fault,
     NetworkMode,
     ProjectParts,
@@ -117,7 +116,7 @@ class OverlayNetwork:
             directory, self._port_claims, self._table_writer, self._table_worker, clock, resolv_conf
         )
         self._peer_monitor = PeerPathMonitor(clock.monotonic_s())
-        self.encryption = TunnelEncryption(directory, self._host_worker, self._faults, log)
+        self.encryption = TunnelEncryption(directory, self._host_worker, self._faults, clock, log)
         self._wanted_config: NetworkConfig | None = None
         self._config: NetworkConfig | None = None
         self._is_ready = False  # a check has succeeded since the node got its subnet
@@ -346,9 +345,7 @@ class OverlayNetwork:
     async def _probe_peer_paths(self, config: NetworkConfig) -> None:
         """Report peers that do not answer through the tunnel, or not to large packets."""
         mtus = self._peer_monitor.path_mtus_by_subnet
-        await self._peer_monitor.probe_peers(
-            self._alive_peers(), self._clock.monotonic_s(), config.sending_key_number
-        )
+        await self._peer_monitor.probe_peers(config, self._alive_peers(), self._clock.monotonic_s())
         self._faults.replace_faults("tunnel", self._peer_monitor.unreachable_messages)
         self._faults.replace_faults("size", self._peer_monitor.describe_mtu_problems(config))
         if mtus != self._peer_monitor.path_mtus_by_subnet:
@@ -362,9 +359,10 @@ class OverlayNetwork:
 
     async def unreachable_peers(self) -> list[str]:
         """Return a sentence for every living peer that does not answer through the tunnel."""
-        key_number = self._config.sending_key_number if self._config else NO_KEY
+        if self._config is None:
+            return []
         return await self._peer_monitor.ping_and_describe_unreachable(
-            self._alive_peers(), key_number
+            self._config, self._alive_peers()
         )
 
     def _alive_peers(self) -> list[NetworkPeer]:

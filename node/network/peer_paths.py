@@ -11,9 +11,11 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
+from dray.cluster.mesh import PUBLIC_ADDRESS_LABEL
 from dray.model import NO_KEY
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.network.core.ipam import gateway_address_of
+from dray.node.network.core.mesh.layout import is_mesh_pair, limit_mtu
 from dray.node.network.core.observed import ObservedNetwork
 from dray.node.network.core.plan import count_wireguard_bytes
 from dray.node.network.core.steps import ENCAPSULATION_BYTES
@@ -21,7 +23,13 @@ from dray.node.network.core.table.ruleset import TUNNEL_NAME
 from dray.node.network.core.wireguard import describe_tunnel_ports
 from dray.node.network.linux.ping import PROBE_BYTES_MIN, probe_path_mtus
 
-__all__ = ["PeerPathMonitor", "describe_low_path_mtu", "read_route_mtus"]
+__all__ = [
+    "PeerPathMonitor",
+    "describe_low_path_mtu",
+    "describe_remedy",
+    "probe_peer_mtus",
+    "read_route_mtus",
+]
 
 PROBE_INTERVAL_S: Final = 30.0
 RETRY_INTERVAL_S: Final = 5.0  # after a peer did not answer
@@ -54,7 +62,7 @@ class PeerPathMonitor:
         self._tunnel_mtu = observed.links[TUNNEL_NAME].mtu
 
     async def ping_and_describe_unreachable(
-        self, peers: Collection[NetworkPeer], key_number: int = NO_KEY
+        self, config: NetworkConfig, peers: Collection[NetworkPeer]
     ) -> list[str]:
         """Return a sentence for each of these peers that does not answer now.
 
@@ -62,22 +70,22 @@ class PeerPathMonitor:
             FailedPrecondition: The process may not ping.
         """
         return [
-            _describe_unreachable(peer, key_number)
-            for peer, size in (await self._probe_mtus(peers)).items()
+            _describe_unreachable(config, peer)
+            for peer, size in (await probe_peer_mtus(config, peers, self._tunnel_mtu)).items()
             if not size
         ]
 
     async def probe_peers(
-        self, peers: Collection[NetworkPeer], now_s: float, key_number: int = NO_KEY
+        self, config: NetworkConfig, peers: Collection[NetworkPeer], now_s: float
     ) -> None:
         """Ping living peers; what was found is in `path_mtus_by_subnet` and `unreachable_messages`.
 
         Raises:
             FailedPrecondition: The process may not ping.
         """
-        sizes = await self._probe_mtus(peers)
+        sizes = await probe_peer_mtus(config, peers, self._tunnel_mtu)
         silent = tuple(
-            _describe_unreachable(peer, key_number) for peer, size in sizes.items() if not size
+            _describe_unreachable(config, peer) for peer, size in sizes.items() if not size
         )
         self.unreachable_messages = tuple(
             problem for problem in silent if problem in self._last_unreachable_messages
@@ -86,8 +94,11 @@ class PeerPathMonitor:
         self.next_probe_at_s = now_s + (RETRY_INTERVAL_S if silent else PROBE_INTERVAL_S)
         measured = {peer.subnet: size for peer, size in sizes.items() if size >= PROBE_BYTES_MIN}
         known = {**self.path_mtus_by_subnet, **measured}
+        limits = {peer.subnet: limit_mtu(config, peer, self._tunnel_mtu) for peer in config.peers}
         self.path_mtus_by_subnet = {
-            subnet: size for subnet, size in known.items() if size < self._tunnel_mtu
+            subnet: size
+            for subnet, size in known.items()
+            if size < limits.get(subnet, self._tunnel_mtu)
         }
 
     def describe_mtu_problems(self, config: NetworkConfig) -> tuple[str, ...]:
@@ -96,20 +107,31 @@ class PeerPathMonitor:
             describe_low_path_mtu(
                 peer,
                 self.path_mtus_by_subnet[peer.subnet],
-                self._tunnel_mtu,
+                limit_mtu(config, peer, self._tunnel_mtu),
                 count_wireguard_bytes(config),
             )
             for peer in config.peers
             if peer.subnet in self.path_mtus_by_subnet
         )
 
-    async def _probe_mtus(self, peers: Collection[NetworkPeer]) -> dict[NetworkPeer, int]:
-        """Return the largest packet that comes to each peer and back, bytes; 0: none does."""
-        if not self._tunnel_mtu:
-            return {}
-        by_address = {gateway_address_of(peer.subnet): peer for peer in peers}
-        sizes = await probe_path_mtus(by_address, self._tunnel_mtu)
-        return {by_address[address]: size for address, size in sizes.items()}
+
+async def probe_peer_mtus(
+    config: NetworkConfig, peers: Collection[NetworkPeer], tunnel_mtu: int
+) -> dict[NetworkPeer, int]:
+    """Return the largest packet that reaches each peer and comes back, in bytes; 0: none does.
+
+    Raises:
+        FailedPrecondition: The process may not ping.
+    """
+    by_limit: dict[int, dict[str, NetworkPeer]] = {}
+    for peer in peers if tunnel_mtu else ():
+        limit = limit_mtu(config, peer, tunnel_mtu)
+        by_limit.setdefault(limit, {})[gateway_address_of(peer.subnet)] = peer
+    return {
+        by_address[address]: size
+        for limit, by_address in by_limit.items()
+        for address, size in (await probe_path_mtus(by_address, limit)).items()
+    }
 
 
 def read_route_mtus(observed: ObservedNetwork) -> dict[str, int]:
@@ -133,8 +155,21 @@ def describe_low_path_mtu(
     )
 
 
-def _describe_unreachable(peer: NetworkPeer, key_number: int) -> str:
+def describe_remedy(config: NetworkConfig, peer: NetworkPeer) -> str:
+    """Return what to do about a peer that does not respond through the tunnel."""
+    state = config.encryption
+    is_plain = state is not None and peer in config.list_plain_peers(state.sending_plain_zones)
+    ports = describe_tunnel_ports(NO_KEY if is_plain else config.sending_key_number)
+    if not (config.has_relays and is_mesh_pair(config, peer)):
+        return f"open {ports} between all nodes"
+    return (
+        f"open {ports} on all managers; if one has a private address, run `dray node label "
+        f"MANAGER {PUBLIC_ADDRESS_LABEL}=ADDRESS`"
+    )
+
+
+def _describe_unreachable(config: NetworkConfig, peer: NetworkPeer) -> str:
     return (
         f"{peer.address} does not respond through the tunnel, although gossip reaches it: "
-        f"open {describe_tunnel_ports(key_number)} between all nodes"
+        f"{describe_remedy(config, peer)}"
     )

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import hmac
 from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
-from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 
 from dray.daemon.log import Logger
 from dray.errors import DrayError
@@ -52,6 +53,16 @@ class WireGuardKeys:
     def get_private_key(self, number: int) -> str:
         """Return a key of `ensure_keys`, as `wg` takes it."""
         return _encode(self._keys[number].private_bytes_raw())
+
+    def derive_secret(self, number: int, public_key: str) -> bytes | None:
+        """Return a secret that only this node and a peer know; None if a key is missing or invalid.
+
+        Unlike the other methods, it does not block and may be called at any time.
+        """
+        with contextlib.suppress(KeyError, ValueError):
+            peer = X25519PublicKey.from_public_bytes(base64.b64decode(public_key))
+            return hmac.digest(self._keys[number].exchange(peer), b"dray path probes", "sha256")
+        return None
 
     def has_keys(self) -> bool:
         """Return whether there is any key, so that the host may have an interface."""

@@ -70,6 +70,7 @@ __all__ = [
     "authorize_project",
     "error_from_leader",
     "forward_requests",
+    "get_caller_address",
     "get_current_caller",
     "send_response_headers",
 ]
@@ -99,6 +100,7 @@ _PROJECT_FIELD_PATHS: Final = (  # where requests name their project
 )
 # The authorized caller of the RPC that this task handles. gRPC runs each call in its own task.
 _CALLER: Final = ContextVar[Caller]("caller")
+_CALLER_ADDRESS: Final = ContextVar[str]("caller address", default="")
 _PROJECT_AUTHORIZER: Final = ContextVar[Callable[[str], None]]("project authorizer")
 # The checks to repeat while this task's stream is open; unset in unary calls.
 _RECHECKS: Final = ContextVar[list[Callable[[], None]]]("rechecks")
@@ -253,6 +255,7 @@ class RpcMiddleware:
             _check_header(environment.mirror.snapshot, header.cluster_id, header.version)
             _authorize_request(caller, method, request)
             _CALLER.set(caller)
+            _CALLER_ADDRESS.set(read_peer_host(context))
 
             def authorize_late(project: str) -> None:
                 line.fields["project"] = project
@@ -505,6 +508,11 @@ async def _stop_upload(context: Any) -> None:
 def get_current_caller() -> Caller:
     """Return the authorized caller of the RPC that is being handled."""
     return _CALLER.get()
+
+
+def get_caller_address() -> str:
+    """Return the IP address that the RPC being handled came from; empty: unknown."""
+    return _CALLER_ADDRESS.get()
 
 
 def _fit_message_limit(reply: Message) -> Message:

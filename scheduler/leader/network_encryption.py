@@ -71,6 +71,8 @@ def _list_nodes(snapshot: Snapshot, observations: Observations) -> dict[str, Con
 def _list_events(ended: NetworkEncryption) -> tuple[EventDraft, ...]:
     level, reason = EventLevel.INFO, "encryption changed"
     message = f"container traffic is encrypted with key {ended.key_number}"
+    if ended.plain_zones:
+        message += f", except inside {', '.join(ended.plain_zones)}"
     if ended.failure:
         level, reason, message = EventLevel.WARNING, "encryption change failed", ended.failure
     elif ended.key_number == NO_KEY:

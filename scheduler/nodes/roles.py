@@ -17,6 +17,7 @@ from dray.daemon.log import Logger
 from dray.errors import DrayError, InvalidRequest, Unavailable
 from dray.model import NodeRecord, StoreRevision
 from dray.names import NodeId
+from dray.scheduler.nodes.core.mesh import find_entry_changes
 from dray.scheduler.nodes.core.observations import Observations
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.store.core.codec import encode
@@ -128,7 +129,7 @@ async def sync_node_roles(
     clock: Clock,
     log: Logger,
 ) -> None:
-    """Write the role of each node whenever it changes, until cancelled."""
+    """Write the role and the mesh entry of each node whenever they change, until cancelled."""
     roles = RoleTracker(streams.get_peer_host)
     fence = Compare(
         LEADER_KEY, CompareField.CREATE_REVISION, StoreRevision(streams.epoch.create_revision)
@@ -141,17 +142,17 @@ async def sync_node_roles(
             version = (
                 snapshot.revision,
                 streams.opened_stream_count,
+                streams.observations.key_change_count,
                 clock.monotonic_s() // _RECHECK_INTERVAL_S,
             )
             if version == last_version:
                 continue
-            for record in roles.find_role_changes(
-                snapshot, streams.observations, clock.monotonic_s()
-            ):
+            changed = roles.find_role_changes(snapshot, streams.observations, clock.monotonic_s())
+            for record in changed or list(find_entry_changes(snapshot, streams.observations)):
                 key = node_key(record.node_id)
                 unchanged = Compare(key, CompareField.MOD_REVISION, snapshot.mod_revisions[key])
                 txn = Txn((fence, unchanged), (Put(key, encode(record)),), is_safe_to_retry=True)
-                if isinstance(await store.commit(txn), Committed):
+                if isinstance(await store.commit(txn), Committed) and changed:
                     role = "manager" if record.is_manager else "worker"
                     log.info("role of a node changed", node=record.name, role=role)
             last_version = version

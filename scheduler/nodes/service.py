@@ -20,6 +20,7 @@ from dray.addresses import HostPort, parse_host_port
 from dray.api.v1 import node_pb2, node_pb2_grpc, state_pb2
 from dray.clock import Clock, sleep_in_step
 from dray.cluster import node_messages as m
+from dray.cluster.mesh import is_mesh_address
 from dray.cluster.metrics import MetricsDocument
 from dray.convert import CHUNK_BYTES_MAX, WIRE_MINOR, from_proto, to_proto
 from dray.convert.node_messages import LEADER_TO_NODE_CONVERTER, NODE_TO_LEADER_CONVERTER
@@ -53,6 +54,7 @@ from dray.scheduler.nodes.core.admission import (
 )
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.nodes.core.image_sources import image_sources
+from dray.scheduler.nodes.core.mesh import MeshDirectory, find_public_address
 from dray.scheduler.nodes.gossip_key_retirement import retire_gossip_keys
 from dray.scheduler.nodes.image_copies import ImageCopier
 from dray.scheduler.nodes.loop_throttle import LoopThrottle
@@ -143,6 +145,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         self._admission_semaphore = asyncio.Semaphore(CONCURRENT_ADMISSIONS_MAX)
         self._cached_node_records: Mapping[NodeId, NodeRecord] = {}
         self._cached_node_ids: frozenset[NodeId] = frozenset()
+        self._mesh_directory = MeshDirectory({})
         self._reserved_subnets: set[int] = (
             set()
         )  # subnets, by position, of nodes that are being registered
@@ -256,7 +259,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             return
         streams = self._streams or await self._wait_for_election(hello)
         if streams is None:
-            await self._write(context, self._not_leader_message(), None)
+            await self._write(context, self._build_redirect(hello, read_peer_host(context)), None)
             return
         node = hello.node
         if original := await streams.find_original_of_clone(
@@ -539,6 +542,16 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             return m.NotLeader()
         return m.NotLeader(leader.address, leader.epoch)
 
+    def _build_redirect(self, hello: m.Hello, caller: str) -> m.NotLeader:
+        """Name the leader; to a node with a mesh address, by its public address if it has one."""
+        message = self._not_leader_message()
+        if message.leader is None or not is_mesh_address(hello.node.advertise_address):
+            return message
+        with contextlib.suppress(Unavailable):  # the mirror is resyncing
+            public = find_public_address(self._get_snapshot(), message.leader, caller)
+            return m.NotLeader(public, message.epoch)
+        return message
+
     # ---- configuration of nodes
 
     def _build_welcome(
@@ -553,6 +566,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             _scheduler_addresses(snapshot),
             authorities=self._trusted_ca_ids(snapshot),
             encryption=snapshot.cluster.encryption,
+            mesh_peers=self._get_mesh_directory(snapshot).list_peers(admitted.record),
         )
         return m.Welcome(
             snapshot.cluster,
@@ -562,6 +576,11 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             WIRE_MINOR,
             self._identity.node_id,
         )
+
+    def _get_mesh_directory(self, snapshot: Snapshot) -> MeshDirectory:
+        if self._mesh_directory.nodes is not snapshot.nodes:
+            self._mesh_directory = MeshDirectory(snapshot.nodes)
+        return self._mesh_directory
 
     def _trusted_ca_ids(self, snapshot: Snapshot) -> tuple[str, ...]:
         """Return the ids of the CAs that nodes should trust, the signing one first."""
@@ -603,6 +622,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
                         config = m.NodeConfig(
                             *(record, snapshot.keyring, (), schedulers, removed, authorities),
                             encryption=snapshot.cluster.encryption,
+                            mesh_peers=self._get_mesh_directory(snapshot).list_peers(record),
                         )
                         streams.send_node_config(node_id, config)
 

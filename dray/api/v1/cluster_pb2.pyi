@@ -456,12 +456,15 @@ class GetClusterInfoResponse(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     WIRE_MINOR_FIELD_NUMBER: _builtins.int
     ENGINE_ACCESS_FIELD_NUMBER: _builtins.int
+    CALLER_ADDRESS_FIELD_NUMBER: _builtins.int
     version: _builtins.str
     """Version of dray of the scheduler that answered."""
     wire_minor: _builtins.int
     """Minor version of the wire that it speaks."""
     engine_access: Global___EngineAccess.ValueType
     """What a Docker API socket may pass to its engine for this caller."""
+    caller_address: _builtins.str
+    """The IP address that the call came from; empty: unknown."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """Who answers."""
@@ -478,10 +481,11 @@ class GetClusterInfoResponse(_message.Message):
         version: _builtins.str = ...,
         wire_minor: _builtins.int = ...,
         engine_access: Global___EngineAccess.ValueType = ...,
+        caller_address: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "engine_access", b"engine_access", "header", b"header", "version", b"version", "wire_minor", b"wire_minor"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caller_address", b"caller_address", "cluster", b"cluster", "engine_access", b"engine_access", "header", b"header", "version", b"version", "wire_minor", b"wire_minor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -842,6 +846,7 @@ class SetNetworkEncryptionRequest(_message.Message):
     IS_OFF_FIELD_NUMBER: _builtins.int
     ROTATE_KEY_FIELD_NUMBER: _builtins.int
     FORCE_FIELD_NUMBER: _builtins.int
+    PLAIN_ZONES_FIELD_NUMBER: _builtins.int
     is_off: _builtins.bool
     """Send plain text; otherwise encrypt."""
     rotate_key: _builtins.bool
@@ -856,6 +861,10 @@ class SetNetworkEncryptionRequest(_message.Message):
     def write(self) -> _types_pb2.WriteOptions:
         """How it is written."""
 
+    @_builtins.property
+    def plain_zones(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Zones inside which traffic stays plain text, at most 64. `rotate_key` keeps the present ones."""
+
     def __init__(
         self,
         *,
@@ -864,10 +873,11 @@ class SetNetworkEncryptionRequest(_message.Message):
         is_off: _builtins.bool = ...,
         rotate_key: _builtins.bool = ...,
         force: _builtins.bool = ...,
+        plain_zones: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "header", b"header", "is_off", b"is_off", "rotate_key", b"rotate_key", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "header", b"header", "is_off", b"is_off", "plain_zones", b"plain_zones", "rotate_key", b"rotate_key", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -4461,6 +4471,7 @@ class Node(_message.Message):
     RESERVED_FIELD_NUMBER: _builtins.int
     TASKS_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
+    PATHS_FIELD_NUMBER: _builtins.int
     condition: _state_pb2.NodeCondition.ValueType
     """What the leader holds it to be. UNKNOWN without a leader."""
     condition_since_unix_s: _builtins.float
@@ -4491,6 +4502,10 @@ class Node(_message.Message):
     def reserved(self) -> _spec_pb2.NodeCapacity:
         """What placement has set aside on it."""
 
+    @_builtins.property
+    def paths(self) -> _state_pb2.NodePaths:
+        """How it reaches the other nodes. Absent: it has no mesh address, or it is unknown."""
+
     def __init__(
         self,
         *,
@@ -4504,10 +4519,11 @@ class Node(_message.Message):
         reserved: _spec_pb2.NodeCapacity | None = ...,
         tasks: _builtins.int = ...,
         revision: _builtins.int = ...,
+        paths: _state_pb2.NodePaths | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["info", b"info", "record", b"record", "reserved", b"reserved", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["info", b"info", "paths", b"paths", "record", b"record", "reserved", b"reserved", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["condition", b"condition", "condition_reason", b"condition_reason", "condition_since_unix_s", b"condition_since_unix_s", "faults", b"faults", "info", b"info", "record", b"record", "reserved", b"reserved", "revision", b"revision", "tasks", b"tasks", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["condition", b"condition", "condition_reason", b"condition_reason", "condition_since_unix_s", b"condition_since_unix_s", "faults", b"faults", "info", b"info", "paths", b"paths", "record", b"record", "reserved", b"reserved", "revision", b"revision", "tasks", b"tasks", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -596,22 +596,34 @@ class EncryptionReport(_message.Message):
     STEP_FIELD_NUMBER: _builtins.int
     SETUP_PROBLEM_FIELD_NUMBER: _builtins.int
     TEST_PROBLEM_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    PATHS_FIELD_NUMBER: _builtins.int
     step: _builtins.int
     """The step."""
     setup_problem: _builtins.str
     """Why it could not be applied; empty: it was."""
     test_problem: _builtins.str
     """Why the next key does not reach all peers; empty: it does, or is not being tested."""
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.WireGuardKey]:
+        """The node's public keys, at most 2."""
+
+    @_builtins.property
+    def paths(self) -> _state_pb2.NodePaths:
+        """Its paths. Absent: it has no mesh address."""
+
     def __init__(
         self,
         *,
         step: _builtins.int = ...,
         setup_problem: _builtins.str = ...,
         test_problem: _builtins.str = ...,
+        keys: _abc.Iterable[_state_pb2.WireGuardKey] | None = ...,
+        paths: _state_pb2.NodePaths | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["paths", b"paths"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["setup_problem", b"setup_problem", "step", b"step", "test_problem", b"test_problem"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys", "paths", b"paths", "setup_problem", b"setup_problem", "step", b"step", "test_problem", b"test_problem"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1453,6 +1465,7 @@ class NodeConfig(_message.Message):
     REMOVED_NODES_FIELD_NUMBER: _builtins.int
     AUTHORITIES_FIELD_NUMBER: _builtins.int
     ENCRYPTION_FIELD_NUMBER: _builtins.int
+    MESH_PEERS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def record(self) -> _state_pb2.NodeRecord:
         """Its registry entry: name, subnet, labels, availability."""
@@ -1483,6 +1496,10 @@ class NodeConfig(_message.Message):
     def encryption(self) -> _state_pb2.NetworkEncryption:
         """The current `ClusterRecord.encryption`. Absent: the node keeps what it has."""
 
+    @_builtins.property
+    def mesh_peers(self) -> _containers.RepeatedCompositeFieldContainer[Global___MeshPeer]:
+        """The relays and, for a relay, the nodes with a mesh address. Empty: there is no such node."""
+
     def __init__(
         self,
         *,
@@ -1493,14 +1510,57 @@ class NodeConfig(_message.Message):
         removed_nodes: _abc.Iterable[_builtins.bytes] | None = ...,
         authorities: _abc.Iterable[_builtins.str] | None = ...,
         encryption: _state_pb2.NetworkEncryption | None = ...,
+        mesh_peers: _abc.Iterable[Global___MeshPeer] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["encryption", b"encryption", "record", b"record"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["authorities", b"authorities", "encryption", b"encryption", "gossip_seeds", b"gossip_seeds", "keyring", b"keyring", "record", b"record", "removed_nodes", b"removed_nodes", "schedulers", b"schedulers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["authorities", b"authorities", "encryption", b"encryption", "gossip_seeds", b"gossip_seeds", "keyring", b"keyring", "mesh_peers", b"mesh_peers", "record", b"record", "removed_nodes", b"removed_nodes", "schedulers", b"schedulers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___NodeConfig: _TypeAlias = NodeConfig  # noqa: Y015
+
+@_typing.final
+class MeshPeer(_message.Message):
+    """A node that the leader introduces, because gossip cannot."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    SUBNET_FIELD_NUMBER: _builtins.int
+    ENTRY_FIELD_NUMBER: _builtins.int
+    IS_RELAY_FIELD_NUMBER: _builtins.int
+    HOSTS_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.bytes
+    """Its id."""
+    subnet: _builtins.str
+    """Its share of the cluster's range, CIDR."""
+    is_relay: _builtins.bool
+    """It is a manager, and forwards packets between nodes that cannot reach each other."""
+    @_builtins.property
+    def entry(self) -> _state_pb2.MeshEntry:
+        """Its address and keys."""
+
+    @_builtins.property
+    def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Further IP addresses at which a relay may be reached, at most 4."""
+
+    def __init__(
+        self,
+        *,
+        node_id: _builtins.bytes = ...,
+        subnet: _builtins.str = ...,
+        entry: _state_pb2.MeshEntry | None = ...,
+        is_relay: _builtins.bool = ...,
+        hosts: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["entry", b"entry"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["entry", b"entry", "hosts", b"hosts", "is_relay", b"is_relay", "node_id", b"node_id", "subnet", b"subnet"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MeshPeer: _TypeAlias = MeshPeer  # noqa: Y015
 
 @_typing.final
 class NotLeader(_message.Message):

@@ -1421,6 +1421,7 @@ class NodeRecord(_message.Message):
     BY_FIELD_NUMBER: _builtins.int
     IS_MANAGER_FIELD_NUMBER: _builtins.int
     KEY_SHA256_FIELD_NUMBER: _builtins.int
+    MESH_FIELD_NUMBER: _builtins.int
     node_id: _builtins.bytes
     """Its id."""
     cluster_id: _builtins.bytes
@@ -1451,6 +1452,10 @@ class NodeRecord(_message.Message):
     def taints(self) -> _containers.RepeatedCompositeFieldContainer[Global___Taint]:
         """What keeps tasks away."""
 
+    @_builtins.property
+    def mesh(self) -> Global___MeshEntry:
+        """Its address and keys. Absent: no node needs them from the leader."""
+
     def __init__(
         self,
         *,
@@ -1467,14 +1472,99 @@ class NodeRecord(_message.Message):
         by: _builtins.str = ...,
         is_manager: _builtins.bool = ...,
         key_sha256: _builtins.str = ...,
+        mesh: Global___MeshEntry | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["mesh", b"mesh"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["availability", b"availability", "by", b"by", "certificate_sha256", b"certificate_sha256", "cluster_id", b"cluster_id", "created_unix_s", b"created_unix_s", "is_manager", b"is_manager", "key_sha256", b"key_sha256", "labels", b"labels", "name", b"name", "node_id", b"node_id", "subnet", b"subnet", "subnet6", b"subnet6", "taints", b"taints"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["availability", b"availability", "by", b"by", "certificate_sha256", b"certificate_sha256", "cluster_id", b"cluster_id", "created_unix_s", b"created_unix_s", "is_manager", b"is_manager", "key_sha256", b"key_sha256", "labels", b"labels", "mesh", b"mesh", "name", b"name", "node_id", b"node_id", "subnet", b"subnet", "subnet6", b"subnet6", "taints", b"taints"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___NodeRecord: _TypeAlias = NodeRecord  # noqa: Y015
+
+@_typing.final
+class WireGuardKey(_message.Message):
+    """A node's public WireGuard key."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NUMBER_FIELD_NUMBER: _builtins.int
+    PUBLIC_KEY_FIELD_NUMBER: _builtins.int
+    number: _builtins.int
+    """The key number of `NetworkEncryption`."""
+    public_key: _builtins.str
+    """The key, in base64."""
+    def __init__(
+        self,
+        *,
+        number: _builtins.int = ...,
+        public_key: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["number", b"number", "public_key", b"public_key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WireGuardKey: _TypeAlias = WireGuardKey  # noqa: Y015
+
+@_typing.final
+class MeshEntry(_message.Message):
+    """What connects a manager and a node with a mesh address before gossip runs between them."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    KEYS_FIELD_NUMBER: _builtins.int
+    address: _builtins.str
+    """The node's advertised address."""
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___WireGuardKey]:
+        """Its keys, at most 2."""
+
+    def __init__(
+        self,
+        *,
+        address: _builtins.str = ...,
+        keys: _abc.Iterable[Global___WireGuardKey] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "keys", b"keys"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MeshEntry: _TypeAlias = MeshEntry  # noqa: Y015
+
+@_typing.final
+class NodePaths(_message.Message):
+    """How a node with a mesh address reaches the other nodes."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DIRECT_FIELD_NUMBER: _builtins.int
+    RELAYED_FIELD_NUMBER: _builtins.int
+    ROUND_TRIP_MS_FIELD_NUMBER: _builtins.int
+    direct: _builtins.int
+    """Number of nodes that it reaches directly."""
+    relayed: _builtins.int
+    """Number of nodes that it reaches through a relay."""
+    round_trip_ms: _builtins.int
+    """The longest round trip of those paths."""
+    def __init__(
+        self,
+        *,
+        direct: _builtins.int = ...,
+        relayed: _builtins.int = ...,
+        round_trip_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["direct", b"direct", "relayed", b"relayed", "round_trip_ms", b"round_trip_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NodePaths: _TypeAlias = NodePaths  # noqa: Y015
 
 @_typing.final
 class NodeUsage(_message.Message):
@@ -1749,6 +1839,8 @@ class NetworkEncryption(_message.Message):
     IS_FORCED_FIELD_NUMBER: _builtins.int
     WAITING_FIELD_NUMBER: _builtins.int
     FAILURE_FIELD_NUMBER: _builtins.int
+    PLAIN_ZONES_FIELD_NUMBER: _builtins.int
+    NEXT_PLAIN_ZONES_FIELD_NUMBER: _builtins.int
     step: _builtins.int
     """Raised whenever the nodes must act."""
     phase: Global___EncryptionPhase.ValueType
@@ -1767,6 +1859,14 @@ class NetworkEncryption(_message.Message):
     """What a slow step waits for; empty: nothing yet."""
     failure: _builtins.str
     """Why the last change was abandoned; empty: it was not."""
+    @_builtins.property
+    def plain_zones(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Zones inside which traffic is plain text while `key_number` is in force; at most 64."""
+
+    @_builtins.property
+    def next_plain_zones(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The same for `next_key_number`."""
+
     def __init__(
         self,
         *,
@@ -1779,10 +1879,12 @@ class NetworkEncryption(_message.Message):
         is_forced: _builtins.bool = ...,
         waiting: _builtins.str = ...,
         failure: _builtins.str = ...,
+        plain_zones: _abc.Iterable[_builtins.str] | None = ...,
+        next_plain_zones: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["failure", b"failure", "is_forced", b"is_forced", "key_number", b"key_number", "key_unix_s", b"key_unix_s", "next_key_number", b"next_key_number", "phase", b"phase", "step", b"step", "step_unix_s", b"step_unix_s", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failure", b"failure", "is_forced", b"is_forced", "key_number", b"key_number", "key_unix_s", b"key_unix_s", "next_key_number", b"next_key_number", "next_plain_zones", b"next_plain_zones", "phase", b"phase", "plain_zones", b"plain_zones", "step", b"step", "step_unix_s", b"step_unix_s", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dray.addresses import HostPort
+from dray.cluster.node_messages import MeshPeer
 from dray.model import ClusterRecord, Epoch, GossipKey, NodeRecord
 from dray.names import ClusterId, NodeId
 
@@ -39,6 +40,7 @@ class NodeConfig:
         gossip_seeds: Members through which to join gossip.
         schedulers: Addresses of all schedulers.
         removed_nodes: Nodes that an operator removed recently.
+        mesh_peers: Nodes whose addresses and keys gossip cannot deliver.
     """
 
     cluster: ClusterRecord
@@ -47,3 +49,4 @@ class NodeConfig:
     gossip_seeds: tuple[HostPort, ...] = ()
     schedulers: tuple[HostPort, ...] = ()
     removed_nodes: tuple[NodeId, ...] = ()
+    mesh_peers: tuple[MeshPeer, ...] = ()

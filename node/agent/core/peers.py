@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections.abc import Collection, Iterable
 from dataclasses import replace
 from typing import Final
 
+from dray.addresses import HostPort
+from dray.cluster.mesh import derive_mesh_address, is_mesh_address
+from dray.cluster.node_attributes import ZONE_LABEL
 from dray.model import FactKey, FactView, MemberState, NodeRecord
 from dray.names import NodeId
 from dray.node.agent.core.identity import NodeConfig
@@ -15,31 +19,58 @@ from dray.node.interfaces import NetworkConfig, NetworkPeer, PublicKeys
 __all__ = [
     "SUBNET_FACT_NAME",
     "build_network_config",
+    "derive_tunnel_address",
     "encode_subnet_fact",
+    "find_plain_zone",
     "has_other_members",
+    "list_gossip_seeds",
     "list_network_peers",
     "list_stored_peers_to_keep",
 ]
 
 SUBNET_FACT_NAME: Final = "node:subnet"
-"""Name of the fact with a node's subnets and WireGuard keys: "IPv4 [IPv6] [NUMBER=KEY]…".
+"""Name of the fact with a node's subnets and WireGuard keys: "IPv4 [IPv6] [NUMBER=KEY]… [ZONE]".
 
-It is one fact, so that no peer sees a restarted node without its keys and drops their session.
+It is one fact, so that no peer sees a restarted node without its keys and drops their session. The
+last word is there while the node accepts plain text inside its zone; see `_encode_plain_zone`.
 """
 _PUBLIC_KEY_PATTERN: Final = re.compile(r"(\d{1,18})=([A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=)")
 
 
-def encode_subnet_fact(record: NodeRecord, public_keys: PublicKeys = ()) -> bytes:
+def encode_subnet_fact(
+    record: NodeRecord, public_keys: PublicKeys = (), plain_zone: str = ""
+) -> bytes:
     """Return the value of `SUBNET_FACT_NAME` for a node."""
     keys = (f"{number}={key}" for number, key in public_keys)
-    return " ".join(filter(None, (record.subnet, record.subnet6, *keys))).encode("ascii")
+    words = (record.subnet, record.subnet6, *keys, _encode_plain_zone(plain_zone))
+    return " ".join(filter(None, words)).encode("ascii")
 
 
-def list_network_peers(view: FactView, own_node_id: NodeId) -> tuple[NetworkPeer, ...]:
+def _encode_plain_zone(zone: str) -> str:
+    """Return a word without the characters that a label may have; empty for no zone."""
+    return zone and f"plain={hashlib.sha256(zone.encode()).hexdigest()[:32]}"
+
+
+def derive_tunnel_address(node_id: NodeId, address: str) -> str:
+    """Return a node's end of the tunnel, which is IPv4, given its advertised address."""
+    return derive_mesh_address(node_id) if ":" in address else address
+
+
+def find_plain_zone(config: NodeConfig, address: str) -> str:
+    """Return the node's zone if it accepts plain text inside it; otherwise empty."""
+    zone, state = dict(config.record.labels).get(ZONE_LABEL, ""), config.cluster.encryption
+    is_mesh = is_mesh_address(derive_tunnel_address(config.record.node_id, address))
+    return zone if state and zone in state.accepted_plain_zones and not is_mesh else ""
+
+
+def list_network_peers(
+    view: FactView, own_node_id: NodeId, plain_zone: str = ""
+) -> tuple[NetworkPeer, ...]:
     """Return all other nodes, sorted by node id, including unreachable ones.
 
     Nodes that have left and nodes without a known subnet are not among them.
     """
+    zone_word = _encode_plain_zone(plain_zone)
     peers = []
     for member in view.members():
         fact = view.fact(FactKey(member.node_id, SUBNET_FACT_NAME))
@@ -51,9 +82,14 @@ def list_network_peers(view: FactView, own_node_id: NodeId) -> tuple[NetworkPeer
         subnet = next((word for word in words if ":" not in word), "")
         subnet6 = next((word for word in words if ":" in word), "")
         if subnet and member.address:
-            matches = filter(None, map(_PUBLIC_KEY_PATTERN.fullmatch, words))
-            keys = tuple((int(match[1]), match[2]) for match in matches)
-            peers.append(NetworkPeer(member.node_id, member.address, subnet, subnet6, keys))
+            address = derive_tunnel_address(member.node_id, member.address)
+            peers.append(
+                NetworkPeer(
+                    *(member.node_id, address, subnet, subnet6, _parse_keys(words)),
+                    hosts=() if address == member.address else (member.address,),
+                    shares_plain_zone=zone_word in words,
+                )
+            )
     return tuple(sorted(peers, key=lambda peer: peer.node_id))
 
 
@@ -107,10 +143,13 @@ def build_network_config(
         public_keys: See `NetworkConfig`.
     """
     record, cluster = config.record, config.cluster
-    gossiped = list_network_peers(view, record.node_id)
+    plain_zone = find_plain_zone(config, address)
+    address = derive_tunnel_address(record.node_id, address)
+    gossiped = list_network_peers(view, record.node_id, plain_zone)
     subnets = {peer.subnet for peer in gossiped}
     kept = list_stored_peers_to_keep(view, before, config.removed_nodes)
     peers = (*gossiped, *(peer for peer in kept if peer.subnet not in subnets))
+    peers = _add_introduced_peers(config, address, peers)
     return NetworkConfig(
         record.node_id,
         address,
@@ -123,7 +162,43 @@ def build_network_config(
         closed_ports,
         cluster.encryption,
         public_keys,
+        any(peer.is_relay and peer.node_id == record.node_id for peer in config.mesh_peers),
+        plain_zone,
     )
+
+
+def _add_introduced_peers(
+    config: NodeConfig, address: str, peers: Iterable[NetworkPeer]
+) -> tuple[NetworkPeer, ...]:
+    """Merge the leader's introductions; they win where gossip depends on them."""
+    by_id = {
+        peer.node_id: replace(peer, is_relay=False, hosts=()) if peer.is_relay else peer
+        for peer in peers
+    }
+    for introduced in config.mesh_peers:
+        node_id, entry = introduced.node_id, introduced.entry
+        if node_id == config.record.node_id or node_id in config.removed_nodes:
+            continue
+        peer = by_id.get(node_id, NetworkPeer(node_id, entry.address, introduced.subnet))
+        if node_id not in by_id or is_mesh_address(address) or is_mesh_address(entry.address):
+            words = (f"{key.number}={key.public_key}" for key in entry.keys)
+            keys = {**dict(peer.public_keys), **dict(_parse_keys(words))}
+            peer = replace(peer, address=entry.address, public_keys=tuple(sorted(keys.items())))
+        by_id[node_id] = replace(peer, is_relay=introduced.is_relay, hosts=introduced.hosts)
+    return tuple(by_id.values())
+
+
+def _parse_keys(words: Iterable[str]) -> PublicKeys:
+    matches = filter(None, map(_PUBLIC_KEY_PATTERN.fullmatch, words))
+    return tuple((int(match[1]), match[2]) for match in matches)
+
+
+def list_gossip_seeds(config: NodeConfig, port: int) -> tuple[HostPort, ...]:
+    """Return the members to join gossip by. A node with a mesh address reaches only relays yet."""
+    own_id = config.record.node_id
+    relays = (peer for peer in config.mesh_peers if peer.is_relay and peer.node_id != own_id)
+    seeds = (*(HostPort(peer.entry.address, port) for peer in relays), *config.gossip_seeds)
+    return tuple(dict.fromkeys(seeds))
 
 
 def _drop_keys_of_replaced_peers(

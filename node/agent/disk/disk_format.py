@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from dray.addresses import HostPort
+from dray.cluster.node_messages import MeshPeer
 from dray.convert.codec import from_bytes, to_bytes
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import (
@@ -53,6 +54,9 @@ __all__ = [
 ]
 
 FORMAT_VERSION: Final = 1
+_OPTIONAL_NETWORK_FIELDS: Final = frozenset(
+    {"public_keys", "is_relay", "hosts", "plain_zone", "shares_plain_zone"}
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +107,7 @@ def unpack_identity(data: bytes) -> Identity:
 
 def pack_config(config: NodeConfig) -> bytes:
     """Encode the node's configuration, which contains the keys of gossip."""
+    mesh_peers = [_to_base64(to_bytes(peer)) for peer in config.mesh_peers]
     return _dump_versioned_json(
         cluster=_to_base64(to_bytes(config.cluster)),
         record=_to_base64(to_bytes(config.record)),
@@ -110,6 +115,7 @@ def pack_config(config: NodeConfig) -> bytes:
         gossip_seeds=[[at.host, at.port] for at in config.gossip_seeds],
         schedulers=[[at.host, at.port] for at in config.schedulers],
         removed_nodes=list(config.removed_nodes),
+        **({"mesh_peers": mesh_peers} if mesh_peers else {}),
     )
 
 
@@ -129,6 +135,9 @@ def unpack_config(data: bytes) -> NodeConfig:
             tuple(HostPort(str(host), int(port)) for host, port in fields["gossip_seeds"]),
             tuple(HostPort(str(host), int(port)) for host, port in fields["schedulers"]),
             tuple(NodeId(str(node_id)) for node_id in fields["removed_nodes"]),
+            tuple(
+                from_bytes(_from_base64(peer), MeshPeer) for peer in fields.get("mesh_peers", ())
+            ),
         )
     except _DECODE_ERRORS as error:
         raise _make_corruption_error(what, error) from error
@@ -139,8 +148,9 @@ def pack_network(config: NetworkConfig) -> bytes:
     fields = dataclasses.asdict(dataclasses.replace(config, encryption=None))
     del fields["encryption"]
     for owner in (fields, *fields["peers"]):
-        if not owner["public_keys"]:
-            del owner["public_keys"]
+        for name in _OPTIONAL_NETWORK_FIELDS & owner.keys():
+            if not owner[name]:
+                del owner[name]
     if config.encryption is not None:
         fields["encryption"] = _to_base64(to_bytes(config.encryption))
     return _dump_versioned_json(**fields)
@@ -160,6 +170,8 @@ def unpack_network(data: bytes) -> NetworkConfig:
             owner["public_keys"] = tuple(map(tuple, owner.get("public_keys", ())))
         if "encryption" in fields:
             fields["encryption"] = from_bytes(_from_base64(fields["encryption"]), NetworkEncryption)
+        for peer in fields["peers"]:
+            peer["hosts"] = tuple(peer.get("hosts", ()))
         peers = tuple(NetworkPeer(**peer) for peer in fields.pop("peers"))
         closed_ports = tuple(int(port) for port in fields.pop("closed_ports", ()))
         return NetworkConfig(**fields, peers=peers, closed_ports=closed_ports)

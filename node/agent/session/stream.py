@@ -22,6 +22,7 @@ from dray.addresses import HostPort
 from dray.api.v1 import node_pb2, node_pb2_grpc, state_pb2
 from dray.clock import Clock
 from dray.cluster import node_messages
+from dray.cluster.mesh import is_mesh_address
 from dray.cluster.node_messages import (
     AssignmentPush,
     AssignmentResult,
@@ -700,13 +701,18 @@ def _to_node_config(cluster: ClusterRecord, message: node_messages.NodeConfig) -
         PeerMisbehaved: An address in it is malformed.
     """
     _check_addresses(*message.gossip_seeds, *message.schedulers)
+    schedulers, entry = message.schedulers, message.record.mesh
+    if schedulers and entry is not None and is_mesh_address(entry.address):
+        hosts = (host for peer in message.mesh_peers for host in peer.hosts)
+        schedulers = (*(HostPort(host, schedulers[0].port) for host in hosts), *schedulers)
     return NodeConfig(
         replace(cluster, encryption=message.encryption),
         message.record,
         message.keyring,
         message.gossip_seeds,
-        message.schedulers,
+        schedulers,
         message.removed_nodes,
+        message.mesh_peers,
     )
 
 

@@ -261,7 +261,7 @@ class GossipIoDriver:
             effect.data, self._primary_key_ids_by_peer.get(effect.destination)
         )
         reach, answer = await sockets.send_tcp_request(
-            effect.destination, encrypted, effect.timeout_s
+            effect.destination, encrypted, effect.timeout_s, self._udp_socket.getsockname()[0]
         )
         decrypted = self._decrypt(answer) if answer else None
         self.handle(
@@ -272,7 +272,9 @@ class GossipIoDriver:
         encrypted = self._encrypt(
             effect.data, self._primary_key_ids_by_peer.get(effect.destination)
         )
-        _, answer = await sockets.send_tcp_request(effect.destination, encrypted, effect.timeout_s)
+        _, answer = await sockets.send_tcp_request(
+            effect.destination, encrypted, effect.timeout_s, self._udp_socket.getsockname()[0]
+        )
         decrypted = self._decrypt(answer) if answer else None
         if decrypted is not None:
             self.handle(StreamReceived(effect.destination, effect.stream_id, decrypted.plaintext))

@@ -11,6 +11,7 @@ import struct
 import threading
 from typing import Final
 
+from dray.cluster.mesh import is_mesh_address
 from dray.errors import InvalidRequest, Unavailable
 from dray.model import ReachKind
 from dray.node.gossip.core.interface import STREAM_MESSAGE_BYTES_MAX, GossipAddress
@@ -117,12 +118,14 @@ async def _read_exactly(connection: socket.socket, size: int) -> bytes:
 
 
 async def send_tcp_request(
-    to: GossipAddress, data: bytes, deadline_s: float
+    to: GossipAddress, data: bytes, deadline_s: float, own_host: str = ""
 ) -> tuple[ReachKind, bytes]:
     """Connect and send a message; return the probe result and the response, if any."""
     reach = ReachKind.SILENT
     connecting = socket.socket(_address_family(to), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     try:
+        if is_mesh_address(own_host):  # the source selects the route into WireGuard
+            connecting.bind((own_host, 0))
         async with asyncio.timeout(deadline_s):
             await asyncio.get_running_loop().sock_connect(connecting, (to.host, to.port))
             reach = ReachKind.ACCEPTED

@@ -7,7 +7,7 @@ An accept in dray's table does not override a drop in another table. So dray's f
   Docker preserves, or in `FORWARD` itself if Docker does not manage that chain, as with its
   nftables backend.
 - `INPUT`: DNS queries from containers and pings from other nodes, which ufw would drop, and the
-  tunnel's packets after WireGuard has decrypted them.
+  tunnel's packets after WireGuard has decrypted them, with gossip of nodes behind NAT.
 - `PREROUTING` of the `raw` table: Docker 28.2 and later drops packets to a container's address
   that do not come from its bridge. New networks are created without that drop (`is_open`);
   networks created by an older engine need the accept rule.
@@ -21,7 +21,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from dray.cluster.ports import TUNNEL_PORT
+from dray.cluster.ports import GOSSIP_PORT, LEASE_PORT, TUNNEL_PORT, WIREGUARD_PORTS
 from dray.node.network.core.observed import ObservedNetwork
 from dray.node.network.core.steps import RepairStep, RepairStepKind
 from dray.node.network.core.table.ruleset import BRIDGE_NAME, TUNNEL_NAME, AddressLayout
@@ -33,6 +33,7 @@ __all__ = [
     "find_dray_rule_handles",
     "find_dray_rules",
     "plan_accept_rules",
+    "plan_mesh_accept_rules",
     "plan_wireguard_accept_rule",
     "select_forward_chain",
 ]
@@ -45,12 +46,21 @@ _DOCKER_USER_CHAIN: Final = "DOCKER-USER"
 _DOCKER_IPTABLES_CHAINS: Final = ("DOCKER-FORWARD", "DOCKER-ISOLATION-STAGE-1")
 _DNS_PORT: Final = 53
 _DECRYPTED_MATCH: Final = f"INPUT -i {INTERFACE_PREFIX}+ -p udp -m udp --dport {TUNNEL_PORT}"
+_MESH_INPUT_MATCHES: Final = tuple(
+    f"INPUT -i {INTERFACE_PREFIX}+ -p {match}"
+    for match in (
+        *(f"udp -m udp --dport {port}" for port in (GOSSIP_PORT, LEASE_PORT, *WIREGUARD_PORTS)),
+        f"tcp -m tcp --dport {GOSSIP_PORT}",
+    )
+)
+_RELAYED_MATCH: Final = f"-i {INTERFACE_PREFIX}+ -o {INTERFACE_PREFIX}+"
 # What `plan_accept_rules` has added for whichever subnet the node had, as `iptables -S` prints it.
 _DRAY_RULE_PATTERN: Final = re.compile(
     rf"-A (?:(?:FORWARD|DOCKER-USER) -[io] (?:{BRIDGE_NAME}|{TUNNEL_NAME})"
     rf"|INPUT -d \S+ -i {BRIDGE_NAME} -p (?:udp -m udp|tcp -m tcp) --dport {_DNS_PORT}"
     rf"|INPUT -d \S+ -i {TUNNEL_NAME} -p icmp -m icmp --icmp-type 8"
-    rf"|{re.escape(_DECRYPTED_MATCH)}"
+    rf"|{'|'.join(map(re.escape, (_DECRYPTED_MATCH, *_MESH_INPUT_MATCHES)))}"
+    rf"|(?:FORWARD|DOCKER-USER) {re.escape(_RELAYED_MATCH)}"
     rf"|PREROUTING -d \S+ -i {TUNNEL_NAME}) -j ACCEPT"
 )
 _DRAY_RULE_HANDLE_PATTERN: Final = re.compile(
@@ -83,6 +93,18 @@ def plan_wireguard_accept_rule(observed: ObservedNetwork) -> Iterator[RepairStep
     if f"-A {_DECRYPTED_MATCH} -j ACCEPT" not in observed.input_rules:
         problem = "the host's firewall does not accept decrypted packets of the tunnel"
         yield RepairStep(RepairStepKind.ACCEPT_RULE, f"-I {_DECRYPTED_MATCH} -j ACCEPT", problem)
+
+
+def plan_mesh_accept_rules(observed: ObservedNetwork) -> Iterator[RepairStep]:
+    """Yield steps if the host's firewall may drop what nodes behind NAT send inside WireGuard."""
+    problem = "the host's firewall does not accept packets of nodes behind NAT"
+    for match in _MESH_INPUT_MATCHES:
+        if f"-A {match} -j ACCEPT" not in observed.input_rules:
+            yield RepairStep(RepairStepKind.ACCEPT_RULE, f"-I {match} -j ACCEPT", problem)
+    chain = observed.forward_chain
+    before_return = _rules_before(observed.forward_rules, f"-A {chain} -j RETURN")
+    if f"-A {chain} {_RELAYED_MATCH} -j ACCEPT" not in before_return:
+        yield RepairStep(RepairStepKind.FORWARD_RULE, f"{_RELAYED_MATCH} -j ACCEPT", problem)
 
 
 def _plan_forward_rules(observed: ObservedNetwork) -> Iterator[RepairStep]:

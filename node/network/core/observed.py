@@ -305,4 +305,6 @@ def find_links_with_address(address: str, links: Mapping[str, Link]) -> Iterator
 
 def read_underlay_mtu(address: str, links: Mapping[str, Link]) -> int:
     """Return the MTU of the interface with the node's address, in bytes; Ethernet's if none."""
-    return next((link.mtu for link in find_links_with_address(address, links)), 1_500)
+    # A mesh address is on the loopback interface; `limit_mtu` keeps its packets small.
+    found = (link for link in find_links_with_address(address, links) if link.name != "lo")
+    return next((link.mtu for link in found), 1_500)

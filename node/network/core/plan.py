@@ -19,11 +19,17 @@ from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Final
 
+from dray.cluster.mesh import is_mesh_address
 from dray.cluster.ports import TUNNEL_PORT
 from dray.machine.core.ranges import HostRoute, describe_range_conflicts
 from dray.names import DOCKER_NETWORK
 from dray.node.interfaces import NetworkConfig
-from dray.node.network.core.accept_rules import plan_accept_rules, plan_wireguard_accept_rule
+from dray.node.network.core.accept_rules import (
+    plan_accept_rules,
+    plan_mesh_accept_rules,
+    plan_wireguard_accept_rule,
+)
+from dray.node.network.core.mesh.layout import MESH_MTU, is_mesh_pair
 from dray.node.network.core.observed import (
     DockerNetwork,
     Link,
@@ -138,6 +144,8 @@ def plan_network_repairs(
     steps += plan_accept_rules(build_address_layout(config), observed)
     if list_key_numbers(config.encryption):
         steps += plan_wireguard_accept_rule(observed)
+    if config.has_mesh:
+        steps += plan_mesh_accept_rules(observed)
     if not observed.is_nft_table_intact:
         steps.append(
             RepairStep(
@@ -157,10 +165,10 @@ def to_host_routes(routes: Iterable[Route]) -> list[HostRoute]:
 
 
 def _find_blockers(config: NetworkConfig, observed: ObservedNetwork) -> Iterator[str]:
-    if ipaddress.ip_address(config.address).version != 4:
+    if is_mesh_address(config.address) and not list_key_numbers(config.encryption):
         yield (
-            f"the advertised address {config.address} is IPv6, and tunnels between nodes need "
-            "IPv4: start the node with an IPv4 address (--advertise)"
+            "a node behind NAT or with an IPv6 address needs an encrypted cluster: run "
+            "`dray network encrypt`, or give it an IPv4 address with `dray readdress`"
         )
     elif not list(find_links_with_address(config.address, observed.links)):
         yield (
@@ -415,7 +423,7 @@ def plan_peer_changes(
     If only peers were added, removed or moved, just the entries of their subnets change. See
     `plan_network_repairs` for `path_mtus`.
     """
-    if replace(before, peers=()) != replace(config, peers=()):
+    if replace(before, peers=()) != replace(config, peers=()) or before.has_mesh != config.has_mesh:
         return None
     subnets = {peer.subnet for peer in {*before.peers} ^ {*config.peers}}
     old, new = (_filter_peers(subnets, version) for version in (before, config))
@@ -455,7 +463,7 @@ def _desired_tunnel_entries(config: NetworkConfig, path_mtus: Mapping[str, int])
     for peer in config.peers:
         if peer.subnet and peer.node_id != config.node_id:
             router = _tunnel_next_hop(peer.subnet)
-            mtu = path_mtus.get(peer.subnet, 0)
+            mtu = path_mtus.get(peer.subnet, MESH_MTU if is_mesh_pair(config, peer) else 0)
             routes[peer.subnet] = Route(
                 peer.subnet, TUNNEL_NAME, gateway=router, source=source, mtu=mtu
             )

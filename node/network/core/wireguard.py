@@ -5,7 +5,8 @@ default route is a WireGuard interface, so switching to another key replaces one
 has only one key, so there are two, for even and odd key numbers.
 
 While plain traffic is not accepted, two independent guards keep it off the wire if an interface or
-the rule disappears: an `unreachable` route, and a drop in an nftables table.
+the rule disappears: an `unreachable` route, and a drop in an nftables table. Peers in a plain zone
+are exempt from both. See `mesh` for nodes that have no fixed endpoint.
 """
 
 from __future__ import annotations
@@ -15,9 +16,20 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from dray.addresses import HostPort
 from dray.cluster.ports import TUNNEL_PORT, WIREGUARD_PORTS
 from dray.model import NO_KEY, NetworkEncryption
 from dray.node.interfaces import NetworkConfig
+from dray.node.network.core.mesh.layout import is_mesh_pair, list_allowed_networks
+from dray.node.network.core.mesh.routing import (
+    MESH_ROUTING_TABLE,
+    MESH_RULES,
+    plan_mesh_addresses,
+    plan_mesh_routes,
+    render_mesh_accepts,
+    render_mesh_chains,
+    render_probe_table,
+)
 from dray.node.network.core.observed import Link, Route
 from dray.node.network.core.table.ruleset import TUNNEL_NAME
 
@@ -90,11 +102,12 @@ class WireGuardStep:
 
 @dataclass(frozen=True, slots=True)
 class WireGuardInterface:
-    """What `wg` shows of an interface; `peers` has the allowed addresses by public key."""
+    """What `wg` shows of an interface; allowed addresses and endpoints are by public key."""
 
     public_key: str = ""
     port: int = 0
     peers: Mapping[str, str] = field(default_factory=dict)
+    endpoints: Mapping[str, HostPort] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +120,7 @@ class ObservedWireGuard:
         rp_filters: Their sysctl `rp_filter`, by name.
         rule_priorities: Those of dray's routing rules.
         routes: Those of `ROUTING_TABLE`.
+        mesh_routes: Those of `MESH_ROUTING_TABLE`.
     """
 
     links: Mapping[str, Link]
@@ -114,12 +128,19 @@ class ObservedWireGuard:
     rp_filters: Mapping[str, str] = field(default_factory=dict)
     rule_priorities: frozenset[int] = frozenset()
     routes: tuple[Route, ...] = ()
+    mesh_routes: tuple[Route, ...] = ()
 
 
 def parse_wireguard_dump(text: str) -> WireGuardInterface:
     """Parse the output of `wg show NAME dump`."""
     (_, public_key, port, *_), *peers = (line.split("\t") for line in text.splitlines())
-    return WireGuardInterface(public_key, int(port), {peer[0]: peer[3] for peer in peers})
+    endpoints = {}
+    for key, _, endpoint, *_ in peers:
+        host, _, peer_port = endpoint.rpartition(":")
+        if host and "%" not in host:  # not "(none)", nor link-local
+            endpoints[key] = HostPort(host.strip("[]"), int(peer_port))
+    allowed = {peer[0]: peer[3] for peer in peers}
+    return WireGuardInterface(public_key, int(port), allowed, endpoints)
 
 
 def get_interface_name(key_number: int) -> str:
@@ -144,21 +165,26 @@ def describe_tunnel_ports(key_number: int) -> str:
     return f"UDP port{'s' * (len(ports) > 1)} {' and '.join(map(str, ports))}"
 
 
-def render_guard_table(address: str, state: NetworkEncryption | None) -> str:
+def render_guard_table(config: NetworkConfig | None) -> str:
     """Return the nftables transaction that replaces the guard table, or only deletes it."""
     lines = [f"table ip {GUARD_TABLE_NAME}", f"delete table ip {GUARD_TABLE_NAME}"]
-    if state is not None and list_key_numbers(state):
+    if config is not None and (state := config.encryption) and list_key_numbers(state):
         wireguard, tunnel = f'"{INTERFACE_PREFIX}*"', f"udp dport {TUNNEL_PORT}"
+        plain = {peer.address for peer in config.list_plain_peers(state.accepted_plain_zones)}
+        exempt = f"{{ {', '.join(sorted(plain))} }}"
         lines += [
             f"table ip {GUARD_TABLE_NAME} {{",
             "chain received {",
             "type filter hook prerouting priority -310; policy accept;",
-            f"iifname {wireguard} ip daddr {address} {tunnel} accept",
+            f"iifname {wireguard} ip daddr {config.address} {tunnel} accept",
+            *render_mesh_accepts(config, wireguard),
             f"iifname {wireguard} drop",
+            f"{tunnel} ip saddr {exempt} accept" if plain else "",
             f"{tunnel} fib daddr type local drop" if state.is_enforced else "",
             "}",
             "chain sent {",
             "type filter hook output priority -5; policy accept;",
+            f"{tunnel} ip daddr {exempt} accept" if plain else "",
             f"{tunnel} oifname != {wireguard} drop" if state.is_enforced else "",
             "}",
             # Containers keep their MTU, which is above the tunnel's.
@@ -167,9 +193,10 @@ def render_guard_table(address: str, state: NetworkEncryption | None) -> str:
             f'oifname "{TUNNEL_NAME}" tcp flags & (syn|rst) == syn '
             "tcp option maxseg size set rt mtu",
             "}",
+            *render_mesh_chains(config, wireguard),
             "}",
         ]
-    return "\n".join(lines) + "\n"
+    return "\n".join((*lines, *render_probe_table(config))) + "\n"
 
 
 def plan_wireguard(
@@ -180,28 +207,67 @@ def plan_wireguard(
     if config.encryption is None or not numbers:
         return plan_wireguard_removal(observed)
     sending = config.encryption.sending_key_number
-    steps = list(_plan_rules(observed, is_enforced=config.encryption.is_enforced))
+    addresses = [_ip(*step) for step in plan_mesh_addresses(config, observed.links)]
+    # Deleting an address deletes its routes, so that comes after their own deletion.
+    steps = [step for step in addresses if " add " in step.text]
+    steps += _plan_rules(config, observed, is_enforced=config.encryption.is_enforced)
     # The key in use first: a failure of the other one must not keep it from being repaired.
     for number in sorted(numbers, key=lambda number: number != sending):
         steps += _plan_interface(config, observed, number, underlay_mtu - WIREGUARD_BYTES)
         if number == sending:
+            steps += _plan_plain_routes(config, observed)
             steps += _plan_default_route(observed, sending)
+            steps += _plan_mesh_routes(config, observed, get_interface_name(sending))
     if sending == NO_KEY:
         steps = [*_plan_default_route(observed, NO_KEY), *steps]
+    steps += [step for step in addresses if step not in steps]
     unused = set(INTERFACE_NAMES) - set(map(get_interface_name, numbers))
     return [*steps, *(_delete_link(name) for name in sorted(unused & observed.links.keys()))]
 
 
 def plan_wireguard_removal(observed: ObservedWireGuard) -> list[WireGuardStep]:
-    """Return the steps that remove dray's rules, routes and WireGuard interfaces."""
-    steps = [
-        _ip(f"rule delete priority {priority} {rule}", "a routing rule for encryption is left")
-        for priority, rule in _RULES.items()
-        if priority in observed.rule_priorities
-    ]
-    if observed.routes:
-        steps.append(_ip(f"route flush table {ROUTING_TABLE}", "routes for encryption are left"))
+    """Return the steps that remove dray's rules, routes, addresses and WireGuard interfaces."""
+    steps = list(_delete_rules({**_RULES, **MESH_RULES}, observed))
+    for table, routes in (
+        (ROUTING_TABLE, observed.routes),
+        (MESH_ROUTING_TABLE, observed.mesh_routes),
+    ):
+        if routes:
+            steps.append(_ip(f"route flush table {table}", "routes for encryption are left"))
+    steps += [_ip(*step) for step in plan_mesh_addresses(None, observed.links)]
     return [*steps, *(_delete_link(name) for name in INTERFACE_NAMES if name in observed.links)]
+
+
+def _delete_rules(rules: Mapping[int, str], observed: ObservedWireGuard) -> Iterator[WireGuardStep]:
+    for priority in sorted(rules.keys() & observed.rule_priorities):
+        command = f"rule delete priority {priority} {rules[priority]}"
+        yield _ip(command, "a routing rule for encryption is left")
+
+
+def _plan_mesh_routes(
+    config: NetworkConfig, observed: ObservedWireGuard, device: str
+) -> Iterator[WireGuardStep]:
+    if config.has_mesh:
+        is_new = device not in observed.interfaces  # its routes go when it is created again
+        routes = [route for route in observed.mesh_routes if not is_new or route.device != device]
+        yield from (_ip(*step) for step in plan_mesh_routes(config, device, routes))
+    elif observed.mesh_routes:
+        yield _ip(f"route flush table {MESH_ROUTING_TABLE}", "routes to mesh addresses are left")
+
+
+def _plan_plain_routes(
+    config: NetworkConfig, observed: ObservedWireGuard
+) -> Iterator[WireGuardStep]:
+    """Exempt the peers in a plain zone: a `throw` route continues with the host's own routes."""
+    zones = config.encryption.sending_plain_zones if config.encryption else ()
+    wanted = {peer.address for peer in config.list_plain_peers(zones)}
+    actual = {route.destination for route in observed.routes if route.kind == "throw"}
+    for address in sorted(actual - wanted):
+        command = f"route delete throw {address} table {ROUTING_TABLE}"
+        yield _ip(command, f"traffic to {address} is not encrypted")
+    for address in sorted(wanted - actual):
+        command = f"route replace throw {address} table {ROUTING_TABLE}"
+        yield _ip(command, f"traffic to {address} is encrypted inside a plain zone")
 
 
 def _ip(command: str, problem: str) -> WireGuardStep:
@@ -212,14 +278,18 @@ def _delete_link(name: str) -> WireGuardStep:
     return _ip(f"link delete {name}", f"the interface {name} is no longer used")
 
 
-def _plan_rules(observed: ObservedWireGuard, *, is_enforced: bool) -> Iterator[WireGuardStep]:
+def _plan_rules(
+    config: NetworkConfig, observed: ObservedWireGuard, *, is_enforced: bool
+) -> Iterator[WireGuardStep]:
     guard = f"unreachable default table {ROUTING_TABLE} metric {_GUARD_ROUTE_METRIC}"
     has_guard = any(route.kind == "unreachable" for route in observed.routes)
     if is_enforced and not has_guard:
         yield _ip(f"route replace {guard}", "the route that stops plain traffic is missing")
     elif has_guard and not is_enforced:
         yield _ip(f"route delete {guard}", "a route stops plain traffic")
-    for priority, rule in _RULES.items():
+    if not config.has_mesh:
+        yield from _delete_rules(MESH_RULES, observed)
+    for priority, rule in {**_RULES, **(MESH_RULES if config.has_mesh else {})}.items():
         if priority not in observed.rule_priorities:
             yield _ip(f"rule add priority {priority} {rule}", f"routing rule {priority} is missing")
 
@@ -257,21 +327,37 @@ def _plan_interface(
         yield WireGuardStep(kinds.SYSCTL, f"reverse path filtering may drop on {name}", setting)
     if not link.is_up or link.mtu != mtu:
         yield _ip(f"link set {name} mtu {mtu} up", f"{name} is down or has the wrong MTU")
-    addresses = {
-        key: peer.address
+    yield from _plan_peers(config, interface, number)
+
+
+def _plan_peers(
+    config: NetworkConfig, interface: WireGuardInterface, number: int
+) -> Iterator[WireGuardStep]:
+    name, own_key = get_interface_name(number), dict(config.public_keys)[number]
+    peers = {
+        key: peer
         for peer in config.peers
         if (key := dict(peer.public_keys).get(number, own_key)) != own_key
     }
-    if removed := sorted(interface.peers.keys() - addresses.keys()):
+    if removed := sorted(interface.peers.keys() - peers.keys()):
         problem = f"{name} accepts keys that no node has"
-        yield WireGuardStep(kinds.REMOVE_PEERS, problem, " ".join(removed), number)
-    if added := {
-        key: at for key, at in addresses.items() if interface.peers.get(key) != f"{at}/32"
-    }:
-        sections = (
-            f"[Peer]\nPublicKey = {key}\nAllowedIPs = {address}/32\nEndpoint = {address}:{port}\n"
-            f"PersistentKeepalive = {KEEPALIVE_INTERVAL_S}\n"
-            for key, address in added.items()
+        yield WireGuardStep(WireGuardStepKind.REMOVE_PEERS, problem, " ".join(removed), number)
+    sections, has_relays = {}, config.has_relays
+    for key, peer in peers.items():
+        allowed = list_allowed_networks(config, peer)
+        host = peer.address
+        if is_mesh_pair(config, peer):  # probes find the endpoint, except among IPv6 nodes
+            host = "" if has_relays else next(iter(peer.hosts), "")
+        endpoint = HostPort(host, WIREGUARD_PORTS[number % 2])
+        has_moved = ":" in host and interface.endpoints.get(key) != endpoint
+        if has_moved or set(interface.peers.get(key, "").split(",")) != allowed:
+            sections[peer.address] = (
+                f"[Peer]\nPublicKey = {key}\nAllowedIPs = {', '.join(sorted(allowed))}\n"
+                + (f"Endpoint = {endpoint}\n" if host else "")
+                + f"PersistentKeepalive = {KEEPALIVE_INTERVAL_S}\n"
+            )
+    if sections:
+        problem = f"{name} lacks the key of {', '.join(sorted(sections)[:3])}"
+        yield WireGuardStep(
+            WireGuardStepKind.ADD_PEERS, problem, "".join(sections.values()), number
         )
-        problem = f"{name} lacks the key of {', '.join(sorted(added.values())[:3])}"
-        yield WireGuardStep(kinds.ADD_PEERS, problem, "".join(sections), number)

@@ -18,12 +18,13 @@ from dray.machine.core.firewall_rules import find_default_drop_chains, open_port
 from dray.machine.tools import run_tool
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.network.core.ipam import gateway_address_of
+from dray.node.network.core.mesh.layout import limit_mtu
 from dray.node.network.core.plan import build_address_layout, count_wireguard_bytes
 from dray.node.network.core.table.ruleset import BRIDGE_NAME, TUNNEL_NAME, AddressLayout
-from dray.node.network.core.wireguard import describe_tunnel_ports, list_tunnel_ports
+from dray.node.network.core.wireguard import list_tunnel_ports
 from dray.node.network.doctor.container_probe import ContainerProbeResult, probe_as_container
 from dray.node.network.linux.ping import PROBE_BYTES_MIN, probe_path_mtus
-from dray.node.network.peer_paths import describe_low_path_mtu
+from dray.node.network.peer_paths import describe_low_path_mtu, describe_remedy, probe_peer_mtus
 
 __all__ = ["ConnectivityReport", "connectivity_problems", "probe_connectivity"]
 
@@ -76,7 +77,8 @@ async def probe_connectivity(
         for peer in config.peers
         if peer.subnet and peer.node_id != config.node_id
     }
-    sizes = await probe_path_mtus(peers, tunnel_mtu)
+    sizes_by_peer = await probe_peer_mtus(config, peers.values(), tunnel_mtu)
+    sizes = {address: sizes_by_peer[peer] for address, peer in peers.items()}
     responding = [address for address, size in sizes.items() if size]
     containers = {
         address: _sample_containers(peers[address], config, known) for address in responding
@@ -97,7 +99,7 @@ async def probe_connectivity(
         path_mtus={
             peers[address]: sizes[address]
             for address in responding
-            if PROBE_BYTES_MIN <= sizes[address] < tunnel_mtu
+            if PROBE_BYTES_MIN <= sizes[address] < limit_mtu(config, peers[address], tunnel_mtu)
         },
         peers_with_unreachable_containers=tuple(
             peers[address]
@@ -135,13 +137,11 @@ def connectivity_problems(
     for peer in found.unreachable_peers:
         yield (
             f"{peer.address} does not respond through the tunnel",
-            (
-                f"open {describe_tunnel_ports(config.sending_key_number)} between all nodes; if "
-                f"that node is down, ignore this: {open_command}"
-            ),
+            (f"{describe_remedy(config, peer)}; if that node is down, ignore this: {open_command}"),
         )
     for peer, size in found.path_mtus.items():
-        yield describe_low_path_mtu(peer, size, found.tunnel_mtu, count_wireguard_bytes(config)), ""
+        limit = limit_mtu(config, peer, found.tunnel_mtu)
+        yield describe_low_path_mtu(peer, size, limit, count_wireguard_bytes(config)), ""
     for peer in found.peers_with_unreachable_containers:
         yield (
             f"the node {peer.address} responds, but its containers do not",

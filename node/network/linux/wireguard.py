@@ -8,13 +8,15 @@ from __future__ import annotations
 import contextlib
 import json
 import shutil
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
+from dray.addresses import HostPort
 from dray.cluster.ports import TUNNEL_PORT, WIREGUARD_PORTS
 from dray.errors import FailedPrecondition
 from dray.machine.tools import TOOL_SEARCH_PATH, CommandFailed, run_tool
-from dray.node.network.core.observed import Link, parse_links, parse_routes
+from dray.node.network.core.mesh.routing import MESH_ROUTING_TABLE, PROBE_TABLE_NAME
+from dray.node.network.core.observed import Link, Route, parse_links, parse_routes
 from dray.node.network.core.wireguard import (
     GUARD_TABLE_NAME,
     INTERFACE_NAMES,
@@ -31,7 +33,15 @@ from dray.node.network.core.wireguard import (
 from dray.node.network.linux.kernel import set_sysctl
 from dray.node.systemd_scope import start_detached
 
-__all__ = ["apply_steps", "list_guard_table", "read_state", "remove_wireguard", "write_guard_table"]
+__all__ = [
+    "apply_steps",
+    "list_guard_table",
+    "read_endpoints",
+    "read_state",
+    "remove_wireguard",
+    "set_endpoints",
+    "write_guard_table",
+]
 
 
 def read_state(*, with_keys: bool = True) -> ObservedWireGuard:
@@ -42,18 +52,49 @@ def read_state(*, with_keys: bool = True) -> ObservedWireGuard:
     """
     links = parse_links(run_tool("ip", "-j", "-d", "address", "show"))
     names = [name for name in INTERFACE_NAMES if name in links and with_keys]
-    rules, routes = [], "[]"
+    rules = []
     with contextlib.suppress(CommandFailed):  # the kernel has no policy routing
         rules = json.loads(run_tool("ip", "-j", "-4", "rule", "show") or "[]")
-    with contextlib.suppress(CommandFailed):  # the table does not exist
-        routes = run_tool("ip", "-j", "-4", "route", "show", "table", str(ROUTING_TABLE))
+    own_rules = frozenset(
+        rule["priority"]
+        for rule in rules
+        if rule.get("dport") == TUNNEL_PORT or rule.get("table") == str(MESH_ROUTING_TABLE)
+    )
     return ObservedWireGuard(
         links,
         {name: found for name in names if (found := _read_interface(links[name]))},
         {name: _read_rp_filter(name) for name in names},
-        frozenset(rule["priority"] for rule in rules if rule.get("dport") == TUNNEL_PORT),
-        parse_routes(routes),
+        own_rules,
+        _read_routes(ROUTING_TABLE),
+        _read_routes(MESH_ROUTING_TABLE),
     )
+
+
+def _read_routes(table: int) -> tuple[Route, ...]:
+    try:
+        return parse_routes(run_tool("ip", "-j", "-4", "route", "show", "table", str(table)))
+    except CommandFailed:  # the table does not exist
+        return ()
+
+
+def read_endpoints(key_number: int) -> dict[str, HostPort]:
+    """Return the peers' endpoints by public key.
+
+    Raises:
+        DrayError: The interface does not exist.
+    """
+    dump = run_tool("wg", "show", get_interface_name(key_number), "dump")
+    return dict(parse_wireguard_dump(dump).endpoints)
+
+
+def set_endpoints(key_number: int, endpoints: Mapping[str, HostPort]) -> None:
+    """Set peers' endpoints by public key; their sessions stay.
+
+    Raises:
+        DrayError: The interface does not exist.
+    """
+    words = (word for key, at in endpoints.items() for word in ("peer", key, "endpoint", str(at)))
+    run_tool("wg", "set", get_interface_name(key_number), *words)
 
 
 def _read_interface(link: Link) -> WireGuardInterface | None:
@@ -131,10 +172,11 @@ def _create_interface(name: str) -> None:
             ) from error
 
 
-def list_guard_table() -> str:
-    """Return the guard table as `nft` lists it; empty: there is none."""
+def list_guard_table(*, with_probes: bool = False) -> str:
+    """Return the guard table, and that of probes, as `nft` lists them; empty: one is missing."""
+    probes = f"; list table inet {PROBE_TABLE_NAME}" if with_probes else ""
     try:
-        return run_tool("nft", "-s", "list", "table", "ip", GUARD_TABLE_NAME)
+        return run_tool("nft", "-s", f"list table ip {GUARD_TABLE_NAME}{probes}")
     except CommandFailed:
         return ""
 
@@ -155,4 +197,4 @@ def remove_wireguard() -> None:
         DrayError: A tool is missing or failed.
     """
     apply_steps(plan_wireguard_removal(read_state(with_keys=False)), lambda _: "")
-    write_guard_table(render_guard_table("", None))
+    write_guard_table(render_guard_table(None))

@@ -703,6 +703,7 @@ class ClusterState:
             self._reserved_resources(node_id),
             len(assignment.tasks) if assignment else 0,
             self.snapshot.mod_revisions.get(node_key(node_id), StoreRevision(0)),
+            observation.paths if observation else None,
         )
 
     def _reserved_resources(self, node_id: NodeId) -> NodeCapacity:

@@ -26,7 +26,7 @@ from dray.model import (
 from dray.names import ID_BYTES, NodeId, TaskId, id_text
 from dray.scheduler.access.core.task_rights import decide_engine_access
 from dray.scheduler.access.core.visibility import TenantScope, find_tenant_scope
-from dray.scheduler.api.calls import get_current_caller
+from dray.scheduler.api.calls import get_caller_address, get_current_caller
 from dray.scheduler.api.contents import ProjectContentStore
 from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.api.core.changes import service_changes
@@ -101,6 +101,7 @@ class ReadHandlers:
                 version=version,
                 wire_minor=WIRE_MINOR,
                 engine_access=decide_engine_access(get_current_caller()),
+                caller_address=get_caller_address(),
             ),
             state,
         )

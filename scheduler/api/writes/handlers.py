@@ -445,6 +445,7 @@ class WriteHandlers:
                 encrypt=not request.is_off,
                 rotate_key=request.rotate_key,
                 force=request.force,
+                plain_zones=request.plain_zones,
             )
 
         return await self.commit_or_dry_run(request, draft)

@@ -57,19 +57,27 @@ def list_encrypted_networks(snapshot: Snapshot) -> list[str]:
 
 def describe_change(state: NetworkEncryption) -> str:
     """Return the name of the change that is TESTING or SWITCHING."""
+    if state.is_enforced and state.plain_zones != state.next_plain_zones:
+        return "changing the unencrypted zones"
     if state.is_enforced:
         return "rotating the network's keys"
     return f"switching encryption {'off' if state.next_key_number == NO_KEY else 'on'}"
 
 
 def begin_change(
-    state: NetworkEncryption, now_unix_s: float, *, encrypt: bool
+    state: NetworkEncryption,
+    now_unix_s: float,
+    *,
+    encrypt: bool,
+    plain_zones: tuple[str, ...] | None = None,
 ) -> NetworkEncryption:
-    """Start a change to a new key, or to none."""
+    """Start a change to a new key, or to none; without `plain_zones`, the present ones stay."""
     number = state.step + 1  # never used before
     if number % 2 == state.key_number % 2:  # parity selects the interface and the port
         number += 1
     begun = replace(state, next_key_number=number if encrypt else NO_KEY, failure="")
+    zones = state.plain_zones if plain_zones is None else plain_zones
+    begun = replace(begun, next_plain_zones=zones if encrypt else ())
     return _enter_phase(begun, EncryptionPhase.TESTING, now_unix_s)
 
 
@@ -78,6 +86,7 @@ def abandon_change(state: NetworkEncryption, reason: str, now_unix_s: float) -> 
     assert state.phase is EncryptionPhase.TESTING, state
     failure = f"{describe_change(state)} was abandoned: {reason}"
     kept = replace(state, next_key_number=state.key_number, is_forced=False, failure=failure)
+    kept = replace(kept, next_plain_zones=state.plain_zones)
     return _enter_phase(kept, EncryptionPhase.STABLE, now_unix_s)
 
 
@@ -108,7 +117,7 @@ def advance_change(
         return begin_change(state, now_unix_s, encrypt=True) if is_due else state
     waiting = _describe_waiting(state, nodes)
     if state.phase is EncryptionPhase.TESTING:
-        if state.next_key_number == NO_KEY and encrypted_networks:
+        if (state.next_key_number == NO_KEY or state.next_plain_zones) and encrypted_networks:
             return abandon_change(state, f"{encrypted_networks[0]} requires it", now_unix_s)
         if waiting and waited_s >= TEST_TIMEOUT_S:
             return abandon_change(state, waiting, now_unix_s)
@@ -118,6 +127,7 @@ def advance_change(
         return _enter_phase(state, EncryptionPhase.SWITCHING, now_unix_s)
     if state.phase is EncryptionPhase.SWITCHING:
         switched = replace(state, key_number=state.next_key_number, key_unix_s=now_unix_s)
+        switched = replace(switched, plain_zones=state.next_plain_zones)
         return _enter_phase(switched, EncryptionPhase.CLOSING, now_unix_s)
     return replace(state, phase=EncryptionPhase.STABLE, is_forced=False, waiting="")
 

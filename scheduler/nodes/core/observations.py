@@ -166,6 +166,7 @@ class _NodeState:
                 singleton_lease_expiry_unix_s=self.lease_expires_unix_s,
                 has_singleton_lease_expired=self.has_lease_expired,
                 is_catching_up=self.is_catching_up,
+                paths=self.encryption.paths if self.encryption else None,
                 engine_unresponsive_since_unix_s=self.engine_down_since_unix_s,
                 anonymous_volumes={
                     SlotKey(volume.project, key.service, key.slot): volume.used_unix_s
@@ -192,6 +193,7 @@ class Observations:
         self._term_started_s = started_s
         self._expected_nodes = frozenset(expected)
         self._nodes: dict[NodeId, _NodeState] = {}
+        self.key_change_count = 0  # of reports with new WireGuard keys, for polling loops
         self._connected_nodes: set[NodeId] = set()
         # Nodes that are ready, connected and reached by all peers: normally all of them. Any event
         # removes a node from this set, so that `update_conditions` only examines the others.
@@ -388,6 +390,7 @@ class Observations:
             case AssignmentResult():
                 return self._apply_assignment_result(node, message)
             case EncryptionReport():
+                self.key_change_count += not node.encryption or node.encryption.keys != message.keys
                 node.encryption = message
                 return False
             case OrphanReport():

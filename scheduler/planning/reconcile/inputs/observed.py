@@ -12,6 +12,7 @@ from dray.model import (
     Health,
     NodeCondition,
     NodeInfo,
+    NodePaths,
     NodeUsage,
     RequestCounts,
     ServiceKey,
@@ -52,6 +53,7 @@ class NodeObservation:
             leader's clock; 0: it responds.
         anonymous_volumes: The slots that have anonymous volumes on it, with the time of their last
             use in Unix seconds; 0: no container with them has started yet.
+        paths: How it reaches the other nodes; None: it has no mesh address.
     """
 
     condition: NodeCondition
@@ -71,6 +73,7 @@ class NodeObservation:
     is_catching_up: bool = False
     engine_unresponsive_since_unix_s: float = 0.0
     anonymous_volumes: Mapping[SlotKey, float] = field(default_factory=dict)
+    paths: NodePaths | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from dray.errors import InvalidRequest
-from dray.model import ClusterRecord, NetworkSpec
+from dray.model import ClusterRecord, NetworkEncryption, NetworkSpec
 from dray.scheduler.nodes.core.encryption import requires_encryption
 
 __all__ = ["check_encrypted_networks"]
@@ -17,12 +17,14 @@ def check_encrypted_networks(cluster: ClusterRecord, networks: Iterable[NetworkS
     Raises:
         InvalidRequest: With the path of the option in `context["field"]`.
     """
-    if cluster.encryption is not None and cluster.encryption.is_enforced:
+    state = cluster.encryption or NetworkEncryption()
+    if state.is_enforced and not state.accepted_plain_zones:
         return
+    where = f" inside {', '.join(state.accepted_plain_zones)}" if state.is_enforced else ""
     for network in filter(requires_encryption, networks):
         field = f"networks.{network.key}.driver_opts.encrypted"
         raise InvalidRequest(
-            f"{field} requires encryption, and this cluster does not encrypt traffic",
+            f"{field} requires encryption, and this cluster does not encrypt traffic{where}",
             hint="an operator can switch it on: `dray network encrypt`",
             context={"field": field},
         )

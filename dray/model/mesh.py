@@ -1,0 +1,41 @@
+"""Defines what the leader knows about nodes behind NAT and their relays."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+__all__ = ["MeshEntry", "NodePaths", "WireGuardKey"]
+
+
+@dataclass(frozen=True, slots=True)
+class WireGuardKey:
+    """A node's public key, in base64, for a key number of `NetworkEncryption`."""
+
+    number: int
+    public_key: str
+
+
+@dataclass(frozen=True, slots=True)
+class MeshEntry:
+    """The advertised address and the keys of a manager, or of a node with a mesh address.
+
+    Gossip between the two runs inside WireGuard, so it cannot deliver their keys.
+    """
+
+    address: str
+    keys: tuple[WireGuardKey, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class NodePaths:
+    """How a node with a mesh address reaches the other nodes.
+
+    Attributes:
+        direct: Number of nodes that it reaches directly.
+        relayed: Number of nodes that it reaches through a relay.
+        round_trip_ms: The longest round trip of those paths.
+    """
+
+    direct: int = 0
+    relayed: int = 0
+    round_trip_ms: int = 0
