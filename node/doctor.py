@@ -169,6 +169,8 @@ async def check_host(config: NetworkConfig, engine: DockerNetworkClient) -> Host
 def print_problems(diagnosis: HostDiagnosis, out: TextIO) -> int:
     """Print an examination's problems, each with its repair; return 1 if there are any."""
     count = 0
+    for path in diagnosis.connectivity.paths if diagnosis.connectivity else ():
+        print(f"path     {path}", file=out)
     for problem, repair in list_problems(diagnosis):
         count += 1
         print(f"problem  {problem}", file=out)

@@ -9,7 +9,7 @@ __all__ = [
     "GOSSIP_PORT",
     "LEASE_PORT",
     "METRICS_ENDPOINT_PORT",
-    "PATH_PROBE_PORT",
+    "PATH_PROBE_PORTS",
     "PEER_PORT",
     "STORE_PORT",
     "TUNNEL_PORT",
@@ -30,5 +30,5 @@ METRICS_ENDPOINT_PORT: Final = 7408
 """On 127.0.0.1 inside a container with `x-dray.read_metrics`; not a port of the host."""
 WIREGUARD_PORTS: Final = (7409, 7410)
 """UDP ports of encrypted overlay traffic, for even and odd key numbers."""
-PATH_PROBE_PORT: Final = 7411
-"""UDP port of the daemon's probes of paths behind NAT; on the wire they use WireGuard's ports."""
+PATH_PROBE_PORTS: Final = (7411, 7412)
+"""UDP ports of the daemon's probes of paths behind NAT; on the wire they use WireGuard's."""

@@ -43,7 +43,7 @@ class TunnelEncryption:
     ) -> None:
         """Change nothing yet; `directory` holds the private keys."""
         self._keys = WireGuardKeys(directory, log)
-        self.paths = MeshPaths(self._keys, faults, clock, log)
+        self.paths = MeshPaths(self._keys, faults, clock)
         self.was_applied = asyncio.Event()  # at least once, with or without success
         self._worker = worker
         self._faults = faults
@@ -121,10 +121,10 @@ class TunnelEncryption:
         report = EncryptionReport(state.step, self._setup_problem, "", keys, self.paths.summary)
         if self._setup_problem or not is_testing:
             return report
-        if keys != self._reported_keys:  # the test needs them delivered first
-            self._reported_keys = keys
-            if config.has_relays:
-                return replace(report, test_problem="it has not tested the key yet")
+        # The leader must deliver the keys before paths can be found with them.
+        is_new, self._reported_keys = keys != self._reported_keys, keys
+        if config.has_relays and (is_new or not self.paths.is_next_key_ready()):
+            return replace(report, test_problem="it is looking for direct paths")
         try:
             problem = await find_change_problem(config, list_alive_peers(), self._underlay_mtu)
         except DrayError as error:

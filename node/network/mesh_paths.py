@@ -12,12 +12,14 @@ from typing import Final
 from dray.addresses import HostPort, is_loopback
 from dray.clock import Clock
 from dray.cluster.mesh import PUBLIC_ADDRESS_LABEL, is_mesh_address
-from dray.daemon.log import Logger
+from dray.cluster.ports import PATH_PROBE_PORTS
+from dray.daemon.tasks import wait_for_first
 from dray.errors import DrayError
-from dray.model import NO_KEY, NodePaths
+from dray.model import NodePaths
 from dray.node.interfaces import NetworkConfig
+from dray.node.network.core.mesh.routing import render_relay_pause
 from dray.node.network.core.mesh.selector import Datagram, PathSelector, list_probed_peers
-from dray.node.network.core.wireguard import describe_tunnel_ports
+from dray.node.network.core.wireguard import describe_tunnel_ports, list_key_numbers
 from dray.node.network.faults import NetworkFaults
 from dray.node.network.linux import wireguard
 from dray.node.network.linux.probe_sockets import (
@@ -33,102 +35,106 @@ READ_INTERVAL_S: Final = 5.0  # between runs of `wg show` while all paths work
 RESOLVE_INTERVAL_S: Final = 60.0
 RETRY_INTERVAL_S: Final = 5.0
 CUT_OFF_FAULT_S: Final = 15.0
+NEXT_KEY_WAIT_S: Final = 15.0  # for a new key's paths to become as direct as the old one's
 REPORTED_CHANGE_MIN: Final = 0.2  # a round trip is reported again when it changes by this share
 REPORTED_CHANGE_MIN_MS: Final = 2
 
 
 class MeshPaths:
-    """Runs a `PathSelector` while the cluster has nodes with a mesh address.
+    """Runs a `PathSelector` for each key while the cluster has nodes with a mesh address.
 
     Attributes:
         summary: This node's paths; None: it has no mesh address.
     """
 
-    def __init__(
-        self, keys: WireGuardKeys, faults: NetworkFaults, clock: Clock, log: Logger
-    ) -> None:
+    def __init__(self, keys: WireGuardKeys, faults: NetworkFaults, clock: Clock) -> None:
         """Probe nothing until `configure`."""
         self.summary: NodePaths | None = None
-        self._keys, self._faults, self._clock, self._log = keys, faults, clock, log
+        self._keys, self._faults, self._clock = keys, faults, clock
         self._config: NetworkConfig | None = None
-        self._selector: PathSelector | None = None
-        self._is_needed = asyncio.Event()
-        self._endpoints: dict[str, HostPort] = {}  # of the sending interface, by public key
-        self._read_s = -math.inf
-        self._connected_s = clock.monotonic_s()
+        self._selectors: dict[int, PathSelector] = {}  # by the parity of the key, as interfaces
+        self._is_needed = (asyncio.Event(), asyncio.Event())
+        self._connected_s = self._new_key_s = clock.monotonic_s()
         self._scheduler_hosts: Sequence[str] = ()
 
     def configure(self, config: NetworkConfig) -> None:
         """Adopt a configuration that the WireGuard interfaces have."""
         if config == self._config:
             return
-        self._config, number = config, config.sending_key_number
-        if not list_probed_peers(config):
-            self._selector = self.summary = None
-            self._is_needed.clear()
+        self._config, before = config, self._selectors
+        self._selectors = {}
+        for number in list_key_numbers(config.encryption) if list_probed_peers(config) else ():
+            selector = before.get(number % 2)
+            if selector is None or selector.key_number != number:
+                selector = PathSelector(number, config, partial(self._keys.derive_secret, number))
+                self._new_key_s = self._clock.monotonic_s()
+            selector.configure(config)
+            self._selectors[number % 2] = selector
+            self._is_needed[number % 2].set()
+        if not self._selectors:
+            self.summary = None
             self._faults.replace_faults("mesh", ())
-            return
-        if self._selector is None or self._selector.key_number != number:
-            self._selector = PathSelector(config, partial(self._keys.derive_secret, number))
-        self._selector.configure(config)
-        self._is_needed.set()
+
+    def is_next_key_ready(self) -> bool:
+        """Return False while a switch to the next key would needlessly move traffic to a relay."""
+        counts = {selector.summarize().direct for selector in self._selectors.values()}
+        return len(counts) <= 1 or self._clock.monotonic_s() >= self._new_key_s + NEXT_KEY_WAIT_S
 
     async def run(self, schedulers: Sequence[HostPort]) -> None:
         """Probe until cancelled; `schedulers` are those of the node's settings."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._resolve_schedulers(schedulers), name="resolve-relays")
+            for parity in (0, 1):
+                group.create_task(self._run_interface(parity), name="probe-paths")
             while True:
-                await self._is_needed.wait()
-                try:
-                    with open_probe_sockets(self._respond) as send:
-                        await self._probe(send)
-                except DrayError as error:
-                    self._faults.replace_faults("mesh", (f"paths cannot be tested: {error}",))
-                    await self._clock.sleep(RETRY_INTERVAL_S)
+                await wait_for_first(*(event.wait() for event in self._is_needed))
+                hosts = await asyncio.to_thread(resolve_hosts, [at.host for at in schedulers])
+                self._scheduler_hosts = [host for host in hosts if not is_loopback(host)]
+                await self._clock.sleep(RESOLVE_INTERVAL_S)
 
-    async def _resolve_schedulers(self, schedulers: Sequence[HostPort]) -> None:
+    async def _run_interface(self, parity: int) -> None:
+        def respond(data: bytes, source: HostPort) -> Datagram | None:
+            selector = self._selectors.get(parity)
+            return selector.receive(data, source, self._clock.monotonic_s()) if selector else None
+
         while True:
-            await self._is_needed.wait()
-            hosts = await asyncio.to_thread(resolve_hosts, [at.host for at in schedulers])
-            self._scheduler_hosts = [host for host in hosts if not is_loopback(host)]
-            await self._clock.sleep(RESOLVE_INTERVAL_S)
+            await self._is_needed[parity].wait()
+            try:
+                with open_probe_sockets(PATH_PROBE_PORTS[parity], respond) as send:
+                    self._faults.replace_faults(f"probes-{parity}", ())
+                    while (selector := self._selectors.get(parity)) is not None:
+                        await self._run_selector(selector, send)
+                    self._is_needed[parity].clear()
+            except DrayError as error:
+                problem = f"paths to nodes behind NAT cannot be tested: {error}"
+                self._faults.replace_faults(f"probes-{parity}", (problem,))
+                await self._clock.sleep(RETRY_INTERVAL_S)
 
-    def _respond(self, data: bytes, source: HostPort) -> Datagram | None:
-        if self._selector is None:
-            return None
-        return self._selector.receive(data, source, self._clock.monotonic_s())
-
-    async def _probe(self, send: Callable[[Datagram], None]) -> None:
-        while (selector := self._selector) is not None:
+    async def _run_selector(self, selector: PathSelector, send: Callable[[Datagram], None]) -> None:
+        number, now = selector.key_number, self._clock.monotonic_s
+        endpoints, read_s = dict[str, HostPort](), -math.inf
+        while self._selectors.get(number % 2) is selector:
             # An interface may be missing for a moment; `TunnelEncryption` reports and repairs it.
             with contextlib.suppress(DrayError):
-                await self._poll(selector, send)
+                if now() < selector.unsettled_until_s or now() >= read_s + READ_INTERVAL_S:
+                    endpoints = await asyncio.to_thread(wireguard.read_endpoints, number)
+                    selector.scheduler_hosts, read_s = self._scheduler_hosts, now()
+                    selector.local_hosts = find_local_hosts(self._scheduler_hosts)
+                actions = selector.poll(endpoints, now())
+                for datagram in actions.probes:
+                    send(datagram)
+                self._report(selector)
+                if actions.paused_hosts:
+                    pause = render_relay_pause(actions.paused_hosts, number)
+                    await asyncio.to_thread(wireguard.write_guard_table, pause)
+                if actions.endpoints:
+                    await asyncio.to_thread(wireguard.set_endpoints, number, actions.endpoints)
             await self._clock.sleep(selector.interval_s)
 
-    async def _poll(self, selector: PathSelector, send: Callable[[Datagram], None]) -> None:
-        config = self._config
+    def _report(self, selector: PathSelector) -> None:
+        config, now_s, problems = self._config, self._clock.monotonic_s(), []
         assert config is not None
-        if not selector.is_settled or self._clock.monotonic_s() >= self._read_s + READ_INTERVAL_S:
-            self._endpoints = await asyncio.to_thread(wireguard.read_endpoints, selector.key_number)
-            self._read_s = self._clock.monotonic_s()
-            selector.scheduler_hosts = self._scheduler_hosts
-            selector.local_hosts = find_local_hosts(self._scheduler_hosts)
-        changes, datagrams = selector.poll(self._endpoints, self._clock.monotonic_s())
-        for datagram in datagrams:
-            send(datagram)
-        if selector is self._selector:
-            self._report(config, selector)
-        if changes:
-            await asyncio.to_thread(wireguard.set_endpoints, selector.key_number, changes)
-            self._log.debug("paths changed", reason=" ".join(map(str, changes.values())))
-        number, wanted = selector.list_test_endpoints()
-        if number != NO_KEY and wanted:
-            actual = await asyncio.to_thread(wireguard.read_endpoints, number)
-            if changes := {key: at for key, at in wanted.items() if actual.get(key) != at}:
-                await asyncio.to_thread(wireguard.set_endpoints, number, changes)
-
-    def _report(self, config: NetworkConfig, selector: PathSelector) -> None:
-        now_s, problems = self._clock.monotonic_s(), []
+        if not self._selectors or selector.key_number != config.sending_key_number:
+            return
         if not selector.is_cut_off():
             self._connected_s = now_s
         elif now_s - self._connected_s >= CUT_OFF_FAULT_S:

@@ -6,6 +6,7 @@ import contextlib
 import json
 import subprocess
 import sys
+import time
 
 COMPOSE = """
 name: wire
@@ -86,6 +87,28 @@ start(repeat, "requests", request)
 start(repeat, "long_lived", lambda: exchange(lasting))
 start(repeat, "datagrams", send_datagram)
 """
+# Sends without waiting, so that packets are always on their way.
+GAPS = """
+datagrams = socket.socket(type=socket.SOCK_DGRAM)
+datagrams.connect((sys.argv[1], PORT))
+def send():
+    while True:
+        with contextlib.suppress(OSError):
+            datagrams.send(MARKER + repr(time.monotonic()).encode())
+            counts["sent"] += 1
+        time.sleep(0.005)
+def receive():
+    last_s = time.monotonic()
+    while True:
+        with contextlib.suppress(OSError):
+            sent_s, now_s = float(datagrams.recv(2000)[len(MARKER):]), time.monotonic()
+            counts["received"] += 1
+            counts["round_trip_ms"] = round(1000 * (now_s - sent_s), 1)
+            counts["gap_s"], last_s = max(counts["gap_s"], round(now_s - last_s, 2)), now_s
+            counts["last_s"] = now_s
+start(send)
+start(receive)
+"""
 CAPTURE = """
 def capture(wire):
     while True:
@@ -137,6 +160,19 @@ def traffic(source, target, pause_s=0.02):
         _run(source, CLIENT, address, str(pause_s), pid=find_container(source)[0]) as counts,
     ):
         yield counts
+
+
+@contextlib.contextmanager
+def gaps(source, target):
+    """Stream datagrams between two hosts' containers; `gap_s` is the longest time without reply."""
+    target_pid, address = find_container(target)
+    with (
+        _run(target, SERVER, pid=target_pid),
+        _run(source, GAPS, address, pid=find_container(source)[0]) as counts,
+    ):
+        yield counts
+        ended_s = time.monotonic()
+    counts["gap_s"] = max(counts.get("gap_s", 0), round(ended_s - counts.pop("last_s", 0), 2))
 
 
 def capture(host):

@@ -65,7 +65,13 @@ class Router:
             self.attach(host)
 
     def _start(self, argv):
-        return spawn(argv, self.lab.switch_place(), stdout=subprocess.PIPE, tied=False)
+        return spawn(
+            argv,
+            self.lab.switch_place(),
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            tied=False,
+        )
 
     def _on_switch(self, script: str) -> str:
         return network.tool(self.lab.switch.pid, ["sh", "-ec", script])
@@ -78,10 +84,13 @@ class Router:
         outer, inner = f"site{self.number}", f"wan{self.number}"
         if delay_ms or loss_percent:
             wire = f"wirefilter -d {delay_ms} -l {loss_percent}"
-            self._start(f"dpipe vde_plug tap://{outer} = {wire} = vde_plug tap://{inner}".split())
+            # In a shell, since dpipe refuses to lead a session.
+            pipe = f"dpipe vde_plug tap://{outer} = {wire} = vde_plug tap://{inner} & wait"
+            self._start(["sh", "-c", pipe])
             wait_for(
                 lambda: all(name in self._on_switch("ip link") for name in (outer, inner)),
                 "the wire has its two ends",
+                deadline_s=10.0,
             )
         else:
             self._on_switch(f"ip link add {outer} type veth peer name {inner}")
@@ -113,5 +122,9 @@ class Router:
         time.sleep(away_s)
         if changes_address:
             last_byte = int(self.address.rpartition(".")[2])
-            self.address = str(network.subnet(self.lab.number)[last_byte + 16])
+            self.address = str(
+                network.subnet(self.lab.number)[
+                    last_byte + (16 if last_byte < FIRST_ADDRESS + 16 else -16)
+                ]
+            )
         self._connect()

@@ -20,7 +20,12 @@ from dray.addresses import HostPort
 from dray.cluster.ports import TUNNEL_PORT, WIREGUARD_PORTS
 from dray.model import NO_KEY, NetworkEncryption
 from dray.node.interfaces import NetworkConfig
-from dray.node.network.core.mesh.layout import is_mesh_pair, list_allowed_networks
+from dray.node.network.core.mesh.layout import (
+    is_mesh_pair,
+    list_allowed_networks,
+    list_peer_hosts,
+    list_usable_relays,
+)
 from dray.node.network.core.mesh.routing import (
     MESH_ROUTING_TABLE,
     MESH_RULES,
@@ -342,12 +347,14 @@ def _plan_peers(
     if removed := sorted(interface.peers.keys() - peers.keys()):
         problem = f"{name} accepts keys that no node has"
         yield WireGuardStep(WireGuardStepKind.REMOVE_PEERS, problem, " ".join(removed), number)
-    sections, has_relays = {}, config.has_relays
+    sections, has_relays, relays = {}, config.has_relays, list_usable_relays(config)
     for key, peer in peers.items():
         allowed = list_allowed_networks(config, peer)
         host = peer.address
-        if is_mesh_pair(config, peer):  # probes find the endpoint, except among IPv6 nodes
-            host = "" if has_relays else next(iter(peer.hosts), "")
+        if is_mesh_pair(config, peer):
+            # Probes correct this guess, which saves 5 s if the first handshake arrives.
+            is_probed = has_relays and key in interface.endpoints
+            host = "" if is_probed else next(iter(list_peer_hosts(config, peer, relays)), "")
         endpoint = HostPort(host, WIREGUARD_PORTS[number % 2])
         has_moved = ":" in host and interface.endpoints.get(key) != endpoint
         if has_moved or set(interface.peers.get(key, "").split(",")) != allowed:

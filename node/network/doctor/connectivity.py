@@ -23,6 +23,7 @@ from dray.node.network.core.plan import build_address_layout, count_wireguard_by
 from dray.node.network.core.table.ruleset import BRIDGE_NAME, TUNNEL_NAME, AddressLayout
 from dray.node.network.core.wireguard import list_tunnel_ports
 from dray.node.network.doctor.container_probe import ContainerProbeResult, probe_as_container
+from dray.node.network.doctor.encryption import describe_paths
 from dray.node.network.linux.ping import PROBE_BYTES_MIN, probe_path_mtus
 from dray.node.network.peer_paths import describe_low_path_mtu, describe_remedy, probe_peer_mtus
 
@@ -46,6 +47,7 @@ class ConnectivityReport:
         firewall_tools: Firewall tools in use on this host; see `admin_firewall.py`.
         dropping_input_chains: nftables chains that drop traffic from containers to the node.
         dropping_forward_chains: nftables chains that drop traffic between containers.
+        paths: How the nodes behind NAT were reached, a line each.
     """
 
     tunnel_mtu: int = 0
@@ -57,6 +59,7 @@ class ConnectivityReport:
     firewall_tools: tuple[str, ...] = ()
     dropping_input_chains: tuple[str, ...] = ()
     dropping_forward_chains: tuple[str, ...] = ()
+    paths: tuple[str, ...] = ()
 
 
 async def probe_connectivity(
@@ -115,6 +118,7 @@ async def probe_connectivity(
         firewall_tools=await asyncio.to_thread(list_active_firewalls),
         dropping_input_chains=find_default_drop_chains(ruleset, "input"),
         dropping_forward_chains=find_default_drop_chains(ruleset, "forward"),
+        paths=await asyncio.to_thread(describe_paths, config, sizes_by_peer),
     )
 
 

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from dray.addresses import HostPort
-from dray.cluster.ports import PATH_PROBE_PORT
 from dray.errors import FailedPrecondition
 from dray.node.network.core.mesh.selector import Datagram
 
@@ -23,6 +22,7 @@ _ANY_IPV6_HOST: Final = "2001:db8::1"  # selects the default route; nothing is s
 
 @contextlib.contextmanager
 def open_probe_sockets(
+    port: int,
     respond: Callable[[bytes, HostPort], Datagram | None],
 ) -> Iterator[Callable[[Datagram], None]]:
     """Pass each datagram to `respond` and send its reply; yield a function that sends.
@@ -41,21 +41,21 @@ def open_probe_sockets(
 
     with contextlib.ExitStack() as stack:
         try:
-            sockets[False] = stack.enter_context(_open_socket(socket.AF_INET))
+            sockets[False] = stack.enter_context(_open_socket(socket.AF_INET, port))
         except OSError as error:
             raise FailedPrecondition(
-                f"cannot use UDP port {PATH_PROBE_PORT}: {error.strerror}",
-                hint=f"`ss -ulnp sport = {PATH_PROBE_PORT}` shows what has it",
+                f"cannot use UDP port {port}: {error.strerror}",
+                hint=f"`ss -ulnp sport = {port}` shows what has it",
             ) from error
         with contextlib.suppress(OSError):  # IPv6 is disabled
-            sockets[True] = stack.enter_context(_open_socket(socket.AF_INET6))
+            sockets[True] = stack.enter_context(_open_socket(socket.AF_INET6, port))
         for opened in sockets.values():
             loop.add_reader(opened, _receive, opened, respond)
             stack.callback(loop.remove_reader, opened)
         yield send
 
 
-def _open_socket(family: socket.AddressFamily) -> socket.socket:
+def _open_socket(family: socket.AddressFamily, port: int) -> socket.socket:
     with contextlib.ExitStack() as cleanup:
         opened = cleanup.enter_context(
             socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
@@ -65,7 +65,7 @@ def _open_socket(family: socket.AddressFamily) -> socket.socket:
             opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
         else:
             opened.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
-        opened.bind(("", PATH_PROBE_PORT))
+        opened.bind(("", port))
         cleanup.pop_all()
         return opened
 
@@ -93,7 +93,7 @@ def find_local_hosts(destinations: Iterable[str]) -> list[str]:
     for host in (*destinations, _ANY_IPV6_HOST):
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect((host, PATH_PROBE_PORT))
+            probe.connect((host, 1))
             sources.append(probe.getsockname()[0])
     return list(dict.fromkeys(sources))
 

@@ -176,13 +176,13 @@ def list_guard_table(*, with_probes: bool = False) -> str:
     """Return the guard table, and that of probes, as `nft` lists them; empty: one is missing."""
     probes = f"; list table inet {PROBE_TABLE_NAME}" if with_probes else ""
     try:
-        return run_tool("nft", "-s", f"list table ip {GUARD_TABLE_NAME}{probes}")
+        return run_tool("nft", "-s", "-t", f"list table ip {GUARD_TABLE_NAME}{probes}")
     except CommandFailed:
         return ""
 
 
 def write_guard_table(transaction: str) -> None:
-    """Apply the result of `render_guard_table`.
+    """Apply the result of `render_guard_table` or `render_relay_pause`.
 
     Raises:
         DrayError: The table stays as it was.

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import functools
 import ipaddress
+from collections.abc import Iterable
 from typing import Final
 
 from dray.cluster.mesh import is_mesh_address
@@ -24,6 +25,7 @@ __all__ = [
     "is_relayed_address",
     "limit_mtu",
     "list_allowed_networks",
+    "list_peer_hosts",
     "list_usable_relays",
 ]
 
@@ -73,6 +75,15 @@ def _number_subnet(range_cidr: str, subnet: str) -> int:
 def list_usable_relays(config: NetworkConfig) -> list[NetworkPeer]:
     """Return the relays through which this node may send."""
     return [peer for peer in config.peers if _is_usable_relay(config, peer)]
+
+
+def list_peer_hosts(
+    config: NetworkConfig, peer: NetworkPeer, relays: Iterable[NetworkPeer]
+) -> list[str]:
+    """Return where a peer of a mesh pair may be reached, the likeliest first."""
+    relayed = (derive_relayed_address(config.range_cidr, at.subnet, peer.subnet) for at in relays)
+    own = () if is_mesh_address(peer.address) else (peer.address,)
+    return [*filter(None, () if peer.is_relay else relayed), *peer.hosts, *own]
 
 
 def _is_usable_relay(config: NetworkConfig, peer: NetworkPeer) -> bool:

@@ -42,11 +42,13 @@ class PathDecision:
         endpoint: What WireGuard's endpoint should be; None: none is known.
         probes: The endpoints to probe.
         round_trip_s: Of `endpoint`; None: it does not respond.
+        is_searching: The endpoint has missed a probe, but the peer was heard recently.
     """
 
     endpoint: HostPort | None
     probes: tuple[HostPort, ...]
     round_trip_s: float | None
+    is_searching: bool
 
     @property
     def is_relayed(self) -> bool:
@@ -122,7 +124,8 @@ class PeerPaths:
         for endpoint in probes:
             self._paths[endpoint].probed_s = now_s
         round_trip_s = working[chosen].round_trip_s if chosen in working else None
-        return PathDecision(chosen, probes, round_trip_s)
+        is_searching = chosen not in responsive and now_s - self._heard_s < SILENT_PEER_S
+        return PathDecision(chosen, probes, round_trip_s, is_searching)
 
     def _choose(
         self, current: HostPort | None, working: dict[HostPort, _Path], since_s: float

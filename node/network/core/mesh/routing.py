@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
 from dray.cluster.mesh import MESH_RANGE, is_mesh_address
-from dray.cluster.ports import PATH_PROBE_PORT, WIREGUARD_PORTS
+from dray.cluster.ports import PATH_PROBE_PORTS, WIREGUARD_PORTS
 from dray.model import NO_KEY
 from dray.node.interfaces import NetworkConfig
 from dray.node.network.core.mesh.layout import (
@@ -34,6 +34,7 @@ __all__ = [
     "render_mesh_accepts",
     "render_mesh_chains",
     "render_probe_table",
+    "render_relay_pause",
 ]
 
 MESH_ROUTING_TABLE: Final = 7_778
@@ -131,18 +132,26 @@ def render_probe_table(config: NetworkConfig | None) -> list[str]:
     lines = [f"table inet {PROBE_TABLE_NAME}", f"delete table inet {PROBE_TABLE_NAME}"]
     if config is None or not config.has_relays or config.sending_key_number == NO_KEY:
         return lines
-    port = WIREGUARD_PORTS[config.sending_key_number % 2]
     is_probe = f"@th,64,32 0x{PROBE_MAGIC.hex()}"
+    ports = list(zip(WIREGUARD_PORTS, PATH_PROBE_PORTS, strict=True))
     return [
         *lines,
         f"table inet {PROBE_TABLE_NAME} {{",
+        "set paused { type ipv4_addr . inet_service; flags timeout; timeout 1s; }",
         "chain received {",
         "type filter hook input priority 300; policy accept;",
-        f"udp dport {port} {is_probe} udp dport set {PATH_PROBE_PORT}",
+        *(f"udp dport {wire} {is_probe} udp dport set {own} accept" for wire, own in ports),
+        "ip saddr . udp dport @paused drop",
         "}",
         "chain sent {",
         "type filter hook output priority -310; policy accept;",
-        f"udp sport {PATH_PROBE_PORT} {is_probe} udp sport set {port}",
+        *(f"udp sport {own} {is_probe} udp sport set {wire}" for wire, own in ports),
         "}",
         "}",
     ]
+
+
+def render_relay_pause(hosts: Collection[str], key_number: int) -> str:
+    """Return the command that drops WireGuard's packets from relayed addresses for a second."""
+    elements = ", ".join(f"{host} . {WIREGUARD_PORTS[key_number % 2]}" for host in hosts)
+    return f"add element inet {PROBE_TABLE_NAME} paused {{ {elements} }}\n"

@@ -3,26 +3,26 @@
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dray.addresses import HostPort
-from dray.cluster.mesh import is_mesh_address
 from dray.cluster.ports import WIREGUARD_PORTS
-from dray.model import NO_KEY, EncryptionPhase, NodePaths
+from dray.model import NO_KEY, NodePaths
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.network.core.mesh.layout import (
-    derive_relayed_address,
     is_mesh_pair,
     is_relayed_address,
+    list_peer_hosts,
     list_usable_relays,
 )
 from dray.node.network.core.mesh.paths import PathDecision, PeerPaths, choose_probe_interval_s
 from dray.node.network.core.mesh.probes import Probe, decode_probe, encode_probe
 
-__all__ = ["Datagram", "PathSelector", "list_probed_peers"]
+__all__ = ["Datagram", "PathActions", "PathSelector", "list_probed_peers"]
 
+SETTLE_S: Final = 3.0
 _UNROUTED_RANGE: Final = ipaddress.IPv4Network("240.0.0.0/4")  # has the mesh and relayed addresses
 
 
@@ -32,6 +32,22 @@ class Datagram:
 
     destination: HostPort
     data: bytes
+
+
+@dataclass(slots=True)
+class PathActions:
+    """What a poll asks for.
+
+    Attributes:
+        endpoints: The endpoints to change, by public key.
+        probes: The probes to send.
+        paused_hosts: Relayed addresses whose packets are to be dropped for a moment. Under load,
+            packets on their way through a relay keep pulling both ends back to it.
+    """
+
+    endpoints: dict[str, HostPort] = field(default_factory=dict)
+    probes: list[Datagram] = field(default_factory=list)
+    paused_hosts: list[str] = field(default_factory=list)
 
 
 def list_probed_peers(config: NetworkConfig) -> list[NetworkPeer]:
@@ -45,18 +61,20 @@ class PathSelector:
     """The paths of one key; another key has other ports, and so other paths.
 
     Attributes:
-        key_number: The key that the tunnel sends with.
+        key_number: The key.
         interval_s: The time until `poll` is due again.
-        is_settled: Whether every path responded and none changed in the last `poll`.
+        unsettled_until_s: Until then WireGuard's endpoints may change, and must be read anew.
         local_hosts: This host's own IP addresses, which peers at the same site reach.
         scheduler_hosts: IP addresses from the node's settings, each of which may be a relay's.
     """
 
-    def __init__(self, config: NetworkConfig, derive_secret: Callable[[str], bytes | None]) -> None:
+    def __init__(
+        self, key_number: int, config: NetworkConfig, derive_secret: Callable[[str], bytes | None]
+    ) -> None:
         """`derive_secret` returns the secret that this node shares with a public key."""
-        self.key_number = config.sending_key_number
+        self.key_number = key_number
         self.interval_s = choose_probe_interval_s(0)
-        self.is_settled = False
+        self.unsettled_until_s = 0.0
         self.local_hosts: Sequence[str] = ()
         self.scheduler_hosts: Sequence[str] = ()
         self._port = WIREGUARD_PORTS[self.key_number % 2]
@@ -68,8 +86,7 @@ class PathSelector:
         self.configure(config)
 
     def configure(self, config: NetworkConfig) -> None:
-        """Adopt a configuration with the same sending key."""
-        assert config.sending_key_number == self.key_number
+        """Adopt a configuration that has this key."""
         self._config, self._relays = config, list_usable_relays(config)
         self._peers = {
             peer.address: (peer, key)
@@ -83,7 +100,7 @@ class PathSelector:
         for by_address in (self._paths, self._decisions, self._public_endpoints):
             for address in by_address.keys() - self._peers.keys():
                 del by_address[address]
-        self.interval_s, self.is_settled = choose_probe_interval_s(len(self._peers)), False
+        self.interval_s = choose_probe_interval_s(len(self._peers))
 
     def _get_secret(self, address: str) -> bytes | None:
         return self._secrets[self._peers[address][1]] if address in self._peers else None
@@ -113,68 +130,42 @@ class PathSelector:
         is_special = address.is_loopback or address.is_multicast or address.is_link_local
         return bool(endpoint.port) and not is_special and all(address not in n for n in networks)
 
-    def poll(
-        self, endpoints: Mapping[str, HostPort], now_s: float
-    ) -> tuple[dict[str, HostPort], list[Datagram]]:
-        """Return the endpoints to change, and the probes to send; endpoints are by public key."""
+    def poll(self, endpoints: Mapping[str, HostPort], now_s: float) -> PathActions:
+        """Return what to do now, given WireGuard's endpoints by public key."""
         own = (HostPort(host, self._port) for host in self.local_hosts)
         offers = tuple(dict.fromkeys((*own, *self._public_endpoints.values())))
-        changes, datagrams, self.is_settled = {}, [], True
+        relays = sorted(self._relays, key=lambda relay: not self._is_working(relay))
+        actions = PathActions()
         for address, (peer, key) in self._peers.items():
             if (secret := self._secrets[key]) is None:
                 continue
+            hosts = list_peer_hosts(self._config, peer, relays)
+            hosts += self.scheduler_hosts if peer.is_relay else ()
+            known = [HostPort(host, self._port) for host in hosts]
+            before, current = self._decisions.get(address), endpoints.get(key)
             paths = self._paths.setdefault(address, PeerPaths(now_s))
-            known = [HostPort(host, self._port) for host in self._list_hosts(peer)]
-            decision = paths.decide(known, endpoints.get(key), now_s, self.interval_s)
-            self._decisions[address] = decision
-            if decision.endpoint is not None and decision.endpoint != endpoints.get(key):
-                changes[key] = decision.endpoint
+            decision = self._decisions[address] = paths.decide(
+                known, current, now_s, self.interval_s
+            )
+            if decision.endpoint is not None and decision.endpoint != current:
+                actions.endpoints[key] = decision.endpoint
+                is_repeated = before is not None and before.endpoint == decision.endpoint
+                is_pulled_back = current is not None and is_relayed_address(current.host)
+                if current and is_repeated and is_pulled_back and not decision.is_relayed:
+                    actions.paused_hosts.append(current.host)
             for target in decision.probes:
                 told = offers if is_relayed_address(target.host) else ()  # there it is encrypted
                 probe = Probe(False, self._config.address, now_s, target, told)
-                datagrams.append(Datagram(target, encode_probe(probe, secret)))
-            is_doubtful = decision.round_trip_s is None or len(decision.probes) > 1
-            self.is_settled &= key not in changes and not (is_doubtful and decision.probes)
-        return changes, datagrams
-
-    def _list_hosts(self, peer: NetworkPeer) -> Iterator[str]:
-        """Yield where the configuration says that a peer may be reached, the likeliest first."""
-        if not peer.is_relay:
-            for relay in sorted(self._relays, key=lambda relay: not self._is_working(relay)):
-                if host := derive_relayed_address(
-                    self._config.range_cidr, relay.subnet, peer.subnet
-                ):
-                    yield host
-        yield from peer.hosts
-        if not is_mesh_address(peer.address):
-            yield peer.address
-        if peer.is_relay:
-            yield from self.scheduler_hosts
+                actions.probes.append(Datagram(target, encode_probe(probe, secret)))
+            if key in actions.endpoints or decision.is_searching:
+                self.unsettled_until_s = now_s + SETTLE_S
+        return actions
 
     def _is_working(self, peer: NetworkPeer) -> bool:
         decision = self._decisions.get(peer.address)
         if decision is None:  # a relay with a fixed endpoint is not probed
             return not is_mesh_pair(self._config, peer)
         return decision.round_trip_s is not None
-
-    def list_test_endpoints(self) -> tuple[int, dict[str, HostPort]]:
-        """Return the key that is being tested, and its endpoints by public key.
-
-        Its port has no path through NAT yet, so it begins through a relay.
-        """
-        state = self._config.encryption
-        if state is None or state.phase is not EncryptionPhase.TESTING:
-            return NO_KEY, {}
-        endpoints = {}
-        for address, decision in self._decisions.items():
-            peer = self._peers[address][0]
-            key = dict(peer.public_keys).get(state.next_key_number)
-            if key and decision.endpoint and (peer.is_relay or not self._config.is_relay):
-                is_usable = peer.is_relay or decision.is_relayed
-                host = decision.endpoint.host if is_usable else next(self._list_hosts(peer), "")
-                if host:
-                    endpoints[key] = HostPort(host, WIREGUARD_PORTS[state.next_key_number % 2])
-        return state.next_key_number, endpoints
 
     def is_cut_off(self) -> bool:
         """Return whether this node needs relays, and none responds."""

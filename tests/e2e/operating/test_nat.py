@@ -1,0 +1,72 @@
+"""Workers behind NAT join with the usual command, and reach everything."""
+
+from __future__ import annotations
+
+import itertools
+
+import pytest
+
+from tests.e2e.encryption import COMPOSE, SERVICE, capture, reaches, traffic
+from tests.e2e.machines import TOKEN, machines
+from tests.lab.sites import Router
+from tests.lab.wait import wait_for
+
+
+@pytest.mark.timeout(600)
+def test_workers_behind_two_routers(lab_factory):
+    """Two sites with the same private range: relayed, direct, relayed again, and gone."""
+    lab = lab_factory(3)
+    manager, home, office = lab.hosts
+    routers = [Router(lab, 0, [home], translates_ports=False), Router(lab, 1, [office])]
+    with machines(lab) as cluster:
+
+        def count_relayed():
+            nodes = cluster.json(manager, "node", "ls")
+            paths = [node["paths"] for node in nodes if node["name"] != manager.name]
+            return [
+                path and path["direct"] + path["relayed"] == 2 and path["relayed"] for path in paths
+            ]
+
+        def wait_until_all_reach_all():
+            for pair in itertools.permutations(lab.hosts, 2):
+                wait_for(lambda pair=pair: reaches(*pair), f"{pair} is connected", deadline_s=60.0)
+
+        token = TOKEN.findall(cluster.dray(manager, "init", "--advertise", manager.address))[0]
+        cluster.dray(manager, "network", "encrypt")
+        for host in (home, office):
+            cluster.dray(host, "join", manager.address, DRAY_TOKEN=token)
+        services = "".join(SERVICE.format(name=host.name) for host in lab.hosts)
+        compose = COMPOSE.format(services=services, options='{encrypted: "true"}')
+        manager.exec(["tee", "/run/compose.yaml"], stdin_text=compose)
+        cluster.dray(manager, "up", "-f", "/run/compose.yaml")
+        wait_until_all_reach_all()
+        wait_for(lambda: count_relayed() == [1, 1], "the sites use the relay", deadline_s=60.0)
+        assert "relayed" in cluster.dray(home, "node", "doctor", check=False)
+        refusal = cluster.dray(manager, "network", "encrypt", "--off", check=False)
+        assert "require encryption" in refusal
+
+        with capture(manager) as wire, traffic(home, office) as counts:
+            cluster.dray(manager, "network", "rotate-key")
+            routers[1].run(
+                "nft 'flush chain ip router out; add rule ip router out oifname wan masquerade'"
+            )
+            routers[1].restart(changes_address=True)
+            wait_for(
+                lambda: all(count == 0 and count is not False for count in count_relayed()),
+                "the sites connect directly",
+                deadline_s=60.0,
+            )
+            routers[0].run(f"nft insert rule ip router forward ip saddr {routers[1].address} drop")
+            wait_for(lambda: count_relayed() == [1, 1], "they fall back", deadline_s=60.0)
+            wait_until_all_reach_all()
+        assert counts["long_lived"] > 0
+        assert "long_lived_failed" not in counts
+        assert wire["wireguard"] > 0
+        assert not wire["plain"]
+
+        cluster.dray(manager, "node", "rm", "--force", office.name)
+        wait_for(
+            lambda: len(manager.exec(["wg", "show", "all", "peers"]).stdout.splitlines()) == 1,
+            "the relay has forgotten the removed node",
+            deadline_s=60.0,
+        )
