@@ -28,7 +28,7 @@ from tests.lab.wait import wait_for
 OBSERVED_S: Final = 12.0  # after each fault
 ROUTER_AWAY_S: Final = 5.0
 BLOCK: Final = """
-table ip block {{ chain in {{ type filter hook prerouting priority -400; {match} drop; }} }}
+table ip block {{ chain in {{ type filter hook prerouting priority -400; {match} drop; }}; }}
 """
 
 

@@ -9,6 +9,11 @@ from tests.e2e.encryption import capture, deploy, reaches, traffic
 from tests.lab.etcd import EtcdCluster
 
 
+def list_routes(host):
+    """Return the routes of the tunnel's packets."""
+    return host.exec(["ip", "route", "show", "table", "7777"]).stdout
+
+
 def check_faults_send_no_plain_text(cluster, first, second):
     """Without the routing rule and the interface nothing is sent, until a daemon repairs them."""
     cluster.nodes[first.index].kill()
@@ -54,6 +59,20 @@ def test_encryption_changes_without_a_failed_request(lab_factory, tmp_path):
         assert not during_faults["plain"]
 
         deploy(cluster)
+        for host in lab.hosts:
+            cluster.dray("node", "label", host.name, "zone=rack")
+        with traffic(first, second) as counts:
+            assert "except inside" in cluster.dray("network", "encrypt", "--except-zone", "rack")
+            with capture(first) as inside_zone:
+                assert reaches(first, second)
+        assert counts.keys() == {"requests", "long_lived", "datagrams"}, counts
+        assert inside_zone["plain"]
+        cluster.dray("node", "label", second.name, "zone=elsewhere")
+        cluster.wait(
+            lambda: all("throw" not in list_routes(host) for host in lab.hosts),
+            "traffic between the zones is encrypted",
+        )
+        cluster.wait(lambda: reaches(first, second), "the containers reach each other")
         with traffic(first, second) as counts:
             assert "not encrypted" in cluster.dray("network", "encrypt", "--off")
         assert counts.keys() == {"requests", "long_lived", "datagrams"}, counts

@@ -32,7 +32,7 @@ def only(machine: HostFacts, plan: SetupPlan) -> PreflightFinding:
     [
         ("", "no default route", True),
         ("n1", "--advertise n1: not an IP address", True),
-        ("fd00::1", "is IPv6", True),
+        ("fd00::1", "is not a global IPv6 address of this host", True),
         ("198.51.100.7", "choose one of its own with --advertise (10.0.0.5, 192.0.2.1)", True),
         ("224.0.0.1", "224.0.0.1 is not an address of this host", True),
         ("127.0.0.1", "127.0.0.1 can only be reached from this host itself", False),

@@ -149,7 +149,7 @@ class PeerPaths:
             if chosen is None or chosen not in responsive:
                 is_probed = is_due or now_s - self._heard_s < SILENT_PEER_S
             elif is_relayed_address(chosen.host) and not is_relayed_address(endpoint.host):
-                is_probed = is_due or endpoint in responsive
+                is_probed = is_due or now_s - path.replied_s < SLOW_INTERVAL_S
             else:
                 is_probed = endpoint == chosen
             if is_probed:

@@ -2,7 +2,24 @@
 
 from __future__ import annotations
 
-from dray.model import ClusterRecord, Fact, FactKey, FactVersion, Member, MemberState, NodeRecord
+from dataclasses import replace
+
+import pytest
+
+from dray.cluster.mesh import derive_mesh_address
+from dray.cluster.node_messages import MeshPeer
+from dray.model import (
+    ClusterRecord,
+    Fact,
+    FactKey,
+    FactVersion,
+    Member,
+    MemberState,
+    MeshEntry,
+    NetworkEncryption,
+    NodeRecord,
+    WireGuardKey,
+)
 from dray.names import NodeId, id_text
 from dray.node.agent.core.identity import NodeConfig
 from dray.node.agent.core.peers import (
@@ -14,6 +31,7 @@ from dray.node.agent.core.peers import (
 )
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.interfaces import NetworkPeer
+from tests.builders import a_node, a_snapshot
 
 OWN, PEER, OTHER = (NodeId(id_text(number.to_bytes(16, "big"))) for number in (1, 2, 3))
 BEFORE = (
@@ -60,3 +78,46 @@ def test_of_two_nodes_at_one_address_the_living_one_has_keys() -> None:
     own = NodeConfig(ClusterRecord(OWN), NodeRecord(OWN, OWN, "own", "10.192.0.0/23"))
     peers = build_network_config(own, "10.0.0.1", store.view()).peers
     assert [(peer.subnet6, peer.public_keys) for peer in peers] == [("", ((1, key),)), ("", ())]
+
+
+def build(address, *facts, mesh_peers=(), zones=()):
+    """Return the network of a node in the zone dc1; a fact is (node, address, value)."""
+    store = FactStore()
+    for node, peer_address, value in facts:
+        store.put_member(Member(node, "n", peer_address, 7401, 1, 0, MemberState.ALIVE))
+        store.merge(Fact(FactKey(node, SUBNET_FACT_NAME), FactVersion(1, 1), value), 0.0)
+    cluster = replace(a_snapshot([]).cluster, encryption=NetworkEncryption(plain_zones=zones))
+    record = replace(a_node(1), node_id=OWN, labels=(("zone", "dc1"),))
+    return build_network_config(
+        NodeConfig(cluster, record, mesh_peers=mesh_peers), address, store.view()
+    )
+
+
+@pytest.mark.parametrize(("address", "key"), [("248.0.0.1", "L"), ("10.0.0.1", "G")])
+def test_the_leaders_key_wins_only_where_gossip_depends_on_it(address, key):
+    """Other pairs keep working when a key is replaced while there is no leader."""
+    entry = MeshEntry("10.0.0.2", (WireGuardKey(1, "L" * 42 + "A="),))
+    fact = (PEER, "10.0.0.2", b"10.192.4.0/23 1=" + b"G" * 42 + b"A=")
+    (peer,) = build(address, fact, mesh_peers=(MeshPeer(PEER, "10.192.4.0/23", entry, True),)).peers
+    assert (peer.is_relay, peer.public_keys[0][1][0]) == (True, key)
+
+
+def test_an_ipv6_node_has_a_mesh_address_in_the_tunnel():
+    """Its own address is its WireGuard endpoint."""
+    config = build("2001:db8::1", (PEER, "2001:db8::2", b"10.192.4.0/23"))
+    assert config.address == derive_mesh_address(OWN)
+    assert [(peer.address, peer.hosts) for peer in config.peers] == [
+        (derive_mesh_address(PEER), ("2001:db8::2",))
+    ]
+
+
+def test_a_plain_zone_is_shared_only_by_nodes_that_announce_it():
+    """A node behind NAT never does."""
+    facts = [
+        (node, f"10.0.0.{number}", encode_subnet_fact(a_node(number), (), zone))
+        for node, number, zone in ((PEER, 2, "dc1"), (OTHER, 3, "dc2"))
+    ]
+    peers = build("10.0.0.1", *facts, zones=("dc1", "dc2")).peers
+    assert [peer.shares_plain_zone for peer in peers] == [True, False]
+    for config in (build("10.0.0.1", *facts), build("248.0.0.1", *facts, zones=("dc1",))):
+        assert not any(peer.shares_plain_zone for peer in config.peers)

@@ -8,7 +8,7 @@ from dray.node.interfaces import NetworkPeer
 from dray.node.network import peer_paths
 from dray.node.network.peer_paths import PeerPathMonitor
 from tests.unit.node.network.builders import node_id
-from tests.unit.node.network.test_plan import RIGHT
+from tests.unit.node.network.test_plan import CONFIG, RIGHT
 
 PEER = NetworkPeer(node_id(2), "192.0.2.2", "10.192.4.0/23")
 
@@ -23,7 +23,7 @@ async def tested(monkeypatch: pytest.MonkeyPatch, *sizes: int) -> PeerPathMonito
             return dict.fromkeys(addresses, size)
 
         monkeypatch.setattr(peer_paths, "probe_path_mtus", passing)
-        await paths.probe_peers([PEER], 0.0)
+        await paths.probe_peers(CONFIG, [PEER], 0.0)
     return paths
 
 

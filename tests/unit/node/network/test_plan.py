@@ -337,7 +337,7 @@ def test_the_packet_size_follows_the_machines_interface() -> None:
 @pytest.mark.parametrize(
     ("config", "observed", "said"),
     [
-        (replace(CONFIG, address="2001:db8::1"), RIGHT, "is IPv6"),
+        (replace(CONFIG, address="248.0.0.1"), RIGHT, "needs an encrypted cluster"),
         (replace(CONFIG, address="192.0.2.77"), RIGHT, "no interface of this host has"),
         (
             CONFIG,
@@ -356,7 +356,7 @@ def test_the_packet_size_follows_the_machines_interface() -> None:
         ),
         (CONFIG, with_link("dray0", kind="dummy"), "another program's dummy has the name dray0"),
     ],
-    ids=["ipv6", "address", "route", "subnet-in-use", "name-taken"],
+    ids=["mesh", "address", "route", "subnet-in-use", "name-taken"],
 )
 def test_what_a_person_has_to_do_first(
     config: NetworkConfig, observed: ObservedNetwork, said: str

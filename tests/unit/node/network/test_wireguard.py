@@ -89,11 +89,26 @@ def test_a_test_leaves_the_route_alone():
 def test_plain_packets_are_dropped_only_while_no_node_may_send_them():
     """In both directions."""
     switching_off = replace(STABLE, phase=EncryptionPhase.SWITCHING, next_key_number=0)
-    assert render_guard_table("192.0.2.1", STABLE).count(" drop") == 3
-    assert render_guard_table("192.0.2.1", switching_off).count(" drop") == 1
+    assert render_guard_table(CONFIG).count(" drop") == 3
+    assert render_guard_table(replace(CONFIG, encryption=switching_off)).count(" drop") == 1
     assert [step.text.split()[:2] for step in plan(encryption=switching_off)] == [
         ["route", "delete"]
     ] * 2
+
+
+def test_a_plain_zone_is_accepted_before_it_is_used():
+    """And only between two nodes that both have it."""
+    testing = replace(STABLE, phase=EncryptionPhase.TESTING, next_plain_zones=("dc1",))
+    switching = replace(testing, phase=EncryptionPhase.SWITCHING)
+    zone = {"peers": (replace(PEER, shares_plain_zone=True),), "plain_zone": "dc1"}
+    guard = render_guard_table(replace(CONFIG, encryption=testing, **zone))
+    assert guard.count("{ 192.0.2.2 } accept") == 2
+    assert plan(encryption=testing, **zone) == []
+    (step,) = plan(encryption=switching, **zone)
+    assert step.text == "route replace throw 192.0.2.2 table 7777"
+    assert plan(encryption=switching, plain_zone="dc1") == []
+    thrown = replace(CORRECT, routes=(*CORRECT.routes, Route("192.0.2.2", kind="throw")))
+    assert [step.text for step in plan(thrown)] == ["route delete throw 192.0.2.2 table 7777"]
 
 
 def test_keys_are_kept_private_and_deleted(tmp_path):
@@ -121,7 +136,9 @@ async def test_a_check_keeps_a_key_that_was_just_announced(tmp_path, monkeypatch
     """It may still run with the configuration from before."""
     monkeypatch.setattr(wireguard, "remove_wireguard", lambda: None)
     log, worker = get_logger("test"), SerialThreadWorker("test")
-    encryption = TunnelEncryption(tmp_path, worker, NetworkFaults(SystemClock(), log), log)
+    encryption = TunnelEncryption(
+        tmp_path, worker, NetworkFaults(SystemClock(), log), SystemClock(), log
+    )
     announced = await encryption.ensure_keys(STABLE)
     await encryption.ensure(replace(CONFIG, encryption=None))
     assert await worker.run(WireGuardKeys(tmp_path, log).ensure_keys, [1]) == announced

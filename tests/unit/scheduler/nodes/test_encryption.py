@@ -9,7 +9,14 @@ import pytest
 
 from dray.cluster.node_messages import EncryptionReport
 from dray.errors import FailedPrecondition, InvalidRequest
-from dray.model import NO_KEY, EncryptionPhase, NetworkEncryption, NetworkSpec, ProjectSpec
+from dray.model import (
+    NO_KEY,
+    EncryptionPhase,
+    MeshEntry,
+    NetworkEncryption,
+    NetworkSpec,
+    ProjectSpec,
+)
 from dray.names import RequestId
 from dray.scheduler.api.writes.core.cluster.network_encryption import set_network_encryption
 from dray.scheduler.api.writes.core.draft import WriteContext
@@ -27,6 +34,7 @@ from dray.scheduler.nodes.core.encryption import (
 from dray.scheduler.store.core.keys import CLUSTER_KEY
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
+from tests.builders import a_node as a_record
 from tests.builders import a_snapshot, an_id
 
 PLAIN = NetworkEncryption()
@@ -53,9 +61,11 @@ def list_states(state, *, encrypt):
     return states
 
 
-def request(state, *, encrypt=True, rotate_key=False, force=False, networks=()):
+def request(
+    state, *, encrypt=True, rotate_key=False, force=False, networks=(), zones=(), mesh=None
+):
     """Return the state after a user's request."""
-    snapshot: Snapshot = a_snapshot([])
+    snapshot: Snapshot = a_snapshot(nodes=[replace(a_record(1, labels={"zone": "dc1"}), mesh=mesh)])
     snapshot = replace(
         snapshot,
         cluster=replace(snapshot.cluster, encryption=state),
@@ -64,7 +74,7 @@ def request(state, *, encrypt=True, rotate_key=False, force=False, networks=()):
     )
     call = WriteContext(RequestId(an_id(9)), 1.0)
     draft = set_network_encryption(
-        snapshot, call, encrypt=encrypt, rotate_key=rotate_key, force=force
+        snapshot, call, encrypt=encrypt, rotate_key=rotate_key, force=force, plain_zones=zones
     )
     return draft.snapshot_after.cluster.encryption
 
@@ -159,3 +169,30 @@ def test_a_network_that_requires_encryption_always_has_it():
     with pytest.raises(FailedPrecondition, match="shop_back"):
         request(ENCRYPTED, encrypt=False, networks=(REQUIRING,))
     assert advance(switching_off[1], networks=["shop_back"]).is_enforced
+
+
+def test_plain_zones_change_with_a_key():
+    """No node sends plain text before all accept it; a rotation keeps the zones."""
+    states = [ENCRYPTED, request(ENCRYPTED, zones=["dc1"])]
+    while states[-1].phase is not EncryptionPhase.STABLE:
+        states.append(advance(states[-1]))
+    for pair in itertools.pairwise(states):
+        for sender, receiver in itertools.permutations(pair):
+            assert {*sender.sending_plain_zones} <= {*receiver.accepted_plain_zones}
+    done = states[-1]
+    assert done.plain_zones == ("dc1",)
+    assert request(done, zones=["dc1"]) == done
+    assert request(done, rotate_key=True).next_plain_zones == ("dc1",)
+    assert request(done).next_plain_zones == ()
+    with pytest.raises(InvalidRequest, match="inside dc1"):
+        check_encrypted_networks(replace(a_snapshot([]).cluster, encryption=done), [REQUIRING])
+
+
+def test_plain_text_is_refused_where_it_cannot_be():
+    """A misspelt zone, a network that requires encryption, and a node behind NAT."""
+    with pytest.raises(InvalidRequest, match="no node is in the zone 'dc2'"):
+        request(ENCRYPTED, zones=["dc2"])
+    with pytest.raises(FailedPrecondition, match="shop_back"):
+        request(ENCRYPTED, zones=["dc1"], networks=(REQUIRING,))
+    with pytest.raises(FailedPrecondition, match="behind NAT"):
+        request(ENCRYPTED, encrypt=False, mesh=MeshEntry("248.0.0.1"))

@@ -1,0 +1,62 @@
+"""How the leader introduces nodes behind NAT and their relays."""
+
+from dataclasses import replace
+
+from dray.addresses import HostPort
+from dray.cluster.node_messages import EncryptionReport, Hello
+from dray.model import MeshEntry, WireGuardKey
+from dray.scheduler.nodes.core.mesh import MeshDirectory, find_entry_changes, find_public_address
+from dray.scheduler.nodes.core.observations import Observations
+from tests.builders import a_node, a_snapshot, an_info, node_id
+
+KEYS = (WireGuardKey(1, "A" * 43 + "="),)
+LABELS = {"public-address": "203.0.113.1, nonsense,2001:DB8::1"}
+MANAGER = a_node(1, is_manager=True, labels=LABELS)
+RELAY = replace(MANAGER, mesh=MeshEntry("10.0.0.1", KEYS))
+HOME = replace(a_node(3), mesh=MeshEntry("248.0.0.3", KEYS))
+
+
+def list_changes(nodes, addresses):
+    """Return the entries to write, by name, after nodes have reported from these addresses."""
+    observations = Observations(0.0)
+    for number, address in addresses.items():
+        observations.record_connected(Hello(replace(an_info(number), advertise_address=address)), 0)
+        observations.apply_report(node_id(number), EncryptionReport(1, keys=KEYS), 0.0, 0.0)
+    changed = find_entry_changes(a_snapshot(nodes=nodes), observations)
+    return {record.name: record.mesh for record in changed}
+
+
+def test_a_cluster_without_mesh_addresses_stores_nothing():
+    """And it forgets the relays once the last such node is removed."""
+    assert list_changes([MANAGER, a_node(2)], {1: "10.0.0.1", 2: "10.0.0.2"}) == {}
+    assert list_changes([RELAY], {1: "10.0.0.1"}) == {"n1": None}
+    assert MeshDirectory({RELAY.node_id: RELAY}).list_peers(RELAY) == ()
+
+
+def test_managers_and_mesh_nodes_get_entries():
+    """Other workers are known by gossip."""
+    addresses = {1: "10.0.0.1", 2: "10.0.0.2", 3: "248.0.0.3"}
+    changes = list_changes([MANAGER, a_node(2), a_node(3)], addresses)
+    assert changes == {"n1": RELAY.mesh, "n3": HOME.mesh}
+
+
+def test_a_new_leader_keeps_the_entries_of_absent_nodes():
+    """And no other node gets their address."""
+    assert list_changes([RELAY, a_node(2), HOME], {1: "10.0.0.1", 2: "248.0.0.3"}) == {}
+
+
+def test_workers_are_introduced_only_to_relays():
+    """A relay needs every node that calls it."""
+    directory = MeshDirectory({node.node_id: node for node in (RELAY, a_node(2), HOME)})
+    (relay,) = directory.list_peers(HOME)
+    assert (relay.is_relay, relay.hosts) == (True, ("203.0.113.1", "2001:db8::1"))
+    assert [peer.entry for peer in directory.list_peers(RELAY)] == [RELAY.mesh, HOME.mesh]
+
+
+def test_a_redirect_names_a_public_address_of_the_callers_family():
+    """Without one, the advertised address stays."""
+    snapshot, leader = a_snapshot(nodes=[RELAY, HOME]), HostPort("10.0.0.1", 7400)
+    assert find_public_address(snapshot, leader, "198.51.100.3").host == "203.0.113.1"
+    assert find_public_address(snapshot, leader, "2001:db8::3").host == "2001:db8::1"
+    other = HostPort("10.0.0.2", 7400)
+    assert find_public_address(snapshot, other, "198.51.100.3") == other
