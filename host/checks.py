@@ -23,6 +23,7 @@ from dray.host.addresses import read_interface_address
 from dray.host.core import proc
 from dray.host.core.findings import PreflightFinding, report
 from dray.host.core.host_facts import (
+    EncryptionNeed,
     EngineFacts,
     EngineState,
     HostFacts,
@@ -30,7 +31,11 @@ from dray.host.core.host_facts import (
     KernelFacts,
     SetupPlan,
 )
-from dray.host.core.network_requirements import check_cidr_overlaps, choose_cluster_cidrs
+from dray.host.core.network_requirements import (
+    ENCRYPTION_PORTS,
+    check_cidr_overlaps,
+    choose_cluster_cidrs,
+)
 from dray.host.core.requirements import check_requirements
 from dray.host.layout import HostLayout
 from dray.host.live_restore import fetch_docker_info
@@ -42,6 +47,7 @@ from dray.machine.local_addresses import parse_local_addresses
 from dray.machine.restart_settings import find_restart_risks, is_ip_forwarding_persistent
 from dray.machine.tools import TOOL_SEARCH_PATH, run_tool
 from dray.node.network.core.table import ruleset
+from dray.node.network.core.wireguard import INTERFACE_NAMES
 
 __all__ = [
     "PreflightFinding",
@@ -76,6 +82,7 @@ async def run_preflight_checks(
     docker_host: str = "unix:///var/run/docker.sock",
     is_resumed: bool = False,
     is_new_cluster: bool = True,
+    encryption: EncryptionNeed = EncryptionNeed.NONE,
 ) -> tuple[PreflightFinding, ...]:
     """Return all problems and warnings for this host.
 
@@ -87,16 +94,19 @@ async def run_preflight_checks(
         docker_host: The Docker Engine's socket.
         is_resumed: An earlier attempt is being resumed, so its files and daemons may exist.
         is_new_cluster: Whether the cluster is created here, so that its ranges can still change.
+        encryption: Whether it must be able to encrypt.
     """
+    wireguard_ports = () if encryption is EncryptionNeed.NONE else ENCRYPTION_PORTS
     plan = SetupPlan(
         advertise,
         required_programs=(*DEBIAN_PACKAGES_BY_PROGRAM, *(("etcd",) if is_manager else ())),
-        required_ports=(*(_MANAGER_PORTS if is_manager else ()), *_NODE_PORTS),
+        required_ports=(*(_MANAGER_PORTS if is_manager else ()), *_NODE_PORTS, *wireguard_ports),
         cluster_cidrs=tuple(ranges),
         is_new_cluster=is_new_cluster,
         is_resuming_setup=is_resumed,
         dray_interface_names=_DRAY_INTERFACES,
         data_directory=str(layout.data_directory),
+        encryption=encryption,
     )
     is_root = os.geteuid() == 0
     engine = await _inspect_engine(docker_host) if is_root else None
@@ -144,7 +154,9 @@ def _inspect_host(
     layout: HostLayout, plan: SetupPlan, engine: EngineFacts | None, *, is_root: bool
 ) -> HostFacts:
     root = layout.root
-    programs = frozenset(_installed_programs((*plan.required_programs, "dockerd")))
+    programs = frozenset(
+        _installed_programs((*plan.required_programs, "dockerd", "wg", "wireguard-go"))
+    )
     if not (root / "lib/modules").is_dir():
         programs |= {"modprobe"}  # this kernel has everything built in
     holders, own_ports = _find_port_owners(root, plan)
@@ -282,7 +294,14 @@ def _probe_kernel(root: Path, programs: frozenset[str]) -> KernelFacts:
             run_tool("modprobe", "-D", "br_netfilter")  # a dry run
         except DrayError:
             missing.append("the module br_netfilter")
-    return KernelFacts(release, tuple(missing), has_missing_module_directory=is_replaced)
+    add_wireguard = ("ip", "link", "add", "try", "type", "wireguard")
+    return KernelFacts(
+        release,
+        tuple(missing),
+        has_missing_module_directory=is_replaced,
+        lacks_wireguard="ip" in programs and bool(_try_in_network_namespace(*add_wireguard)),
+        lacks_tun=not (root / "dev/net/tun").exists(),
+    )
 
 
 def _try_in_network_namespace(*argv: str, text: str = "") -> str:
@@ -309,6 +328,15 @@ def _build_probe_nft_rules() -> str:
 
 def _find_port_owners(root: Path, plan: SetupPlan) -> tuple[dict[str, str], frozenset[str]]:
     """Return the owner of each needed port that is in use, and the ports that dray holds."""
+    # The kernel owns the ports of tunnels, and the node adopts existing tunnels.
+    interfaces = root / "sys/class/net"
+    adopted = {
+        port
+        for name, port in zip(INTERFACE_NAMES, ENCRYPTION_PORTS, strict=True)
+        if (interfaces / name).exists()
+    }
+    if any((interfaces / name).exists() for name in plan.dray_interface_names):
+        adopted.add(f"{TUNNEL_PORT}/udp")
     ports_by_inode = {
         bound.inode: bound.port
         for protocol in ("tcp", "udp")
@@ -316,13 +344,8 @@ def _find_port_owners(root: Path, plan: SetupPlan) -> tuple[dict[str, str], froz
         for bound in proc.parse_bound_ports(
             _read_text_or_empty(root / f"proc/net/{protocol}{version}"), protocol
         )
-        if bound.port in plan.required_ports
+        if bound.port in plan.required_ports and bound.port not in adopted
     }
-    if any((root / "sys/class/net" / name).exists() for name in plan.dray_interface_names):
-        # The kernel owns the tunnel's port, and the node adopts an existing tunnel.
-        ports_by_inode = {
-            inode: port for inode, port in ports_by_inode.items() if port != f"{TUNNEL_PORT}/udp"
-        }
     holders, own_ports = dict.fromkeys(ports_by_inode.values(), ""), set()
     if ports_by_inode:
         for process, inode in _find_socket_owners(root, ports_by_inode):

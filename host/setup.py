@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from dray.access.authority import (
@@ -29,7 +29,8 @@ from dray.client.joining import JoinResult, join_with_token
 from dray.cluster.mesh import is_mesh_address
 from dray.cluster.ports import API_PORT
 from dray.errors import DeadlineExceeded, FailedPrecondition, InvalidRequest, Unavailable
-from dray.host.checks import check_ranges, choose_ranges, report
+from dray.host.checks import PreflightFinding, check_ranges, choose_ranges, report
+from dray.host.core.host_facts import EncryptionNeed
 from dray.host.layout import HostLayout
 from dray.host.legacy_membership import LegacyNode, check_can_migrate, read_legacy_scheduler
 from dray.host.link_check import verify_link
@@ -40,7 +41,8 @@ from dray.host.store.joining import check_etcd_version, issue_temporary_credenti
 from dray.host.store.members import is_etcd_member, move_etcd_data_aside
 from dray.host.store.settings import read_member_name_and_address
 from dray.host.supervision.services import ServiceManager
-from dray.model import NodeCondition
+from dray.model import ClusterRecord, NodeCondition
+from dray.node.network.core.wireguard import list_key_numbers
 from dray.tls import Tls
 from dray.utils.atomic_files import write_file
 from dray.views import ManagerKeys, TokenKind
@@ -52,6 +54,12 @@ __all__ = ["ADMIN_USER_NAME", "CreatedCluster", "HostOptions", "HostSetup", "Joi
 
 REJOIN_TIMEOUT_S: Final = 180.0
 ADMIN_USER_NAME: Final = "admin"  # the first user; `dray user` creates others
+# Without a flag, a script that was written before dray could encrypt must still get its cluster.
+_NEEDS_BY_FLAG: Final = {
+    True: EncryptionNeed.REQUIRED,
+    False: EncryptionNeed.NONE,
+    None: EncryptionNeed.PREFERRED,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +105,11 @@ class HostSetup:
         self._layout = layout
 
     async def init_cluster(
-        self, options: HostOptions, ranges: tuple[str | None, str | None, int | None]
+        self,
+        options: HostOptions,
+        ranges: tuple[str | None, str | None, int | None],
+        *,
+        encryption: bool | None = None,
     ) -> CreatedCluster:
         """Create a cluster with this host as its first manager.
 
@@ -105,6 +117,7 @@ class HostSetup:
             options: This host's name, address and engine.
             ranges: The container range, the service range and the prefix length of a node's subnet;
                 None for each default. A default range that is in use is replaced by a free one.
+            encryption: Whether to encrypt the traffic between nodes; None: if this host can.
 
         Raises:
             FailedPrecondition: Preflight checks failed; the message lists all problems.
@@ -119,7 +132,10 @@ class HostSetup:
         root = self._layout.root
         cidrs = await asyncio.to_thread(choose_ranges, root, address, ranges[:2], defaults)
         cluster_ranges = init.ranges_with_defaults(cidrs[0], cidrs[1], ranges[2])
-        await steps.check_preflight(options, address, is_manager=True, ranges=cidrs)
+        obstacles = await steps.check_preflight(
+            options, address, is_manager=True, ranges=cidrs, encryption=_NEEDS_BY_FLAG[encryption]
+        )
+        is_encrypted = encryption is not False and not obstacles
         await steps.begin_setup("init", options)
         store_authority = await asyncio.to_thread(steps.ensure_manager_keys, address)
         store = await steps.start_first_etcd_member(options, address)
@@ -130,16 +146,24 @@ class HostSetup:
             store_authority=store_authority,
             admin=ADMIN_USER_NAME,
             ranges=cluster_ranges,
+            is_encrypted=is_encrypted,
             now_unix_s=steps.clock.unix_s(),
         )
-        # A restored cluster, or that of an earlier attempt, keeps its ranges.
+        # A restored cluster, or that of an earlier attempt, keeps its ranges and its encryption.
         stored = (bootstrapped.cluster.range_cidr, bootstrapped.cluster.vip_range_cidr)
         if conflicts := await asyncio.to_thread(check_ranges, root, address, stored):
             raise FailedPrecondition(report(conflicts))
+        need = _get_encryption_need(bootstrapped.cluster)
+        if need is EncryptionNeed.REQUIRED and not is_encrypted:
+            await steps.check_preflight(
+                options, address, is_manager=True, ranges=(), is_new=False, encryption=need
+            )
         steps.report_progress(
             f"{'ranges':<10} {stored[0]} for containers, {stored[1]} for services"
         )
-        return await self._start_first_manager("init", options, address, bootstrapped)
+        created = await self._start_first_manager("init", options, address, bootstrapped)
+        steps.report_progress(_describe_encryption(bootstrapped.cluster, encryption, obstacles))
+        return created
 
     async def migrate_to_managed_etcd(
         self, former: LegacyNode, options: HostOptions
@@ -271,9 +295,11 @@ class HostSetup:
                 return await self._renew_certificate(admitted, has_scheduler=has_scheduler)
         steps.is_existing_member = former is not None or is_promoted or is_rejoining
         address = await steps.resolve_advertise_address(options, [host])
-        await steps.check_preflight(options, address, is_manager=is_manager, ranges=())
+        obstacles = await steps.check_preflight(
+            options, address, is_manager=is_manager, ranges=(), encryption=EncryptionNeed.UNKNOWN
+        )
         if admitted is None:  # a token may be good for one use
-            admitted = await self._redeem_token(host, text, options, own_cluster_id)
+            admitted = await self._redeem_token(host, text, options, own_cluster_id, obstacles)
         keys = admitted.reply.manager_keys
         self._check_token_kind(has_keys=keys is not None, is_manager=is_manager)
         managers = _list_managers(host, admitted)
@@ -287,9 +313,9 @@ class HostSetup:
                 is_manager=is_manager,
                 is_encrypted=cluster.encryption is not None and cluster.encryption.is_enforced,
             )
-        ranges = (cluster.range_cidr, cluster.vip_range_cidr)
+        ranges, need = (cluster.range_cidr, cluster.vip_range_cidr), _get_encryption_need(cluster)
         await steps.check_preflight(
-            options, address, is_manager=is_manager, ranges=ranges, is_new=False
+            options, address, is_manager=is_manager, ranges=ranges, is_new=False, encryption=need
         )
         await self._check_etcd_version(keys if is_manager else None, address)
         await steps.begin_setup("join", options)
@@ -344,9 +370,17 @@ class HostSetup:
             )
 
     async def _redeem_token(
-        self, host: HostPort, token_text: str, options: HostOptions, cluster_id: str
+        self,
+        host: HostPort,
+        token_text: str,
+        options: HostOptions,
+        cluster_id: str,
+        obstacles: Sequence[PreflightFinding] = (),
     ) -> JoinResult:
-        """Exchange the token for a certificate; `cluster_id` is the host's cluster, if any."""
+        """Exchange the token for a certificate.
+
+        `cluster_id` is the host's cluster, if any; `obstacles` keep the host from encrypting.
+        """
         node_id = await asyncio.to_thread(self._steps.ensure_node_id)
         key = await asyncio.to_thread(self._steps.ensure_join_key)
         previous = await asyncio.to_thread(self._steps.read_node_certificate)
@@ -359,8 +393,12 @@ class HostSetup:
                 cluster_id=cluster_id,
                 key=key,
                 previous=previous,
+                cannot_encrypt=bool(obstacles),
             )
         except FailedPrecondition as error:
+            if error.context.get("field") == "cannot_encrypt":
+                problems = report(replace(finding, is_fatal=True) for finding in obstacles)
+                raise FailedPrecondition(f"{error.message}:\n{problems}") from error
             if not cluster_id:
                 raise
             raise FailedPrecondition(
@@ -454,6 +492,30 @@ class HostSetup:
 
 def _list_advertised(admitted: JoinResult) -> list[HostPort]:
     return [parse_host_port(text, API_PORT) for text in admitted.reply.schedulers]
+
+
+def _get_encryption_need(cluster: ClusterRecord) -> EncryptionNeed:
+    return EncryptionNeed.REQUIRED if list_key_numbers(cluster.encryption) else EncryptionNeed.NONE
+
+
+def _describe_encryption(
+    cluster: ClusterRecord, requested: bool | None, obstacles: Sequence[PreflightFinding]
+) -> str:
+    """Return a cluster's encryption; as a warning with its fix if that was not requested."""
+    if cluster.encryption is not None and cluster.encryption.is_enforced:
+        if requested is False:
+            return "warning: this cluster stays encrypted; to change it: dray network encrypt --off"
+        return f"{'traffic':<10} encrypted between nodes, with WireGuard"
+    if requested is False:
+        return f"{'traffic':<10} not encrypted between nodes"
+    headline = "warning: traffic between containers on different nodes is NOT ENCRYPTED"
+    if not obstacles:
+        return f"{headline}, since this cluster existed before; to change it: dray network encrypt"
+    return (
+        f"{headline}, because of this host:\n{report(obstacles)}\n"
+        "then switch encryption on:\n  dray network encrypt\n"
+        "(`dray init --no-encryption` creates such a cluster without this warning)"
+    )
 
 
 def _list_managers(host: HostPort, admitted: JoinResult) -> list[HostPort]:

@@ -38,6 +38,8 @@ from dray.host.addresses import (
 )
 from dray.host.checks import detect_advertise_address, report, run_preflight_checks
 from dray.host.core.addresses import check_address_family, check_mesh_node, describe_public_address
+from dray.host.core.findings import PreflightFinding
+from dray.host.core.host_facts import EncryptionNeed
 from dray.host.layout import HostLayout
 from dray.host.live_restore import enable_live_restore
 from dray.host.nat import detect_nat
@@ -181,8 +183,9 @@ class SetupSteps:
         is_manager: bool,
         ranges: Sequence[str],
         is_new: bool = True,
-    ) -> None:
-        """Run the preflight checks; warnings are only printed.
+        encryption: EncryptionNeed = EncryptionNeed.NONE,
+    ) -> tuple[PreflightFinding, ...]:
+        """Run the preflight checks; print warnings, and return those that prevent encryption.
 
         Args:
             options: This host's options.
@@ -190,6 +193,7 @@ class SetupSteps:
             is_manager: Whether it will run etcd and a scheduler.
             ranges: The cluster's IP ranges, if known.
             is_new: Whether the ranges can still be chosen, and warnings have not been printed yet.
+            encryption: Whether it must be able to encrypt.
 
         Raises:
             FailedPrecondition: The message lists all problems.
@@ -202,9 +206,17 @@ class SetupSteps:
             docker_host=options.docker_host,
             is_resumed=self.is_existing_member or await asyncio.to_thread(self._has_partial_setup),
             is_new_cluster=is_new,
+            encryption=encryption,
         )
-        if any(finding.is_fatal for finding in problems):
-            raise FailedPrecondition(report(problems))
+        if fatal := [finding for finding in problems if finding.is_fatal]:
+            hint = ""
+            if any(finding.prevents_encryption for finding in fatal):
+                hint = (
+                    "`dray init --no-encryption` creates a cluster without encryption"
+                    if is_new
+                    else "this cluster encrypts the traffic between its nodes"
+                )
+            raise FailedPrecondition(report(problems), hint=hint)
         if problems and is_new:
             self.report_progress(report(problems))
         services = self.service_manager
@@ -219,6 +231,7 @@ class SetupSteps:
                     "this command"
                 ),
             )
+        return tuple(finding for finding in problems if finding.prevents_encryption)
 
     def _has_partial_setup(self) -> bool:
         """Return whether an earlier attempt or `dray restore` has run, so etcd may be running."""

@@ -78,6 +78,7 @@ async def bootstrap_cluster(
     store_authority: CertificateAuthority,
     admin: str,
     ranges: IpRanges,
+    is_encrypted: bool,
     now_unix_s: float,
 ) -> BootstrappedCluster:
     """Bootstrap a cluster in the etcd at an address, or return the existing one.
@@ -89,6 +90,7 @@ async def bootstrap_cluster(
         store_authority: The CA for etcd members.
         admin: Name of the first user.
         ranges: The cluster's IP ranges.
+        is_encrypted: Whether its nodes encrypt the traffic between containers.
         now_unix_s: Wall clock.
 
     Raises:
@@ -99,7 +101,9 @@ async def bootstrap_cluster(
     store = EtcdStore([address], tls)
     try:
         sealer = Sealer(secrets_key, secrets.token_bytes)
-        return await bootstrap_in_store(store, sealer, store_authority, admin, ranges, now_unix_s)
+        return await bootstrap_in_store(
+            store, sealer, store_authority, admin, ranges, now_unix_s, is_encrypted=is_encrypted
+        )
     finally:
         await store.close()
 
@@ -111,11 +115,17 @@ async def bootstrap_in_store(
     admin: str,
     ranges: IpRanges,
     now_unix_s: float,
+    *,
+    is_encrypted: bool = False,
 ) -> BootstrappedCluster:
     """Bootstrap a cluster in an open store; see `bootstrap_cluster`."""
     ids = RandomIds(secrets.randbits)
     cluster, keyring = build_cluster_records(
-        ranges, ids=ids, random_bytes=secrets.token_bytes, now_unix_s=now_unix_s
+        ranges,
+        ids=ids,
+        random_bytes=secrets.token_bytes,
+        now_unix_s=now_unix_s,
+        is_encrypted=is_encrypted,
     )
     records = BootstrapRecords(
         cluster, keyring, CertificateAuthority.new(now_unix_s), store_authority, admin

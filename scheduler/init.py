@@ -34,6 +34,7 @@ from dray.model import (
     ClusterRecord,
     Epoch,
     GossipKey,
+    NetworkEncryption,
     ServiceKey,
     ServiceRecord,
     StoreRevision,
@@ -94,7 +95,12 @@ def ranges_with_defaults(
 
 
 def build_cluster_records(
-    ranges: IpRanges, *, ids: IdFactory, random_bytes: Callable[[int], bytes], now_unix_s: float
+    ranges: IpRanges,
+    *,
+    ids: IdFactory,
+    random_bytes: Callable[[int], bytes],
+    now_unix_s: float,
+    is_encrypted: bool = False,
 ) -> tuple[ClusterRecord, KeyringRecord]:
     """Return a new cluster and its first gossip key.
 
@@ -103,6 +109,7 @@ def build_cluster_records(
         ids: Makes the cluster's id.
         random_bytes: Makes the key.
         now_unix_s: Wall clock.
+        is_encrypted: Whether its nodes encrypt the traffic between containers from the start.
 
     Raises:
         InvalidRequest: A range is malformed, too small, not for private use, or two overlap. The
@@ -130,6 +137,9 @@ def build_cluster_records(
     if problems or containers is None or services is None:
         raise InvalidRequest("; ".join(problems), hint="nothing was written")
     nodes_max = min(ClusterLimits().nodes_max, 2 ** (bits - containers.prefixlen))
+    first_key = NetworkEncryption(
+        step=1, key_number=1, next_key_number=1, step_unix_s=now_unix_s, key_unix_s=now_unix_s
+    )
     cluster = ClusterRecord(
         ClusterId(ids.new()),
         range_cidr=str(containers),
@@ -137,6 +147,7 @@ def build_cluster_records(
         vip_range_cidr=str(services),
         limits=ClusterLimits(nodes_max=nodes_max, tasks_per_node_max=2 ** (32 - bits) - 4),
         created_unix_s=now_unix_s,
+        encryption=first_key if is_encrypted else None,
     )
     key = GossipKey(key_id=0, material=random_bytes(GOSSIP_KEY_BYTES), primary=True)
     return cluster, KeyringRecord((key,))
@@ -303,6 +314,7 @@ def run_init(
     ranges: tuple[str | None, str | None, int | None],
     is_restored: bool,
     above: int = 0,
+    is_encrypted: bool = False,
 ) -> ClusterRecord:
     """Create a cluster, or raise its generation, and return its record.
 
@@ -314,6 +326,7 @@ def run_init(
         ranges: Values for the fields of `IpRanges`, in its order; None: the default.
         is_restored: etcd was restored from a backup.
         above: As for `increment_generation`.
+        is_encrypted: As for `build_cluster_records`.
 
     Raises:
         InvalidRequest: The URLs, files or ranges are invalid. Nothing was sent.
@@ -326,6 +339,7 @@ def run_init(
         ids=RandomIds(secrets.randbits),
         random_bytes=secrets.token_bytes,
         now_unix_s=SystemClock().unix_s(),
+        is_encrypted=is_encrypted,
     )
 
     def reach(*servers: HostPort) -> EtcdStore:

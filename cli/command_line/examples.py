@@ -170,7 +170,10 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "failover": {"dray failover --delay 30s": "wait 30 s before replacing a lost node's tasks"},
     "cost": {"dray cost": "show costs, from the nodes' `price` labels"},
-    "init": {"dray init --advertise 192.0.2.1": "create a cluster on this host, as root"},
+    "init": {
+        "dray init --advertise 192.0.2.1": "create a cluster on this host, as root",
+        "dray init --no-encryption": "create one whose containers exchange plain text",
+    },
     "join": {
         "dray join 192.0.2.1 --token - < token.txt": "join as a worker, as root",
         "dray join 192.0.2.1 --manager": "join as a manager; prompts for the token",

@@ -56,6 +56,20 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="prefix length of one node's share of the range (default: 23, for 508 containers)",
     )
     parser.add_argument(
+        "--encryption",
+        action="store_const",
+        const=True,
+        help="encrypt the traffic between nodes, and fail if this host cannot (default: encrypt "
+        "if it can, and warn otherwise; with --etcd, do not encrypt)",
+    )
+    parser.add_argument(
+        "--no-encryption",
+        dest="encryption",
+        action="store_const",
+        const=False,
+        help="send the traffic between containers on different nodes as plain text",
+    )
+    parser.add_argument(
         "--restored",
         action="store_true",
         help="etcd was restored from a backup: raise the cluster's generation instead of making "
@@ -101,7 +115,7 @@ def _bootstrap_host(args: argparse.Namespace, context: Context) -> ExitCode:
 
     async def make() -> tuple[HostOptions, CreatedCluster, str, str]:
         setup, options = prepare_host_setup(args, context)
-        created = await setup.init_cluster(options, ranges)
+        created = await setup.init_cluster(options, ranges, encryption=args.encryption)
         await asyncio.to_thread(save_admin_context, contexts, created, options.name)
         return options, created, *await setup.create_join_tokens(created)
 
@@ -151,6 +165,10 @@ def _init_external_etcd(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.installation import CreatedClusterView
     from dray.scheduler.init import run_init
 
+    if args.restored and args.encryption is not None:
+        raise UsageError(
+            "a restored cluster keeps its encryption", hint="`dray network encrypt` changes it"
+        )
     settings = context.settings
     try:
         created = run_init(
@@ -160,12 +178,20 @@ def _init_external_etcd(args: argparse.Namespace, context: Context) -> ExitCode:
             insecure=settings.insecure,
             ranges=(args.range_cidr, args.vip_range_cidr, args.node_prefix_length),
             is_restored=args.restored,
+            is_encrypted=bool(args.encryption),  # the nodes are unknown, and may be unable to
         )
     except AlreadyExists as error:
         if not args.if_absent:
             raise
         context.warn(error.message)
+        if args.encryption is not None:
+            context.warn("warning: its encryption is unchanged; `dray network status` shows it")
         return ExitCode.CONVERGED
+    if args.encryption is None and not args.restored:
+        context.warn(
+            "warning: traffic between containers on different nodes is not encrypted; once the "
+            "nodes run, switch encryption on: dray network encrypt"
+        )
     view = CreatedClusterView(
         created.cluster_id,
         created.generation,

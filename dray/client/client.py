@@ -132,6 +132,7 @@ class Client(AlertCalls, ReplicaCalls, ChunkedProjectCalls):
         node_name: str = "",
         previous_certificate: bytes = b"",
         previous_key_signature: bytes = b"",
+        cannot_encrypt: bool = False,
     ) -> views.JoinResponse:
         """Join as a node or user, authenticated by a token's certificate (`dray.access`).
 
@@ -142,6 +143,7 @@ class Client(AlertCalls, ReplicaCalls, ChunkedProjectCalls):
             node_name: Name of the node; empty for a user.
             previous_certificate: The last certificate of a node that has joined before, PEM.
             previous_key_signature: The request's signature by its key (`dray.access.key_proof`).
+            cannot_encrypt: The host lacks WireGuard, so a cluster that encrypts must refuse it.
         """
         request = cluster_pb2.JoinRequest(
             certificate_request=certificate_request,
@@ -149,6 +151,7 @@ class Client(AlertCalls, ReplicaCalls, ChunkedProjectCalls):
             node_name=node_name,
             previous_certificate=previous_certificate,
             previous_key_signature=previous_key_signature,
+            cannot_encrypt=cannot_encrypt,
         )
         return await self._call_write(request, write, views.JoinResponse)
 

@@ -77,6 +77,7 @@ async def join_with_token(
     cluster_id: str = "",
     key: PrivateKey | None = None,
     previous: Tls | None = None,
+    cannot_encrypt: bool = False,
 ) -> JoinResult:
     """Join a cluster with a token.
 
@@ -89,6 +90,7 @@ async def join_with_token(
             if none.
         key: The key to certify; None: a new one. A node must retry a failed join with the same key.
         previous: The last credentials of a node that has joined before; they prove its identity.
+        cannot_encrypt: This host lacks WireGuard, so a cluster that encrypts must refuse it.
 
     Raises:
         InvalidRequest: The text is not a token.
@@ -116,6 +118,7 @@ async def join_with_token(
                 node_name=node_name,
                 previous_certificate=previous.cert if previous else b"",
                 previous_key_signature=sign_request(request, previous.key) if previous else b"",
+                cannot_encrypt=cannot_encrypt,
             )
     except Unavailable as error:
         if (

@@ -28,7 +28,7 @@ def describe_public_address(address: str, host_addresses: Iterable[str]) -> str:
     if not private or ":" in address or _is_private(address):
         return ""
     return (
-        f"{address} is a public address, and traffic between containers is not encrypted; "
+        f"{address} is a public address, although this host has a private one; "
         f"`dray readdress --advertise {private}` moves this node to its private network"
     )
 

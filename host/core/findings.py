@@ -43,12 +43,14 @@ class PreflightFinding:
         fix_command: The command that fixes it; empty if there is none.
         is_fatal: Whether it blocks the setup; otherwise it is a warning.
         missing_package: The package that `fix_command` installs, if any.
+        prevents_encryption: Whether the host cannot encrypt its traffic until this is fixed.
     """
 
     text: str
     fix_command: str = ""
     is_fatal: bool = True
     missing_package: MissingPackage | None = None
+    prevents_encryption: bool = False
 
 
 def report(findings: Iterable[PreflightFinding]) -> str:

@@ -12,7 +12,24 @@ from types import MappingProxyType
 
 from dray.machine.core.ranges import HostRoute
 
-__all__ = ["EngineFacts", "EngineState", "HostFacts", "InitSystem", "KernelFacts", "SetupPlan"]
+__all__ = [
+    "EncryptionNeed",
+    "EngineFacts",
+    "EngineState",
+    "HostFacts",
+    "InitSystem",
+    "KernelFacts",
+    "SetupPlan",
+]
+
+
+class EncryptionNeed(enum.Enum):
+    """Whether the host must be able to encrypt the traffic between containers."""
+
+    NONE = enum.auto()
+    UNKNOWN = enum.auto()  # it joins a cluster that may encrypt; what prevents it is a warning
+    PREFERRED = enum.auto()  # likewise, but it creates the cluster
+    REQUIRED = enum.auto()
 
 
 class InitSystem(enum.Enum):
@@ -60,12 +77,16 @@ class KernelFacts:
         probe_error: Why this process could not run the tests; empty if it could.
         has_missing_module_directory: Whether the running kernel's modules are gone from disk, as
             after an upgrade.
+        lacks_wireguard: Whether it cannot create a WireGuard interface.
+        lacks_tun: Whether /dev/net/tun is missing, which wireguard-go needs.
     """
 
     release: str = ""
     missing_features: tuple[str, ...] = ()
     probe_error: str = ""
     has_missing_module_directory: bool = False
+    lacks_wireguard: bool = False
+    lacks_tun: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +104,7 @@ class HostFacts:
         engine: The Docker Engine; None if it was not queried.
         kernel: The kernel's features.
         holders: The owner of each port in use, such as "nginx (process 812)" for "7400/tcp"; empty
-            if unknown. The port of dray's own tunnel is omitted.
+            if unknown. The ports of dray's own tunnels are omitted.
         own_ports: The ports that dray's own daemons hold.
         addresses: The host's IPv4 addresses.
         ipv6_addresses: Its IPv6 addresses.
@@ -134,6 +155,7 @@ class SetupPlan:
             exist.
         dray_interface_names: The names of the interfaces that the node creates.
         data_directory: dray's data directory.
+        encryption: Whether it must be able to encrypt.
     """
 
     advertise_address: str
@@ -144,3 +166,4 @@ class SetupPlan:
     is_resuming_setup: bool = False
     dray_interface_names: frozenset[str] = frozenset()
     data_directory: str = "/var/lib/dray"
+    encryption: EncryptionNeed = EncryptionNeed.NONE

@@ -8,18 +8,21 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from dray.cluster.mesh import is_mesh_address
+from dray.cluster.ports import TUNNEL_PORT, WIREGUARD_PORTS
 from dray.host.core.findings import PreflightFinding
-from dray.host.core.host_facts import HostFacts, SetupPlan
+from dray.host.core.host_facts import EncryptionNeed, HostFacts, SetupPlan
 from dray.machine.core.firewall_rules import open_ports_command
 from dray.machine.core.ranges import find_overlapping_routes
 
 __all__ = [
+    "ENCRYPTION_PORTS",
     "check_cidr_overlaps",
     "check_network",
     "choose_cluster_cidrs",
     "find_unused_private_cidr",
 ]
 
+ENCRYPTION_PORTS: Final = tuple(f"{port}/udp" for port in WIREGUARD_PORTS)
 _RANGE_FLAGS: Final = (
     "--range",
     "--vip-range",
@@ -38,10 +41,15 @@ def check_network(facts: HostFacts, plan: SetupPlan) -> Iterator[PreflightFindin
     yield from check_cidr_overlaps(facts, plan)
     for tool, ports in facts.closed.items():
         if ports:
+            # A firewall that was set up for plain text only: no node could join with encryption.
+            is_plain_only = f"{TUNNEL_PORT}/udp" not in ports and bool(
+                {*ports} & {*ENCRYPTION_PORTS}
+            )
             yield PreflightFinding(
                 f"{tool} is active, and the cluster's other nodes must reach these ports",
                 open_ports_command(ports, (tool,)),
                 is_fatal=False,
+                prevents_encryption=is_plain_only and plan.encryption is EncryptionNeed.PREFERRED,
             )
 
 
@@ -53,7 +61,13 @@ def _check_ports(facts: HostFacts, plan: SetupPlan) -> Iterator[PreflightFinding
                 "the kernel, as for another tunnel" if facts.is_root else "another program"
             )
             holder = facts.holders[port] or unknown_owner
-            yield PreflightFinding(f"port {port} is in use by {holder}, and dray needs it")
+            is_wireguard = port in ENCRYPTION_PORTS
+            yield PreflightFinding(
+                f"port {port} is in use by {holder}, and "
+                f"{'encryption' if is_wireguard else 'dray'} needs it",
+                is_fatal=not is_wireguard or plan.encryption is EncryptionNeed.REQUIRED,
+                prevents_encryption=is_wireguard,
+            )
 
 
 def _check_advertise_address(facts: HostFacts, plan: SetupPlan) -> Iterator[PreflightFinding]:

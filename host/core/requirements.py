@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from typing import Final
 
 from dray.host.core.findings import MissingPackage, PreflightFinding
-from dray.host.core.host_facts import EngineState, HostFacts, InitSystem, SetupPlan
+from dray.host.core.host_facts import EncryptionNeed, EngineState, HostFacts, InitSystem, SetupPlan
 from dray.host.core.network_requirements import check_network
 from dray.machine.core.packages import find_distribution
 
@@ -20,6 +21,7 @@ FREE_DISK_BYTES_RECOMMENDED: Final = 5 * 10**9
 _DOWNLOAD_URLS: Final = {
     "dockerd": "https://docs.docker.com/engine/install/",
     "etcd": "https://github.com/etcd-io/etcd/releases",
+    "wireguard-go": "https://www.wireguard.com/install/",
 }
 _SERVICE_NAMES_BY_PROGRAM: Final = {
     "chronyd": "chronyd",
@@ -34,6 +36,7 @@ def check_requirements(facts: HostFacts, plan: SetupPlan) -> tuple[PreflightFind
         *_check_required_programs(facts, plan),
         *_check_engine(facts),
         *_check_kernel(facts),
+        *_check_wireguard(facts, plan),
         *check_network(facts, plan),
         *_check_free_disk_space(facts, plan),
         *_check_clock_sync(facts),
@@ -172,6 +175,23 @@ def _check_kernel(facts: HostFacts) -> Iterator[PreflightFinding]:
         yield PreflightFinding(text, str(install), missing_package=install)
     else:
         yield PreflightFinding(text)
+
+
+def _check_wireguard(facts: HostFacts, plan: SetupPlan) -> Iterator[PreflightFinding]:
+    if plan.encryption is EncryptionNeed.NONE:
+        return
+    findings = []
+    if "wg" not in facts.programs:
+        text = "the program wg is missing, and encryption needs it"
+        findings.append(_missing_program_finding(facts, "wg", text))
+    text = f"the kernel {facts.kernel.release} lacks WireGuard, so encryption needs"
+    if facts.kernel.lacks_wireguard and "wireguard-go" not in facts.programs:
+        findings.append(_missing_program_finding(facts, "wireguard-go", f"{text} wireguard-go"))
+    if facts.kernel.lacks_wireguard and facts.kernel.lacks_tun:
+        findings.append(PreflightFinding(f"{text} the device /dev/net/tun", "modprobe tun"))
+    is_fatal = plan.encryption is EncryptionNeed.REQUIRED
+    for finding in findings:
+        yield replace(finding, is_fatal=is_fatal, prevents_encryption=True)
 
 
 def _check_free_disk_space(facts: HostFacts, plan: SetupPlan) -> Iterator[PreflightFinding]:

@@ -32,6 +32,7 @@ from dray.scheduler.api.core.lookup import find_node
 from dray.scheduler.api.writes.core.cluster import access
 from dray.scheduler.api.writes.core.cluster.joining import NodeClaim, admit_node, record_node_key
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
+from dray.scheduler.api.writes.core.rules.encryption import check_plain_node_allowed
 from dray.scheduler.api.writes.handlers import WriteHandlers
 from dray.scheduler.store.core.records import TokenRecord
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -79,6 +80,8 @@ class MembershipHandlers:
         identity, name = _identity_for_token(token, request)
         if identity.kind is IdentityKind.NODE:
             access.check_node_name(snapshot, identity.name, name)
+            if request.cannot_encrypt:
+                check_plain_node_allowed(snapshot.cluster)
         certificate = certificates.sign(request.certificate_request, identity)
         is_dry_run = request.write.dry_run  # it does not count as a use, so it gets no credentials
         reply = JoinResponse(

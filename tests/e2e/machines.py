@@ -10,8 +10,9 @@ from typing import Any, Final
 from tests.e2e.cluster import DRAY, Failed, asked_of
 from tests.lab import Host, Lab
 from tests.lab.process import Process
+from tests.lab.wait import wait_for
 
-__all__ = ["TOKEN", "Machines", "machines"]
+__all__ = ["TOKEN", "Machines", "machines", "wait_for_tunnels"]
 
 COMMAND_LIMIT_S: Final = 240.0
 TOKEN: Final = re.compile(r"DRAY-1-[A-Z2-7]+")
@@ -47,18 +48,23 @@ class Machines:
         """Run a command and return its result."""
         return asked_of(host, *arguments, environment={"HOME": "/run"})
 
-    def form(self, managers: int, home: str = "/run/.config") -> tuple[str, str]:
+    def form(
+        self, managers: int, home: str = "/run/.config", *, is_encrypted: bool = False
+    ) -> tuple[str, str]:
         """Make a cluster of all hosts, the first of them managers.
 
         Args:
             managers: How many.
             home: The folder in which the first user's access is saved.
+            is_encrypted: Keep the default of `dray init`; wireguard-go costs CPU time.
 
         Returns:
             The tokens of workers and of managers.
         """
         first, *others = self.lab.hosts
-        told = self.dray(first, "init", "--advertise", first.address, XDG_CONFIG_HOME=home)
+        flags = ("--advertise", first.address, *(() if is_encrypted else ("--no-encryption",)))
+        told = self.dray(first, "init", *flags, XDG_CONFIG_HOME=home)
+        assert not is_encrypted or self.json(first, "network", "status")["encrypted"]
         worker, manager = TOKEN.findall(told)
         for host in others:
             is_manager = host.index <= managers
@@ -82,6 +88,23 @@ class Machines:
             self.lab.cgroups.kill(host.name, "user")
         for process in self._running:
             process.wait(10)
+
+
+def wait_for_tunnels(lab: Lab, service: str) -> None:
+    """Wait until the containers of a global web service reach each other."""
+
+    def are_connected() -> bool:
+        webs = [web for host in lab.hosts for web in host.containers(f"dray.service={service}")]
+        urls = [
+            f"http://{network['IPAddress']}/"
+            for web in webs
+            for network in web.attrs["NetworkSettings"]["Networks"].values()
+        ]
+        return len(webs) == len(lab.hosts) and all(
+            web.exec_run(["timeout", "5", "wget", "-qO-", *urls]).exit_code == 0 for web in webs
+        )
+
+    wait_for(are_connected, "the containers reach each other", deadline_s=120.0)
 
 
 @contextmanager

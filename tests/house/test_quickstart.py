@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from dray.cluster.ports import API_PORT, PEER_PORT, STORE_PORT, TUNNEL_PORT
+from dray.cluster.ports import API_PORT, PEER_PORT, STORE_PORT, TUNNEL_PORT, WIREGUARD_PORTS
 from dray.node.settings import NodeSettings
 from tests.house import tree
 from tests.machines.quickstart import Where, one_machine, three_machines, tokens, with_token
@@ -33,7 +33,8 @@ def test_the_firewall_lets_all_ports_through() -> None:
     rules = re.findall(r"ufw allow proto (\w+) from \S+ to any port (\S+)", README)
     opened = dict(rules)
     gossip = NodeSettings.model_fields["gossip_port"].default
-    assert opened == {"tcp": f"{API_PORT}:{PEER_PORT}", "udp": f"{TUNNEL_PORT},{gossip}"}
+    udp = f"{TUNNEL_PORT},{gossip},{WIREGUARD_PORTS[0]}:{WIREGUARD_PORTS[-1]}"
+    assert opened == {"tcp": f"{API_PORT}:{PEER_PORT}", "udp": udp}
     assert API_PORT < gossip < STORE_PORT < PEER_PORT
 
 

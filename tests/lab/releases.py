@@ -40,6 +40,7 @@ PACKAGES: Final = (
     "btrfs-progs",
     *("conntrack", "docker.io", "etcd-client", "etcd-server", "iproute2", "iptables", "kmod"),
     *("libstdc++6", "mount", "netbase", "nftables", "procps", "python3", "tmux", "ufw"),
+    *("wireguard-go", "wireguard-tools"),
 )
 # Copied from this machine into the Docker 29 root. Other releases of Pebble have other flags.
 E2E_FILES: Final = (

@@ -27,18 +27,17 @@ class Encryption(Story):
         return {
             "new": self._say_what_they_are,
             **{str(number): partial(self._follow, step) for number, step in enumerate(typed, 1)},
-            "encrypt": self._encrypt,
+            "encrypted": self._check_encrypted,
             "ways": self._try_ways_with_capture,
             "rotate": self._rotate,
             "reboot": self._reboot_all,
             "ways-again": self._try_ways_with_capture,
         }
 
-    def _encrypt(self) -> None:
+    def _check_encrypted(self) -> None:
         self._out.say("traffic between the machines is encrypted")
-        self._on_each("ufw allow proto udp from 192.0.2.0/24 to any port 7409:7410")
         self._on_each("sysctl -w net.ipv4.conf.all.rp_filter=1")  # as on RHEL
-        self._outside("dray network encrypt --timeout 30m && dray network status")
+        self._outside("dray network status")
         kinds = self._on_each("ip -br link show type wireguard")
         expect(
             all("dray-wg" in kind for kind in kinds), "a machine does not use the kernel's module"

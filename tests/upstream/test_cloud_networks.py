@@ -72,13 +72,13 @@ def test_join_fails_without_a_link(lab_factory: LabFactory, cause: str) -> None:
     with machines(lab) as cluster:
         worker, _ = TOKEN.findall(cluster.dray(first, "init", "--advertise", first.address))
         join = ("join", first.address, "--token", worker)
-        drop = ("INPUT", "-p", "udp", "--dport", "4790", "-j", "DROP")
+        drop = ("INPUT", "-p", "udp", "--dport", "7409:7410", "-j", "DROP")
         first.exec(["iptables", "-I", *drop])
         flags = ("--advertise", "203.0.113.12") if cause == "address" else ()
         code, output = run_dray(second, *join, *flags)
         assert code == 1, output
         assert "has joined" not in output
-        assert ("UDP port 4790" if cause == "tunnel" else f"--advertise {second.address}") in output
+        assert ("7409 and 7410" if cause == "tunnel" else f"--advertise {second.address}") in output
         wait_for(
             lambda: cluster.json(first, "node", "ls")[1]["condition"] != "ready",
             "the node that could not join takes no tasks",

@@ -7022,6 +7022,7 @@ class JoinRequest(_message.Message):
     NODE_NAME_FIELD_NUMBER: _builtins.int
     PREVIOUS_CERTIFICATE_FIELD_NUMBER: _builtins.int
     PREVIOUS_KEY_SIGNATURE_FIELD_NUMBER: _builtins.int
+    CANNOT_ENCRYPT_FIELD_NUMBER: _builtins.int
     certificate_request: _builtins.bytes
     """PKCS #10 request in DER, signed by the key that the certificate will be for. Its names are
     ignored: the token says who the caller becomes.
@@ -7036,6 +7037,8 @@ class JoinRequest(_message.Message):
     """ECDSA signature (SHA-256) by that certificate's key, of "dray rejoin", a zero byte and
     `certificate_request`.
     """
+    cannot_encrypt: _builtins.bool
+    """The host lacks what WireGuard needs: a cluster that encrypts refuses it, and changes nothing."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -7054,10 +7057,11 @@ class JoinRequest(_message.Message):
         node_name: _builtins.str = ...,
         previous_certificate: _builtins.bytes = ...,
         previous_key_signature: _builtins.bytes = ...,
+        cannot_encrypt: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_request", b"certificate_request", "header", b"header", "node_id", b"node_id", "node_name", b"node_name", "previous_certificate", b"previous_certificate", "previous_key_signature", b"previous_key_signature", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cannot_encrypt", b"cannot_encrypt", "certificate_request", b"certificate_request", "header", b"header", "node_id", b"node_id", "node_name", b"node_name", "previous_certificate", b"previous_certificate", "previous_key_signature", b"previous_key_signature", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

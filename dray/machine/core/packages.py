@@ -20,9 +20,10 @@ DEBIAN_PACKAGES_BY_PROGRAM: Final = {  # of Debian, for what the node daemon cal
     "modprobe": "kmod",
     "nft": "nftables",
 }
-OPTIONAL_PACKAGES_BY_PROGRAM: Final = {"wg": "wireguard-tools"}  # a host can join without them
+OPTIONAL_PACKAGES_BY_PROGRAM: Final = {"wg": "wireguard-tools"}  # only encryption needs them
 _COMMON_PACKAGES: Final = {
     **DEBIAN_PACKAGES_BY_PROGRAM,
+    **OPTIONAL_PACKAGES_BY_PROGRAM,
     "chronyd": "chrony",
     "dockerd": "docker",
     "etcd": "etcd",
@@ -63,10 +64,10 @@ _DISTRIBUTIONS_BY_OS_ID: Final = {
     "debian": Distribution(
         "apt install",
         {
-            **DEBIAN_PACKAGES_BY_PROGRAM,
-            "chronyd": "chrony",
+            **_COMMON_PACKAGES,
             "dockerd": "docker.io",
             "etcd": "etcd-server",
+            "wireguard-go": "wireguard-go",
         },
         index_update_command="apt update",
         starts_services_on_install=True,

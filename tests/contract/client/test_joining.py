@@ -54,6 +54,19 @@ async def test_a_machine_of_another_cluster_is_not_let_in() -> None:
         assert [each.record.name for each in (await root.list_nodes()).nodes] == ["n1"]
 
 
+async def test_a_host_that_cannot_encrypt_joins_a_plain_cluster() -> None:
+    """tests/integration/cli/test_leave.py has it refused by an encrypted one."""
+    authority = CertificateAuthority.new(SystemClock().unix_s())
+    async with (
+        cluster(authority=authority) as made,
+        made.client(tls=user(authority, "root")) as root,
+    ):
+        token = await token_for(root, authority, TokenKind.WORKER)
+        own = {"node_id": node_id(1), "node_name": "n1"}
+        await join_with_token(made.first.address, token.text, **own, cannot_encrypt=True)
+        assert [node.record.name for node in (await root.list_nodes()).nodes] == ["n1"]
+
+
 async def test_a_new_machine_takes_a_restored_cluster_over(tmp_path: Path) -> None:
     """Its registry has the old machines, so the first manager's node joins like any other."""
     authority = CertificateAuthority.new(SystemClock().unix_s())

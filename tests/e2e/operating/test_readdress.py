@@ -6,7 +6,7 @@ from typing import Final
 
 import pytest
 
-from tests.e2e.machines import Machines, machines
+from tests.e2e.machines import Machines, machines, wait_for_tunnels
 from tests.lab import Lab
 from tests.lab.fixtures import LabFactory
 from tests.lab.wait import wait_for
@@ -27,7 +27,7 @@ def test_all_machines_get_new_addresses(lab_factory: LabFactory) -> None:
     lab = lab_factory(3)
     first, second, third = lab.hosts
     with machines(lab) as made:
-        made.form(managers=2)
+        made.form(managers=2, is_encrypted=True)
         first.exec(["tee", "/run/compose.yaml"], stdin_text=COMPOSE)
         made.dray(first, "up", "-f", "/run/compose.yaml", "--timeout", "60s")
         before = _containers(lab)
@@ -41,6 +41,7 @@ def test_all_machines_get_new_addresses(lab_factory: LabFactory) -> None:
             made.dray(host, "readdress", first.address)
         wait_for(lambda: _is_whole(made, lab), "all machines are ready", deadline_s=120.0)
         assert _containers(lab) == before
+        wait_for_tunnels(lab, "web")
 
         changed = COMPOSE + "    environment: {COLOUR: blue}\n"
         first.exec(["tee", "/run/compose.yaml"], stdin_text=changed)
@@ -54,13 +55,14 @@ def test_one_of_two_managers_gets_a_new_address(lab_factory: LabFactory) -> None
     lab = lab_factory(2)
     first, second = lab.hosts
     with machines(lab) as made:
-        made.form(managers=2)
+        made.form(managers=2, is_encrypted=True)
         first.exec(["tee", "/run/compose.yaml"], stdin_text=COMPOSE)
         made.dray(first, "up", "-f", "/run/compose.yaml", "--timeout", "60s")
         second.move(f"{first.address}0")
         # The flag is a mistake here, and harmless.
         assert "on every other node" not in made.dray(second, "readdress", "--alone")
         wait_for(lambda: _is_whole(made, lab), "both machines are ready", deadline_s=120.0)
+        wait_for_tunnels(lab, "web")
 
 
 def _containers(lab: Lab) -> dict[str, tuple[str, str]]:

@@ -169,7 +169,7 @@ def test_nobody_notices_renewals(lab_factory: LabFactory, tmp_path: Path) -> Non
 def _cluster(made: Machines) -> None:
     """Make a cluster of three managers with short-lived certificates, and a project on it."""
     first, *others = made.lab.hosts
-    told = made.dray(first, "init", "--advertise", first.address)
+    told = made.dray(first, "init", "--no-encryption", "--advertise", first.address)
     worker, manager = TOKEN.findall(told)
     for host in others:
         place = ("--manager", "--advertise", host.address)

@@ -7,7 +7,7 @@ from typing import Final
 
 import pytest
 
-from tests.e2e.machines import TOKEN, Machines, machines
+from tests.e2e.machines import TOKEN, Machines, machines, wait_for_tunnels
 from tests.lab import Lab
 from tests.lab.fixtures import LabFactory
 from tests.lab.wait import wait_for
@@ -29,7 +29,7 @@ def test_the_other_manager_joins_again(lab_factory: LabFactory) -> None:
     lab = lab_factory(2)
     first, second = lab.hosts
     with machines(lab) as made:
-        made.form(managers=2)
+        made.form(managers=2, is_encrypted=True)
         first.exec(["tee", "/run/compose.yaml"], stdin_text=COMPOSE)
         made.dray(first, "up", "-f", "/run/compose.yaml", "--timeout", "60s")
         key = "/var/lib/dray/manager/secrets.key"
@@ -52,6 +52,8 @@ def test_the_other_manager_joins_again(lab_factory: LabFactory) -> None:
         assert "eve" not in made.dray(second, "user", "ls", check=False)
         after = {host.name: [each.id for each in host.containers()] for host in lab.hosts}
         assert after == before
+        assert made.json(first, "network", "status")["encrypted"]
+        wait_for_tunnels(lab, "web")
 
 
 def _managers(made: Machines, lab: Lab) -> int:

@@ -36,7 +36,7 @@ def test_all_nodes_are_lost(lab_factory: LabFactory, tmp_path: Path) -> None:
     (tmp_path / "passphrase").write_text("correct horse battery\n")
     target = (str(tmp_path / "repository"), "--passphrase-file", str(tmp_path / "passphrase"))
     with machines(lab) as made:
-        made.dray(old, "init", "--advertise", old.address)
+        made.dray(old, "init", "--no-encryption", "--advertise", old.address)
         made.dray(old, "backup-target", "add", "offsite", *target, "--cluster-schedule", "@yearly")
         old.exec(["tee", "/run/compose.yaml"], stdin_text=COMPOSE)
         old.exec(["tee", "/run/password"], stdin_text="secret\n")
@@ -48,6 +48,7 @@ def test_all_nodes_are_lost(lab_factory: LabFactory, tmp_path: Path) -> None:
 
         made.dray(new, "restore", "--from", *target, "--address", new.address)
         made.dray(new, "init", "--advertise", new.address)
+        assert not made.json(new, "network", "status")["encrypted"]  # as in the backup
         made.dray(new, "node", "rm", "--force", old.name)
         restore = ("volume", "restore", "shop", "--at", "latest", "--yes")
         assert "shop/data is restored on host2" in made.dray(new, *restore)

@@ -33,7 +33,8 @@ QUESTIONS: Final = {
         "find /etc /var/lib /run -path /var/lib/docker -prune -o -path /var/lib/containerd -prune"
         " -o -path /var/lib/etcd -prune -o -path /run/docker -prune -o -path /run/containerd -prune"
         # Of `dray run`, which somebody else has started, and of this test's questions.
-        " -o ! -name dray-run.lock ! -name dray-questions.sock -print",
+        " -o ! -name dray-run.lock ! -name dray-questions.sock"
+        " ! -path /run/wireguard -print",  # wireguard-go's directory; its sockets must be gone
         "",
     ),
 }
@@ -154,8 +155,17 @@ def test_managers_leave(lab_factory: LabFactory, tmp_path: Path) -> None:
         token = re.search(r"--manager --token (\S+)", said)
         assert token is not None, said
         place = ("--advertise", second.address, "--manager", "--token", token[1])
+        second.exec(["mount", "-n", "--bind", "/dev/null", "/usr/bin/wg"])
+        status, said = dray(second, "join", first.address, *place)
+        assert status == 1, said
+        assert "apt install wireguard-tools" in said.partition("this host cannot")[2], said
+        assert changed(before[second.name], state(second)).keys() <= {"files"}  # its id and key
+        assert second.name not in dray(first, "node", "ls")[1]
+        second.exec(["umount", "-n", "/usr/bin/wg"])
         status, said = dray(second, "join", first.address, *place)
         assert status == 0, said
+
+        assert "dray-wg1" in second.exec(["ip", "link"]).stdout
 
         status, said = dray(second, "leave")
         assert status == 0, said

@@ -67,6 +67,17 @@ def running(host: Host) -> Iterator[None]:
             process.wait(60)
 
 
+def init_without_wireguard(host: Host) -> None:
+    """The package only recommends `wg`, and a script of an earlier release does not install it."""
+    host.exec(["mount", "--bind", "/dev/null", "/usr/bin/wg"])
+    words = ["/usr/bin/dray", "init", "--advertise", host.address]
+    refused = host.exec([*words, "--encryption"], check=False, environment={"HOME": "/run"})
+    assert (refused.returncode, "--no-encryption" in refused.stderr) == (1, True), refused.stderr
+    warning = host.exec(words, timeout_s=180.0, environment={"HOME": "/run"}).stderr
+    for text in ("NOT ENCRYPTED", "apt install wireguard-tools", "dray network encrypt"):
+        assert text in warning.partition("node       ready")[2], warning
+
+
 @pytest.mark.timeout(600)
 def test_the_package_over_a_running_cluster(lab_factory: LabFactory, tmp_path: Path) -> None:
     """Containers are the same ones after an upgrade, which restarts the daemons, and a removal."""
@@ -79,7 +90,7 @@ def test_the_package_over_a_running_cluster(lab_factory: LabFactory, tmp_path: P
 
     with running(host):
         host.exec(["tee", "/run/compose.yaml"], stdin_text=COMPOSE)
-        dray(host, "init", "--advertise", host.address)
+        init_without_wireguard(host)
         dray(host, "up", "-f", "/run/compose.yaml", "--timeout", "60s")
         [container] = host.containers("dray.service=web")
         before = pids(host)

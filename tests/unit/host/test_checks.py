@@ -13,6 +13,7 @@ import pytest
 
 from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
 from dray.host import checks
+from dray.host.core.host_facts import EncryptionNeed
 from dray.host.layout import HostLayout
 from dray.machine.tools import CommandFailed
 from dray.node.network.core.table import ruleset
@@ -104,6 +105,16 @@ def test_the_tunnel_of_an_earlier_cluster(tmp_path: Path) -> None:
     assert "port 4790/udp is in use by the kernel, as for another tunnel" in said(tmp_path)
     (tmp_path / "sys/class/net" / ruleset.TUNNEL_NAME).mkdir(parents=True)
     assert said(tmp_path) == ""
+
+
+def test_the_wireguard_ports(tmp_path: Path) -> None:
+    """Only encryption needs them, and dray's own interface may hold its port."""
+    line = "9: 00000000:1CF2 00000000:0000 07 00000000:00000000 00:00000000 00000000 0 0 5 2 0"
+    write(tmp_path, {"proc/net/udp": f"head\n{line}\n"})
+    assert said(tmp_path) == ""
+    assert "port 7410/udp is in use" in said(tmp_path, encryption=EncryptionNeed.REQUIRED)
+    (tmp_path / "sys/class/net/dray-wg1").mkdir(parents=True)
+    assert said(tmp_path, encryption=EncryptionNeed.REQUIRED) == ""
 
 
 def test_a_machine_of_a_cluster(tmp_path: Path) -> None:

@@ -8,6 +8,7 @@ import pytest
 
 from dray.host.core.findings import report
 from dray.host.core.host_facts import (
+    EncryptionNeed,
     EngineFacts,
     EngineState,
     HostFacts,
@@ -248,3 +249,57 @@ def test_engines_that_hide_mounted_files(
     assert bool(said(host)) is bool(start)
     member = replace(host, cluster_files=("/etc/dray/node.toml",))
     assert "problem" not in said(member, replace(PLAN, is_resuming_setup=True))
+
+
+WITH_WG = replace(MACHINE, programs=MACHINE.programs | {"wg"})
+OLD_KERNEL = KernelFacts("5.4", lacks_wireguard=True)
+WITH_WIREGUARD_GO = replace(
+    WITH_WG, programs=WITH_WG.programs | {"wireguard-go"}, kernel=OLD_KERNEL
+)
+
+
+def check_for_encryption(machine: HostFacts, need: EncryptionNeed):
+    """Return the findings of a host that would listen on one of WireGuard's ports."""
+    return check_requirements(machine, replace(PLAN, required_ports=("7409/udp",), encryption=need))
+
+
+@pytest.mark.parametrize("need", [EncryptionNeed.PREFERRED, EncryptionNeed.REQUIRED])
+@pytest.mark.parametrize(
+    ("machine", "text"),
+    [
+        (MACHINE, "apt install wireguard-tools"),
+        (replace(MACHINE, os_ids=("fedora",)), "dnf install wireguard-tools"),
+        (replace(WITH_WG, kernel=OLD_KERNEL), "apt install wireguard-go"),
+        (replace(WITH_WG, kernel=OLD_KERNEL, os_ids=("rhel",)), "wireguard.com/install"),
+        (replace(WITH_WIREGUARD_GO, kernel=replace(OLD_KERNEL, lacks_tun=True)), "modprobe tun"),
+        (replace(WITH_WG, holders={"7409/udp": "vpn (process 7)"}), "in use by vpn"),
+    ],
+)
+def test_a_host_that_cannot_encrypt(machine: HostFacts, text: str, need: EncryptionNeed) -> None:
+    """It is refused only if encryption is required, and is told the fix either way."""
+    [finding] = check_for_encryption(machine, need)
+    assert finding.prevents_encryption
+    assert finding.is_fatal == (need is EncryptionNeed.REQUIRED)
+    assert text in report([finding])
+    assert said(machine) == ""
+
+
+@pytest.mark.parametrize("machine", [WITH_WG, WITH_WIREGUARD_GO])
+def test_a_host_that_can_encrypt(machine: HostFacts) -> None:
+    """The kernel's module and wireguard-go both do."""
+    assert check_for_encryption(machine, EncryptionNeed.REQUIRED) == ()
+
+
+@pytest.mark.parametrize(
+    ("closed", "need", "prevents"),
+    [
+        (("7409/udp",), EncryptionNeed.PREFERRED, True),
+        (("7409/udp",), EncryptionNeed.REQUIRED, False),
+        (("4790/udp", "7409/udp"), EncryptionNeed.PREFERRED, False),
+    ],
+)
+def test_a_firewall_that_was_opened_for_plain_text(closed, need, prevents) -> None:
+    """The nodes of an older script must still be able to join; a closed firewall says nothing."""
+    [finding] = check_for_encryption(replace(WITH_WG, closed={"ufw": closed}), need)
+    assert (finding.prevents_encryption, finding.is_fatal) == (prevents, False)
+    assert "7409" in finding.fix_command
