@@ -36,7 +36,6 @@ def form_cluster(cluster: Machines) -> None:
     """Join all hosts without naming an address, and run a container on each."""
     first, *others = cluster.lab.hosts
     worker, manager = TOKEN.findall(cluster.dray(first, "init", "--advertise", first.address))
-    cluster.dray(first, "network", "encrypt")
     cluster.join(others[0], manager, is_manager=True)
     for host in others[1:]:
         cluster.dray(host, "join", first.address, DRAY_TOKEN=worker)

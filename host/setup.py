@@ -30,6 +30,7 @@ from dray.cluster.mesh import is_mesh_address
 from dray.cluster.ports import API_PORT
 from dray.errors import DeadlineExceeded, FailedPrecondition, InvalidRequest, Unavailable
 from dray.host.checks import PreflightFinding, check_ranges, choose_ranges, report
+from dray.host.core.addresses import IPV6_NEEDS_ENCRYPTION
 from dray.host.core.host_facts import EncryptionNeed
 from dray.host.layout import HostLayout
 from dray.host.legacy_membership import LegacyNode, check_can_migrate, read_legacy_scheduler
@@ -132,6 +133,9 @@ class HostSetup:
         root = self._layout.root
         cidrs = await asyncio.to_thread(choose_ranges, root, address, ranges[:2], defaults)
         cluster_ranges = init.ranges_with_defaults(cidrs[0], cidrs[1], ranges[2])
+        if ":" in address and encryption is False:
+            raise FailedPrecondition(IPV6_NEEDS_ENCRYPTION, hint="omit --no-encryption")
+        encryption = True if ":" in address else encryption
         obstacles = await steps.check_preflight(
             options, address, is_manager=True, ranges=cidrs, encryption=_NEEDS_BY_FLAG[encryption]
         )

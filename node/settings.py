@@ -49,7 +49,7 @@ class NodeSettings(DaemonSettings):
     )
     advertise: Annotated[Address, FlagOptions(metavar="ADDR")] = Field(
         description="IP address at which other nodes reach this one, for gossip and containers. "
-        "Danger: with an address behind NAT, the other nodes consider this one down."
+        "A worker behind NAT has a mesh address, which `dray join` chooses."
     )
     data_dir: Annotated[FilePath, FlagOptions("--data", "DIR")] = Field(
         Path("/var/lib/dray/node"),

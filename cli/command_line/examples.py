@@ -159,6 +159,7 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
     "node doctor": {"dray node doctor": "find firewall rules that block containers on this node"},
     "network encrypt": {
         "dray network encrypt": "test WireGuard between all nodes, then switch to it",
+        "dray network encrypt --except-zone rack1": "encrypt, but not inside one zone",
         "dray network encrypt --off": "send plain text again",
     },
     "network rotate-key": {"dray network rotate-key": "replace the keys of all nodes now"},

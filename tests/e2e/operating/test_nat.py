@@ -32,7 +32,6 @@ def test_workers_behind_two_routers(lab_factory):
                 wait_for(lambda pair=pair: reaches(*pair), f"{pair} is connected", deadline_s=60.0)
 
         token = TOKEN.findall(cluster.dray(manager, "init", "--advertise", manager.address))[0]
-        cluster.dray(manager, "network", "encrypt")
         for host in (home, office):
             cluster.dray(host, "join", manager.address, DRAY_TOKEN=token)
         services = "".join(SERVICE.format(name=host.name) for host in lab.hosts)
