@@ -19,7 +19,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from benchmarks.told import about
-from tests.e2e.encryption import COMPOSE, SERVICE, capture, gaps, reaches
+from tests.e2e.encryption import capture, deploy_from, gaps, reaches
 from tests.e2e.machines import TOKEN, Machines, machines
 from tests.lab import Host, Lab
 from tests.lab.sites import Router
@@ -43,10 +43,7 @@ def form_cluster(cluster: Machines) -> None:
         cluster.lab.hosts, ("cloud",) * 2 + ("home",) * 2 + ("office",), strict=True
     ):
         cluster.dray(first, "node", "label", host.name, f"zone={zone}")
-    services = "".join(SERVICE.format(name=host.name) for host in cluster.lab.hosts)
-    compose = COMPOSE.format(services=services, options='{encrypted: "true"}')
-    first.exec(["tee", "/run/compose.yaml"], stdin_text=compose)
-    cluster.dray(first, "up", "-f", "/run/compose.yaml")
+    deploy_from(cluster, first)
 
 
 def observe(source: Host, target: Host, fault: Callable[[], object]) -> dict[str, float]:

@@ -130,6 +130,14 @@ def deploy(cluster, *, is_encrypted=False):
     cluster.up(COMPOSE.format(services=services, options=options))
 
 
+def deploy_from(machines, host):
+    """Do the same as a user on a host, with a network that requires encryption."""
+    services = "".join(SERVICE.format(name=member.name) for member in machines.lab.hosts)
+    compose = COMPOSE.format(services=services, options='{encrypted: "true"}')
+    host.exec(["tee", "/run/compose.yaml"], stdin_text=compose)
+    machines.dray(host, "up", "-f", "/run/compose.yaml")
+
+
 def find_container(host):
     """Return the process id and the address of a host's container."""
     (container,) = host.containers("dray.project=wire")

@@ -6,7 +6,7 @@ import itertools
 
 import pytest
 
-from tests.e2e.encryption import COMPOSE, SERVICE, capture, reaches, traffic
+from tests.e2e.encryption import capture, deploy_from, reaches, traffic
 from tests.e2e.machines import TOKEN, machines
 from tests.lab.sites import Router
 from tests.lab.wait import wait_for
@@ -34,10 +34,7 @@ def test_workers_behind_two_routers(lab_factory):
         token = TOKEN.findall(cluster.dray(manager, "init", "--advertise", manager.address))[0]
         for host in (home, office):
             cluster.dray(host, "join", manager.address, DRAY_TOKEN=token)
-        services = "".join(SERVICE.format(name=host.name) for host in lab.hosts)
-        compose = COMPOSE.format(services=services, options='{encrypted: "true"}')
-        manager.exec(["tee", "/run/compose.yaml"], stdin_text=compose)
-        cluster.dray(manager, "up", "-f", "/run/compose.yaml")
+        deploy_from(cluster, manager)
         wait_until_all_reach_all()
         wait_for(lambda: count_relayed() == [1, 1], "the sites use the relay", deadline_s=60.0)
         assert "relayed" in cluster.dray(home, "node", "doctor", check=False)

@@ -1,0 +1,114 @@
+"""Clusters across networks: IPv6-only hosts, and managers whose public address is not their own."""
+
+from __future__ import annotations
+
+import itertools
+
+import pytest
+
+from tests.e2e.encryption import deploy_from, reaches
+from tests.e2e.machines import TOKEN, machines
+from tests.lab import network
+from tests.lab.sites import Router
+from tests.lab.wait import wait_for
+
+
+def give_ipv6(host, *, keeps_ipv4=False):
+    """Give a host an IPv6 address and a default route; return the address."""
+    address = f"2001:db8:77::{host.index}"
+    script = f"ip address add {address}/64 dev eth0 nodad; ip route add default via 2001:db8:77::ff"
+    host.exec(["sh", "-ec", script if keeps_ipv4 else f"{script}; ip -4 address flush dev eth0"])
+    return address
+
+
+def wait_until_all_reach_all(hosts):
+    """Wait for every pair of containers."""
+    for pair in itertools.permutations(hosts, 2):
+        wait_for(lambda pair=pair: reaches(*pair), f"{pair} is connected", deadline_s=60.0)
+
+
+def list_ready(cluster, host):
+    """Return the names of the nodes that are ready and have no fault."""
+    nodes = cluster.json(host, "node", "ls")
+    return {node["name"] for node in nodes if node["condition"] == "ready" and not node["faults"]}
+
+
+@pytest.mark.timeout(900)
+def test_a_cluster_without_ipv4(lab_factory):
+    """Three managers survive the loss of one, which returns, and one leaves."""
+    lab = lab_factory(3)
+    first, second, third = lab.hosts
+    address, *_ = map(give_ipv6, lab.hosts)
+    with machines(lab) as cluster:
+        assert "WireGuard" in cluster.dray(first, "init", "--no-encryption", check=False)
+        output = cluster.dray(first, "init")
+        assert f"dray join {address} " in output or f"dray join [{address}]" in output
+        for host in (second, third):
+            cluster.dray(host, "join", address, "--manager", DRAY_TOKEN=TOKEN.findall(output)[1])
+        deploy_from(cluster, first)
+        wait_until_all_reach_all(lab.hosts)
+        cluster.dray(first, "network", "rotate-key")
+        assert "no problems found" in cluster.dray(second, "node", "doctor", check=False)
+        assert {node["role"] for node in cluster.json(first, "node", "ls")} == {"manager"}
+
+        first.power_off()
+        wait_for(
+            lambda: list_ready(cluster, second) == {second.name, third.name},
+            "another manager leads",
+            deadline_s=60.0,
+        )
+        first.boot()
+        give_ipv6(first)
+        cluster.run(first)
+        wait_for(lambda: len(list_ready(cluster, second)) == 3, "it is back", deadline_s=120.0)
+        wait_for(lambda: first.containers("dray.project=wire"), "its container runs")
+        wait_until_all_reach_all(lab.hosts)
+
+        cluster.dray(third, "leave", "--yes")
+        left = third.exec(["sh", "-c", "ip address; ip rule; nft list tables; iptables -S"]).stdout
+        assert not [word for word in ("dray", "7778", "inet 24", "inet 25") if word in left]
+
+
+@pytest.mark.timeout(900)
+def test_workers_outside_the_managers_private_network(lab_factory):
+    """One has only IPv6, one is behind NAT; both join through the follower, and lose the leader."""
+    lab = lab_factory(5)
+    *managers, ipv6_only, home = lab.hosts
+    leader, follower, _ = managers
+    router = Router(lab, 0, [home])
+    give_ipv6(ipv6_only)
+    public = {
+        host: (f"198.51.100.{host.index}", give_ipv6(host, keeps_ipv4=True)) for host in managers
+    }
+    # As a cloud does it: the public address is translated outside the VM.
+    translations = "; ".join(
+        f"ip daddr {public[host][0]} dnat to {host.address}" for host in managers
+    )
+    private = ", ".join(host.address for host in managers)
+    rules = f"""
+        table ip cloud {{
+            chain in {{ type nat hook prerouting priority -100; {translations}; }}
+            chain far {{ type filter hook prerouting priority raw; ip daddr {{ {private} }} drop; }}
+        }}"""
+    network.tool(router.pid, ["nft", "-f", "-"], rules)
+    with machines(lab) as cluster:
+        worker, manager = TOKEN.findall(cluster.dray(leader, "init"))
+        for host in managers[1:]:
+            cluster.join(host, manager, is_manager=True)
+        for host in managers:
+            label = f"public-address={','.join(public[host])}"
+            cluster.dray(leader, "node", "label", host.name, label)
+        cluster.dray(home, "join", public[follower][0], DRAY_TOKEN=worker)
+        cluster.dray(ipv6_only, "join", public[follower][1], DRAY_TOKEN=worker)
+        deploy_from(cluster, leader)
+        wait_until_all_reach_all(lab.hosts)
+
+        leader.power_off()
+        others = lab.hosts[1:]
+        wait_until_all_reach_all(others)
+        wait_for(
+            lambda: list_ready(cluster, follower) == {host.name for host in others},
+            "the workers have found the next leader",
+            deadline_s=90.0,
+        )
+        assert cluster.dray(follower, "exec", f"wire/{home.name}", "echo", "reached") == "reached\n"
