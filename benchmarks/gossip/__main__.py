@@ -5,6 +5,7 @@
     python -m benchmarks.gossip large [--nodes 1000] [--parts memory rest join changes]
     python -m benchmarks.gossip scenes [--sizes N…] [--scenes NAME…] [--runs 20]
     python -m benchmarks.gossip judged [--sizes N…] [--loss 0.25] [--runs 20]
+    python -m benchmarks.gossip sites [--runs 20]
     python -m benchmarks.gossip fuzz [--inputs 1000000] [--first 0]
     python -m benchmarks.gossip thread
     python -m benchmarks.gossip report FILE… [--table FILE]
@@ -34,11 +35,12 @@ from benchmarks.gossip.report import merged, table
 from benchmarks.gossip.scenarios import SCENARIOS, Plan
 from benchmarks.gossip.scenes import SCENES, scenes
 from benchmarks.gossip.simulated import PARTS, large, worlds
+from benchmarks.gossip.sites import measure_sites
 from benchmarks.gossip.thread import lateness
 from benchmarks.told import about
 
 SIZES = (3, 8, 32, 64)
-MEASURED = ("lab", "worlds", "large", "scenes", "judged", "fuzz", "thread")
+MEASURED = ("lab", "worlds", "large", "scenes", "judged", "sites", "fuzz", "thread")
 
 
 def lab(sizes: list[int], kinds: list[Kind], only: list[str], plan: Plan) -> list[object]:
@@ -121,6 +123,8 @@ def _measured(given: argparse.Namespace) -> object:
             return scenes(given.sizes, given.scenes, given.runs)
         case "judged":
             return judged(given.sizes, given.loss, given.runs)
+        case "sites":
+            return measure_sites(given.runs)
         case "fuzz":
             return fuzz(given.inputs, given.first)
         case "large":

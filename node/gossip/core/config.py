@@ -55,6 +55,7 @@ class SwimParameters:
     A member that dies is probed after 0.6 · `probe_period_s` on average, suspected 0.4 to 0.9 s
     later, and declared dead `suspicion_s` + 0.4 s after that: about 2.7 s at any cluster size.
     Where ICMP passes, a failed host is probed after 0.25 s (`members.echo_monitor`).
+    These times are for a LAN; timeouts grow with the measured round trip (`members.contacts`).
 
     Attributes:
         probe_period_s: One member is probed per period. Longer: slower detection, less traffic.
@@ -80,6 +81,8 @@ class SwimParameters:
         tcp_probe_timeout_s: Timeout of the TCP connect probe.
         suspicion_timeout_if_refused_s: Suspicion timeout after two connections to the member were
             refused.
+        mesh_silence_s: Shortest silence that counts as a failure if either end has a mesh address.
+            Must exceed the restart of a NAT router.
         stalled_check_interval_s: Interval at which witnesses check a stalled member.
         stalled_until_dead_s: How long a member may be stalled before it is declared dead.
         local_health_score_max: Highest local health score; probe timeouts are multiplied by 1 +
@@ -120,6 +123,7 @@ class SwimParameters:
     recent_contact_window_s: float = field(default=1.0, metadata=_bounds(0.0, 60.0))
     tcp_probe_timeout_s: float = field(default=0.5, metadata=_bounds(0.05, 10.0))
     suspicion_timeout_if_refused_s: float = field(default=0.6, metadata=_bounds(0.0, 60.0))
+    mesh_silence_s: float = field(default=15.0, metadata=_bounds(0.0, 600.0))
     stalled_check_interval_s: float = field(default=1.0, metadata=_bounds(0.1, 60.0))
     stalled_until_dead_s: float = field(default=30.0, metadata=_bounds(1.0, 600.0))
     local_health_score_max: int = field(default=8, metadata=_bounds(0, 32))

@@ -66,7 +66,12 @@ from dray.node.gossip.core.members.rumours import (
     is_present,
     rumour_from_member,
 )
-from dray.node.gossip.core.members.suspicion import SUSPICION_TIMER, VERIFY_TIMER, SuspicionTracker
+from dray.node.gossip.core.members.suspicion import (
+    EVIDENCE_TIMER,
+    SUSPICION_TIMER,
+    VERIFY_TIMER,
+    SuspicionTracker,
+)
 from dray.node.gossip.core.outbox import Outbox, gossip_address_of
 from dray.node.gossip.core.wire.binary import MalformedData
 from dray.node.gossip.core.wire.datagrams import (
@@ -242,7 +247,7 @@ class SwimCore:
             member = self._store.member(node_id)
             assert member is not None, "the store has what it lists"
             finding = self._probe_results.get_result(node_id, member.life)
-            if finding is None or member.state is MemberState.LEFT:
+            if finding is None or finding.is_withheld or member.state is MemberState.LEFT:
                 continue
             if not finding.should_report(now_s) and node_id not in watched:
                 continue
@@ -304,7 +309,7 @@ class SwimCore:
 
     def state_sizes_and_limits(self) -> dict[str, tuple[int, int]]:
         """Return how large each part of the state is, and how large it may become."""
-        timers_max = 8 + 4 * KNOWN_MEMBERS_MAX + CONCURRENT_PROBES_MAX + RELAYED_PINGS_MAX
+        timers_max = 8 + 5 * KNOWN_MEMBERS_MAX + CONCURRENT_PROBES_MAX + RELAYED_PINGS_MAX
         return {
             **self._roster.state_sizes_and_limits(),
             **self._prober.state_sizes_and_limits(),
@@ -357,6 +362,8 @@ class SwimCore:
             self._suspicions.on_suspicion_timer(NodeId(about), now_s)
         elif kind == VERIFY_TIMER:
             self._suspicions.on_verify_timer(NodeId(about), now_s)
+        elif kind == EVIDENCE_TIMER:
+            self._suspicions.on_evidence_timer(NodeId(about))
         elif kind == BROADCAST_TIMER:
             self._on_broadcast_timer(now_s)
         elif kind == PULL_TIMER:
@@ -402,9 +409,10 @@ class SwimCore:
             self._outbox.send_to_member(dead, ping)
             if self._suspicions.find_witnesses(dead.node_id)[1]:
                 data = self._outbox.encode_message_for_member(dead, ping)
-                deadline_s = self._parameters.tcp_probe_timeout_s
+                lan_timeout_s = self._parameters.tcp_probe_timeout_s
+                timeout_s = self._contacts.tcp_timeout_s(dead.node_id, lan_timeout_s)
                 self._outbox.add_effect(
-                    StartTcpProbe(dead.node_id, gossip_address_of(dead), deadline_s, data)
+                    StartTcpProbe(dead.node_id, gossip_address_of(dead), timeout_s, data)
                 )
         if self._seeds and not self._outbox.timers.is_armed(JOIN_TIMER):
             seed = self._seeds[self._rng.randrange(len(self._seeds))]

@@ -173,10 +173,11 @@ class GossipCluster:
         """Return a node's address in the world."""
         return self._hosts[name]
 
-    def start(self, name: str, *, is_joining: bool = True) -> None:
+    def start(self, name: str, *, is_joining: bool = True, is_behind_nat: bool = False) -> None:
         """Start a node for the first time, or again with a new life; it joins by the seeds."""
         if name not in self._hosts:
-            self._hosts[name] = f"127.1.{len(self._hosts) // 250}.{len(self._hosts) % 250 + 1}"
+            number, prefix = len(self._hosts), "248.1" if is_behind_nat else "127.1"
+            self._hosts[name] = f"{prefix}.{number // 250}.{number % 250 + 1}"
         life = self._lives[name] = self._lives.get(name, 1_000) + 1
         address = GossipAddress(self._hosts[name], PORT)
         identity = NodeIdentity(CLUSTER_ID, node_id_of(name), name, address, life)

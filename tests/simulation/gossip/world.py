@@ -168,6 +168,7 @@ class World:
         self._echo_rng = random.Random(f"{seed}/echoes")
         self.now_s = 0.0
         self.quality = LinkQuality()
+        self.links: dict[tuple[str, str], LinkQuality] = {}  # those that differ from `quality`
         self.steps = 0
         self.sends = 0
         self.sent_bytes = 0
@@ -280,7 +281,12 @@ class World:
         if place is None or place.is_frozen or (place.machine is None and not place.is_refusing):
             return False
         is_open = self.passes(sender, receiver) and self.passes(receiver, sender)
-        return is_open and self._echo_rng.random() < (1 - self.quality.loss) ** 2
+        loss = self.link(sender, receiver).loss
+        return is_open and self._echo_rng.random() < (1 - loss) ** 2
+
+    def link(self, sender: str, receiver: str) -> LinkQuality:
+        """Return the quality of a link."""
+        return self.links.get((sender, receiver), self.quality)
 
     # ---- time
 
@@ -354,7 +360,7 @@ class World:
         self.sent_bytes += len(send.data)
         if self.recorded is not None:
             self.recorded.append(send.data)
-        quality = self.quality
+        quality = self.link(source, send.to)
         copies = 2 if self.rng.random() < quality.duplicate else 1
         for _ in range(copies):
             is_lost = self.rng.random() < quality.loss
@@ -364,7 +370,7 @@ class World:
 
     def _connect(self, source: str, run: int, connect: Connect) -> None:
         """Let a connection be tried; a lost packet of its handshake is sent again after 1 s."""
-        quality = self.quality
+        quality = self.link(source, connect.to)
         delay_s = self.rng.uniform(quality.delay_min_s, quality.delay_max_s)
         while self.rng.random() < 1 - (1 - quality.loss) ** 2:
             delay_s += 1.0
@@ -391,6 +397,10 @@ class World:
                 for action in actions:
                     if isinstance(action, Reply):
                         outcome, at_s, data = Outcome.ANSWERED, self.now_s, action.data
+        if outcome is Outcome.ANSWERED and (source, connect.to) in self.links:
+            at_s += 2 * self.links[source, connect.to].delay_min_s  # the request and its response
+            if at_s > ends_s:
+                outcome, at_s, data = Outcome.ACCEPTED, ends_s, b""
         self.at(at_s, lambda: self._connected(source, run, connect, outcome, data))
 
     def _connected(

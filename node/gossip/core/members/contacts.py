@@ -12,6 +12,9 @@ __all__ = ["ContactStats", "ContactTracker"]
 RTT_SMOOTHING_GAIN: Final = 1 / 8  # RFC 6298, section 2
 VARIANCE_SMOOTHING_GAIN: Final = 1 / 4
 RTT_VARIANCE_FACTOR: Final = 8  # twice TCP's: an early timeout costs only four datagrams
+PATH_SAMPLES: Final = 6  # the fastest of these is the path's delay, without retries and busy hosts
+LAN_RTT_MAX_S: Final = 0.02  # the protocol's fixed timeouts allow for this much
+PATH_DELAY_MAX_S: Final = 1.0  # above a geostationary satellite link
 
 
 @dataclass(slots=True)
@@ -24,6 +27,8 @@ class ContactStats:
         rtt_variance_s: Smoothed deviation of it.
         missed_probes: Direct probes by datagram without an answer, since the last answer.
         tcp_only_acks: Answers on a stream since the last one by datagram.
+        recent_rtts_s: The last `PATH_SAMPLES` round trips.
+        overdue_probe: Sequence number and send time of the last probe that timed out.
     """
 
     last_heard_at_s: float | None = None
@@ -31,6 +36,12 @@ class ContactStats:
     rtt_variance_s: float = 0.0
     missed_probes: int = 0
     tcp_only_acks: int = 0
+    recent_rtts_s: tuple[float, ...] = ()
+    overdue_probe: tuple[int, float] | None = None
+
+    def add_path_sample(self, rtt_s: float) -> None:
+        """Record a round trip for `ContactTracker.path_delay_s`."""
+        self.recent_rtts_s = (*self.recent_rtts_s, rtt_s)[-PATH_SAMPLES:]
 
     def record_ack(self, rtt_s: float, now_s: float) -> None:
         """Record the ack of a probe."""
@@ -69,14 +80,35 @@ class ContactTracker:
         self._aggregate_stats.record_ack(rtt_s, now_s)
         contact = self.get_or_create(node_id)
         contact.record_ack(rtt_s, now_s)
+        contact.add_path_sample(rtt_s)
         return contact
 
+    def record_late_ack(self, node_id: NodeId, sequence: int, now_s: float) -> None:
+        """Measure an ack of a probe that timed out: a slow path would never be measured else."""
+        contact = self.get_or_create(node_id)
+        if contact.overdue_probe is not None and contact.overdue_probe[0] == sequence:
+            contact.add_path_sample(now_s - contact.overdue_probe[1])
+            contact.overdue_probe = None
+
+    def path_delay_s(self, node_id: NodeId) -> float:
+        """Return how much longer a round trip to a member takes than on a LAN; 0 if unknown."""
+        contact = self._stats_by_node.get(node_id)
+        if contact is None or not contact.recent_rtts_s:
+            return 0.0
+        return max(0.0, min(min(contact.recent_rtts_s) - LAN_RTT_MAX_S, PATH_DELAY_MAX_S))
+
+    def tcp_timeout_s(self, node_id: NodeId, lan_timeout_s: float) -> float:
+        """Return the timeout of a TCP probe, which takes two round trips; one more is margin."""
+        return lan_timeout_s + 3 * self.path_delay_s(node_id)
+
     def probe_timeout_s(self, node_id: NodeId, low_s: float, high_s: float) -> float:
-        """Return how long to wait for a member's answer, within limits.
+        """Return how long to wait for a member's answer, within limits that grow with its path.
 
         A member that was not measured yet gets twice the time of the others, or, without any, the
         middle of the limits.
         """
+        delay_s = self.path_delay_s(node_id)
+        low_s, high_s = low_s + delay_s, high_s + delay_s
         contact, factor = self.get_or_create(node_id), 1
         if contact.rtt_s is None:
             contact, factor = self._aggregate_stats, 2

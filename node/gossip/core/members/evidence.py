@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.model import ReachKind
@@ -22,12 +22,14 @@ class ProbeResult:
         reachability: The result, unchanged since `unchanged_since_s`.
         unchanged_since_s: Monotonic time of the first probe with this result.
         probed_at_s: Monotonic time of the latest one.
+        is_withheld: It is not reported yet, because the path may only be changing.
     """
 
     boot_number: int
     reachability: ReachKind
     unchanged_since_s: float
     probed_at_s: float
+    is_withheld: bool = False
 
     def should_report(self, now_s: float) -> bool:
         """Return whether to report it: the member is unreachable or recovered recently."""
@@ -47,15 +49,32 @@ class ProbeResultLog:
     def __len__(self) -> int:
         return len(self._results_by_node)
 
-    def record_result(self, node_id: NodeId, life: int, reach: ReachKind, now_s: float) -> bool:
-        """Record a probe result; return whether it differs from the previous one."""
+    def record_result(
+        self, node_id: NodeId, life: int, reach: ReachKind, now_s: float, *, withhold: bool = False
+    ) -> bool:
+        """Record a probe result; return whether it differs from the previous one.
+
+        With `withhold`, a different result is not reported until `release` is called.
+        """
         old = self._results_by_node.get(node_id)
         is_same = old is not None and (old.boot_number, old.reachability) == (life, reach)
-        since_s = old.unchanged_since_s if old is not None and is_same else now_s
-        self._results_by_node[node_id] = ProbeResult(life, reach, since_s, now_s)
+        self._results_by_node[node_id] = (
+            replace(old, probed_at_s=now_s)
+            if old is not None and is_same
+            else ProbeResult(life, reach, now_s, now_s, withhold)
+        )
         was_fine = old is None or old.reachability is ReachKind.ANSWERED
         if is_same or (was_fine and reach is ReachKind.ANSWERED):
             return False
+        self.change_count += 1
+        return True
+
+    def release(self, node_id: NodeId) -> bool:
+        """Stop withholding a member's result; return whether one was withheld."""
+        result = self._results_by_node.get(node_id)
+        if result is None or not result.is_withheld:
+            return False
+        self._results_by_node[node_id] = replace(result, is_withheld=False)
         self.change_count += 1
         return True
 

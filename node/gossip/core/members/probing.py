@@ -49,6 +49,7 @@ RELAYED_PINGS_MAX: Final = (
     256  # unanswered pings on behalf of others; beyond it the oldest is dropped
 )
 CONCURRENT_PROBES_MAX: Final = 64  # under way at one time
+RECOVERY_PROBES_MAX: Final = 32  # per period, of members that are alive again
 DIRECT_FAILURES_MIN: Final = 3  # a quarter of the datagrams may be lost: 8 % of the probes, each
 NACK_TIMEOUT_FACTOR: Final = 1.2  # of the asker's least timeout: in time for its verdict
 
@@ -139,6 +140,10 @@ class Prober:
         for member in self._roster.members_at_ring_offsets(self._outbox.identity.node_id, steps):
             if member.node_id not in self._pending_probes:
                 self._start_probe(member, now_s)
+        # The leader would hold an outdated failure against them until their next turn.
+        for member in self._suspicions.take_recovered_members(RECOVERY_PROBES_MAX):
+            if member.node_id not in self._pending_probes:
+                self._start_probe(member, now_s)
         for node_id in sorted(self._indirectly_reachable_nodes):
             watched_member = self._store.member(node_id)
             if watched_member is None or watched_member.state is not MemberState.ALIVE:
@@ -188,9 +193,8 @@ class Prober:
                 helper, PingRequest(probe.sequence, node_id, target_address)
             )
         data = self._outbox.encode_message_for_member(member, ping)
-        self._outbox.add_effect(
-            StartTcpProbe(node_id, target_address, parameters.tcp_probe_timeout_s, data)
-        )
+        timeout_s = self._contacts.tcp_timeout_s(node_id, parameters.tcp_probe_timeout_s)
+        self._outbox.add_effect(StartTcpProbe(node_id, target_address, timeout_s, data))
         remaining_s = probe.timeout_s * (parameters.suspect_after_timeouts - 1)
         self._outbox.arm_timer(PROBE_VERDICT_TIMER, node_id, now_s + remaining_s)
 
@@ -209,6 +213,7 @@ class Prober:
             return
         contact = self._contacts.get_or_create(node_id)
         contact.missed_probes += 1
+        contact.overdue_probe = (probe.sequence, probe.sent_at_s)
         if probe.is_confirmed_alive:
             if not contact.tcp_only_acks and probe.tcp_probe_result in (None, ReachKind.SILENT):
                 self._watch_indirect_only(member, contact.missed_probes, now_s)
@@ -250,6 +255,7 @@ class Prober:
         probe = self._pending_probes.get(sender.node_id)
         if probe is None or probe.sequence != ack.sequence:
             if not is_streamed:
+                self._contacts.record_late_ack(sender.node_id, ack.sequence, now_s)
                 self._relay_ack(ack, sender)
             return
         contact = self._contacts.get_or_create(sender.node_id)

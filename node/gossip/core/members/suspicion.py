@@ -6,6 +6,10 @@ response becomes an accuser too, which shortens the time that the suspect has to
 witnesses use the shortened timeout. Before the verdict the suspect is pinged again, and a direct
 response outranks all reports. The verdict is STALLED if any accuser's TCP connect was accepted (the
 host runs, but the daemon does not respond), and otherwise DEAD.
+
+Every wait grows with the round trip to the suspect. If either end has a mesh address, the path is
+silent while it changes, so silence is neither a verdict nor evidence for `mesh_silence_s`. The
+member is suspect meanwhile, which sends traffic elsewhere.
 """
 
 from __future__ import annotations
@@ -16,6 +20,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
+from dray.cluster.mesh import is_mesh_address
 from dray.model import Member, MemberState, ReachKind
 from dray.names import NodeId
 from dray.node.gossip.core.config import SwimParameters
@@ -37,10 +42,18 @@ from dray.node.gossip.core.outbox import Outbox, gossip_address_of
 from dray.node.gossip.core.wire.datagrams import encode_rumour
 from dray.node.gossip.core.wire.messages import Ack, PiggybackOnly, Ping, VerifySuspect
 
-__all__ = ["SUSPICION_TIMER", "VERIFY_TIMER", "SuspicionTracker", "suspicion_timeout_s"]
+__all__ = [
+    "EVIDENCE_TIMER",
+    "SUSPICION_TIMER",
+    "VERIFY_TIMER",
+    "SuspicionTracker",
+    "suspicion_timeout_s",
+]
 
+EVIDENCE_TIMER: Final = "evidence"
 SUSPICION_TIMER: Final = "suspicion"
 VERIFY_TIMER: Final = "verify"
+REFUTATION_ROUND_TRIPS: Final = 4  # a rumour and its refutation, with retries
 ACCUSERS_MAX: Final = 16  # counted of one suspicion
 TCP_RESULT_MAX_AGE_S: Final = 2.5  # how long a TCP probe result stands in for a missing one
 TCP_REPROBE_AFTER_S: Final = 1.0  # an older TCP probe result is refreshed
@@ -113,11 +126,24 @@ class SuspicionTracker:
         self._local_health = awareness
         self._counters = out.counters
         self._suspicions_by_node: dict[NodeId, Suspicion] = {}
+        self._recovered_node_ids: set[NodeId] = set()
 
     @property
     def suspect_count(self) -> int:
         """How many members are suspect or stalled."""
         return len(self._suspicions_by_node)
+
+    def take_recovered_members(self, count_max: int) -> list[Member]:
+        """Return members that are alive again, but whose last probe by this node failed."""
+        node_ids = sorted(self._recovered_node_ids)[:count_max]
+        self._recovered_node_ids.difference_update(node_ids)
+        members = (self._store.member(node_id) for node_id in node_ids)
+        return [member for member in members if member and self._has_outdated_failure(member)]
+
+    def _has_outdated_failure(self, member: Member) -> bool:
+        result = self._probe_results.get_result(member.node_id, member.life)
+        has_failed = result is not None and result.reachability is not ReachKind.ANSWERED
+        return has_failed and member.state is MemberState.ALIVE
 
     # ---- rumours
 
@@ -203,6 +229,8 @@ class SuspicionTracker:
             self._start_stall_tracking(after, now_s)
         else:
             self._close_suspicion(after.node_id)
+            if self._has_outdated_failure(after):
+                self._recovered_node_ids.add(after.node_id)
 
     def _refute_rumour(self, rumour: Rumour) -> None:
         """Refute a rumour about this node, with a higher incarnation."""
@@ -334,10 +362,12 @@ class SuspicionTracker:
         if suspicion.is_witness:
             confirmed = max(0, len(suspicion.accusers) - 1)
             timeout_s = suspicion_timeout_s(parameters, confirmed, suspicion.confirmations_needed)
-            refused = list(suspicion.accusers.values()).count(ReachKind.REFUSED)
-            if refused >= 2:  # a single one may be a restart
-                timeout_s = min(timeout_s, parameters.suspicion_timeout_if_refused_s)
-                suspicion.final_pings_left = min(suspicion.final_pings_left, 1)
+        timeout_s = max(timeout_s, self._tolerated_silence_s(node_id))
+        refused = list(suspicion.accusers.values()).count(ReachKind.REFUSED)
+        if suspicion.is_witness and refused >= 2:  # a single one may be a restart
+            timeout_s = min(timeout_s, parameters.suspicion_timeout_if_refused_s)
+            suspicion.final_pings_left = min(suspicion.final_pings_left, 1)
+        timeout_s += REFUTATION_ROUND_TRIPS * self._contacts.path_delay_s(node_id)
         self._outbox.arm_timer(
             SUSPICION_TIMER, node_id, max(now_s, suspicion.started_at_s + timeout_s)
         )
@@ -383,9 +413,10 @@ class SuspicionTracker:
         suspicion.verify_pings_left -= 1
         if suspicion.tcp_probe_result is ReachKind.REFUSED:  # then no daemon is there to answer
             suspicion.verify_pings_left = 0
-        self._outbox.arm_timer(
-            VERIFY_TIMER, member.node_id, now_s + self._parameters.verify_ping_interval_s
-        )
+        wait_s = self._parameters.verify_ping_interval_s
+        if not suspicion.verify_pings_left:
+            wait_s += self._contacts.path_delay_s(member.node_id)
+        self._outbox.arm_timer(VERIFY_TIMER, member.node_id, now_s + wait_s)
 
     def on_tcp_probe_result(self, member: Member, reach: ReachKind, now_s: float) -> None:
         """Record the result of a TCP connect probe."""
@@ -459,9 +490,10 @@ class SuspicionTracker:
                 or now_s - suspicion.tcp_probed_at_s > TCP_REPROBE_AFTER_S
             ):
                 self._start_tcp_probe(member)
-            self._outbox.arm_timer(
-                SUSPICION_TIMER, node_id, now_s + parameters.final_ping_interval_s
-            )
+            wait_s = parameters.final_ping_interval_s
+            if not suspicion.final_pings_left:
+                wait_s += self._contacts.path_delay_s(node_id)
+            self._outbox.arm_timer(SUSPICION_TIMER, node_id, now_s + wait_s)
         else:
             self._declare_failed(suspicion, member, now_s)
 
@@ -507,7 +539,10 @@ class SuspicionTracker:
         silent_for_s = now_s - max(suspicion.started_at_s, suspicion.last_heard_s)
         share = 1.0 if suspicion.is_witness else NON_WITNESS_STALL_FACTOR
         longest_s = self._parameters.stalled_until_dead_s * share
-        if suspicion.failed_stall_checks >= STALLED_FAILED_CHECKS_MAX or silent_for_s >= longest_s:
+        checks_max = STALLED_FAILED_CHECKS_MAX + (
+            self._tolerated_silence_s(member.node_id) / self._parameters.stalled_check_interval_s
+        )
+        if suspicion.failed_stall_checks >= checks_max or silent_for_s >= longest_s:
             self._counters.deaths += 1
             reach = suspicion.tcp_probe_result or ReachKind.ACCEPTED
             self.apply_rumour(
@@ -538,8 +573,13 @@ class SuspicionTracker:
 
     def record_probe_result(self, member: Member, reach: ReachKind, now_s: float) -> None:
         """Record the result of this node's own probes of a member."""
-        if self._probe_results.record_result(member.node_id, member.life, reach, now_s):
+        wait_s = self._tolerated_silence_s(member.node_id) if reach is ReachKind.SILENT else 0.0
+        if self._probe_results.record_result(
+            member.node_id, member.life, reach, now_s, withhold=wait_s > 0
+        ):
             self._outbox.add_effect(EvidenceChanged(self._probe_results.change_count))
+            if wait_s:
+                self._outbox.arm_timer(EVIDENCE_TIMER, member.node_id, now_s + wait_s)
         known = self._store.member(member.node_id)
         if known is not None:
             after = dataclasses.replace(known, seen=reach, seen_at_s=now_s)
@@ -547,7 +587,18 @@ class SuspicionTracker:
             if is_daemon_down(known) is not is_daemon_down(after):
                 self._outbox.add_effect(MemberChanged(known, after))
 
+    def on_evidence_timer(self, node_id: NodeId) -> None:
+        """Report a member's silence, which has now outlasted a change of its path."""
+        if self._probe_results.release(node_id):
+            self._outbox.add_effect(EvidenceChanged(self._probe_results.change_count))
+
     # ---- internals
+
+    def _tolerated_silence_s(self, node_id: NodeId) -> float:
+        """Return how long the path to a member may be silent although both ends are well."""
+        member = self._store.member(node_id)
+        ends = (self._outbox.identity.address.host, member.address if member else "")
+        return self._parameters.mesh_silence_s if any(map(is_mesh_address, ends)) else 0.0
 
     def _send_ping(self, member: Member) -> None:
         self._outbox.send_to_member(member, Ping(self._outbox.next_sequence(), member.node_id))
@@ -555,9 +606,10 @@ class SuspicionTracker:
     def _start_tcp_probe(self, member: Member) -> None:
         ping = Ping(self._outbox.next_sequence(), member.node_id)
         data = self._outbox.encode_message_for_member(member, ping)
-        deadline_s = self._parameters.tcp_probe_timeout_s
+        lan_timeout_s = self._parameters.tcp_probe_timeout_s
+        timeout_s = self._contacts.tcp_timeout_s(member.node_id, lan_timeout_s)
         self._outbox.add_effect(
-            StartTcpProbe(member.node_id, gossip_address_of(member), deadline_s, data)
+            StartTcpProbe(member.node_id, gossip_address_of(member), timeout_s, data)
         )
 
     def _make_accusation(
