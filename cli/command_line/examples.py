@@ -169,7 +169,10 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
         "dray rebalance --apply": "make them",
         "dray rebalance --automatic on --between 02:00-05:00": "rebalance every night (UTC)",
     },
-    "failover": {"dray failover --delay 30s": "wait 30 s before replacing a lost node's tasks"},
+    "failover": {
+        "dray failover --delay 30s": "wait 30 s before replacing a lost node's tasks",
+        "dray failover --zone-delay 10m": "wait 10 min for a zone that is cut off",
+    },
     "cost": {"dray cost": "show costs, from the nodes' `price` labels"},
     "init": {
         "dray init --advertise 192.0.2.1": "create a cluster on this host, as root",

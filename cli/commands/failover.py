@@ -19,19 +19,36 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="DURATION",
         help="the delay of services without x-dray.failover_delay, such as 30s; 0 by default",
     )
+    parser.add_argument(
+        "--zone-delay",
+        type=parse_duration_s,
+        metavar="DURATION",
+        help="their delay when a whole zone is cut off, if it is longer; 2m by default",
+    )
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
-    """Set the delay if one is given, and print it."""
+    """Set the delays that are given, and print both."""
     from dray.cli.connection import call_cluster
+    from dray.errors import FailedPrecondition
     from dray.units import format_duration
 
-    if args.delay is None:
+    if args.delay is None and args.zone_delay is None:
         cluster = call_cluster(context, lambda client: client.get_cluster_info()).cluster
     else:
         cluster = call_cluster(
-            context, lambda api: api.update_cluster(failover_delay_s=args.delay)
+            context,
+            lambda api: api.update_cluster(
+                failover_delay_s=args.delay, zone_failover_delay_s=args.zone_delay
+            ),
         ).cluster
     assert cluster is not None, "every response names the cluster"
     print(f"failover delay: {format_duration(cluster.failover_delay_s)}", file=context.out)
+    if args.zone_delay is not None and cluster.zone_failover_delay_s is None:
+        raise FailedPrecondition(
+            "the zone delay was not set: this manager's release has none",
+            hint="upgrade all managers first",
+        )
+    zone_delay_s = cluster.choose_failover_delay_s(None, is_zone_cut_off=True)
+    print(f"for a zone that is cut off: {format_duration(zone_delay_s)}", file=context.out)
     return ExitCode.CONVERGED

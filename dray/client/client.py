@@ -70,6 +70,7 @@ class Client(AlertCalls, ReplicaCalls, ChunkedProjectCalls):
         failover_delay_s: float | None = None,
         protect_labels: Sequence[str] = (),
         unprotect_labels: Sequence[str] = (),
+        zone_failover_delay_s: float | None = None,
     ) -> views.UpdateClusterResponse:
         """Change cluster-wide settings.
 
@@ -79,11 +80,13 @@ class Client(AlertCalls, ReplicaCalls, ChunkedProjectCalls):
                 unchanged.
             protect_labels: Label keys that nodes may not give themselves, with `*` for any text.
             unprotect_labels: Entries to remove from the protected labels.
+            zone_failover_delay_s: The failover delay of a zone that is cut off; None: unchanged.
         """
         request = cluster_pb2.UpdateClusterRequest(
             failover_delay_s=failover_delay_s,
             protect_labels=protect_labels,
             unprotect_labels=unprotect_labels,
+            zone_failover_delay_s=zone_failover_delay_s,
         )
         return await self._call_write(request, write, views.UpdateClusterResponse)
 

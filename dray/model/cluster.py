@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 from dataclasses import dataclass
+from typing import Final
 
 from dray.images import project_image_name, reference_for_copied_image
 from dray.model.encryption import NetworkEncryption
@@ -25,6 +26,8 @@ __all__ = [
     "ServiceRecord",
     "SocketUser",
 ]
+
+_ZONE_FAILOVER_DELAY_DEFAULT_S: Final = 120.0  # outlasts a router's restart
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +69,7 @@ class ClusterRecord:
             service has a delay of its own.
         protected_labels: Label keys that nodes cannot give themselves, with `*` for any text.
         encryption: Of container traffic between nodes; None: it was never switched on.
+        zone_failover_delay_s: The failover delay of a zone that is cut off; None: the default.
     """
 
     cluster_id: ClusterId
@@ -80,6 +84,21 @@ class ClusterRecord:
     failover_delay_s: float = 0.0
     protected_labels: tuple[str, ...] = ()
     encryption: NetworkEncryption | None = None
+    zone_failover_delay_s: float | None = None
+
+    def choose_failover_delay_s(
+        self, service_delay_s: float | None, *, is_zone_cut_off: bool
+    ) -> float:
+        """Return how long a service waits for a node that is down; its own delay has priority."""
+        if service_delay_s is not None:
+            return service_delay_s
+        if not is_zone_cut_off:
+            return self.failover_delay_s
+        zone_delay_s = self.zone_failover_delay_s
+        return max(
+            self.failover_delay_s,
+            _ZONE_FAILOVER_DELAY_DEFAULT_S if zone_delay_s is None else zone_delay_s,
+        )
 
 
 @dataclass(frozen=True, slots=True)

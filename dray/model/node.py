@@ -209,6 +209,11 @@ class NodeRecord:
     key_sha256: str = ""
     mesh: MeshEntry | None = None
 
+    @property
+    def zone(self) -> str:
+        """Its label `zone`; empty: it has none."""
+        return dict(self.labels).get("zone", "")
+
 
 @dataclass(frozen=True, slots=True)
 class NodeUsage:

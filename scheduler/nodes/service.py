@@ -144,6 +144,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         self._loop_throttle = LoopThrottle()
         self._admission_semaphore = asyncio.Semaphore(CONCURRENT_ADMISSIONS_MAX)
         self._cached_node_records: Mapping[NodeId, NodeRecord] = {}
+        self._cached_zones: dict[NodeId, str] = {}
         self._cached_node_ids: frozenset[NodeId] = frozenset()
         self._mesh_directory = MeshDirectory({})
         self._reserved_subnets: set[int] = (
@@ -187,6 +188,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             registered=self._registered_node_ids,
             expected=frozenset(snapshot.nodes) - down,
             node_name_of=self._node_name_of,
+            zones=lambda: self._cached_zones,
         )
         return self._streams
 
@@ -203,6 +205,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             nodes = self._get_snapshot().nodes
             if nodes is not self._cached_node_records:
                 self._cached_node_records, self._cached_node_ids = nodes, frozenset(nodes)
+                self._cached_zones = {key: node.zone for key, node in nodes.items() if node.zone}
         return self._cached_node_ids
 
     def end_term(self) -> None:

@@ -138,6 +138,7 @@ class NodeStreams:
         expected: Iterable[NodeId] = (),
         numbers: Iterable[int] = (),
         node_name_of: Callable[[NodeId], str] = str,
+        zones: Callable[[], Mapping[NodeId, str]] = dict,
     ) -> None:
         """Begin a term without streams.
 
@@ -149,6 +150,7 @@ class NodeStreams:
             expected: Nodes that were not down when the term began.
             numbers: Numbers of the streams; by default from 1.
             node_name_of: Returns a node's name for error messages; by default its id.
+            zones: Returns the zones of the nodes that `registered` last returned.
         """
         self.epoch = epoch
         self.node_name_of = node_name_of
@@ -159,6 +161,7 @@ class NodeStreams:
         self._clock = clock
         self._log = log
         self._get_registered_nodes = registered
+        self._get_zones = zones
         self.opened_stream_count = 0
         self._stream_numbers = iter(numbers) if numbers else itertools.count(1)
         self._connections: dict[int, NodeConnection] = {}
@@ -192,7 +195,7 @@ class NodeStreams:
         """Update what changes with time alone; due every `TICK_INTERVAL_S`."""
         now_unix_s = self.read_clock()
         self.observations.expire_clone_faults(now_unix_s)
-        self._handle_event(TimerTicked(self._get_registered_nodes(), now_unix_s))
+        self._handle_event(TimerTicked(self._get_registered_nodes(), now_unix_s, self._get_zones()))
 
     def read_clock(self) -> float:
         """Return the wall clock; if it has jumped, first shift all observed times with it."""

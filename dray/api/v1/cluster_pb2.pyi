@@ -5064,8 +5064,11 @@ class UpdateClusterRequest(_message.Message):
     FAILOVER_DELAY_S_FIELD_NUMBER: _builtins.int
     PROTECT_LABELS_FIELD_NUMBER: _builtins.int
     UNPROTECT_LABELS_FIELD_NUMBER: _builtins.int
+    ZONE_FAILOVER_DELAY_S_FIELD_NUMBER: _builtins.int
     failover_delay_s: _builtins.float
     """How long a node must be down before its tasks are replaced, 0 to 86,400 s."""
+    zone_failover_delay_s: _builtins.float
+    """The failover delay of nodes whose whole zone is cut off, 0 to 86,400 s."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -5090,14 +5093,20 @@ class UpdateClusterRequest(_message.Message):
         failover_delay_s: _builtins.float | None = ...,
         protect_labels: _abc.Iterable[_builtins.str] | None = ...,
         unprotect_labels: _abc.Iterable[_builtins.str] | None = ...,
+        zone_failover_delay_s: _builtins.float | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "failover_delay_s", b"failover_delay_s", "header", b"header", "write", b"write"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_zone_failover_delay_s", b"_zone_failover_delay_s", "failover_delay_s", b"failover_delay_s", "header", b"header", "write", b"write", "zone_failover_delay_s", b"zone_failover_delay_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "failover_delay_s", b"failover_delay_s", "header", b"header", "protect_labels", b"protect_labels", "unprotect_labels", b"unprotect_labels", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_zone_failover_delay_s", b"_zone_failover_delay_s", "failover_delay_s", b"failover_delay_s", "header", b"header", "protect_labels", b"protect_labels", "unprotect_labels", b"unprotect_labels", "write", b"write", "zone_failover_delay_s", b"zone_failover_delay_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__failover_delay_s: _TypeAlias = _typing.Literal["failover_delay_s"]  # noqa: Y015
     _WhichOneofArgType__failover_delay_s: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s"]  # noqa: Y015
+    _WhichOneofReturnType__zone_failover_delay_s: _TypeAlias = _typing.Literal["zone_failover_delay_s"]  # noqa: Y015
+    _WhichOneofArgType__zone_failover_delay_s: _TypeAlias = _typing.Literal["_zone_failover_delay_s", b"_zone_failover_delay_s"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__failover_delay_s) -> _WhichOneofReturnType__failover_delay_s | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__zone_failover_delay_s) -> _WhichOneofReturnType__zone_failover_delay_s | None: ...
 
 Global___UpdateClusterRequest: _TypeAlias = UpdateClusterRequest  # noqa: Y015
 
@@ -9738,7 +9747,7 @@ class Problem(_message.Message):
     IS_SILENCED_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
     """One of replicas, crash-loop, rollout, job, node-down, node, disk, certificate, backup,
-    replication, quorum, cluster and alerts. Later releases may add more.
+    replication, quorum, cluster, alerts and zone-down. Later releases may add more.
     """
     subject: _builtins.str
     """What has it, such as "shop/web" or "host1"."""

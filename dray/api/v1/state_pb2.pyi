@@ -1755,6 +1755,7 @@ class ClusterRecord(_message.Message):
     FAILOVER_DELAY_S_FIELD_NUMBER: _builtins.int
     PROTECTED_LABELS_FIELD_NUMBER: _builtins.int
     ENCRYPTION_FIELD_NUMBER: _builtins.int
+    ZONE_FAILOVER_DELAY_S_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """Random id, made once by `dray init`."""
     generation: _builtins.int
@@ -1773,6 +1774,8 @@ class ClusterRecord(_message.Message):
     """When it was made."""
     failover_delay_s: _builtins.float
     """How long a node must be down before its tasks are replaced, unless their service has a delay."""
+    zone_failover_delay_s: _builtins.float
+    """The failover delay of nodes whose whole zone is cut off, if it is longer. Absent: 120 s."""
     @_builtins.property
     def limits(self) -> Global___ClusterLimits:
         """Limits."""
@@ -1800,10 +1803,11 @@ class ClusterRecord(_message.Message):
         failover_delay_s: _builtins.float = ...,
         protected_labels: _abc.Iterable[_builtins.str] | None = ...,
         encryption: Global___NetworkEncryption | None = ...,
+        zone_failover_delay_s: _builtins.float | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "encryption", b"encryption", "generation", b"generation", "limits", b"limits", "node_prefix_length", b"node_prefix_length", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "_zone_failover_delay_s", b"_zone_failover_delay_s", "encryption", b"encryption", "generation", b"generation", "limits", b"limits", "node_prefix_length", b"node_prefix_length", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr", "zone_failover_delay_s", b"zone_failover_delay_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "cluster_id", b"cluster_id", "created_unix_s", b"created_unix_s", "encryption", b"encryption", "failover_delay_s", b"failover_delay_s", "generation", b"generation", "limits", b"limits", "min_version", b"min_version", "node_prefix_length", b"node_prefix_length", "protected_labels", b"protected_labels", "range6_cidr", b"range6_cidr", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "_node_prefix_length", b"_node_prefix_length", "_range_cidr", b"_range_cidr", "_vip_range_cidr", b"_vip_range_cidr", "_zone_failover_delay_s", b"_zone_failover_delay_s", "cluster_id", b"cluster_id", "created_unix_s", b"created_unix_s", "encryption", b"encryption", "failover_delay_s", b"failover_delay_s", "generation", b"generation", "limits", b"limits", "min_version", b"min_version", "node_prefix_length", b"node_prefix_length", "protected_labels", b"protected_labels", "range6_cidr", b"range6_cidr", "range_cidr", b"range_cidr", "vip_range_cidr", b"vip_range_cidr", "zone_failover_delay_s", b"zone_failover_delay_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__generation: _TypeAlias = _typing.Literal["generation"]  # noqa: Y015
     _WhichOneofArgType__generation: _TypeAlias = _typing.Literal["_generation", b"_generation"]  # noqa: Y015
@@ -1813,6 +1817,8 @@ class ClusterRecord(_message.Message):
     _WhichOneofArgType__range_cidr: _TypeAlias = _typing.Literal["_range_cidr", b"_range_cidr"]  # noqa: Y015
     _WhichOneofReturnType__vip_range_cidr: _TypeAlias = _typing.Literal["vip_range_cidr"]  # noqa: Y015
     _WhichOneofArgType__vip_range_cidr: _TypeAlias = _typing.Literal["_vip_range_cidr", b"_vip_range_cidr"]  # noqa: Y015
+    _WhichOneofReturnType__zone_failover_delay_s: _TypeAlias = _typing.Literal["zone_failover_delay_s"]  # noqa: Y015
+    _WhichOneofArgType__zone_failover_delay_s: _TypeAlias = _typing.Literal["_zone_failover_delay_s", b"_zone_failover_delay_s"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__generation) -> _WhichOneofReturnType__generation | None: ...
     @_typing.overload
@@ -1821,6 +1827,8 @@ class ClusterRecord(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__range_cidr) -> _WhichOneofReturnType__range_cidr | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__vip_range_cidr) -> _WhichOneofReturnType__vip_range_cidr | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__zone_failover_delay_s) -> _WhichOneofReturnType__zone_failover_delay_s | None: ...
 
 Global___ClusterRecord: _TypeAlias = ClusterRecord  # noqa: Y015
 

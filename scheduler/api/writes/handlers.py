@@ -453,12 +453,14 @@ class WriteHandlers:
     async def update_cluster(self, request: cluster_pb2.UpdateClusterRequest) -> HandlerResult:
         """Change settings of the whole cluster."""
         delay_s = request.failover_delay_s if request.HasField("failover_delay_s") else None
+        has_zone_delay = request.HasField("zone_failover_delay_s")
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return update_cluster(
                 snapshot,
                 call,
                 failover_delay_s=delay_s,
+                zone_failover_delay_s=request.zone_failover_delay_s if has_zone_delay else None,
                 protected=request.protect_labels,
                 unprotected=request.unprotect_labels,
             )

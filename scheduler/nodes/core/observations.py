@@ -50,6 +50,7 @@ from dray.model import (
 from dray.names import NodeId, TaskId
 from dray.scheduler.nodes.core.attempt_times import shift_time, shift_times, to_leader_clock
 from dray.scheduler.nodes.core.conditions import (
+    MASS_FAILURE_VERDICT_DELAY_S,
     WITNESSES_NEEDED,
     WITNESSES_NEEDED_FOR_SILENCE,
     PeerEvidence,
@@ -60,6 +61,7 @@ from dray.scheduler.nodes.core.conditions import (
     node_condition,
 )
 from dray.scheduler.nodes.core.traffic import TrafficAggregator
+from dray.scheduler.nodes.core.zones import ZoneMonitor
 from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation, ObservedState
 from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_FAILOVER_WAIT_S
 from dray.utils.sharded_map import ShardedMap
@@ -83,6 +85,7 @@ WARMUP_HALF_CONNECTED_S: Final = 3.0  # if half of the nodes are connected
 WARMUP_MAX_S: Final = 15.0
 LEASE_REQUEST_TIMEOUT_S: Final = 3.0  # a node with singletons renews their leases every second
 RECONNECT_GRACE_S: Final = 3.0  # a node whose stream merely broke reconnects by then
+STREAM_LOSS_DELAY_S: Final = 1.2  # from an unanswered ping until the stream counts as lost
 CLONE_FAULT_TTL_S: Final = 90.0  # a refused clone reconnects within 30 s
 EARLIER_ATTEMPTS_MAX: Final = 9  # earlier attempts of one task that are kept beside its newest
 SILENT_NODES_MAX: Final = 16  # with more silent nodes than this, none is reported early
@@ -101,11 +104,21 @@ _STREAM_KIND_AFTER_GOODBYE: Final = {
 
 @dataclass(frozen=True, slots=True)
 class ConditionChange:
-    """A change of a node's condition."""
+    """A change of a node's condition.
+
+    Attributes:
+        node_id: The node.
+        before: Its previous condition; the same as `after` if it has not returned with its zone.
+        after: Its new condition.
+        zone: The zone whose outage or return this is part of; empty: it concerns the node alone.
+        is_first_of_zone: With this change the zone is cut off, or is back.
+    """
 
     node_id: NodeId
     before: NodeCondition
     after: NodeCondition
+    zone: str = ""
+    is_first_of_zone: bool = False
 
 
 @dataclass(slots=True)
@@ -116,6 +129,8 @@ class _NodeState:
     condition: NodeCondition = NodeCondition.UNKNOWN
     since_unix_s: float = 0.0
     last_ready_at_s: float | None = None
+    reconnected_at_s: float = -math.inf
+    cut_off_zone: str = ""
     incarnation: int = 0
     info: NodeInfo | None = None
     usage: NodeUsage | None = None
@@ -167,6 +182,7 @@ class _NodeState:
                 has_singleton_lease_expired=self.has_lease_expired,
                 is_catching_up=self.is_catching_up,
                 paths=self.encryption.paths if self.encryption else None,
+                cut_off_zone=self.cut_off_zone,
                 engine_unresponsive_since_unix_s=self.engine_down_since_unix_s,
                 anonymous_volumes={
                     SlotKey(volume.project, key.service, key.slot): volume.used_unix_s
@@ -190,6 +206,7 @@ class Observations:
                 them holds back.
         """
         self.traffic = TrafficAggregator()
+        self.zones = ZoneMonitor()
         self._term_started_s = started_s
         self._expected_nodes = frozenset(expected)
         self._nodes: dict[NodeId, _NodeState] = {}
@@ -238,10 +255,13 @@ class Observations:
         node.stream = StreamStatus(_STREAM_KIND_AFTER_GOODBYE[goodbye.kind], now_s)
         self._connected_nodes.discard(node_id)
         self._mark_unstable(node_id, now_s)
+        if node_id in self._failed_probers_by_target:  # the findings may be older than the failure
+            self.zones.record_silence(node_id, now_s - STREAM_LOSS_DELAY_S, now_s)
 
     def record_stream_activity(self, node_id: NodeId, now_s: float) -> None:
         """Note a message on a stream that was considered lost: it is up again."""
         node = self._get_or_add_node(node_id)
+        self.zones.record_contact(node_id, now_s)
         if node.stream.kind is StreamKind.LOST:
             self._mark_connected(node_id, node, now_s)
 
@@ -409,7 +429,8 @@ class Observations:
     def suspected_nodes(self, now_s: float) -> list[NodeId]:
         """Return the connected nodes that may have failed, sorted by id.
 
-        Either a reporter cannot reach them, or they have stopped renewing their singleton leases.
+        A reporter cannot reach them, they have stopped renewing their singleton leases, or their
+        zone is in doubt.
         """
         missed = {
             node_id
@@ -424,7 +445,7 @@ class Observations:
             for node_id, at_s in self._lease_requested_at_s.items()
             if now_s - at_s > LEASE_REQUEST_TIMEOUT_S
         }
-        return sorted(node_id for node_id in missed | late if self.is_connected(node_id))
+        return sorted(self._connected_nodes & {*missed, *late, *self.zones.iter_nodes_in_doubt()})
 
     def is_confirmed_silent(self, node_id: NodeId) -> bool:
         """Return whether `WITNESSES_NEEDED_FOR_SILENCE` witnesses get no response from a node."""
@@ -474,8 +495,13 @@ class Observations:
                 node.last_ready_at_s = now_s
                 if node_id not in self._failed_probers_by_target:
                     self._stable_nodes.add(node_id)
+            if node.cut_off_zone and self.zones.is_outage_over(node.cut_off_zone, now_s):
+                node.cut_off_zone, node.cached_observation = "", None
+                if after is node.condition:
+                    changes.append(ConditionChange(node_id, after, after))
             if after is not node.condition:
-                changes.append(ConditionChange(node_id, node.condition, after))
+                zone, is_first = self._track_zone_outage(node_id, node, after, now_s)
+                changes.append(ConditionChange(node_id, node.condition, after, zone, is_first))
                 node.condition, node.since_unix_s, node.cached_observation = after, now_unix_s, None
         return tuple(changes)
 
@@ -564,6 +590,9 @@ class Observations:
         return node
 
     def _mark_connected(self, node_id: NodeId, node: _NodeState, now_s: float) -> None:
+        if node.stream.kind is not StreamKind.NONE or now_s - self._term_started_s > WARMUP_MAX_S:
+            node.reconnected_at_s = now_s
+        self.zones.record_contact(node_id, now_s)
         node.stream, node.cached_observation = StreamStatus(StreamKind.UP, now_s), None
         node.lease_expires_unix_s, node.has_lease_expired = 0.0, False
         self._connected_nodes.add(node_id)
@@ -634,6 +663,15 @@ class Observations:
             else:
                 self._failed_probers_by_target.setdefault(entry.target, set()).add(reporter)
                 self._mark_unstable(entry.target, now_s)
+                is_silent = entry.reach is ReachKind.SILENT
+                if is_silent and self.zones.would_raise_doubt(entry.target, finding.since_s):
+                    since_s = self._failing_since_s(entry.target)
+                    self.zones.record_silence(entry.target, since_s, now_s)
+
+    def _failing_since_s(self, target: NodeId) -> float:
+        """Return when the first of the reporters that do not reach a node stopped reaching it."""
+        findings = self._findings_by_target[target]
+        return min(findings[by].since_s for by in self._failed_probers_by_target[target])
 
     def _is_false_alarm(self, reporter: NodeId, evidence: WitnessEvidence) -> bool:
         """Return whether a reporter reaches the same incarnation of a node that it found silent."""
@@ -770,9 +808,10 @@ class Observations:
         is_up, up = node_id in self._connected_nodes, len(self._connected_nodes)
         if is_up and node_id not in self._failed_probers_by_target:
             return NodeCondition.READY
+        findings = self._current_findings(node_id)
         evidence = PeerEvidence(
             up - is_up,
-            self._current_findings(node_id),
+            self._age_from_reconnection(node, findings) if is_up else findings,
             self._is_warmup_over,
             self._few_reporters_since_s,
             self._half_connected_since_s,
@@ -783,7 +822,62 @@ class Observations:
         was_down = node.condition is NodeCondition.DOWN and node.stream.kind in _LOST_STREAM_KINDS
         if was_down and after is NodeCondition.UNKNOWN:
             return NodeCondition.DOWN  # its peers have forgotten it, which does not make it alive
+        is_verdict = after in (NodeCondition.DOWN, NodeCondition.UNREACHABLE)
+        if is_verdict and self._is_held_with_zone(node_id, node, now_s):
+            return NodeCondition.UNKNOWN
         return after
+
+    def _is_held_with_zone(self, node_id: NodeId, node: _NodeState, now_s: float) -> bool:
+        """Return whether the verdict on a disconnected node waits for news of its zone."""
+        if self.zones.is_recovering(node_id, now_s):
+            return _is_expected_to_respond(node)
+        is_early = now_s - node.stream.since_s < MASS_FAILURE_VERDICT_DELAY_S
+        return is_early and self._may_be_lost_with_zone(node_id, node)
+
+    def _age_from_reconnection(
+        self, node: _NodeState, findings: Iterable[ProbeFinding]
+    ) -> tuple[ProbeFinding, ...]:
+        """Return findings about a connected node, none older than either end's reconnection.
+
+        After a partition, streams are back before the probes are. Without this, the failures of
+        the whole partition would make healthy nodes on both sides isolated at once.
+        """
+        aged = []
+        for finding in findings:
+            reporter = self._nodes.get(finding.evidence.reporter, node)
+            since_s = max(finding.since_s, node.reconnected_at_s, reporter.reconnected_at_s)
+            aged.append(replace(finding, since_s=since_s))
+        return tuple(aged)
+
+    def _may_be_lost_with_zone(self, node_id: NodeId, node: _NodeState) -> bool:
+        """Return whether a node is silent, and so are others of its zone that should respond."""
+        return _is_expected_to_respond(node) and any(
+            peer.cut_off_zone or _is_expected_to_respond(peer)
+            for peer in map(self._get_or_add_node, self.zones.iter_peers_in_doubt(node_id))
+        )
+
+    def _track_zone_outage(
+        self, node_id: NodeId, node: _NodeState, after: NodeCondition, now_s: float
+    ) -> tuple[str, bool]:
+        """Return the zone whose outage a change of condition is part of, and if it is the first."""
+        zone = node.cut_off_zone
+        if after is NodeCondition.READY:
+            node.cut_off_zone = ""
+            name = zone or self.zones.get_name(node_id)
+            return (name, True) if self.zones.mark_returned(name, now_s) else (zone, False)
+        if after is NodeCondition.DOWN and self._may_be_lost_with_zone(node_id, node):
+            node.cut_off_zone, is_first = self.zones.mark_cut_off(node_id)
+            return node.cut_off_zone, is_first
+        return zone, False
+
+
+def _is_expected_to_respond(node: _NodeState) -> bool:
+    """Return whether nothing is known about a node itself that would explain its silence."""
+    return node.goodbye is None and node.condition not in (
+        NodeCondition.DOWN,
+        NodeCondition.AGENT_DOWN,
+        NodeCondition.STALLED,
+    )
 
 
 def _needs_scheduling_round(last: AttemptReport | None, report: AttemptReport) -> bool:

@@ -20,7 +20,7 @@ from __future__ import annotations
 import bisect
 import itertools
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, TypeAlias, assert_never
 
 from dray.cluster.node_messages import (
@@ -116,10 +116,14 @@ class AssignmentCommitted:
 
 @dataclass(frozen=True, slots=True)
 class TimerTicked:
-    """`TICK_INTERVAL_S` has passed, or more while all nodes are stable; `registered` is current."""
+    """`TICK_INTERVAL_S` has passed, or more while all nodes are stable; `registered` is current.
+
+    `zones` has the zone of each registered node that has one.
+    """
 
     registered: frozenset[NodeId]
     now_unix_s: float
+    zones: Mapping[NodeId, str] = field(default_factory=dict)
 
 
 Event: TypeAlias = StreamOpened | MessageReceived | StreamClosed | AssignmentCommitted | TimerTicked
@@ -362,6 +366,7 @@ class Sessions:
     def _handle_tick(self, event: TimerTicked, now_s: float) -> list[Effect]:
         late_s = now_s - self._last_tick_at_s
         self._last_tick_at_s = now_s
+        self._observations.zones.set_zones(event.zones)
         if late_s > LATE_TICK_THRESHOLD_S:
             for pings in self._pings.values():
                 if pings.is_pending:

@@ -72,10 +72,15 @@ def planning_failure_event(failure: PlanningFailure) -> EventDraft:
 def node_condition_events(
     snapshot: Snapshot, changes: Iterable[ConditionChange]
 ) -> Iterator[EventDraft]:
-    """Yield events of nodes' changed conditions, except changes from and to UNKNOWN."""
+    """Yield events of nodes' changed conditions, except changes from and to UNKNOWN.
+
+    A zone that is cut off has one event for all its nodes, and one when it is back.
+    """
     for change in changes:
+        if change.is_first_of_zone:
+            yield _build_zone_event(change)
         record = snapshot.nodes.get(change.node_id)
-        if record is None or NodeCondition.UNKNOWN in (change.before, change.after):
+        if record is None or change.zone or NodeCondition.UNKNOWN in (change.before, change.after):
             continue
         after = change.after.name.lower().replace("_", " ")
         yield EventDraft(
@@ -86,6 +91,15 @@ def node_condition_events(
             f"node {after}",
             (("before", change.before.name.lower()),),
         )
+
+
+def _build_zone_event(change: ConditionChange) -> EventDraft:
+    subject = f"zone {change.zone}"
+    if change.after is NodeCondition.READY:
+        message = f"{subject} is reachable again"
+        return EventDraft(EventKind.NODE, EventLevel.INFO, subject, message, "zone ready")
+    message = f"{subject} is cut off: none of its nodes responds"
+    return EventDraft(EventKind.NODE, EventLevel.ERROR, subject, message, "zone down")
 
 
 def task_action_events(

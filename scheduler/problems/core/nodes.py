@@ -16,6 +16,7 @@ from dray.views import EtcdStatus, Node, Problem
 __all__ = ["describe_skipped", "list_cluster_symptoms", "list_node_symptoms"]
 
 DOWN_GRACE_S: Final = 30.0
+ZONE_GRACE_S: Final = 5.0  # its nodes go down one after another, having been silent for 30 s
 DISCONNECTED_GRACE_S: Final = 120.0  # its containers run, or it reboots
 FAULT_GRACE_S: Final = 60.0
 OVERLOAD_GRACE_S: Final = 600.0
@@ -26,11 +27,17 @@ _PRUNE_COMMAND: Final = "dray system df, then dray system prune"
 
 def list_node_symptoms(state: ClusterState) -> Iterator[Symptom]:
     """Yield the symptoms of all nodes. A drained node may be switched off."""
+    observed = state.leader_state.observed.nodes if state.leader_state else {}
+    names_by_zone: dict[str, list[str]] = {}
     for record in state.snapshot.nodes.values():
         node, name = state.node_view(record), record.name
         if node.condition is NodeCondition.READY:
             yield from _list_fault_symptoms(node)
-        elif record.availability is not Availability.DRAIN:
+        elif record.availability is Availability.DRAIN:
+            continue
+        elif record.node_id in observed and (zone := observed[record.node_id].cut_off_zone):
+            names_by_zone.setdefault(zone, []).append(name)
+        else:
             message = f"{describe_condition(name, node.condition)}: {node.condition_reason}"
             next_step = f"check the host; if it is gone for good, `dray node rm {name}`"
             grace_s = DOWN_GRACE_S if node.condition is NodeCondition.DOWN else DISCONNECTED_GRACE_S
@@ -38,6 +45,14 @@ def list_node_symptoms(state: ClusterState) -> Iterator[Symptom]:
             yield Symptom("node-down", grace_s, problem)
             if grace_s == DOWN_GRACE_S:  # the longer timer also runs while it changes condition
                 yield Symptom("node-down", DISCONNECTED_GRACE_S, problem)
+    for zone, names in sorted(names_by_zone.items()):
+        yield Symptom("zone-down", ZONE_GRACE_S, _describe_zone_outage(zone, names))
+
+
+def _describe_zone_outage(zone: str, names: list[str]) -> Problem:
+    message = f"zone {zone} is cut off; its containers may still run on {', '.join(sorted(names))}"
+    next_step = "check the zone's network and power; `dray failover` shows when tasks are replaced"
+    return Problem("zone-down", f"zone {zone}", message=message, next_step=next_step)
 
 
 def _list_fault_symptoms(node: Node) -> Iterator[Symptom]:

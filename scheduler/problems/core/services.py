@@ -83,7 +83,7 @@ def _list_slot_symptoms(
         yield Symptom("replicas", CRASH_LOOP_GRACE_S, _describe("crash-loop", key, message))
     lacking = wanted - {task.slot for task in tasks if task.state in _SERVING_STATES}
     waiting = [task for task in tasks if task.slot in lacking and not task.is_stopping]
-    failing = [task for task in waiting if _is_failing(state, task)]
+    failing = [task for task in waiting if _is_failing(state, task, is_serving=lacking != wanted)]
     for grace_s, causes in ((FAILURE_GRACE_S, failing), (START_GRACE_S, waiting)):
         if causes:
             running = f"{len(wanted) - len(lacking)} of {len(wanted)} replicas run"
@@ -91,11 +91,16 @@ def _list_slot_symptoms(
             yield Symptom("replicas", grace_s, problem)
 
 
-def _is_failing(state: ClusterState, task: Task) -> bool:
-    """Return whether a slot has failed, fits on no node, or waits for a node that is down."""
+def _is_failing(state: ClusterState, task: Task, *, is_serving: bool) -> bool:
+    """Return whether a slot has failed, fits on no node, or waits for a node that is down.
+
+    A zone that is cut off is one problem, so it counts only for a service that does not serve.
+    """
     memory = state.leader_state
     assert memory is not None
     node = memory.observed.nodes.get(task.node_id) if task.node_id else None
+    if node is not None and node.cut_off_zone and is_serving:
+        return False
     return (
         task.state in _FAILED_STATES
         or (task.task_id is None and task.slot in memory.pending_reasons)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
 
 from dray.model import Availability, NodeCondition
 from dray.names import NodeId
@@ -15,8 +14,6 @@ from dray.scheduler.replication.core.groups import VolumeGroup
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["ClusterView"]
-
-ZONE_LABEL: Final = "zone"
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +32,7 @@ class ClusterView:
     def zone_of(self, node_id: NodeId) -> str:
         """Return a node's zone; empty: it has none."""
         record = self.snapshot.nodes.get(node_id)
-        return dict(record.labels).get(ZONE_LABEL, "") if record else ""
+        return record.zone if record else ""
 
     def condition_of(self, node_id: NodeId) -> NodeCondition:
         """Return a node's condition; a removed one is down."""

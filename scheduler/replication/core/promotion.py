@@ -120,9 +120,13 @@ def is_failover_due(view: ClusterView, group: VolumeGroup) -> bool:
         return True
     if view.condition_of(group.node_id) is not NodeCondition.DOWN:
         return False
-    default_s = view.snapshot.cluster.failover_delay_s
-    delays = (spec.dray.failover_delay_s for spec in running)
-    delay_s = max(default_s if delay_s is None else delay_s for delay_s in delays)
+    is_zone_cut_off = bool(view.observed.nodes[group.node_id].cut_off_zone)
+    delay_s = max(
+        view.snapshot.cluster.choose_failover_delay_s(
+            spec.dray.failover_delay_s, is_zone_cut_off=is_zone_cut_off
+        )
+        for spec in running
+    )
     return view.seconds_in_condition(group.node_id) >= delay_s
 
 

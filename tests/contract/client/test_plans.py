@@ -378,5 +378,10 @@ async def test_the_failover_delay_of_the_cluster_is_stored():
         for wrong_s in (-1.0, 86_401.0, float("nan")):
             with pytest.raises(InvalidRequest, match="failover delay"):
                 await client.update_cluster(failover_delay_s=wrong_s)
+            with pytest.raises(InvalidRequest):
+                await client.update_cluster(zone_failover_delay_s=wrong_s)
         await client.update_cluster()
-        assert (await client.get_cluster_info()).cluster.failover_delay_s == 30
+        assert (await client.get_cluster_info()).cluster.zone_failover_delay_s is None
+        await client.update_cluster(zone_failover_delay_s=0.0)
+        record = (await client.get_cluster_info()).cluster
+        assert (record.failover_delay_s, record.zone_failover_delay_s) == (30, 0)

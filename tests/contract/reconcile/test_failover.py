@@ -113,13 +113,18 @@ def test_a_global_task_waits_for_its_node_for_a_while():
     assert [action.task_id for action in plan.actions] == [task.task_id]
 
 
-@pytest.mark.parametrize(("own_s", "delay_s"), [(None, 60.0), (20.0, 20.0), (0.0, 0.0)])
-def test_the_failover_delay_of_a_service_overrides_the_clusters(own_s, delay_s):
+@pytest.mark.parametrize(
+    ("own_s", "zone", "delay_s"),
+    [(None, "", 60.0), (20.0, "", 20.0), (0.0, "", 0.0), (None, "b", 120.0), (20.0, "b", 20.0)],
+)
+def test_the_failover_delay_of_a_service_overrides_the_clusters(own_s, zone, delay_s):
     """The plan names the time, and says why it waits."""
     world, number, _ = settled(a_service(dray=ServiceExtensions(failover_delay_s=own_s)))
     world.conditions[number] = NodeCondition.DOWN
     seen, since_unix_s = world.observed(), world.now_unix_s
-    down = replace(seen.nodes[node_id(number)], condition_since_unix_s=since_unix_s)
+    down = replace(
+        seen.nodes[node_id(number)], condition_since_unix_s=since_unix_s, cut_off_zone=zone
+    )
     seen = replace(seen, nodes={**seen.nodes, node_id(number): down})
 
     def plan_after(seconds):

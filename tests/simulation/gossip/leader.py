@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from dray.cluster.node_messages import EvidenceReport, Hello, NodeConfig, Ping, Pong, Up, Welcome
 from dray.model import ClusterRecord
-from dray.names import SchedulerId
+from dray.names import NodeId, SchedulerId
 from dray.scheduler.nodes.core.observations import ConditionChange, Observations
 from dray.scheduler.nodes.core.sessions import (
     TICK_INTERVAL_S,
@@ -36,6 +36,7 @@ class Leader:
     """Judges the nodes of a cluster from `host`; by default from outside of it."""
 
     def __init__(self, cluster: GossipCluster, rng: random.Random, host: str = "") -> None:
+        self.zones: dict[NodeId, str] = {}
         self._cluster = cluster
         self._rng = rng
         self._host = host
@@ -77,7 +78,7 @@ class Leader:
             elif name in self._reachable_at_s:
                 self._send(name, message, trips=1, after_s=RETRANSMIT_S)
         changes: list[ConditionChange] = []
-        tick = TimerTicked(frozenset(self._ids.values()), now_s)
+        tick = TimerTicked(frozenset(self._ids.values()), now_s, self.zones)
         for effect in self.sessions.handle(tick, now_s):
             match effect:
                 case SendMessage(stream, Ping(sequence)):

@@ -38,13 +38,20 @@ class Sites:
         for one, other in itertools.permutations(cluster.names, 2):
             if one[0] != other[0]:
                 self.world.links[cluster.host(one), cluster.host(other)] = wan
-        self.leader = Leader(cluster, random.Random(seed), cluster.host("a1"))
+        self.elect("a1")
         self.leader.run(SETTLE_S + self.world.rng.random())
 
-    def cut_off(self, zone: str) -> None:
-        """Cut all links between a zone and the others."""
-        inside = [self.cluster.host(name) for name in self.cluster.names if name[0] == zone]
-        outside = [self.cluster.host(name) for name in self.cluster.names if name[0] != zone]
+    def elect(self, name: str) -> None:
+        """Start a new term, with the leader on this node."""
+        cluster = self.cluster
+        self.leader = Leader(cluster, random.Random(cluster.seed), cluster.host(name))
+        self.leader.zones = {node_id_of(name): name[0] for name in cluster.names}
+
+    def cut_off(self, prefix: str) -> None:
+        """Cut all links between a zone, or one node, and the others."""
+        hosts = {name: self.cluster.host(name) for name in self.cluster.names}
+        inside = [host for name, host in hosts.items() if name.startswith(prefix)]
+        outside = [host for host in hosts.values() if host not in inside]
         self.world.cut(inside, outside)
         self.world.cut(outside, inside)
 

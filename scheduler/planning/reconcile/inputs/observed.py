@@ -54,6 +54,7 @@ class NodeObservation:
         anonymous_volumes: The slots that have anonymous volumes on it, with the time of their last
             use in Unix seconds; 0: no container with them has started yet.
         paths: How it reaches the other nodes; None: it has no mesh address.
+        cut_off_zone: The zone that it was lost together with; empty: it was not.
     """
 
     condition: NodeCondition
@@ -74,6 +75,7 @@ class NodeObservation:
     engine_unresponsive_since_unix_s: float = 0.0
     anonymous_volumes: Mapping[SlotKey, float] = field(default_factory=dict)
     paths: NodePaths | None = None
+    cut_off_zone: str = ""
 
 
 @dataclass(frozen=True, slots=True)

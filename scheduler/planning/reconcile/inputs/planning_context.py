@@ -118,9 +118,8 @@ class PlanningContext:
         record = self.snapshot.services.get(service)
         if record is None or node.is_leaving:
             return since_unix_s
-        delay_s = record.spec.dray.failover_delay_s
-        return since_unix_s + (
-            self.snapshot.cluster.failover_delay_s if delay_s is None else delay_s
+        return since_unix_s + self.snapshot.cluster.choose_failover_delay_s(
+            record.spec.dray.failover_delay_s, is_zone_cut_off=bool(node.cut_off_zone)
         )
 
     def is_failover_due(self, node_id: NodeId, service: ServiceKey) -> bool:

@@ -122,6 +122,7 @@ def roll_out(state):
         ({"report": None, "pending": {a_slot(1): "no memory"}}, {"replicas": 30}),
         ({"report": None, "spec": a_service(replicas=0)}, {}),
         ({"node": DOWN}, {"node-down": 30, "replicas": 30}),
+        ({"node": replace(DOWN, cut_off_zone="b")}, {"zone-down": 5, "replicas": 30}),
         (
             {"node": replace(READY, condition=NodeCondition.AGENT_DOWN)},
             {"node-down": 120, "replicas": 600},
@@ -154,6 +155,22 @@ def roll_out(state):
 def test_symptoms(given, expected):
     """Nothing else is reported."""
     assert find(**given) == expected
+
+
+def test_a_zone_that_is_cut_off_is_one_problem():
+    """A service that still has a replica elsewhere adds none at once."""
+    tasks = {number: [a_task(number, a_slot(number))] for number in (1, 2, 3)}
+    snapshot = a_snapshot([a_record(a_service(replicas=3))], tasks)
+    lost = replace(DOWN, cut_off_zone="b")
+    observed = ObservedState(
+        {node_id(1): READY, node_id(2): lost, node_id(3): lost},
+        {task_id(number): replace(RUNNING, task_id=task_id(number)) for number in tasks},
+    )
+    index = TaskIndex()
+    index.update(snapshot)
+    symptoms = list_symptoms(ClusterState(snapshot, index, LeaderState(observed), NOW_S), ())
+    found = {(symptom.problem.subject, symptom.grace_s) for symptom in symptoms}
+    assert (len(symptoms), found) == (2, {("zone b", 5), ("shop/web", 600)})
 
 
 def test_a_check_that_crashes_stops_no_other(monkeypatch):

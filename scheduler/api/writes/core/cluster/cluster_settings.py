@@ -25,6 +25,7 @@ def update_cluster(
     call: WriteContext,
     *,
     failover_delay_s: float | None,
+    zone_failover_delay_s: float | None = None,
     protected: Sequence[str] = (),
     unprotected: Sequence[str] = (),
 ) -> Draft:
@@ -38,17 +39,22 @@ def update_cluster(
     check_revision("the cluster", call.if_revision, revision)
     cluster = _edit_protected_labels(snapshot.cluster, protected, unprotected)
     if failover_delay_s is not None:
-        if not 0 <= failover_delay_s <= FAILOVER_DELAY_MAX_S:
-            raise InvalidRequest(
-                "the failover delay must be from 0s to 24h", context={"field": "failover_delay_s"}
-            )
+        _check_delay("failover_delay_s", failover_delay_s)
         cluster = replace(cluster, failover_delay_s=failover_delay_s)
+    if zone_failover_delay_s is not None:
+        _check_delay("zone_failover_delay_s", zone_failover_delay_s)
+        cluster = replace(cluster, zone_failover_delay_s=zone_failover_delay_s)
     return Draft(
         (Compare(CLUSTER_KEY, CompareField.MOD_REVISION, revision),),
         () if cluster == snapshot.cluster else (Put(CLUSTER_KEY, encode(cluster)),),
         replace(snapshot, cluster=cluster),
         UpdateClusterResponse(cluster=cluster),
     )
+
+
+def _check_delay(field: str, delay_s: float) -> None:
+    if not 0 <= delay_s <= FAILOVER_DELAY_MAX_S:
+        raise InvalidRequest("the failover delay must be from 0s to 24h", context={"field": field})
 
 
 def _edit_protected_labels(
