@@ -76,6 +76,7 @@ from dray.node.dns.core.zone import ZoneConfig
 from dray.node.dns.service import HandoverPaths, NodeDns
 from dray.node.fence import Fence
 from dray.node.gossip.core.config import NodeIdentity as GossipIdentity
+from dray.node.gossip.core.facts.zones import ZONE_FACT_NAME
 from dray.node.gossip.core.interface import GossipAddress
 from dray.node.gossip.io.service import GossipConfig, GossipService
 from dray.node.guard import Guard
@@ -578,6 +579,7 @@ class _Node:
         self._gossip.publish_fact(SUBNET_FACT_NAME, fact)
         if seeds := list_gossip_seeds(config, self._settings.gossip_port):
             self._gossip.join(seeds)
+        self._gossip.publish_fact(ZONE_FACT_NAME, config.record.zone.encode() or None)
         if config.removed_nodes:
             self._gossip.remove_nodes(config.removed_nodes)
         self._network_reconciler.mark_reconfigured()

@@ -91,7 +91,7 @@ class World:
     """Members and facts that tests change, and the zone that follows them."""
 
     def __init__(self, *nodes: str) -> None:
-        self.store = FactStore()
+        self.store = FactStore(own_id=node_id(HOME))
         self.zone = Zone(ZoneConfig(node_id(HOME), RANGES))
         self._version = 0
         for number, name in enumerate(nodes or (HOME, "b", "c"), start=1):

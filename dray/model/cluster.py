@@ -216,6 +216,7 @@ class ServiceRecord:
             labels=spec.labels if may_name_labels else (),
             sleeps=spec.dray.autoscale is not None and not spec.dray.autoscale.replicas_min,
             confinement=self.confinement,
+            prefer_same_zone=spec.dray.prefer_same_zone,
         )
 
 

@@ -279,6 +279,7 @@ class ServiceExtensions:
             cluster's delay.
         volume_loss_max_s: It fails over to a replica of its volumes automatically if at most this
             much is lost, up to 7 days; 0: never. With a duration, `volume_loss` is WAIT.
+        prefer_same_zone: Connections go to replicas in the caller's zone while one is ready.
     """
 
     singleton: bool = False
@@ -301,3 +302,4 @@ class ServiceExtensions:
     canary: Canary | None = None
     failover_delay_s: float | None = None
     volume_loss_max_s: float = 0.0
+    prefer_same_zone: bool = False

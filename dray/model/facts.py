@@ -145,12 +145,15 @@ class EndpointView:
         member_state: What that member is considered to be.
         is_daemon_down: Only its daemon is known to be dead: its kernel refuses connections (the
             leader's *agent_down*). Its containers may still run.
+        is_preferred: Its service prefers the caller's zone, and it is in the zone of the node
+            whose view this is.
     """
 
     endpoint: Endpoint
     node_id: NodeId
     member_state: MemberState
     is_daemon_down: bool = False
+    is_preferred: bool = False
 
 
 class FactView(Protocol):

@@ -89,6 +89,7 @@ class TaskSpecEntry:
         sleeps: Scale to zero: the node stops the first task's container while it has no
             connections, and starts a new one on the next connection.
         confinement: None: its project is not a tenant's.
+        prefer_same_zone: Callers prefer the replicas in their own zone.
     """
 
     service: ServiceKey
@@ -103,6 +104,7 @@ class TaskSpecEntry:
     labels: StringMap = ()
     sleeps: bool = False
     confinement: Confinement | None = None
+    prefer_same_zone: bool = False
 
     @property
     def has_project_image(self) -> bool:

@@ -45,6 +45,7 @@ from dray.node.agent.core.published_endpoints import (
     build_service_facts,
     has_endpoint,
     is_restarting_soon,
+    list_zone_preferences,
 )
 from dray.node.agent.core.task import (
     ContainerExited,
@@ -81,6 +82,7 @@ from dray.node.agent.tasks.write_leases import (
 from dray.node.agent.volume_removal import VolumeRemover
 from dray.node.core.usable_endpoints import has_ready_endpoint
 from dray.node.dns.core.resolver import RECORD_TTL_S
+from dray.node.gossip.core.facts.zones import preference_fact_name
 from dray.node.interfaces import Discovery, NodeNetwork
 from dray.node.runtime.interface import (
     Container,
@@ -209,6 +211,7 @@ class Agent:
         # Containers whose process has exited, which the engine may not know yet, and whether each
         # may restart immediately.
         self._may_restart_by_exited_id: dict[str, bool] = {}
+        self._zone_preferences: set[ServiceKey] = set()
         self._published_facts: dict[ServiceKey, object] = {}
         self._published_assignment: AssignedTasks | None = None
         self._published_states: tuple[TaskState, ...] = ()
@@ -877,6 +880,11 @@ class Agent:
         self._published_assignment, self._published_states = self.assigned, serving
         facts = build_service_facts(self.assigned, serving, self._settings.address)
         discovery = self._parts.discovery
+        preferences = list_zone_preferences(self.assigned)
+        for service in sorted(preferences ^ self._zone_preferences):
+            value = b"1" if service in preferences else None
+            discovery.publish_fact(preference_fact_name(service), value)
+        self._zone_preferences = preferences
         for service in self._published_facts.keys() - facts.keys():
             discovery.publish_service(service, None)
             del self._published_facts[service]

@@ -13,6 +13,8 @@ Of two tasks of a slot with the same status the one with the higher (epoch, task
 new task never displaces the old one before it is ready. In a canary update both are: the new
 ones have a *share* of the traffic, and `repeat_by_weight` repeats endpoints so that each revision
 gets its own.
+
+Callers that balance load then apply `prefer_own_zone`; those that list replicas do not.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from __future__ import annotations
 import enum
 import functools
 from collections.abc import Iterable, Sequence, Set
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import cycle, islice
 from typing import Final, TypeAlias
 
@@ -35,12 +37,14 @@ __all__ = [
     "has_ready_endpoint",
     "is_ready",
     "keeps_ready_endpoints",
+    "prefer_own_zone",
     "repeat_by_weight",
     "select_endpoints",
 ]
 
 WEIGHTED_ENTRIES_MAX: Final = 1_000  # entries in a weighted list
 NO_TRAFFIC_REASON: Final = "its revision gets no traffic"
+OTHER_ZONE_REASON: Final = "in another zone"
 TRAFFIC_SHARE_ERROR_MAX: Final = 0.05  # relative error of a share: 4.75 % is good enough for 5 %
 
 
@@ -147,6 +151,27 @@ def select_endpoints(
         decisions=decisions,
         is_last_resort=best in (EndpointStatus.NOT_READY, EndpointStatus.ON_DEAD_NODE),
     )
+
+
+def prefer_own_zone(selection: EndpointSelection) -> EndpointSelection:
+    """Narrow a selection to its preferred endpoints, if it has any.
+
+    A last resort uses every endpoint, and so does a canary update: its shares are for all traffic.
+    """
+    near = tuple(view for view in selection.used if view.is_preferred)
+    if (
+        not near
+        or selection.is_last_resort
+        or len({view.endpoint.share is None for view in selection.used}) > 1
+    ):
+        return selection
+    decisions = tuple(
+        EndpointDecision(decision.view, False, OTHER_ZONE_REASON)
+        if decision.is_used and not decision.view.is_preferred
+        else decision
+        for decision in selection.decisions
+    )
+    return replace(selection, used=near, decisions=decisions)
 
 
 def repeat_by_weight(used: Sequence[EndpointView]) -> tuple[EndpointView, ...]:

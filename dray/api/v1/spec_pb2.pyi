@@ -1556,6 +1556,7 @@ class ServiceExtensions(_message.Message):
     CANARY_FIELD_NUMBER: _builtins.int
     FAILOVER_DELAY_S_FIELD_NUMBER: _builtins.int
     VOLUME_LOSS_MAX_S_FIELD_NUMBER: _builtins.int
+    PREFER_SAME_ZONE_FIELD_NUMBER: _builtins.int
     singleton: _builtins.bool
     """At most one copy at any time, whatever fails."""
     priority: _builtins.int
@@ -1592,6 +1593,8 @@ class ServiceExtensions(_message.Message):
     """It fails over to a replica of its volumes automatically if at most this much is lost, up to
     604,800 s. Absent: never. With a duration, `volume_loss` is WAIT, so an older leader waits.
     """
+    prefer_same_zone: _builtins.bool
+    """Connections go to replicas in the caller's zone while one is ready. From `wire_minor` 12 on."""
     @_builtins.property
     def affinities(self) -> _containers.RepeatedCompositeFieldContainer[Global___Affinity]:
         """Near to and away from what."""
@@ -1639,10 +1642,11 @@ class ServiceExtensions(_message.Message):
         canary: Global___Canary | None = ...,
         failover_delay_s: _builtins.float | None = ...,
         volume_loss_max_s: _builtins.float = ...,
+        prefer_same_zone: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "rebalance", b"rebalance", "run", b"run", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "affinities", b"affinities", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "ingress", b"ingress", "missed", b"missed", "overlap", b"overlap", "policy", b"policy", "preempt", b"preempt", "priority", b"priority", "rebalance", b"rebalance", "run", b"run", "schedule", b"schedule", "schedule_timezone", b"schedule_timezone", "session_affinity", b"session_affinity", "singleton", b"singleton", "tolerations", b"tolerations", "unavailable_max", b"unavailable_max", "volume_loss", b"volume_loss", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "affinities", b"affinities", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "ingress", b"ingress", "missed", b"missed", "overlap", b"overlap", "policy", b"policy", "preempt", b"preempt", "prefer_same_zone", b"prefer_same_zone", "priority", b"priority", "rebalance", b"rebalance", "run", b"run", "schedule", b"schedule", "schedule_timezone", b"schedule_timezone", "session_affinity", b"session_affinity", "singleton", b"singleton", "tolerations", b"tolerations", "unavailable_max", b"unavailable_max", "volume_loss", b"volume_loss", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__failover_delay_s: _TypeAlias = _typing.Literal["failover_delay_s"]  # noqa: Y015
     _WhichOneofArgType__failover_delay_s: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s"]  # noqa: Y015

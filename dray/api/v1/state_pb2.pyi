@@ -813,6 +813,7 @@ class TaskSpecEntry(_message.Message):
     LABELS_FIELD_NUMBER: _builtins.int
     SLEEPS_FIELD_NUMBER: _builtins.int
     CONFINEMENT_FIELD_NUMBER: _builtins.int
+    PREFER_SAME_ZONE_FIELD_NUMBER: _builtins.int
     service_revision: _builtins.int
     """Number of the revision, from 1."""
     is_job: _builtins.bool
@@ -827,6 +828,8 @@ class TaskSpecEntry(_message.Message):
     """While nobody connects to its first task, the node ends the container, and starts the next one
     with the next connection.
     """
+    prefer_same_zone: _builtins.bool
+    """Callers prefer the replicas in their own zone."""
     @_builtins.property
     def service(self) -> Global___ServiceKey:
         """The service."""
@@ -866,10 +869,11 @@ class TaskSpecEntry(_message.Message):
         labels: _abc.Iterable[_types_pb2.StringPair] | None = ...,
         sleeps: _builtins.bool = ...,
         confinement: Global___Confinement | None = ...,
+        prefer_same_zone: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["confinement", b"confinement", "service", b"service", "template", b"template"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_ip_affinity", b"client_ip_affinity", "confinement", b"confinement", "depends_on", b"depends_on", "is_global", b"is_global", "is_job", b"is_job", "labels", b"labels", "ports", b"ports", "service", b"service", "service_revision", b"service_revision", "singleton", b"singleton", "sleeps", b"sleeps", "template", b"template"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_ip_affinity", b"client_ip_affinity", "confinement", b"confinement", "depends_on", b"depends_on", "is_global", b"is_global", "is_job", b"is_job", "labels", b"labels", "ports", b"ports", "prefer_same_zone", b"prefer_same_zone", "service", b"service", "service_revision", b"service_revision", "singleton", b"singleton", "sleeps", b"sleeps", "template", b"template"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -100,6 +100,7 @@ CHANGE_RULES_BY_PATH: Final[dict[str, ChangeRule]] = {
         TaskImpact.IN_PLACE, "also for data that is already lost"
     ),
     "services.dray.session_affinity": ChangeRule(TaskImpact.IN_PLACE, "open connections stay"),
+    "services.dray.prefer_same_zone": ChangeRule(TaskImpact.IN_PLACE, "open connections stay"),
     "services.dray.schedule": _APPLIES_TO_NEW_TASKS,
     "services.dray.schedule_timezone": _APPLIES_TO_NEW_TASKS,
     "services.dray.overlap": _APPLIES_TO_NEW_TASKS,

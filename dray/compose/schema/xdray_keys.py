@@ -511,6 +511,11 @@ SERVICE_KEYS: Final = (
         choices=("none", "client_ip"),
     ),
     KeySpec(
+        "prefer_same_zone",
+        XDrayValueKind.BOOLEAN,
+        "Connections go to replicas in the caller's zone while one is ready.",
+    ),
+    KeySpec(
         "unavailable_max",
         XDrayValueKind.INTEGER,
         "Disruption budget: replicas that may be down or moving during a drain; all by default.",

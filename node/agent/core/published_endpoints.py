@@ -31,6 +31,7 @@ __all__ = [
     "has_endpoint",
     "is_restarting_soon",
     "list_dns_clients",
+    "list_zone_preferences",
 ]
 
 _EXPOSE_PATTERN: Final = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/(tcp|udp|sctp))?")
@@ -75,6 +76,16 @@ def build_service_facts(
         )
         for service, entry in entries.items()
     }
+
+
+def list_zone_preferences(assigned: AssignedTasks) -> set[ServiceKey]:
+    """Return the node's services whose newest revision prefers the caller's zone."""
+    entries = sorted(
+        map(assigned.get_spec_entry, assigned.assignment.tasks),
+        key=lambda entry: entry.service_revision,
+    )
+    newest = {entry.service: entry for entry in entries}
+    return {service for service, entry in newest.items() if entry.prefer_same_zone}
 
 
 def has_endpoint(state: TaskState) -> bool:

@@ -36,6 +36,7 @@ from dray.node.core.usable_endpoints import (
     EndpointSelection,
     EndpointStatus,
     classify_endpoint,
+    prefer_own_zone,
     repeat_by_weight,
     select_endpoints,
 )
@@ -526,7 +527,9 @@ def _build_service_result(
         ServiceMatch(
             entry.key,
             entry.vip,
-            _select_endpoints(entry, _endpoints_for_name(entry, text, asker), asker),
+            prefer_own_zone(
+                _select_endpoints(entry, _endpoints_for_name(entry, text, asker), asker)
+            ),
         )
         for entry in entries
     ]
@@ -549,6 +552,8 @@ def _build_tasks_result(
         )
         for entry in entries
     ]
+    if asker == HOST_CLIENT:  # the ingress proxy balances over these; containers look for peers
+        matches = [dataclasses.replace(m, selection=prefer_own_zone(m.selection)) for m in matches]
     addresses = [
         a for match in matches for a in _endpoint_addresses(repeat_by_weight(match.selection.used))
     ]

@@ -137,7 +137,7 @@ class SwimCore:
         self._identity = identity
         self._parameters = parameters
         self._rng = rng
-        self._store = store = FactStore(first_sequence)
+        self._store = store = FactStore(first_sequence, identity.node_id)
         self._roster = roster = MemberList(store, rng)
         self._contacts = contacts = ContactTracker()
         self._probe_results = evidence = ProbeResultLog()

@@ -122,6 +122,7 @@ VALUES: Final[dict[str, Any]] = {
     "services.dray.ingress": (IngressRoute("shop.example.com", 80),),
     "services.dray.unavailable_max": 1,
     "services.dray.failover_delay_s": 30.0,
+    "services.dray.prefer_same_zone": True,
     "services.dray.rebalance": RebalanceMode.ON,
     "networks.name": "other",
     "networks.external": True,

@@ -128,6 +128,7 @@ def convert_service_extensions(service: ConfigCursor) -> ServiceExtensions:
         session_affinity=SessionAffinity[
             (cursor.child("session_affinity").as_str() or "none").upper()
         ],
+        prefer_same_zone=cursor.child("prefer_same_zone").as_bool(),
         schedule=timing.schedule,
         schedule_timezone=timing.timezone,
         unavailable_max=cursor.child("unavailable_max").as_optional_int(),

@@ -47,6 +47,11 @@ from dray.node.gossip.core.facts.packing import (
     decode_service_facts,
     parse_service_fact_name,
 )
+from dray.node.gossip.core.facts.zones import (
+    ZONE_FACT_NAME,
+    parse_preference_fact_name,
+    preference_fact_name,
+)
 from dray.node.gossip.core.members.rumours import is_daemon_down, is_present, rumour_precedence
 from dray.node.gossip.core.wire.binary import CODEC_CACHE_SIZE, MalformedData
 from dray.node.gossip.core.wire.messages import DIGEST_BUCKET_COUNT
@@ -183,6 +188,7 @@ class FactStoreView:
     _services: ShardedMapView[ServiceKey, _ServiceFactsByNode]
     _history: tuple[_ViewChange, ...]
     _history_start_sequence: int
+    _own_id: NodeId | None = None
     _endpoints_cache: dict[ServiceKey, tuple[EndpointView, ...]] = dataclasses.field(
         default_factory=dict, compare=False, repr=False
     )
@@ -233,14 +239,25 @@ class FactStoreView:
         if known is not None:
             return known
         views: list[EndpointView] = []
+        own_zone = self._find_zone(self._own_id) if self._own_id else None
+        preference = preference_fact_name(service)
         for node_id, facts in (self._services.get(service) or {}).items():
             member = self._members.get(node_id)
             assert member is not None, "only members have facts"
-            about = (node_id, member.state, is_daemon_down(member))
+            is_preferred = (
+                own_zone is not None
+                and self.fact(FactKey(node_id, preference)) is not None
+                and self._find_zone(node_id) == own_zone
+            )
+            about = (node_id, member.state, is_daemon_down(member), is_preferred)
             views += [EndpointView(endpoint, *about) for endpoint in facts.endpoints]
         views.sort(key=lambda e: (e.endpoint.slot.slot, e.node_id, e.endpoint.task_id))
         self._endpoints_cache[service] = tuple(views)
         return self._endpoints_cache[service]
+
+    def _find_zone(self, node_id: NodeId) -> bytes | None:
+        fact = self.fact(FactKey(node_id, ZONE_FACT_NAME))
+        return fact.value if fact is not None else None
 
     def fact(self, key: FactKey) -> Fact | None:
         """Return one fact, or None if it is unknown or deleted."""
@@ -279,12 +296,14 @@ def _new_sharded_map() -> ShardedMap[_K, _V]:
 class FactStore:
     """The mutable store of members and facts."""
 
-    def __init__(self, first_sequence: int = 0) -> None:
+    def __init__(self, first_sequence: int = 0, own_id: NodeId | None = None) -> None:
         """Make an empty store.
 
         Args:
             first_sequence: Number of its first view: above those of a store that it replaces.
+            own_id: The node whose zone decides which endpoints are preferred; None: none are.
         """
+        self._own_id = own_id
         self._members: ShardedMap[NodeId, Member] = _new_sharded_map()
         self._facts: ShardedMap[NodeId, NodeFacts] = _new_sharded_map()
         self._services: ShardedMap[ServiceKey, _ServiceFactsByNode] = _new_sharded_map()
@@ -310,6 +329,7 @@ class FactStore:
                 self._services.view(),
                 self._history,
                 self._history_start_sequence,
+                self._own_id,
             )
         return self._view
 
@@ -409,6 +429,7 @@ class FactStore:
         changed_services = self._drop_facts(node_id) if is_new_boot else set()
         self._facts.put(node_id, new)
         indexed, only_adds = self._index_service(fact)
+        changed_services |= self._find_services_affected_by_zone(fact.key)
         self._changed_keys.add(fact.key)
         self._track_tombstone(fact, now_s)
         self._add_to_digest(member)
@@ -479,6 +500,14 @@ class FactStore:
         )
         self._set_service_facts(service, fact.key.node_id, facts)
         return {service}, only_adds
+
+    def _find_services_affected_by_zone(self, key: FactKey) -> set[ServiceKey]:
+        """Return the services whose preferred endpoints may change with a fact."""
+        if key.name == ZONE_FACT_NAME:
+            is_own = key.node_id == self._own_id
+            return set(self._services) if is_own else self._services_published_by(key.node_id)
+        service = parse_preference_fact_name(key.name)
+        return {service} if service is not None and self._services.get(service) else set()
 
     def _has_ready_endpoint_on(self, node_id: NodeId, facts: ServiceFacts) -> bool:
         """Return whether a node is alive and has a ready endpoint; dead nodes' facts are kept."""

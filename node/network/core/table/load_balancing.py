@@ -27,6 +27,7 @@ from dray.node.core.usable_endpoints import (
     EndpointStatus,
     classify_endpoint,
     has_ready_endpoint,
+    prefer_own_zone,
     repeat_by_weight,
     select_endpoints,
 )
@@ -109,7 +110,7 @@ def build_service_entries(
         layout: The cluster's range.
         places: Addresses by place, as the call before returned them.
     """
-    used = select_endpoints(views).used
+    used = prefer_own_zone(select_endpoints(views)).used
     usable = [view.endpoint.address for view in repeat_by_weight(used) if view.endpoint.address]
     shares = {view.endpoint.address: view.endpoint.share for view in used}
     if all(share is None for share in shares.values()):

@@ -90,6 +90,7 @@ services:
       anti_affinity: [blue]
       autoscale: {min: 1, max: 5, cpu_percent: 60, queue: {command: depth, target: 2.5}}
       failover_delay: 0s
+      prefer_same_zone: true
   canary:
     image: web:1
     x-dray:

@@ -46,6 +46,7 @@ def test_every_word_of_a_service() -> None:
                 "session_affinity": "client_ip",
                 "unavailable_max": 2,
                 "failover_delay": "1m30s",
+                "prefer_same_zone": True,
                 "rebalance": "on",
                 "autoscale": {"min": 2, "max": 8, "cpu_percent": 70},
                 "disk": "10g",
@@ -72,6 +73,7 @@ def test_every_word_of_a_service() -> None:
         session_affinity=SessionAffinity.CLIENT_IP,
         unavailable_max=2,
         failover_delay_s=90.0,
+        prefer_same_zone=True,
         autoscale=Autoscale(2, 8, 70),
         rebalance=RebalanceMode.ON,
     )
