@@ -44,6 +44,7 @@ class Leader:
         self._streams = {name: number for number, name in enumerate(cluster.names, 1)}
         self._reported: dict[str, object] = {}
         self._in_flight: list[tuple[float, int, str, Up]] = []
+        self._last_arrival_s: dict[str, float] = {}
         self._order = itertools.count()
         self._reachable_at_s: dict[str, float] = {}  # of the open streams
         self.observations = Observations(cluster.world.now_s, self._ids.values())
@@ -109,4 +110,5 @@ class Leader:
             retry_s = RETRANSMIT_S + 2 * link.delay_min_s
             while self._rng.random() < link.loss:
                 at_s, retry_s = at_s + retry_s, 2 * retry_s
+        at_s = self._last_arrival_s[name] = max(at_s, self._last_arrival_s.get(name, 0.0))
         heapq.heappush(self._in_flight, (at_s, next(self._order), name, message))

@@ -35,6 +35,13 @@ def test_a_silent_path_through_nat_kills_no_node(sizes: tuple[int, ...], silence
     assert {*sites.states("a1").values(), *sites.states("b1").values()} == {MemberState.ALIVE}
 
 
+def test_a_recent_success_of_a_node_that_is_no_witness_delays_no_verdict() -> None:
+    """With this seed, c3 hears of the death before its next probe; it used to take 33 s."""
+    sites = Sites(12, (3, 3, 3))
+    sites.leader.run(20.0)
+    assert sites.time_power_cut("b1") < 5.0
+
+
 def test_only_a_node_behind_nat_takes_15_s_to_be_down() -> None:
     """The others keep their fast detection."""
     assert 15.0 < Sites(3, (4, 2), behind_nat="b").time_power_cut("b1") < 20.0

@@ -145,6 +145,14 @@ class SuspicionTracker:
         has_failed = result is not None and result.reachability is not ReachKind.ANSWERED
         return has_failed and member.state is MemberState.ALIVE
 
+    def _reports_as_reached(self, member: Member, now_s: float) -> bool:
+        result = self._probe_results.get_result(member.node_id, member.life)
+        return (
+            result is not None
+            and result.reachability is ReachKind.ANSWERED
+            and result.should_report(now_s)
+        )
+
     # ---- rumours
 
     def apply_rumour(
@@ -231,6 +239,8 @@ class SuspicionTracker:
             self._close_suspicion(after.node_id)
             if self._has_outdated_failure(after):
                 self._recovered_node_ids.add(after.node_id)
+            elif after.state is MemberState.DEAD and self._reports_as_reached(after, now_s):
+                self._start_tcp_probe(after)  # the leader would wait until that report expires
 
     def _refute_rumour(self, rumour: Rumour) -> None:
         """Refute a rumour about this node, with a higher incarnation."""
