@@ -7,18 +7,73 @@ import contextlib
 from collections.abc import Sequence
 from typing import Final
 
-from dray.addresses import HostPort
+from dray.addresses import HostPort, parse_host_port
 from dray.client import Client, ClientLimits
+from dray.client.joining import JoinResult
+from dray.cluster.mesh import derive_mesh_address, is_mesh_address
+from dray.cluster.ports import API_PORT
 from dray.errors import DrayError
 from dray.host.addresses import find_source_address
+from dray.host.core.addresses import check_address_family, check_mesh_node, check_public_addresses
+from dray.host.steps import HostOptions, SetupSteps
+from dray.model import ClusterRecord
 from dray.tls import Tls
 
-__all__ = ["detect_nat"]
+__all__ = ["confirm_address", "list_advertised"]
 
 _TIMEOUTS: Final = ClientLimits(call_s=5.0, attempt_s=5.0, unreachable_s=5.0)
 
 
-async def detect_nat(advertised: Sequence[HostPort], tls: Tls) -> str | None:
+def list_advertised(admitted: JoinResult) -> list[HostPort]:
+    """Return the schedulers at their advertised addresses."""
+    return [parse_host_port(text, API_PORT) for text in admitted.reply.schedulers]
+
+
+async def confirm_address(
+    steps: SetupSteps,
+    options: HostOptions,
+    address: str,
+    admitted: JoinResult,
+    cluster: ClusterRecord,
+    *,
+    is_manager: bool,
+) -> str:
+    """Return the address to advertise in a cluster: a mesh address if the host is behind NAT.
+
+    Args:
+        steps: The setup of this host.
+        options: Its options; an address in them is not questioned.
+        address: The result of `resolve_advertise_address`.
+        admitted: The cluster's response to its token.
+        cluster: The cluster.
+        is_manager: Whether it will run etcd and a scheduler.
+
+    Raises:
+        FailedPrecondition: It cannot be a node of this cluster at its address.
+    """
+    advertised, reason = list_advertised(admitted), ""
+    is_encrypted = cluster.encryption is not None and cluster.encryption.is_enforced
+    is_ipv6 = any(":" in manager.host for manager in advertised)
+    if options.is_behind_nat or is_mesh_address(options.address):
+        reason = "is behind NAT"
+    if advertised and (reason or not options.address):
+        if seen := await _detect_nat(advertised, admitted.tls):
+            reason = f"is behind NAT: the managers see it as {seen}"
+        # Without encryption it goes on: a firewall may block only the port that SSH tunnels.
+        elif seen is None and is_encrypted and not is_manager:
+            reason = f"does not reach {advertised[0]}"
+            if len(advertised) > 1:
+                check_public_addresses(admitted.reply.managers_without_public_address)
+    if not reason:
+        check_address_family(address, is_ipv6=is_ipv6)
+        return address
+    check_mesh_node(reason, is_manager=is_manager, is_encrypted=is_encrypted, is_ipv6=is_ipv6)
+    address = derive_mesh_address(await asyncio.to_thread(steps.ensure_node_id))
+    steps.report_progress(f"{'address':<10} {address} (inside WireGuard: this host {reason})")
+    return address
+
+
+async def _detect_nat(advertised: Sequence[HostPort], tls: Tls) -> str | None:
     """Return the address that the managers see this host at, if it is not its own.
 
     Args:

@@ -117,16 +117,9 @@ class HostReaddresser:
         is_manager = await asyncio.to_thread(layout.etcd_settings_file.exists)
         if is_alone and not is_manager:
             raise FailedPrecondition("this node is not a manager: omit --alone")
-        if is_behind_nat:
-            check_mesh_node(
-                "is behind NAT",
-                is_manager=is_manager,
-                is_encrypted=local.is_encrypted,
-                is_ipv6=local.is_ipv6,
-            )
-            address = derive_mesh_address(local.node_id)
-        elif ":" in address and not local.is_encrypted:
-            raise FailedPrecondition(IPV6_NEEDS_ENCRYPTION, hint="`dray network encrypt`")
+        address = _confirm_address(
+            local, address, is_manager=is_manager, is_behind_nat=is_behind_nat
+        )
         await steps.check_preflight(
             local.host_options,
             address,
@@ -262,3 +255,20 @@ def _is_local_host(host: str) -> bool:
     except OSError:
         return False
     return address in parse_local_addresses(Path("/proc/net/fib_trie").read_text())
+
+
+def _confirm_address(
+    local: _LocalNode, address: str, *, is_manager: bool, is_behind_nat: bool
+) -> str:
+    """Return the address to advertise; refuse one that needs WireGuard in a plain cluster."""
+    if is_behind_nat:
+        check_mesh_node(
+            "is behind NAT",
+            is_manager=is_manager,
+            is_encrypted=local.is_encrypted,
+            is_ipv6=local.is_ipv6,
+        )
+        return derive_mesh_address(local.node_id)
+    if ":" in address and not local.is_encrypted:
+        raise FailedPrecondition(IPV6_NEEDS_ENCRYPTION, hint="`dray network encrypt`")
+    return address

@@ -23,7 +23,7 @@ from dray.access.authority import (
 from dray.access.ca_rotation import CaBundle
 from dray.access.identity import Identity, IdentityKind
 from dray.access.token import Token
-from dray.addresses import HostPort, parse_host_port
+from dray.addresses import HostPort
 from dray.client import Client
 from dray.client.joining import JoinResult, join_with_token
 from dray.cluster.mesh import is_mesh_address
@@ -36,6 +36,7 @@ from dray.host.layout import HostLayout
 from dray.host.legacy_membership import LegacyNode, check_can_migrate, read_legacy_scheduler
 from dray.host.link_check import verify_link
 from dray.host.member import read_cluster_membership
+from dray.host.nat import confirm_address, list_advertised
 from dray.host.steps import HostOptions, SetupSteps
 from dray.host.store.certificate import issue_etcd_certificate, write_etcd_ca
 from dray.host.store.joining import check_etcd_version, issue_temporary_credentials, join_etcd
@@ -307,19 +308,9 @@ class HostSetup:
         keys = admitted.reply.manager_keys
         self._check_token_kind(has_keys=keys is not None, is_manager=is_manager)
         managers = _list_managers(host, admitted)
-        address = await steps.resolve_advertise_address(options, managers)
-        async with Client([host], tls=admitted.tls) as client:
-            cluster = (await client.get_cluster_info()).cluster
-        assert cluster is not None, "a cluster without a record"
-        if not steps.is_existing_member or is_promoted:
-            address = await steps.confirm_address(
-                *(options, address, _list_advertised(admitted), admitted.tls),
-                is_manager=is_manager,
-                is_encrypted=cluster.encryption is not None and cluster.encryption.is_enforced,
-            )
-        ranges, need = (cluster.range_cidr, cluster.vip_range_cidr), _get_encryption_need(cluster)
-        await steps.check_preflight(
-            options, address, is_manager=is_manager, ranges=ranges, is_new=False, encryption=need
+        is_new_role = not steps.is_existing_member or is_promoted
+        address = await self._check_against_cluster(
+            host, options, admitted, is_manager=is_manager, is_new_role=is_new_role
         )
         await self._check_etcd_version(keys if is_manager else None, address)
         await steps.begin_setup("join", options)
@@ -339,6 +330,31 @@ class HostSetup:
             await verify_link(steps, address, others, admitted.tls, is_manager=is_manager)
         await steps.finish_setup()
         return JoinedNode(admitted.reply.name, is_manager=is_manager)
+
+    async def _check_against_cluster(
+        self,
+        host: HostPort,
+        options: HostOptions,
+        admitted: JoinResult,
+        *,
+        is_manager: bool,
+        is_new_role: bool,
+    ) -> str:
+        """Run the checks that need the cluster's settings; return the address to advertise."""
+        steps = self._steps
+        address = await steps.resolve_advertise_address(options, _list_managers(host, admitted))
+        async with Client([host], tls=admitted.tls) as client:
+            cluster = (await client.get_cluster_info()).cluster
+        assert cluster is not None, "a cluster without a record"
+        if is_new_role:
+            address = await confirm_address(
+                steps, options, address, admitted, cluster, is_manager=is_manager
+            )
+        ranges, need = (cluster.range_cidr, cluster.vip_range_cidr), _get_encryption_need(cluster)
+        await steps.check_preflight(
+            options, address, is_manager=is_manager, ranges=ranges, is_new=False, encryption=need
+        )
+        return address
 
     async def _renew_certificate(self, admitted: JoinResult, *, has_scheduler: bool) -> JoinedNode:
         """Restart the node daemon with its new certificate."""
@@ -494,10 +510,6 @@ class HostSetup:
         )
 
 
-def _list_advertised(admitted: JoinResult) -> list[HostPort]:
-    return [parse_host_port(text, API_PORT) for text in admitted.reply.schedulers]
-
-
 def _get_encryption_need(cluster: ClusterRecord) -> EncryptionNeed:
     return EncryptionNeed.REQUIRED if list_key_numbers(cluster.encryption) else EncryptionNeed.NONE
 
@@ -528,7 +540,7 @@ def _list_managers(host: HostPort, admitted: JoinResult) -> list[HostPort]:
     Nodes talk to the addresses that managers advertise. The one that the user gave may be another,
     such as a manager's public address, and then comes last.
     """
-    advertised = _list_advertised(admitted)
+    advertised = list_advertised(admitted)
     return sorted(
         {*advertised, host},
         key=lambda manager: (manager not in advertised, manager != host, str(manager)),

@@ -28,7 +28,6 @@ from dray.addresses import HostPort, is_loopback
 from dray.client import Client, ClientLimits
 from dray.client.joining import join_with_token
 from dray.clock import SystemClock
-from dray.cluster.mesh import derive_mesh_address, is_mesh_address
 from dray.cluster.ports import API_PORT, STORE_PORT
 from dray.errors import DrayError, FailedPrecondition
 from dray.host.addresses import (
@@ -37,12 +36,11 @@ from dray.host.addresses import (
     list_interface_addresses,
 )
 from dray.host.checks import detect_advertise_address, report, run_preflight_checks
-from dray.host.core.addresses import check_address_family, check_mesh_node, describe_public_address
+from dray.host.core.addresses import describe_public_address
 from dray.host.core.findings import PreflightFinding
 from dray.host.core.host_facts import EncryptionNeed
 from dray.host.layout import HostLayout
 from dray.host.live_restore import enable_live_restore
-from dray.host.nat import detect_nat
 from dray.host.settings_files import remove_overriding_env_vars, write_daemon_settings
 from dray.host.store.certificate import (
     issue_etcd_certificate,
@@ -133,46 +131,6 @@ class SetupSteps:
             own = () if source else await asyncio.to_thread(list_interface_addresses)
             if warning := describe_public_address(address, own):
                 self.report_progress(f"warning: {warning}")
-        return address
-
-    async def confirm_address(
-        self,
-        options: HostOptions,
-        address: str,
-        advertised: Sequence[HostPort],
-        tls: Tls,
-        *,
-        is_manager: bool,
-        is_encrypted: bool,
-    ) -> str:
-        """Return the address to advertise in a cluster: a mesh address if the host is behind NAT.
-
-        Args:
-            options: This host's options; an address in them is not questioned.
-            address: The result of `resolve_advertise_address`.
-            advertised: The schedulers, at their advertised addresses.
-            tls: The node's credentials.
-            is_manager: Whether it will run etcd and a scheduler.
-            is_encrypted: Whether the cluster encrypts its network.
-
-        Raises:
-            FailedPrecondition: It cannot be a node of this cluster at its address.
-        """
-        if options.is_behind_nat or is_mesh_address(options.address):
-            reason = "is behind NAT"
-        elif options.address or not advertised:
-            reason = ""
-        elif (seen := await detect_nat(advertised, tls)) is not None:
-            reason = seen and f"is behind NAT: the managers see it as {seen}"
-        else:  # a firewall may block only the API's port, which an SSH tunnel bypasses
-            reason = f"does not reach {advertised[0]}" if is_encrypted and not is_manager else ""
-        is_ipv6 = any(":" in manager.host for manager in advertised)
-        if not reason:
-            check_address_family(address, is_ipv6=is_ipv6)
-            return address
-        check_mesh_node(reason, is_manager=is_manager, is_encrypted=is_encrypted, is_ipv6=is_ipv6)
-        address = derive_mesh_address(await asyncio.to_thread(self.ensure_node_id))
-        self.report_progress(f"{'address':<10} {address} (inside WireGuard: this host {reason})")
         return address
 
     async def check_preflight(

@@ -138,6 +138,7 @@ class JoinResponse:
         schedulers: Addresses of schedulers.
         now_unix_s: The scheduler's clock.
         manager_keys: For a manager only.
+        managers_without_public_address: Names of the managers that lack that label.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -147,6 +148,7 @@ class JoinResponse:
     schedulers: tuple[str, ...] = ()
     now_unix_s: float = 0.0
     manager_keys: ManagerKeys | None = None
+    managers_without_public_address: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

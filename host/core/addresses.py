@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
+from dray.cluster.mesh import PUBLIC_ADDRESS_LABEL
 from dray.errors import FailedPrecondition
 
 __all__ = [
     "IPV6_NEEDS_ENCRYPTION",
     "check_address_family",
     "check_mesh_node",
+    "check_public_addresses",
     "describe_public_address",
 ]
 
@@ -69,6 +71,21 @@ def check_mesh_node(reason: str, *, is_manager: bool, is_encrypted: bool, is_ipv
         raise FailedPrecondition(
             f"this host {reason}, which needs an encrypted cluster",
             hint=f"run `dray network encrypt`, then this command again; {otherwise}",
+        )
+
+
+def check_public_addresses(unlabelled_managers: Sequence[str]) -> None:
+    """Refuse a host outside the managers' network that would not find every possible leader.
+
+    Raises:
+        FailedPrecondition: A manager's public address is unknown.
+    """
+    if unlabelled_managers:
+        raise FailedPrecondition(
+            "this host reaches no manager at its own address, and the public address of "
+            f"{', '.join(unlabelled_managers)} is not known",
+            hint=f"run `dray node label MANAGER {PUBLIC_ADDRESS_LABEL}=ADDRESS` for each, then "
+            "this command again",
         )
 
 

@@ -34,6 +34,7 @@ from dray.scheduler.api.writes.core.cluster.joining import NodeClaim, admit_node
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.api.writes.core.rules.encryption import check_plain_node_allowed
 from dray.scheduler.api.writes.handlers import WriteHandlers
+from dray.scheduler.nodes.core.mesh import list_private_managers
 from dray.scheduler.store.core.records import TokenRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import (
@@ -90,6 +91,7 @@ class MembershipHandlers:
             name=name,
             schedulers=snapshot.scheduler_addresses,
             now_unix_s=self._environment.clock.unix_s(),
+            managers_without_public_address=list_private_managers(snapshot),
         )
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:

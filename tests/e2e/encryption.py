@@ -130,12 +130,12 @@ def deploy(cluster, *, is_encrypted=False):
     cluster.up(COMPOSE.format(services=services, options=options))
 
 
-def deploy_from(machines, host):
+def deploy_from(machines, host, **variables):
     """Do the same as a user on a host, with a network that requires encryption."""
     services = "".join(SERVICE.format(name=member.name) for member in machines.lab.hosts)
     compose = COMPOSE.format(services=services, options='{encrypted: "true"}')
     host.exec(["tee", "/run/compose.yaml"], stdin_text=compose)
-    machines.dray(host, "up", "-f", "/run/compose.yaml")
+    machines.dray(host, "up", "-f", "/run/compose.yaml", **variables)
 
 
 def find_container(host):

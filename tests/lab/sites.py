@@ -4,7 +4,6 @@ A router is a network namespace. Its uplink is a port of the lab's switch; the h
 its own bridge. All sites have the same private range, as real ones often do.
 """
 
-import subprocess
 import time
 from collections.abc import Sequence
 from typing import Final
@@ -12,7 +11,7 @@ from typing import Final
 from tests.lab import network
 from tests.lab.host import Host
 from tests.lab.lab import Lab
-from tests.lab.process import spawn
+from tests.lab.process import run
 from tests.lab.wait import wait_for
 
 FIRST_ADDRESS: Final = 220  # last byte of the first router's public address
@@ -52,8 +51,8 @@ class Router:
         """
         self.lab, self.number = lab, number
         self.address = str(network.subnet(lab.number)[FIRST_ADDRESS + number])
-        holder = self._start(["unshare", "--net", "sh", "-c", "echo $$; exec sleep infinity"])
-        self.pid = int(holder.stdout.readline())
+        holder = "unshare --net sh -c 'echo $$; exec sleep infinity >&- 2>&-' &"
+        self.pid = int(self._start(holder))
         self._add_uplink(delay_ms, loss_percent)
         self.run("ip link set lo up; sysctl -qw net.ipv4.ip_forward=1")
         self.run("sysctl -qw net.bridge.bridge-nf-call-iptables=0 || true")
@@ -64,14 +63,9 @@ class Router:
         for host in hosts:
             self.attach(host)
 
-    def _start(self, argv):
-        return spawn(
-            argv,
-            self.lab.switch_place(),
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-            tied=False,
-        )
+    def _start(self, script: str) -> str:
+        """Run a script in the switch's cgroup, so that what it leaves running ends with the lab."""
+        return run(["sh", "-c", script], self.lab.switch_place()).stdout
 
     def _on_switch(self, script: str) -> str:
         return network.tool(self.lab.switch.pid, ["sh", "-ec", script])
@@ -84,9 +78,8 @@ class Router:
         outer, inner = f"site{self.number}", f"wan{self.number}"
         if delay_ms or loss_percent:
             wire = f"wirefilter -d {delay_ms} -l {loss_percent}"
-            # In a shell, since dpipe refuses to lead a session.
-            pipe = f"dpipe vde_plug tap://{outer} = {wire} = vde_plug tap://{inner} & wait"
-            self._start(["sh", "-c", pipe])
+            pipe = f"dpipe vde_plug tap://{outer} = {wire} = vde_plug tap://{inner}"
+            self._start(f"{pipe} >/dev/null 2>&1 &")
             wait_for(
                 lambda: all(name in self._on_switch("ip link") for name in (outer, inner)),
                 "the wire has its two ends",

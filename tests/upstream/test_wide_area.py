@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import json
 
 import pytest
 
@@ -27,9 +28,14 @@ def wait_until_all_reach_all(hosts):
         wait_for(lambda pair=pair: reaches(*pair), f"{pair} is connected", deadline_s=60.0)
 
 
+def admin(cluster):
+    """Return the environment in which all hosts find the first user's access."""
+    return {"XDG_CONFIG_HOME": str(cluster.lab.directory / "config")}
+
+
 def list_ready(cluster, host):
     """Return the names of the nodes that are ready and have no fault."""
-    nodes = cluster.json(host, "node", "ls")
+    nodes = json.loads(cluster.dray(host, "node", "ls", "--format", "json", **admin(cluster)))
     return {node["name"] for node in nodes if node["condition"] == "ready" and not node["faults"]}
 
 
@@ -41,15 +47,15 @@ def test_a_cluster_without_ipv4(lab_factory):
     address, *_ = map(give_ipv6, lab.hosts)
     with machines(lab) as cluster:
         assert "WireGuard" in cluster.dray(first, "init", "--no-encryption", check=False)
-        output = cluster.dray(first, "init")
+        output = cluster.dray(first, "init", **admin(cluster))
         assert f"dray join {address} " in output or f"dray join [{address}]" in output
         for host in (second, third):
             cluster.dray(host, "join", address, "--manager", DRAY_TOKEN=TOKEN.findall(output)[1])
-        deploy_from(cluster, first)
+        deploy_from(cluster, first, **admin(cluster))
         wait_until_all_reach_all(lab.hosts)
-        cluster.dray(first, "network", "rotate-key")
+        cluster.dray(first, "network", "rotate-key", **admin(cluster))
         assert "no problems found" in cluster.dray(second, "node", "doctor", check=False)
-        assert {node["role"] for node in cluster.json(first, "node", "ls")} == {"manager"}
+        assert cluster.dray(first, "node", "ls", **admin(cluster)).count("manager") == 3
 
         first.power_off()
         wait_for(
@@ -92,15 +98,17 @@ def test_workers_outside_the_managers_private_network(lab_factory):
         }}"""
     network.tool(router.pid, ["nft", "-f", "-"], rules)
     with machines(lab) as cluster:
-        worker, manager = TOKEN.findall(cluster.dray(leader, "init"))
+        worker, manager = TOKEN.findall(cluster.dray(leader, "init", **admin(cluster)))
         for host in managers[1:]:
             cluster.join(host, manager, is_manager=True)
+        refusal = cluster.dray(home, "join", public[follower][0], check=False, DRAY_TOKEN=worker)
+        assert "public-address=ADDRESS" in refusal
         for host in managers:
             label = f"public-address={','.join(public[host])}"
-            cluster.dray(leader, "node", "label", host.name, label)
+            cluster.dray(leader, "node", "label", host.name, label, **admin(cluster))
         cluster.dray(home, "join", public[follower][0], DRAY_TOKEN=worker)
         cluster.dray(ipv6_only, "join", public[follower][1], DRAY_TOKEN=worker)
-        deploy_from(cluster, leader)
+        deploy_from(cluster, leader, **admin(cluster))
         wait_until_all_reach_all(lab.hosts)
 
         leader.power_off()
@@ -111,4 +119,5 @@ def test_workers_outside_the_managers_private_network(lab_factory):
             "the workers have found the next leader",
             deadline_s=90.0,
         )
-        assert cluster.dray(follower, "exec", f"wire/{home.name}", "echo", "reached") == "reached\n"
+        command = ("exec", f"wire/{home.name}", "echo", "reached")
+        assert cluster.dray(follower, *command, **admin(cluster)) == "reached\n"

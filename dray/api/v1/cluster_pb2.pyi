@@ -7089,6 +7089,7 @@ class JoinResponse(_message.Message):
     SCHEDULERS_FIELD_NUMBER: _builtins.int
     NOW_UNIX_S_FIELD_NUMBER: _builtins.int
     MANAGER_KEYS_FIELD_NUMBER: _builtins.int
+    MANAGERS_WITHOUT_PUBLIC_ADDRESS_FIELD_NUMBER: _builtins.int
     certificate: _builtins.bytes
     """The signed certificate, PEM."""
     authorities: _builtins.bytes
@@ -7109,6 +7110,10 @@ class JoinResponse(_message.Message):
     def manager_keys(self) -> Global___ManagerKeys:
         """For a manager only."""
 
+    @_builtins.property
+    def managers_without_public_address(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Names of the managers that have no label `public-address`."""
+
     def __init__(
         self,
         *,
@@ -7119,10 +7124,11 @@ class JoinResponse(_message.Message):
         schedulers: _abc.Iterable[_builtins.str] | None = ...,
         now_unix_s: _builtins.float = ...,
         manager_keys: Global___ManagerKeys | None = ...,
+        managers_without_public_address: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "manager_keys", b"manager_keys"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["authorities", b"authorities", "certificate", b"certificate", "header", b"header", "manager_keys", b"manager_keys", "name", b"name", "now_unix_s", b"now_unix_s", "schedulers", b"schedulers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["authorities", b"authorities", "certificate", b"certificate", "header", b"header", "manager_keys", b"manager_keys", "managers_without_public_address", b"managers_without_public_address", "name", b"name", "now_unix_s", b"now_unix_s", "schedulers", b"schedulers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -174,9 +174,9 @@ def _create_interface(name: str) -> None:
 
 def list_guard_table(*, with_probes: bool = False) -> str:
     """Return the guard table, and that of probes, as `nft` lists them; empty: one is missing."""
-    probes = f"; list table inet {PROBE_TABLE_NAME}" if with_probes else ""
-    try:
-        return run_tool("nft", "-s", "-t", f"list table ip {GUARD_TABLE_NAME}{probes}")
+    tables = [("ip", GUARD_TABLE_NAME), *[("inet", PROBE_TABLE_NAME)] * with_probes]
+    try:  # one command each, since nft 1.0.6 loads only one table for a whole command line
+        return "".join(run_tool("nft", "-s", "-t", "list", "table", *table) for table in tables)
     except CommandFailed:
         return ""
 

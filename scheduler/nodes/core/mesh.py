@@ -25,6 +25,7 @@ __all__ = [
     "find_entry_changes",
     "find_public_address",
     "list_mesh_nodes",
+    "list_private_managers",
 ]
 
 PUBLIC_ADDRESSES_MAX: Final = 4
@@ -44,7 +45,7 @@ def _has_mesh_address(node: NodeRecord) -> bool:
 def find_entry_changes(snapshot: Snapshot, observations: Observations) -> Iterator[NodeRecord]:
     """Yield the updated records of nodes whose `mesh` differs from what they have reported.
 
-    A mesh address stays with the first node that has it. A cluster without one stores nothing.
+    A mesh address stays with the first node that has it.
     """
     infos = {node_id: observations.node_info(node_id) for node_id in snapshot.nodes}
     owners = {node.mesh.address: node.node_id for node in snapshot.nodes.values() if node.mesh}
@@ -58,7 +59,8 @@ def find_entry_changes(snapshot: Snapshot, observations: Observations) -> Iterat
         if is_mesh_address(address):
             is_needed = owners.setdefault(address, node_id) == node_id
         else:
-            is_needed = has_mesh and record.is_manager
+            # With a public address already before the first such node, which must find the leader.
+            is_needed = record.is_manager and (has_mesh or bool(_parse_public_addresses(record)))
         keys = tuple(key for key in report.keys[:KEYS_MAX] if len(key.public_key) == _KEY_LENGTH)
         entry = MeshEntry(address, keys) if is_needed and is_ip(address) else None
         if entry != record.mesh:
@@ -93,6 +95,12 @@ def _parse_public_addresses(node: NodeRecord) -> tuple[str, ...]:
     words = dict(node.labels).get(PUBLIC_ADDRESS_LABEL, "").replace(",", " ").split()
     addresses = (str(ipaddress.ip_address(word)) for word in words if is_ip(word))
     return tuple(addresses)[:PUBLIC_ADDRESSES_MAX]
+
+
+def list_private_managers(snapshot: Snapshot) -> tuple[str, ...]:
+    """Return the names of the managers whose label has no public address."""
+    managers = (node for node in snapshot.nodes.values() if node.is_manager)
+    return tuple(sorted(node.name for node in managers if not _parse_public_addresses(node)))
 
 
 def find_public_address(snapshot: Snapshot, scheduler: HostPort, caller: str) -> HostPort:

@@ -28,9 +28,16 @@ def list_changes(nodes, addresses):
 
 def test_a_cluster_without_mesh_addresses_stores_nothing():
     """And it forgets the relays once the last such node is removed."""
-    assert list_changes([MANAGER, a_node(2)], {1: "10.0.0.1", 2: "10.0.0.2"}) == {}
-    assert list_changes([RELAY], {1: "10.0.0.1"}) == {"n1": None}
+    assert (
+        list_changes([replace(MANAGER, labels=()), a_node(2)], {1: "10.0.0.1", 2: "10.0.0.2"}) == {}
+    )
+    assert list_changes([replace(RELAY, labels=())], {1: "10.0.0.1"}) == {"n1": None}
     assert MeshDirectory({RELAY.node_id: RELAY}).list_peers(RELAY) == ()
+
+
+def test_a_manager_with_a_public_address_has_an_entry_in_advance():
+    """A follower needs it to redirect the first node from outside."""
+    assert list_changes([MANAGER], {1: "10.0.0.1"}) == {"n1": RELAY.mesh}
 
 
 def test_managers_and_mesh_nodes_get_entries():
