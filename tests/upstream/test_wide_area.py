@@ -70,6 +70,7 @@ def test_a_cluster_without_ipv4(lab_factory):
         wait_for(lambda: first.containers("dray.project=wire"), "its container runs")
         wait_until_all_reach_all(lab.hosts)
 
+        cluster.dray(second, "down", "-p", "wire", **admin(cluster))
         cluster.dray(third, "leave", "--yes")
         left = third.exec(["sh", "-c", "ip address; ip rule; nft list tables; iptables -S"]).stdout
         assert not [word for word in ("dray", "7778", "inet 24", "inet 25") if word in left]

@@ -143,6 +143,7 @@ def test_nodes_have_the_names_that_scripts_rely_on() -> None:
         "role",
         "engine_labels",
         "taints",
+        "paths",
     ]
     assert (first["role"], first["engine_labels"]) == ("worker", {})
     assert (first["labels"], first["used"]["cpu_millis"]) == ({"zone": "a"}, 2000)
