@@ -83,7 +83,7 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "status": "show the state of the cluster, and its problems",
         "alert": "send problems to chat, mail or a webhook",
         "node": "list and manage nodes, or run the node daemon",
-        "network": "encrypt the traffic between nodes",
+        "network": "encrypt the traffic between nodes, or switch IPv6",
         "rebalance": "spread tasks evenly over nodes, or empty some nodes",
         "failover": "show or set the failover delay for lost nodes",
         "cost": "show what projects cost, and which nodes are unneeded",

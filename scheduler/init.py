@@ -20,6 +20,7 @@ from typing import Final
 
 from dray.addresses import HostPort, parse_service_urls
 from dray.clock import SystemClock
+from dray.cluster.ipv6 import derive_range6
 from dray.errors import (
     AlreadyExists,
     AmbiguousWrite,
@@ -140,11 +141,13 @@ def build_cluster_records(
     first_key = NetworkEncryption(
         step=1, key_number=1, next_key_number=1, step_unix_s=now_unix_s, key_unix_s=now_unix_s
     )
+    cluster_id = ClusterId(ids.new())
     cluster = ClusterRecord(
-        ClusterId(ids.new()),
+        cluster_id,
         range_cidr=str(containers),
         node_prefix_length=bits,
         vip_range_cidr=str(services),
+        range6_cidr=derive_range6(cluster_id),
         limits=ClusterLimits(nodes_max=nodes_max, tasks_per_node_max=2 ** (32 - bits) - 4),
         created_unix_s=now_unix_s,
         encryption=first_key if is_encrypted else None,

@@ -162,6 +162,7 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
         "dray network encrypt --except-zone rack1": "encrypt, but not inside one zone",
         "dray network encrypt --off": "send plain text again",
     },
+    "network ipv6": {"dray network ipv6 on": "let published ports answer on IPv6 too"},
     "network rotate-key": {"dray network rotate-key": "replace the keys of all nodes now"},
     "network status": {"dray network status": "show whether traffic is encrypted"},
     "rebalance": {

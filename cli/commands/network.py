@@ -1,7 +1,7 @@
-"""Encrypt the traffic between containers on different nodes, with WireGuard.
+"""Encrypt the traffic between nodes with WireGuard, and switch IPv6 on or off.
 
-A change is first tested between all nodes, and abandoned if the test fails. Containers and their
-connections are not interrupted.
+A change of the encryption is first tested between all nodes, and abandoned if the test fails.
+Containers and their connections are not interrupted.
 """
 
 from __future__ import annotations
@@ -41,6 +41,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     rotate = actions.add_parser("rotate-key", help="make all nodes replace their WireGuard keys")
     rotate.set_defaults(off=False, except_zone=[])
+    ipv6 = actions.add_parser("ipv6", help="show whether IPv6 is on, or switch it")
+    ipv6.add_argument(
+        "state",
+        nargs="?",
+        choices=("on", "off"),
+        help="on: published ports answer on IPv6, and networks with enable_ipv6 have it",
+    )
     for action in (encrypt, rotate):
         action.add_argument(
             "--force",
@@ -65,10 +72,33 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     if args.action == "status":
         state = call_cluster(context, _fetch_state)
         context.print_result(EncryptionView(state, SystemClock().unix_s()))
+    elif args.action == "ipv6":
+        range6 = call_cluster(context, lambda client: _switch_ipv6(client, args.state))
+        print(f"IPv6 is on; its range is {range6}" if range6 else "IPv6 is off", file=context.out)
     else:
         state = call_cluster(context, lambda client: _change(client, args, context))
         print(EncryptionView(state, SystemClock().unix_s()).describe_traffic(), file=context.out)
     return ExitCode.CONVERGED
+
+
+async def _switch_ipv6(client: Client, state: str | None) -> str:
+    """Switch IPv6 "on" or "off", or leave it; return the cluster's IPv6 range.
+
+    Raises:
+        FailedPrecondition: The leader ignored the request.
+    """
+    from dray.errors import FailedPrecondition
+
+    if state is None:
+        cluster = (await client.get_cluster_info()).cluster
+    else:
+        cluster = (await client.update_cluster(ipv6=state == "on")).cluster
+    assert cluster is not None, "every response names the cluster"
+    if state is not None and bool(cluster.range6_cidr) != (state == "on"):
+        raise FailedPrecondition(
+            "the leader's release cannot switch IPv6", hint="upgrade the managers first"
+        )
+    return cluster.range6_cidr
 
 
 async def _fetch_state(client: Client) -> NetworkEncryption:

@@ -71,6 +71,7 @@ class Client(AlertCalls, ReplicaCalls, ChunkedProjectCalls):
         protect_labels: Sequence[str] = (),
         unprotect_labels: Sequence[str] = (),
         zone_failover_delay_s: float | None = None,
+        ipv6: bool | None = None,
     ) -> views.UpdateClusterResponse:
         """Change cluster-wide settings.
 
@@ -81,12 +82,15 @@ class Client(AlertCalls, ReplicaCalls, ChunkedProjectCalls):
             protect_labels: Label keys that nodes may not give themselves, with `*` for any text.
             unprotect_labels: Entries to remove from the protected labels.
             zone_failover_delay_s: The failover delay of a zone that is cut off; None: unchanged.
+            ipv6: Whether published ports answer on IPv6, and networks with `enable_ipv6` have it;
+                None: unchanged.
         """
         request = cluster_pb2.UpdateClusterRequest(
             failover_delay_s=failover_delay_s,
             protect_labels=protect_labels,
             unprotect_labels=unprotect_labels,
             zone_failover_delay_s=zone_failover_delay_s,
+            ipv6=ipv6,
         )
         return await self._call_write(request, write, views.UpdateClusterResponse)
 

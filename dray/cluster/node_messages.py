@@ -351,6 +351,7 @@ class NodeConfig:
     authorities: tuple[str, ...] = ()
     encryption: NetworkEncryption | None = None
     mesh_peers: tuple[MeshPeer, ...] = ()
+    range6_cidr: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -182,7 +182,7 @@ class NodeRecord:
         cluster_id: Whose node it is.
         name: Its name.
         subnet: Its share of the cluster's range, CIDR.
-        subnet6: Its IPv6 share; empty without one.
+        subnet6: Always empty: its IPv6 share follows from `subnet`.
         labels: What the operator and the node's command line gave it.
         taints: Its taints.
         availability: Active, paused or draining.

@@ -626,6 +626,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
                             *(record, snapshot.keyring, (), schedulers, removed, authorities),
                             encryption=snapshot.cluster.encryption,
                             mesh_peers=self._get_mesh_directory(snapshot).list_peers(record),
+                            range6_cidr=snapshot.cluster.range6_cidr,
                         )
                         streams.send_node_config(node_id, config)
 
@@ -749,6 +750,7 @@ def _has_same_node_config(one: Snapshot, other: Snapshot) -> bool:
         and one.leader == other.leader
         and one.keyring == other.keyring
         and one.cluster.encryption == other.cluster.encryption
+        and one.cluster.range6_cidr == other.cluster.range6_cidr
     )
 
 

@@ -5065,10 +5065,13 @@ class UpdateClusterRequest(_message.Message):
     PROTECT_LABELS_FIELD_NUMBER: _builtins.int
     UNPROTECT_LABELS_FIELD_NUMBER: _builtins.int
     ZONE_FAILOVER_DELAY_S_FIELD_NUMBER: _builtins.int
+    IPV6_FIELD_NUMBER: _builtins.int
     failover_delay_s: _builtins.float
     """How long a node must be down before its tasks are replaced, 0 to 86,400 s."""
     zone_failover_delay_s: _builtins.float
     """The failover delay of nodes whose whole zone is cut off, 0 to 86,400 s."""
+    ipv6: _builtins.bool
+    """Whether published ports answer on IPv6, and networks with `enable_ipv6` have it."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -5094,17 +5097,22 @@ class UpdateClusterRequest(_message.Message):
         protect_labels: _abc.Iterable[_builtins.str] | None = ...,
         unprotect_labels: _abc.Iterable[_builtins.str] | None = ...,
         zone_failover_delay_s: _builtins.float | None = ...,
+        ipv6: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_zone_failover_delay_s", b"_zone_failover_delay_s", "failover_delay_s", b"failover_delay_s", "header", b"header", "write", b"write", "zone_failover_delay_s", b"zone_failover_delay_s"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_ipv6", b"_ipv6", "_zone_failover_delay_s", b"_zone_failover_delay_s", "failover_delay_s", b"failover_delay_s", "header", b"header", "ipv6", b"ipv6", "write", b"write", "zone_failover_delay_s", b"zone_failover_delay_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_zone_failover_delay_s", b"_zone_failover_delay_s", "failover_delay_s", b"failover_delay_s", "header", b"header", "protect_labels", b"protect_labels", "unprotect_labels", b"unprotect_labels", "write", b"write", "zone_failover_delay_s", b"zone_failover_delay_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_ipv6", b"_ipv6", "_zone_failover_delay_s", b"_zone_failover_delay_s", "failover_delay_s", b"failover_delay_s", "header", b"header", "ipv6", b"ipv6", "protect_labels", b"protect_labels", "unprotect_labels", b"unprotect_labels", "write", b"write", "zone_failover_delay_s", b"zone_failover_delay_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__failover_delay_s: _TypeAlias = _typing.Literal["failover_delay_s"]  # noqa: Y015
     _WhichOneofArgType__failover_delay_s: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s"]  # noqa: Y015
+    _WhichOneofReturnType__ipv6: _TypeAlias = _typing.Literal["ipv6"]  # noqa: Y015
+    _WhichOneofArgType__ipv6: _TypeAlias = _typing.Literal["_ipv6", b"_ipv6"]  # noqa: Y015
     _WhichOneofReturnType__zone_failover_delay_s: _TypeAlias = _typing.Literal["zone_failover_delay_s"]  # noqa: Y015
     _WhichOneofArgType__zone_failover_delay_s: _TypeAlias = _typing.Literal["_zone_failover_delay_s", b"_zone_failover_delay_s"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__failover_delay_s) -> _WhichOneofReturnType__failover_delay_s | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ipv6) -> _WhichOneofReturnType__ipv6 | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__zone_failover_delay_s) -> _WhichOneofReturnType__zone_failover_delay_s | None: ...
 

@@ -1466,6 +1466,9 @@ class NodeConfig(_message.Message):
     AUTHORITIES_FIELD_NUMBER: _builtins.int
     ENCRYPTION_FIELD_NUMBER: _builtins.int
     MESH_PEERS_FIELD_NUMBER: _builtins.int
+    RANGE6_CIDR_FIELD_NUMBER: _builtins.int
+    range6_cidr: _builtins.str
+    """The current `ClusterRecord.range6_cidr`. Absent: as in `Welcome.cluster`."""
     @_builtins.property
     def record(self) -> _state_pb2.NodeRecord:
         """Its registry entry: name, subnet, labels, availability."""
@@ -1511,12 +1514,15 @@ class NodeConfig(_message.Message):
         authorities: _abc.Iterable[_builtins.str] | None = ...,
         encryption: _state_pb2.NetworkEncryption | None = ...,
         mesh_peers: _abc.Iterable[Global___MeshPeer] | None = ...,
+        range6_cidr: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["encryption", b"encryption", "record", b"record"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_range6_cidr", b"_range6_cidr", "encryption", b"encryption", "range6_cidr", b"range6_cidr", "record", b"record"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["authorities", b"authorities", "encryption", b"encryption", "gossip_seeds", b"gossip_seeds", "keyring", b"keyring", "mesh_peers", b"mesh_peers", "record", b"record", "removed_nodes", b"removed_nodes", "schedulers", b"schedulers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_range6_cidr", b"_range6_cidr", "authorities", b"authorities", "encryption", b"encryption", "gossip_seeds", b"gossip_seeds", "keyring", b"keyring", "mesh_peers", b"mesh_peers", "range6_cidr", b"range6_cidr", "record", b"record", "removed_nodes", b"removed_nodes", "schedulers", b"schedulers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__range6_cidr: _TypeAlias = _typing.Literal["range6_cidr"]  # noqa: Y015
+    _WhichOneofArgType__range6_cidr: _TypeAlias = _typing.Literal["_range6_cidr", b"_range6_cidr"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__range6_cidr) -> _WhichOneofReturnType__range6_cidr | None: ...
 
 Global___NodeConfig: _TypeAlias = NodeConfig  # noqa: Y015
 

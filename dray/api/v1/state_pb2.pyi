@@ -1435,7 +1435,7 @@ class NodeRecord(_message.Message):
     subnet: _builtins.str
     """Its share of the cluster's range, CIDR."""
     subnet6: _builtins.str
-    """Its IPv6 share; empty without one."""
+    """Always empty: its IPv6 share follows from `subnet`."""
     availability: Global___Availability.ValueType
     """What the operator wants of it. Absent: ACTIVE."""
     certificate_sha256: _builtins.str

@@ -705,6 +705,8 @@ def _to_node_config(cluster: ClusterRecord, message: node_messages.NodeConfig) -
     if schedulers and entry is not None and is_mesh_address(entry.address):
         hosts = (host for peer in message.mesh_peers for host in peer.hosts)
         schedulers = (*(HostPort(host, schedulers[0].port) for host in hosts), *schedulers)
+    if message.range6_cidr is not None:
+        cluster = replace(cluster, range6_cidr=message.range6_cidr)
     return NodeConfig(
         replace(cluster, encryption=message.encryption),
         message.record,

@@ -58,6 +58,7 @@ from dray.scheduler.api.writes.core.promotion import promote_service
 from dray.scheduler.api.writes.core.rules.autoscaled_replicas import manual_scale_warnings
 from dray.scheduler.api.writes.core.rules.checks import check_project
 from dray.scheduler.api.writes.core.rules.contents import plan_contents, with_relabeled_entries
+from dray.scheduler.api.writes.core.rules.ipv6 import list_ipv6_warnings
 from dray.scheduler.api.writes.core.volume_moves import move_volume
 from dray.scheduler.api.writes.core.volume_recovery import lost_volume_warnings, recover_volume
 from dray.scheduler.api.writes.leader_reports import with_leader_reports
@@ -147,7 +148,11 @@ class WriteHandlers:
                 )
             except _ContentsChangedError:
                 continue  # compare with what is there now
-            notes = list_missing_target_warnings(result.state.snapshot, spec)
+            snapshot = result.state.snapshot
+            notes = (
+                *list_missing_target_warnings(snapshot, spec),
+                *list_ipv6_warnings(snapshot.cluster, spec),
+            )
             return dataclasses.replace(result, warnings=(*result.warnings, *notes))
         raise RevisionConflict(
             f"concurrent writes are changing the configs or secrets of project {spec.name}",
@@ -463,6 +468,7 @@ class WriteHandlers:
                 zone_failover_delay_s=request.zone_failover_delay_s if has_zone_delay else None,
                 protected=request.protect_labels,
                 unprotected=request.unprotect_labels,
+                ipv6=request.ipv6 if request.HasField("ipv6") else None,
             )
 
         return await self.commit_or_dry_run(request, draft)

@@ -31,7 +31,7 @@ from dray.model import (
 from dray.names import NodeId, check_label
 from dray.scheduler.nodes.core.encryption import ENCRYPTION_WIRE_MINOR
 from dray.scheduler.nodes.core.protected_labels import is_label_protected
-from dray.scheduler.nodes.core.subnets import subnet6_of, subnet_count, subnet_of
+from dray.scheduler.nodes.core.subnets import subnet_count, subnet_of
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import node_key, node_name_key, subnet_key
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -230,7 +230,6 @@ def register_new_node(
         cluster.cluster_id,
         name,
         subnet_of(cluster, free),
-        subnet6_of(cluster, free),
         labels=labels,
         created_unix_s=now_unix_s,
         key_sha256=key_sha256,

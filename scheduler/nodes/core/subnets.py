@@ -1,16 +1,13 @@
-"""Converts between a node's subnet number and its IPv4 or IPv6 subnet in the cluster's range."""
+"""Converts between a node's subnet number and its subnet in the cluster's range."""
 
 from __future__ import annotations
 
 import functools
 import ipaddress
-from typing import Final
 
 from dray.model import ClusterRecord
 
-__all__ = ["subnet6_of", "subnet_count", "subnet_number", "subnet_of"]
-
-_SUBNET6_PREFIX_MIN: Final = 64  # a node's share of the IPv6 range is never larger
+__all__ = ["subnet_count", "subnet_number", "subnet_of"]
 
 
 def subnet_count(cluster: ClusterRecord) -> int:
@@ -31,17 +28,6 @@ def subnet_of(cluster: ClusterRecord, number: int) -> str:
     base = _parse_network(cluster.range_cidr)
     step = number << (base.max_prefixlen - cluster.node_prefix_length)
     return f"{base.network_address + step}/{cluster.node_prefix_length}"
-
-
-def subnet6_of(cluster: ClusterRecord, number: int) -> str:
-    """Return the IPv6 subnet of that number, CIDR; empty without an IPv6 range."""
-    if not cluster.range6_cidr:
-        return ""
-    base = _parse_network(cluster.range6_cidr)
-    bits = max(0, cluster.node_prefix_length - _parse_network(cluster.range_cidr).prefixlen)
-    prefix = max(base.prefixlen + bits, _SUBNET6_PREFIX_MIN)
-    step = number << (base.max_prefixlen - prefix)
-    return f"{base.network_address + step}/{prefix}"
 
 
 @functools.lru_cache(maxsize=16_384)

@@ -21,7 +21,7 @@ from dray.scheduler.nodes.core.admission import (
     check_hello,
     find_or_register,
 )
-from dray.scheduler.nodes.core.subnets import subnet6_of, subnet_count, subnet_number, subnet_of
+from dray.scheduler.nodes.core.subnets import subnet_count, subnet_number, subnet_of
 from dray.scheduler.store.core.keys import node_key, node_name_key, subnet_key
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import CompareField, Put
@@ -182,10 +182,8 @@ def test_who_is_not_registered(hello: Hello, snapshot: Snapshot, reason: Refused
 
 def test_subnets_are_numbered() -> None:
     """The number of a subnet and the subnet of a number are each other's inverse."""
-    cluster = replace(CLUSTER, range6_cidr="fd00:1::/48")
+    cluster = CLUSTER
     assert subnet_count(cluster) == 4096
     for number in (0, 1, 17, 4095):
         assert subnet_number(cluster.range_cidr, subnet_of(cluster, number)) == number
     assert subnet_of(cluster, 0) == "10.192.0.0/23"
-    assert subnet6_of(cluster, 2) == "fd00:1:0:2::/64"
-    assert subnet6_of(CLUSTER, 2) == ""

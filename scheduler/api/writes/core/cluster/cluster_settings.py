@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
+from dray.cluster.ipv6 import derive_range6
 from dray.errors import InvalidRequest
 from dray.model import ClusterRecord
 from dray.model.extensions import FAILOVER_DELAY_MAX_S
@@ -28,6 +29,7 @@ def update_cluster(
     zone_failover_delay_s: float | None = None,
     protected: Sequence[str] = (),
     unprotected: Sequence[str] = (),
+    ipv6: bool | None = None,
 ) -> Draft:
     """Change the cluster's settings; None leaves one unchanged.
 
@@ -44,6 +46,8 @@ def update_cluster(
     if zone_failover_delay_s is not None:
         _check_delay("zone_failover_delay_s", zone_failover_delay_s)
         cluster = replace(cluster, zone_failover_delay_s=zone_failover_delay_s)
+    if ipv6 is not None:
+        cluster = replace(cluster, range6_cidr=derive_range6(cluster.cluster_id) if ipv6 else "")
     return Draft(
         (Compare(CLUSTER_KEY, CompareField.MOD_REVISION, revision),),
         () if cluster == snapshot.cluster else (Put(CLUSTER_KEY, encode(cluster)),),
