@@ -30,6 +30,7 @@ from dray.node.core.volumes import LABEL_VOLUME_CLUSTER
 from dray.node.dns.handover import kill_previous_server
 from dray.node.fence import stop_fence
 from dray.node.network.docker_network import DockerNetworkClient
+from dray.node.network.ipv6.node_ipv6 import remove_ipv6
 from dray.node.network.linux import removal
 from dray.node.runtime.interface import Runtime
 from dray.node.settings import NodeSettings
@@ -160,6 +161,7 @@ async def clean_up(
         await networks.remove()
         await asyncio.to_thread(stop_fence, installation.run_dir)
         await asyncio.to_thread(kill_previous_server, installation.run_dir / "names")
+        await asyncio.to_thread(remove_ipv6, installation.run_dir)
         await asyncio.to_thread(removal.remove_host_network_config)
         await asyncio.to_thread(shutil.rmtree, installation.run_dir, ignore_errors=True)
     finally:

@@ -54,7 +54,7 @@ class NetworkPeer:
         node_id: The node.
         address: IP address by which it is reached.
         subnet: Its share of the cluster's range, CIDR.
-        subnet6: Its IPv6 share; empty without one.
+        subnet6: Unused: its IPv6 share follows from `subnet`.
         public_keys: Its WireGuard keys.
         is_relay: It forwards packets for nodes with a mesh address.
         hosts: Further IP addresses at which its WireGuard port may be reached.
@@ -81,7 +81,7 @@ class NetworkConfig:
         subnet: Its share of the cluster's range, CIDR.
         range_cidr: The cluster's range.
         vip_range_cidr: Range of the services' virtual IPs.
-        subnet6: Its IPv6 share; empty: IPv6 is off.
+        subnet6: Unused: its IPv6 share follows from `subnet`.
         range6_cidr: The cluster's IPv6 range; empty: IPv6 is off.
         peers: The other nodes, sorted by node id, including unreachable ones.
         closed_ports: TCP ports of nodes that containers may not reach: those of a control plane
@@ -183,6 +183,13 @@ class NodeNetwork(Protocol):
             template: Its specification, with the network mode.
             parts: The networks of its project.
             ports: All published ports of its service; those in host mode listen on this node.
+        """
+        ...
+
+    async def connect_ipv6(self, task_id: TaskId, pid: int) -> None:
+        """Add a task's IPv6 address to its running container, of which `pid` is a process.
+
+        A failure becomes a fault of the node, and is retried.
         """
         ...
 

@@ -295,6 +295,7 @@ class _Node:
             clock=base.clock,
             log=base.log,
             resolv_conf=_build_resolv_conf,
+            run_dir=settings.run_dir,
         )
         self._public_keys: PublicKeys = ()
         self._dns = self._make_dns()

@@ -68,7 +68,7 @@ class NetworkSpec:
         ipam_driver: As the file says it; empty: dray's own.
         ipam_pools: Ranges that the file names.
         enable_ipv4: None: yes.
-        enable_ipv6: None: as the cluster has it.
+        enable_ipv6: Its containers get IPv6 addresses, if the cluster has IPv6; None: no.
         labels: Labels of the network.
         shared_with: Patterns of the other projects that may use it.
     """

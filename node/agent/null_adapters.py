@@ -60,6 +60,9 @@ class SingleDockerNetwork:
         )
         return TaskNetworkAttachment(ContainerNetwork(self._name, ports=forwarded))
 
+    async def connect_ipv6(self, task_id: TaskId, pid: int) -> None:
+        """Do nothing: Docker manages the addresses."""
+
     async def adopt_addresses(self, task_id: TaskId, address: str, address6: str) -> None:
         """Do nothing: Docker manages the addresses."""
 

@@ -69,7 +69,9 @@ def _get_client_identity(query: DnsQuery, server: DnsServer) -> DnsClient:
             f"the service {query.project}/{query.service} is not running",
             hint="see `dray ps`, or ask for the project's name alone",
         )
-    return DnsClient(query.project, networks)
+    view, key = server.zone.view, ServiceKey(query.project, query.service)
+    has_ipv6 = view is not None and any(known.endpoint.address6 for known in view.endpoints(key))
+    return DnsClient(query.project, networks, has_ipv6=has_ipv6)
 
 
 def _explain_zone_response(

@@ -34,8 +34,10 @@ __all__ = [
     "HandoverSocket",
     "PreviousServer",
     "find_previous_server",
+    "kill_peer",
     "kill_previous_server",
     "send_handover",
+    "short_socket_path",
 ]
 
 HANDOVER_TIMEOUT_S: Final = 5.0  # generous: the server answers queries in microseconds
@@ -101,7 +103,7 @@ class HandoverSocket:
         temporary = self._path.with_name(f"{self._path.name}.{os.getpid()}")
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         temporary.unlink(missing_ok=True)
-        with _short_socket_path(temporary) as short:
+        with short_socket_path(temporary) as short:
             listener.bind(short)
         temporary.chmod(0o600)
         listener.listen()
@@ -158,11 +160,11 @@ def find_previous_server(path: Path) -> PreviousServer | None:
     connection.settimeout(HANDOVER_TIMEOUT_S)
     predecessor: PreviousServer | None = None
     try:
-        with _short_socket_path(path) as short:
+        with short_socket_path(path) as short:
             connection.connect(short)
         predecessor = _receive_handover(connection)
     except (TimeoutError, ValueError):
-        _kill_peer(connection)
+        kill_peer(connection)
     except OSError:
         pass  # no server listens there
     finally:
@@ -177,7 +179,7 @@ def kill_previous_server(path: Path) -> None:
     if predecessor is not None:
         for sock in (*predecessor.sockets.udp, *predecessor.sockets.tcp):
             sock.close()
-        _kill_peer(predecessor.connection)
+        kill_peer(predecessor.connection)
         predecessor.close()
 
 
@@ -201,7 +203,7 @@ def _receive_handover(connection: socket.socket) -> PreviousServer | None:
     return PreviousServer(bound, services, frozenset(summary["clients"]), connection)
 
 
-def _kill_peer(connection: socket.socket) -> None:
+def kill_peer(connection: socket.socket) -> None:
     """Kill the process that listens at the other end, and wait until it is gone."""
     option = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER_CREDENTIALS.size)
     process_id, _, _ = _PEER_CREDENTIALS.unpack(option)
@@ -214,7 +216,7 @@ def _kill_peer(connection: socket.socket) -> None:
 
 
 @contextlib.contextmanager
-def _short_socket_path(path: Path) -> Iterator[str]:
+def short_socket_path(path: Path) -> Iterator[str]:
     """Yield an alias of a path that fits the 107-byte limit of a Unix socket address."""
     directory = os.open(path.parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:

@@ -28,7 +28,7 @@ from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.network.core import plan
 from dray.node.network.core.attachments import AttachedTask
 from dray.node.network.core.ipam import gateway_address_of
-from dray.node.network.core.table.isolation import build_isolation_entries
+from dray.node.network.core.table.isolation import TaskFirewallInfo, build_isolation_entries
 from dray.node.network.core.table.load_balancing import (
     NodePort,
     addresses_to_keep_in_conntrack,
@@ -84,6 +84,7 @@ class LoadBalancerTable:
         self._next_scan_at_s = -math.inf
         self._new_udp_ports: set[int] = set()  # UDP ports that were published since the last write
         self._previous_table: PreviousTable | None = None
+        self._has_ipv6 = False
         self._is_written = False
         self._kernel_table_may_differ = False  # the kernel's table may differ after a failed write
         self._hairpins = HairpinModeTracker()
@@ -93,6 +94,9 @@ class LoadBalancerTable:
 
     def configure(self, config: NetworkConfig) -> None:
         """Apply new peers and addresses; not written yet."""
+        if self._has_ipv6 != bool(config.range6_cidr):
+            self._has_ipv6 = bool(config.range6_cidr)
+            self._changed_services |= set(self._view.services() if self._view else ())
         new_layout = plan.build_address_layout(config)
         if new_layout != self._table.layout:
             self._table.render_rebuild_transaction(new_layout)
@@ -142,6 +146,11 @@ class LoadBalancerTable:
 
     def _is_local_address(self, address: str) -> bool:
         return self._table.layout.is_local_address(address)
+
+    @property
+    def is_handing_over(self) -> bool:
+        """Whether the previous daemon's table is served as well."""
+        return self._previous_table is not None
 
     @property
     def gateway_address(self) -> str:
@@ -202,6 +211,14 @@ class LoadBalancerTable:
             if peer.subnet and peer.node_id != config.node_id
             if member is not None and member.state is MemberState.ALIVE
         ]
+
+    def list_ipv6_tasks(self) -> list[TaskFirewallInfo]:
+        """Return this node's tasks that have an IPv6 address."""
+        return [task.firewall_info for task in self._tasks.values() if task.firewall_info.address6]
+
+    def list_set_members(self, names: Iterable[str]) -> dict[str, set[str]]:
+        """Return the addresses in some sets of the table, by name."""
+        return self._table.list_set_members(names)
 
     def is_table_intact(self) -> bool:
         """Return whether the kernel's table is still what was last written.
@@ -328,7 +345,8 @@ class LoadBalancerTable:
             self._port_errors_by_service.pop(key, None)
         else:
             takes_over = any(port.takes_over for port in facts.published)
-            ports = self._claim_ports(key, name, ingress_mode_ports(facts), takes_over=takes_over)
+            wanted = ingress_mode_ports(facts, has_ipv6=self._has_ipv6)
+            ports = self._claim_ports(key, name, wanted, takes_over=takes_over)
             table = build_service_entries(
                 facts, views, ports, layout, self._backend_orders.get(key, ())
             )

@@ -47,8 +47,8 @@ class HostPortAllocator:
 
     def _claim_port(self, port: PublishedPort, owner: str) -> NodePort | AttachRefused:
         protocol = NFT_PROTOCOL_NAMES.get(port.protocol)
-        if protocol is None or ":" in port.host_ip:
-            what = f"{port.protocol.name} ports" if protocol is None else "IPv6 addresses"
+        if protocol is None:
+            what = f"{port.protocol.name} ports"
             return AttachRefused(f"{what} cannot be published: port {port.target} of the service")
         if port.published and not port.published_end:
             claim = PortClaim(protocol, port.host_ip, port.published)

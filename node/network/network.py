@@ -27,6 +27,7 @@ from dray.model import (
     NetworkMode,
     ProjectParts,
     PublishedPort,
+    PublishMode,
     TaskAssignment,
     TaskTemplate,
 )
@@ -40,6 +41,7 @@ from dray.node.interfaces import (
 )
 from dray.node.network.balancer import LoadBalancerTable
 from dray.node.network.core.check_interval import CheckBackoff
+from dray.node.network.core.ipv6_plan import wants_ipv6
 from dray.node.network.core.observed import (
     ObservedNetwork,
     find_detached_container_veths,
@@ -60,6 +62,9 @@ from dray.node.network.core.wireguard import get_interface_name, list_key_number
 from dray.node.network.docker_network import DockerNetworkClient
 from dray.node.network.encryption import TunnelEncryption
 from dray.node.network.faults import NetworkFaults
+from dray.node.network.ipv6.containers import ContainerConnector
+from dray.node.network.ipv6.host import is_ipv6_enabled
+from dray.node.network.ipv6.node_ipv6 import NodeIpv6
 from dray.node.network.linux import kernel
 from dray.node.network.linux.container_sockets import count_open_connections, is_listening
 from dray.node.network.linux.firewalld import add_tunnel_to_trusted_zone
@@ -91,6 +96,7 @@ class OverlayNetwork:
         log: Logger,
         resolv_conf: ResolvConfRenderer | None = None,
         handover_max_s: float = HANDOVER_MAX_S,
+        run_dir: Path | None = None,
     ) -> None:
         """Create the object without reading or changing the host.
 
@@ -101,6 +107,7 @@ class OverlayNetwork:
             log: Gets a line for every repair.
             resolv_conf: Generates the containers' resolv.conf; None: Docker's own is used.
             handover_max_s: Maximum time to keep the previous daemon's table entries.
+            run_dir: For what lasts until the host reboots; None: `directory`.
         """
         self._docker_networks = engine
         self._clock = clock
@@ -109,8 +116,10 @@ class OverlayNetwork:
         self._host_worker = SerialThreadWorker("network-machine")
         self._table_worker = SerialThreadWorker("network-table")
         self._port_claims = PortClaims()
+        self._ipv6 = NodeIpv6(run_dir or directory, self._port_claims)
+        self._ipv6_connector = ContainerConnector(self._ipv6.router, self._faults)
         self._table_writer = TableWriter(
-            self._port_claims, self._table_worker, self._faults, clock, handover_max_s
+            self._port_claims, self._table_worker, self._faults, clock, handover_max_s, self._ipv6
         )
         self._task_addresses = TaskAddressManager(
             directory, self._port_claims, self._table_writer, self._table_worker, clock, resolv_conf
@@ -148,6 +157,7 @@ class OverlayNetwork:
                 raise
             self._faults.replace_faults("repair", ())
             self._is_ready = True
+            await self._ipv6_connector.retry(self._task_addresses.tasks)
 
     async def _adopt_config(self, config: NetworkConfig) -> None:
         """Adopt a configuration; the following repair applies it to the host."""
@@ -320,6 +330,7 @@ class OverlayNetwork:
         """Check everything once; a failure is a fault, and the next check tries again."""
         with contextlib.suppress(DrayError):
             await self._ensure_wanted_config()
+        await self._table_worker.run(self._ipv6.request_check)
         with contextlib.suppress(DrayError):
             await self._table_writer.write(LoadBalancerTable.retry_port_claims)
         await self._configure_firewalld(config)
@@ -393,7 +404,18 @@ class OverlayNetwork:
             routes = to_host_routes(await self._host_worker.run(kernel.read_routes))
             if conflicts := describe_static_ip_conflicts(static, routes):
                 return AttachRefused("; ".join(conflicts))
-        return await self._task_addresses.attach(task, template, parts, ports)
+        range6 = self._config.range6_cidr if self._config else ""
+        if not range6 and any(p.mode is PublishMode.HOST and ":" in p.host_ip for p in ports):
+            return AttachRefused("a port has an IPv6 address: run `dray network ipv6 on`", True)
+        has_ipv6 = range6 and wants_ipv6(template, parts) and is_ipv6_enabled()
+        return await self._task_addresses.attach(
+            task, template, parts, ports, range6 if has_ipv6 else ""
+        )
+
+    async def connect_ipv6(self, task_id: TaskId, pid: int) -> None:
+        """Add its IPv6 address to a running container; see `NodeNetwork.connect_ipv6`."""
+        task = self._task_addresses.tasks.get(task_id) if self._is_ready else None
+        await self._ipv6_connector.connect(task_id, pid, task)
 
     async def adopt_addresses(self, task_id: TaskId, address: str, address6: str) -> None:
         """Take the addresses that a running container holds; see `NodeNetwork.adopt_addresses`."""
@@ -401,6 +423,7 @@ class OverlayNetwork:
 
     async def release_addresses(self, task_id: TaskId) -> None:
         """Give a task's addresses back; see `NodeNetwork.release_addresses`."""
+        self._ipv6_connector.forget(task_id)
         await self._task_addresses.release(task_id)
 
     async def count_connections(self, pid: int) -> int:

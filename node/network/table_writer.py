@@ -20,6 +20,7 @@ from dray.node.network.coalesced_run import CoalescingRunner
 from dray.node.network.core.attachments import AttachedTask
 from dray.node.network.core.table.handover import TableHandover
 from dray.node.network.faults import NetworkFaults
+from dray.node.network.ipv6.node_ipv6 import NodeIpv6
 from dray.node.network.linux.firewall import Firewall
 from dray.node.network.linux.port_claims import PortClaims
 from dray.node.network.worker import SerialThreadWorker
@@ -46,6 +47,7 @@ class TableWriter:
         faults: NetworkFaults,
         clock: Clock,
         handover_s: float,
+        ipv6: NodeIpv6 | None = None,
     ) -> None:
         """Write nothing yet.
 
@@ -55,7 +57,9 @@ class TableWriter:
             faults: Gets those of the source "table".
             clock: For pauses and the handover.
             handover_s: How long at most an earlier daemon's table is served as well.
+            ipv6: Follows each write.
         """
+        self._ipv6 = ipv6
         self._port_claims = claims
         self._worker = worker
         self._faults = faults
@@ -217,17 +221,21 @@ class TableWriter:
     async def _write_changes(self) -> None:
         balancer = self._require_balancer()
 
-        def write() -> None:
+        def write() -> tuple[str, ...]:
             while self._pending_changes:
                 self._pending_changes.popleft()(balancer)
             balancer.write_changes()
+            if self._ipv6 is None or self._config is None:
+                return ()
+            return self._ipv6.sync(self._config, balancer, self._firewall.nft_client)
 
         try:
-            await self._worker.run(write)
+            ipv6_problems = await self._worker.run(write)
         except DrayError as error:
             self._faults.replace_faults("table", (str(error),))
             raise
         self._faults.replace_faults("table", balancer.problems())
+        self._faults.replace_faults("ipv6", ipv6_problems)
 
     def _require_balancer(self) -> LoadBalancerTable:
         if self._balancer is None:

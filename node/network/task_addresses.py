@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from pathlib import Path
 
 from dray.clock import Clock
+from dray.cluster.ipv6 import map_to_ipv6
 from dray.errors import DrayError
 from dray.model import ProjectParts, PublishedPort, TaskAssignment, TaskTemplate
 from dray.names import DOCKER_NETWORK, TaskId
@@ -96,8 +98,11 @@ class TaskAddressManager:
         template: TaskTemplate,
         parts: ProjectParts,
         ports: tuple[PublishedPort, ...],
+        range6: str = "",
     ) -> TaskNetworkAttachment | AttachRefused:
         """Take an address and ports for a task; see `NodeNetwork.attach`.
+
+        With `range6`, it also gets an IPv6 address.
 
         Raises:
             DrayError: They could not be written, and were given back.
@@ -118,6 +123,8 @@ class TaskAddressManager:
                 return claim_result
             host_ports = claim_result
         local = build_task_firewall_info(outcome.address, template, parts)
+        if range6:
+            local = replace(local, address6=map_to_ipv6(range6, local.address))
         attached = AttachedTask(task.slot.service_key, local, host_ports)
         tasks = {**self._attachments.tasks, task.task_id: attached}
         self._attachments = Attachments(outcome.pool, tasks)
@@ -134,7 +141,7 @@ class TaskAddressManager:
             mac_address=local.mac_address,
             resolv_conf=resolv_conf,
         )
-        return TaskNetworkAttachment(network, local.address)
+        return TaskNetworkAttachment(network, local.address, local.address6)
 
     async def adopt(self, task_id: TaskId, address: str) -> None:
         """Take the address that a running container holds; see `NodeNetwork.adopt_addresses`."""

@@ -202,7 +202,7 @@ def network_to_json(network: NetworkSpec, stored: StoredProject, cluster: Cluste
         "Scope": "swarm",
         "Driver": "overlay",
         "EnableIPv4": True,
-        "EnableIPv6": False,
+        "EnableIPv6": bool(network.enable_ipv6 and cluster.range6_cidr),
         "IPAM": {
             "Driver": "default",
             "Options": None,

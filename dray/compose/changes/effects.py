@@ -130,7 +130,7 @@ CHANGE_RULES_BY_PATH: Final[dict[str, ChangeRule]] = {
         TaskImpact.NOTHING, "only limits the static addresses in a file"
     ),
     "networks.enable_ipv4": _NO_EFFECT,
-    "networks.enable_ipv6": _NO_EFFECT,
+    "networks.enable_ipv6": _REPLACES_TASKS,
     "networks.shared_with": _APPLIES_TO_OTHER_PROJECTS,
     "networks.labels": _METADATA_ONLY,
     "volumes.key": ChangeRule(TaskImpact.NEW_TASK, "another volume; the first one keeps its data"),

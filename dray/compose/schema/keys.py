@@ -37,7 +37,6 @@ WINDOWS_ONLY_REASON: Final = "it is for Windows containers"
 _SINGLE_INTERFACE_REASON: Final = "a container has a single interface, on dray's network"
 _MANAGED_NETWORK_REASON: Final = "dray manages all networks itself"
 _IPAM_IGNORED_REASON: Final = "addresses come from the cluster's range, except for `ipv4_address`"
-_IPV4_ONLY_REASON: Final = "networks are IPv4-only"
 
 _STRING = scalar("text")
 _NULL = ValueType(("null",))
@@ -343,7 +342,9 @@ _SERVICE_NETWORKS = union_of(
                     "ipv4_address": with_doc_note(
                         _STRING, "reaches the container, whose own interface has another address"
                     ),
-                    "ipv6_address": mark_ignored(_STRING, _IPV4_ONLY_REASON),
+                    "ipv6_address": mark_ignored(
+                        _STRING, "IPv6 addresses come from the cluster's range"
+                    ),
                     "link_local_ips": mark_ignored(_NAME_LIST, _SINGLE_INTERFACE_REASON),
                     "mac_address": _STRING,
                     "driver_opts": mark_ignored(_DRIVER_OPTIONS, _MANAGED_NETWORK_REASON),
@@ -664,11 +665,11 @@ _NETWORK = union_of(
                 _INTERPOLATED_BOOL, "only containers that dray runs can join its networks"
             ),
             "enable_ipv4": mark_ignored(
-                replace(_OPTIONAL_BOOL, cast="boolean"), _IPV4_ONLY_REASON, neutral=(True,)
+                replace(_OPTIONAL_BOOL, cast="boolean"),
+                "every container has an IPv4 address",
+                neutral=(True,),
             ),
-            "enable_ipv6": mark_ignored(
-                replace(_OPTIONAL_BOOL, cast="boolean"), _IPV4_ONLY_REASON, neutral=(False,)
-            ),
+            "enable_ipv6": replace(_OPTIONAL_BOOL, cast="boolean"),
             "labels": _merged_by_key(_LABELS),
         },
         always=("ipam",),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from typing import Final
 
 from dray.model import (
@@ -133,6 +134,8 @@ def list_dns_clients(
         revision_key = (task.slot.service_key, task.service_revision)
         client = by_revision.get(revision_key) or _build_dns_client(assigned, task)
         by_revision[revision_key] = client
+        if state.address6:
+            client = replace(client, has_ipv6=True)
         for address in filter(None, (state.address, state.address6)):
             clients[address] = client
     return clients
@@ -192,7 +195,8 @@ def build_endpoint(
         task.task_id,
         task.epoch,
         address=node_address if is_host else state.address,
-        address6=state.address6,
+        # IPv6 bypasses the VIP, which these two depend on: such services get no AAAA records.
+        address6="" if entry.sleeps or entry.client_ip_affinity else state.address6,
         health=state.health if has_endpoint(state) else Health.STARTING,
         draining=state.state is AttemptState.STOPPING,
         ports=_list_endpoint_ports(entry),

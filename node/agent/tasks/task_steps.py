@@ -499,6 +499,7 @@ class TaskStepExecutor:
                 result = replace(result, message=f"{remark}: {result.message}")
             return StepRejected(result)
         assert isinstance(result, StartResult)
+        await self._connect_ipv6(work, state)
         for hook in work.spec_entry.template.container.post_start:
             failure = await run_hook(self._runtime, state.container_id, hook)
             if failure:
@@ -508,6 +509,14 @@ class TaskStepExecutor:
             return ContainerGone()
         started_unix_s = container.started_unix_s or self._clock.unix_s()
         return ContainerStarted(started_unix_s, container.health, container.check_failure)
+
+    async def _connect_ipv6(self, work: AttemptSpec, state: TaskState) -> None:
+        # A state that was rebuilt from its container lacks `address6`.
+        if state.address6 or any(network.enable_ipv6 for network in work.project_parts.networks):
+            with contextlib.suppress(DrayError):  # `wait_for_exit` repeats it
+                container = await self._runtime.inspect(state.container_id)
+                if container is not None and container.pid:
+                    await self._network.connect_ipv6(state.task_id, container.pid)
 
     # ---- watch -----------------------------------------------------------------------------------
 
@@ -519,6 +528,7 @@ class TaskStepExecutor:
         await self.remove_precreated_container(
             work
         )  # the container had exited, and a user ran `docker restart`
+        await self._connect_ipv6(work, state)  # also if the daemon died while it started
         container_id = state.container_id
         with contextlib.suppress(DrayError):  # repeated before the container is removed
             await self._anonymous_volumes.record_volume_use(work, container_id)

@@ -102,12 +102,14 @@ class DnsClient:
         networks: Full names of its Compose networks; None: it sees all of them.
         links: Sorted (alias, service) pairs.
         has_servers: It has its own name servers, which resolve names outside the cluster.
+        has_ipv6: It has an IPv6 address in the cluster; only then does it get AAAA records.
     """
 
     project: str = ""
     networks: frozenset[str] | None = None
     links: tuple[tuple[str, ServiceKey], ...] = ()
     has_servers: bool = False
+    has_ipv6: bool = False
 
 
 HOST_CLIENT: Final = DnsClient()
@@ -316,7 +318,8 @@ class Zone:
         for view in entry.endpoints:
             # With host networking an endpoint shares the host's address with other clients.
             if view.node_id == self._node_id and view.endpoint.networks:
-                asker = _intern_client(entry.key.project, view.endpoint.networks)
+                has_ipv6 = bool(view.endpoint.address6)
+                asker = _intern_client(entry.key.project, view.endpoint.networks, has_ipv6)
                 for address in (view.endpoint.address, view.endpoint.address6):
                     if address:
                         clients[address] = asker
@@ -461,9 +464,9 @@ def _member_precedence(member: Member) -> tuple[bool, int]:
 
 
 @functools.lru_cache(CLIENT_IDENTITIES_MAX)
-def _intern_client(project: str, networks: tuple[str, ...]) -> DnsClient:
+def _intern_client(project: str, networks: tuple[str, ...], has_ipv6: bool) -> DnsClient:
     """Return the interned identity of a container on these networks."""
-    return DnsClient(project, frozenset(networks))
+    return DnsClient(project, frozenset(networks), has_ipv6=has_ipv6)
 
 
 def _has_static_address(entry: ServiceEntry, address: str, asker: DnsClient) -> bool:
@@ -516,8 +519,9 @@ def _endpoints_for_name(
     return named or entry.endpoints  # on these networks it is no alias, but Swarm's name
 
 
-def _endpoint_addresses(views: Iterable[EndpointView]) -> list[str]:
-    return [a for view in views for a in (view.endpoint.address, view.endpoint.address6) if a]
+def _endpoint_addresses(views: Iterable[EndpointView], asker: DnsClient) -> list[str]:
+    pairs = ((view.endpoint.address, asker.has_ipv6 and view.endpoint.address6) for view in views)
+    return [address for pair in pairs for address in pair if address]
 
 
 def _build_service_result(
@@ -535,11 +539,11 @@ def _build_service_result(
     ]
     addresses: list[str] = []
     for match in matches:
-        addresses += (
-            [match.vip]
-            if match.vip
-            else _endpoint_addresses(repeat_by_weight(match.selection.used))
-        )
+        if match.vip:
+            addresses.append(match.vip)
+        if asker.has_ipv6 or not match.vip:  # there are no IPv6 VIPs
+            direct = _endpoint_addresses(repeat_by_weight(match.selection.used), asker)
+            addresses += [address for address in direct if ":" in address or not match.vip]
     return _build_address_result(keys, addresses, matches)
 
 
@@ -555,7 +559,9 @@ def _build_tasks_result(
     if asker == HOST_CLIENT:  # the ingress proxy balances over these; containers look for peers
         matches = [dataclasses.replace(m, selection=prefer_own_zone(m.selection)) for m in matches]
     addresses = [
-        a for match in matches for a in _endpoint_addresses(repeat_by_weight(match.selection.used))
+        a
+        for match in matches
+        for a in _endpoint_addresses(repeat_by_weight(match.selection.used), asker)
     ]
     found = _build_address_result(keys, addresses, matches)
     if asker == HOST_CLIENT and found.weighted_addresses:
@@ -582,7 +588,7 @@ def _build_slot_result(
             )
     if not matches:
         return LookupResult(frozenset(keys), exists=False)
-    addresses = [a for match in matches for a in _endpoint_addresses(match.selection.used)]
+    addresses = [a for match in matches for a in _endpoint_addresses(match.selection.used, asker)]
     return _build_address_result(keys, addresses, matches)
 
 
@@ -617,8 +623,9 @@ def _build_srv_result(
         for view in selection.used:
             endpoint = view.endpoint
             target = slot_fqdn(entry.key.project, entry.key.service, endpoint.slot.slot)
+            address6 = endpoint.address6 if asker.has_ipv6 else ""
             records += [
-                SrvRecord(endpoint_port.number, target, endpoint.address, endpoint.address6)
+                SrvRecord(endpoint_port.number, target, endpoint.address, address6)
                 for endpoint_port in endpoint.ports
                 if (endpoint_port.name.lower(), endpoint_port.protocol) == port
             ]

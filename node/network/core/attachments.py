@@ -97,6 +97,7 @@ def serialize_attachments(attachments: Attachments) -> bytes:
             "project": task.service.project,
             "service": task.service.service,
             "address": task.firewall_info.address,
+            **({"address6": task.firewall_info.address6} if task.firewall_info.address6 else {}),
             "mac_address": task.firewall_info.mac_address,
             "networks": list(task.firewall_info.networks),
             "may_leave": task.firewall_info.allows_egress,
@@ -152,6 +153,7 @@ def _parse_task(content: Mapping[str, Any]) -> AttachedTask:
             str(content["mac_address"]),
             tuple(str(network) for network in content["networks"]),
             bool(content["may_leave"]),
+            str(content.get("address6", "")),
         ),
         tuple(NodePort(str(p), str(h), int(n), int(t)) for p, h, n, t in content["ports"]),
     )

@@ -41,6 +41,11 @@ class Firewall:
         self._nft = NftClient()
         self._last_written_chains: dict[str, str] = {}
 
+    @property
+    def nft_client(self) -> NftClient:
+        """The client whose changes count as the daemon's own."""
+        return self._nft
+
     def is_own_netlink_port(self, port: int) -> bool:
         """Return whether this object changed nftables; see `NftClient.is_own_netlink_port`."""
         return self._nft.is_own_netlink_port(port)

@@ -2,7 +2,7 @@
 
 The nftables table takes a published port's packets before a program of the host that listens on
 it. A port that is taken already is therefore not published, and a program that starts later gets
-"address already in use".
+"address already in use". Ports on IPv6 addresses are only recorded here: their proxy binds them.
 """
 
 from __future__ import annotations
@@ -33,7 +33,8 @@ class PortClaim:
 
     def __str__(self) -> str:
         """Return the usual notation."""
-        where = f"{self.host_ip}:{self.port_number}" if self.host_ip else str(self.port_number)
+        host = f"[{self.host_ip}]" if ":" in self.host_ip else self.host_ip
+        where = f"{host}:{self.port_number}" if host else str(self.port_number)
         return f"{where}/{self.protocol}"
 
 
@@ -42,7 +43,7 @@ class PortClaims:
 
     def __init__(self) -> None:
         """Hold nothing."""
-        # Without a socket while another program still has a port that was taken over.
+        # Without a socket while another program still has a port that was taken over, and for IPv6.
         self._sockets_and_owners: dict[PortClaim, tuple[socket.socket | None, str]] = {}
         self._lock = threading.RLock()
 
@@ -64,7 +65,7 @@ class PortClaims:
         """Bind ports that were taken over and that the other program has given up."""
         with self._lock:
             for claim, (bound_socket, owner) in list(self._sockets_and_owners.items()):
-                if bound_socket is None:
+                if bound_socket is None and ":" not in claim.host_ip:
                     self._bind_and_record(claim, owner, takes_over=True)
 
     def get_owner(self, claim: PortClaim) -> str:
@@ -72,14 +73,26 @@ class PortClaims:
         with self._lock:
             return self._sockets_and_owners[claim][1] if claim in self._sockets_and_owners else ""
 
+    def list_owners(self) -> dict[PortClaim, str]:
+        """Return the owner of every claimed port, except those that another program still has."""
+        with self._lock:
+            return {
+                claim: owner
+                for claim, (bound_socket, owner) in self._sockets_and_owners.items()
+                if bound_socket is not None or ":" in claim.host_ip
+            }
+
     def _bind_and_record(self, claim: PortClaim, owner: str, *, takes_over: bool) -> str:
         if len(self._sockets_and_owners) >= CLAIMS_MAX:
             return f"this node publishes {CLAIMS_MAX} ports already, which is the limit"
         bound_socket: socket.socket | None = None
         try:
-            bound_socket = _bind_port(claim)
+            if ":" in claim.host_ip:
+                _probe_free_port(claim.protocol, claim.host_ip)  # fails without that address
+            else:
+                bound_socket = _bind_port(claim)
         except OSError as error:
-            if error.errno == errno.EADDRNOTAVAIL:
+            if error.errno in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
                 return f"this node does not have the address {claim.host_ip}"
             if error.errno != errno.EADDRINUSE:
                 return f"port {claim} cannot be bound: {os.strerror(error.errno or 0)}"
@@ -138,10 +151,13 @@ def _bind_port(claim: PortClaim) -> socket.socket:
 
 def _find_free_port(protocol: str, host_ip: str) -> list[int]:
     """Return a port that the kernel reports as free."""
-    with (
-        contextlib.suppress(OSError),
-        socket.socket(socket.AF_INET, _SOCKET_TYPES[protocol]) as probe,
-    ):
-        probe.bind((host_ip or _WILDCARD_ADDRESS, 0))
-        return [int(probe.getsockname()[1])]
+    with contextlib.suppress(OSError):
+        return [_probe_free_port(protocol, host_ip)]
     return []
+
+
+def _probe_free_port(protocol: str, host_ip: str) -> int:
+    family = socket.AF_INET6 if ":" in host_ip else socket.AF_INET
+    with socket.socket(family, _SOCKET_TYPES[protocol]) as probe:
+        probe.bind((host_ip or _WILDCARD_ADDRESS, 0))
+        return int(probe.getsockname()[1])

@@ -24,7 +24,7 @@ from dray.node.network.linux import kernel
 from dray.node.network.linux.firewalld import remove_tunnel_from_trusted_zone
 from dray.node.network.linux.wireguard import remove_wireguard
 
-__all__ = ["remove_host_network_config"]
+__all__ = ["remove_empty_chain", "remove_host_network_config"]
 
 _DRAY_LINK_KINDS: Final = {TUNNEL_NAME: "vxlan", BRIDGE_NAME: "bridge"}
 
@@ -67,15 +67,15 @@ def _remove_accept_rules(table: str) -> None:
         for rule in dray_rules:
             run_tool(*iptables, "-D", *rule.split()[1:])
         if len(dray_rules) == len(rules) and f"-P {chain} ACCEPT" in output.splitlines():
-            _remove_empty_chain(table, chain)
+            remove_empty_chain(table, chain)
 
 
-def _remove_empty_chain(table: str, chain: str) -> None:
+def remove_empty_chain(table: str, chain: str, family: str = "ip") -> None:
     """Remove a chain, and its table, that iptables has made for dray's rules alone."""
     with contextlib.suppress(CommandFailed):  # iptables does not use nftables here
-        run_tool("nft", "delete", "chain", "ip", table, chain)
-        if "chain" not in run_tool("nft", "list", "table", "ip", table):
-            run_tool("nft", "delete", "table", "ip", table)
+        run_tool("nft", "delete", "chain", family, table, chain)
+        if "chain" not in run_tool("nft", "list", "table", family, table):
+            run_tool("nft", "delete", "table", family, table)
 
 
 def _remove_docker_accept_rules() -> None:

@@ -26,6 +26,8 @@ QUESTIONS: Final = {
     "ip6tables": ("ip6tables-save", r"^#.*|\[\d+:\d+\]"),
     "nftables": ("nft -s list ruleset", ""),
     "settings": ("grep -r . /proc/sys/net/ipv4/conf /proc/sys/net/ipv4/ip_forward", ""),
+    "ipv6": ("cd /proc/sys/net/ipv6/conf; grep . */accept_ra */forwarding", ""),
+    "listeners": ("ss -6Hltun", ""),
     "networks": ("docker network ls --format {{.Name}}", ""),
     "containers": ("docker ps -aq", ""),
     "volumes": ("docker volume ls -q", ""),
@@ -55,6 +57,7 @@ services:
     volumes: ["data:/data"]
     deploy: {placement: {constraints: [node.hostname == host1]}}
 volumes: {data: {}}
+networks: {default: {enable_ipv6: true}}
 """
 
 

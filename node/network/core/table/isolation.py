@@ -30,12 +30,14 @@ class TaskFirewallInfo:
         mac_address: Its hardware address.
         networks: Full names of its Compose networks, sorted.
         allows_egress: Whether it may connect to addresses outside the cluster.
+        address6: Its IPv6 address; empty without one.
     """
 
     address: str
     mac_address: str
     networks: tuple[str, ...]
     allows_egress: bool
+    address6: str = ""
 
 
 def derive_mac_address(address: str) -> str:

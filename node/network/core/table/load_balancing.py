@@ -31,6 +31,7 @@ from dray.node.core.usable_endpoints import (
     repeat_by_weight,
     select_endpoints,
 )
+from dray.node.network.core.port_proxy import derive_proxy_target
 from dray.node.network.core.table.ruleset import (
     AFFINITY_BUCKETS,
     BACKENDS_MAX,
@@ -276,12 +277,13 @@ def _rendezvous_score(address: str, bucket: int) -> bytes:
     return hashlib.blake2b(f"{bucket} {address}".encode(), digest_size=8).digest()
 
 
-def ingress_mode_ports(facts: ServiceFacts) -> tuple[NodePort, ...]:
+def ingress_mode_ports(facts: ServiceFacts, *, has_ipv6: bool = False) -> tuple[NodePort, ...]:
     """Return the ports of a service in ingress mode, which every node publishes."""
     return tuple(
         NodePort(protocol, port.host_ip, port.published, port.target)
         for port in facts.published
-        if port.mode is PublishMode.INGRESS and port.published and ":" not in port.host_ip
+        if port.mode is PublishMode.INGRESS and port.published
+        if has_ipv6 or ":" not in port.host_ip
         if (protocol := NFT_PROTOCOL_NAMES.get(port.protocol)) is not None
     )
 
@@ -294,6 +296,8 @@ def _build_port_entries(
 
 
 def _port_key(protocol: str, host_ip: str, number: int) -> tuple[str, str]:
+    if ":" in host_ip:
+        host_ip = derive_proxy_target(host_ip)
     if host_ip and host_ip != "0.0.0.0":  # noqa: S104 - compared, not bound
         return "at", f"{host_ip} . {protocol} . {number}"
     return "pub", f"{protocol} . {number}"

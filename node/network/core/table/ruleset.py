@@ -30,6 +30,7 @@ from typing import Final
 
 from dray.cluster.ports import TUNNEL_PORT
 from dray.node.network.core.ipam import gateway_address_of
+from dray.node.network.core.port_proxy import PROXY_TARGET_RANGE
 
 __all__ = [
     "AFFINITY_BUCKETS",
@@ -224,6 +225,7 @@ def _filter_chains(layout: AddressLayout) -> list[str]:
         "type filter hook output priority -5; policy accept;",
         # A container that reaches a neighbour through a VIP must not be told to bypass it.
         f'oifname "{BRIDGE_NAME}" icmp type redirect drop',
+        f"ip daddr {PROXY_TARGET_RANGE} goto deny",  # a published port without endpoints
         "}",
     ]
 

@@ -154,6 +154,14 @@ class NftTableState:
         """Return what an entry should be; None: it should not be there."""
         return self._effective_values.get(entry)
 
+    def list_set_members(self, names: Iterable[str]) -> dict[str, set[str]]:
+        """Return the keys that some sets should have, by name."""
+        members: dict[str, set[str]] = {name: set() for name in names}
+        for name, key in self._effective_values:
+            if name in members:
+                members[name].add(key)
+        return members
+
     def render_update_transaction(self) -> str:
         """Return the transaction from what was last written to what is wanted; empty: nothing."""
         return self._diff_commands(self._dirty_entries)

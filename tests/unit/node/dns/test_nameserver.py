@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 
 import dns.message
 import dns.rcode
@@ -17,6 +18,7 @@ from dray.node.dns.core.zone import HOST_CLIENT, DnsClient, ZoneConfig
 from dray.node.dns.nameserver import UNKNOWN_CLIENT, DnsServer
 from tests.dns_world import HOME, RANGES, WEB, World, an_asker, an_endpoint, node_id, query_bytes
 
+SHOP6 = replace(an_asker("shop"), has_ipv6=True)
 LISTEN = (HostPort("10.192.0.254", 53), HostPort("fd00:d7a7::fe", 53))
 
 
@@ -40,8 +42,8 @@ def a_server() -> DnsServer:
 @pytest.mark.parametrize(
     ("client", "asker"),
     [
-        ("10.192.0.1", an_asker("shop")),
-        ("fd00:d7a7::1", an_asker("shop")),
+        ("10.192.0.1", SHOP6),
+        ("fd00:d7a7::1", SHOP6),
         ("10.192.0.7", an_asker("told")),
         ("10.192.0.254", HOST_CLIENT),
         ("fd00:d7a7::fe", HOST_CLIENT),
@@ -84,7 +86,7 @@ def test_what_is_told_wins() -> None:
     server.set_clients({"10.192.0.1": linked})
     assert server.identify_client("10.192.0.1") == linked
     server.set_clients({})
-    assert server.identify_client("10.192.0.1") == an_asker("shop")
+    assert server.identify_client("10.192.0.1") == SHOP6
 
 
 def test_rates() -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from dray.model import (
@@ -20,6 +22,7 @@ from tests.dns_world import WEB, World, an_asker, an_endpoint, labels_of, texts
 DB = ServiceKey("shop", "my_db")
 SHOP = an_asker("shop")
 BLOG = an_asker("blog")
+SHOP6 = replace(SHOP, has_ipv6=True)
 
 
 def two_projects() -> World:
@@ -209,14 +212,24 @@ def test_a_dot_within_a_label_is_no_separator() -> None:
 def test_both_families() -> None:
     """AAAA answers the endpoints that have an IPv6 address; a name without any has no such data."""
     world = two_projects()
-    assert world.addresses("web", SHOP, "AAAA") == ["fd00:d7a7::1"]
-    answer = world.ask("my_db", "AAAA", SHOP)
+    assert world.addresses("web", SHOP6, "AAAA") == ["fd00:d7a7::1"]
+    answer = world.ask("my_db", "AAAA", SHOP6)
     assert (answer.rcode(), list(texts(answer)), len(answer.authority)) == (0, [], 1)
+
+
+def test_aaaa_records_bypass_the_vip_and_need_a_client_with_ipv6() -> None:
+    """The ingress proxies ask as the host, and must reach programs that listen only on IPv4."""
+    world = World()
+    world.publish("b", WEB, an_endpoint(1, "10.192.0.1", address6="fd00::1"), vip="10.224.0.1")
+    assert world.addresses("web", SHOP6) == ["10.224.0.1"]
+    assert world.addresses("web", SHOP6, "AAAA") == ["fd00::1"]
+    assert world.addresses("web", SHOP, "AAAA") == []
+    assert world.addresses("tasks.web.shop.dray.internal", HOST_CLIENT, "AAAA") == []
 
 
 def test_service_records() -> None:
     """A port's name answers every slot that listens on it, with its addresses beside."""
-    answer = two_projects().ask("_http._tcp.web.shop.dray.internal", "SRV", SHOP)
+    answer = two_projects().ask("_http._tcp.web.shop.dray.internal", "SRV", SHOP6)
     assert sorted(texts(answer)) == [
         "0 1 80 1.web.shop.dray.internal.",
         "0 1 80 2.web.shop.dray.internal.",
@@ -367,7 +380,7 @@ def test_own_askers() -> None:
     world.publish("a", WEB, an_endpoint(1, "10.192.0.1", address6="fd00:d7a7::1"))
     world.publish("b", WEB, an_endpoint(2, "10.192.2.1"))
     assert world.zone.update(world.view()).are_clients_changed
-    assert world.zone.local_clients() == {"10.192.0.1": SHOP, "fd00:d7a7::1": SHOP}
+    assert world.zone.local_clients() == {"10.192.0.1": SHOP6, "fd00:d7a7::1": SHOP6}
     world.publish("b", WEB, an_endpoint(3, "10.192.2.2"))
     assert not world.zone.update(world.view()).are_clients_changed
     world.withdraw("a", WEB)

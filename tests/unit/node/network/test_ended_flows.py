@@ -58,9 +58,9 @@ class Node(WrittenFirewall):
         self.clock.blocked_s += 0.1
         self.searches.append(set(addresses))
 
-    async def run(self, call: Callable[[], None]) -> None:
+    async def run(self, call: Callable[[], object]) -> object:
         """Do a worker's call in place."""
-        call()
+        return call()
 
     async def wait_view(self, _: int) -> FactView:
         """Return what `serve` has made."""

@@ -122,7 +122,7 @@ def test_clients_stay_when_another_endpoint_goes() -> None:
 
 
 def test_which_ports_every_node_publishes() -> None:
-    """Ports in host mode, without a number, over SCTP or on IPv6 addresses are not among them."""
+    """Ports in host mode, without a number, over SCTP or on IPv6 while it is off are left out."""
     ports = (
         PublishedPort(80, 8080),
         PublishedPort(53, 53, protocol=PortProtocol.UDP, host_ip="192.0.2.1"),

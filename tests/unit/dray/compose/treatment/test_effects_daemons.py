@@ -349,7 +349,12 @@ TOP: Final[dict[str, _Case]] = {
     },
     **{
         f"networks.*.{key}": ({"networks": {"a": {}}}, {"networks": {"a": {key: value}}})
-        for key, value in {"name": "mine", "external": True, "internal": True}.items()
+        for key, value in {
+            "name": "mine",
+            "external": True,
+            "internal": True,
+            "enable_ipv6": True,
+        }.items()
     },
     **{
         f"volumes.*.{key}": ({"volumes": {"a": {}}}, {"volumes": {"a": {key: value}}})

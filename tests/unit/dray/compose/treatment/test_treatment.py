@@ -115,10 +115,10 @@ def test_meaningless_keys_are_listed_with_their_reason(check_text) -> None:
 def test_a_key_without_effect_is_told_once(check_text) -> None:
     """One line has its first place and the others, or how many they are."""
     networks = {f"n{number}": {"attachable": True} for number in range(6)}
-    few = {"a": {"enable_ipv6": True}, "b": {"enable_ipv6": True}}
+    few = {"a": {"enable_ipv4": False}, "b": {"enable_ipv4": False}}
     result = project_of(a_config({}, networks={**networks, **few}))
     assert [each.path for each in result.ignored_keys] == [
-        "networks.a.enable_ipv6",
+        "networks.a.enable_ipv4",
         "networks.n0.attachable",
     ]
     check_text(result.ignored_keys)

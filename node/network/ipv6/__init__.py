@@ -1,0 +1,1 @@
+"""Provides IPv6 for published ports and for containers."""
