@@ -32,6 +32,7 @@ services:
     configs: [{source: motd, target: /www/motd}]
     healthcheck: {test: ["CMD", "wget", "-qO", "/dev/null", "http://127.0.0.1/"], interval: 1s}
     deploy: {replicas: 2, endpoint_mode: dnsrr, placement: {max_replicas_per_node: 1}}
+networks: {default: {driver_opts: {encrypted: ""}}}
 volumes: {data: {}}
 configs: {motd: {file: ./motd}}
 secrets: {password: {file: ./password}}
@@ -55,6 +56,7 @@ def test_a_stack_moves_under_requests(lab_factory: LabFactory, tmp_path: Path) -
         EtcdCluster(1, tmp_path, hosts=[first]) as etcd,
         cluster_on(lab, etcd, [first], [first, second]) as cluster,
     ):
+        cluster.dray("network", "encrypt")
         docker(first, "stack", "deploy", "-c", str(tmp_path / "stack.yml"), "shop")
         cluster.wait(lambda: len(_running(first)) == 3, "the stack runs in the Swarm")
         engine = ("--docker-host", f"unix://{first.docker_socket}")
@@ -65,6 +67,7 @@ def test_a_stack_moves_under_requests(lab_factory: LabFactory, tmp_path: Path) -
         docker(first, "node", "update", "--label-add", "disk=ssd", _swarm_id(first, first))
         file = tmp_path / "files/shop/compose.yaml"
         written = file.read_text()
+        assert "encrypted" in written
         file.write_text(written.replace("dray-test/busybox:1", "dray-test/none:1"))
         status, _, said = cluster.try_dray(
             *command, "--apply", "--timeout", "20s", on=first, limit_s=120.0
