@@ -45,10 +45,7 @@ LOWER_PRIORITY: Final = (
 )
 NOTE: Final = "note: "  # how a line begins that is shown although all is well
 MAKE_RELEASES: Final = "import sys; from tests.lab import releases; sys.exit(releases.main())"
-SOAK_ARGUMENTS: Final = (
-    *("--seed", "58", "--minutes", "2", "--logs", ".dev/soak"),
-    *("--without", "change_encryption"),  # five wireguard-go would overload two cores
-)
+SOAK_ARGUMENTS: Final = ("--seed", "58", "--minutes", "2", "--logs", ".dev/soak")
 SOURCES: Final = ("dray", "proto")  # dray has links to the programs
 SCRIPTS: Final = (
     *("dev.sh", ".ci/run", ".ci/fresh"),

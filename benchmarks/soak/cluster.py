@@ -163,12 +163,7 @@ class Cluster:
             steps.append(pool.submit(self._push, infrastructure, application))
             config = {"XDG_CONFIG_HOME": self._environment["XDG_CONFIG_HOME"]}
             output = self.require(
-                "init",
-                "--no-encryption",
-                "--advertise",
-                first.address,
-                on=first,
-                environment=config,
+                "init", "--advertise", first.address, on=first, environment=config
             )
             worker_token, manager_token = TOKEN.findall(output)
             steps += [pool.submit(self._join, host, worker_token) for host in self.hosts[MANAGERS:]]

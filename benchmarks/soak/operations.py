@@ -66,7 +66,7 @@ class Operator:
         self._lock = threading.Lock()
         self._busy: set[Host] = set()
         self._has_history = False
-        self._is_encrypted = False  # True only if the last command has shown it
+        self._is_encrypted = True  # as `dray init` leaves it; False after a failed change too
         self.is_deployed = False
         """Whether the last command that changed the project succeeded."""
         self._variables = {
@@ -283,7 +283,7 @@ class Operator:
         self._retry(action, "node", "activate", host.name)
 
     def _change_encryption(self, action: Action) -> None:
-        """Switch it on; then mostly rotate its keys. It excuses no broken connection."""
+        """Mostly rotate the keys; or switch off, and on again. It excuses no broken connection."""
         words = ["encrypt"]
         if self._is_encrypted:
             words = action.rng.choices([["rotate-key"], ["encrypt", "--off"]], (4, 1))[0]
