@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Callable, Collection
 from dataclasses import replace
 from pathlib import Path
@@ -45,6 +46,7 @@ class TunnelEncryption:
         self._keys = WireGuardKeys(directory, log)
         self.paths = MeshPaths(self._keys, faults, clock)
         self.was_applied = asyncio.Event()  # at least once, with or without success
+        self._key_lock = threading.Lock()
         self._worker = worker
         self._faults = faults
         self._log = log
@@ -60,9 +62,14 @@ class TunnelEncryption:
     async def ensure_keys(self, state: NetworkEncryption | None) -> PublicKeys:
         """Return the public keys that a state needs, creating missing ones."""
         numbers = self._announced_numbers = list_key_numbers(state)
-        if numbers != [number for number, _ in self._public_keys]:  # the worker may be busy
-            self._public_keys = await self._worker.run(self._keys.ensure_keys, numbers)
+        if numbers != [number for number, _ in self._public_keys]:
+            # Not on the worker, which may be busy: the leader's leases queue behind this call.
+            self._public_keys = await asyncio.to_thread(self._ensure_keys, numbers)
         return self._public_keys
+
+    def _ensure_keys(self, numbers: Collection[int]) -> PublicKeys:
+        with self._key_lock:
+            return self._keys.ensure_keys(numbers)
 
     async def ensure(self, config: NetworkConfig) -> None:
         """Apply a configuration, or repair it. A failure is reported, and nothing is sent plain."""
@@ -93,7 +100,8 @@ class TunnelEncryption:
                 self._ensure_interfaces(config)
         elif self._keys.has_keys():
             wireguard.remove_wireguard()
-        self._keys.delete_keys(kept={*numbers, *self._announced_numbers})
+        with self._key_lock:
+            self._keys.delete_keys(kept={*numbers, *self._announced_numbers})
 
     def _ensure_guard_table(self, config: NetworkConfig) -> None:
         guard, with_probes = render_guard_table(config), bool(list_probed_peers(config))

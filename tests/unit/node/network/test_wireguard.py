@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import threading
 from dataclasses import replace
 
 import pytest
@@ -142,4 +144,18 @@ async def test_a_check_keeps_a_key_that_was_just_announced(tmp_path, monkeypatch
     announced = await encryption.ensure_keys(STABLE)
     await encryption.ensure(replace(CONFIG, encryption=None))
     assert await worker.run(WireGuardKeys(tmp_path, log).ensure_keys, [1]) == announced
+    worker.close()
+
+
+async def test_keys_do_not_wait_for_a_repair(tmp_path):
+    """The node reads nothing else from the leader meanwhile, not even a singleton's lease."""
+    log, worker, release = get_logger("test"), SerialThreadWorker("test"), threading.Event()
+    faults = NetworkFaults(SystemClock(), log)
+    encryption = TunnelEncryption(tmp_path, worker, faults, SystemClock(), log)
+    repair = asyncio.ensure_future(worker.run(release.wait, 30))
+    await asyncio.sleep(0)
+    assert await encryption.ensure_keys(STABLE)
+    assert not repair.done()
+    release.set()
+    await repair
     worker.close()
