@@ -62,6 +62,8 @@ class MeshPaths:
         if config == self._config:
             return
         self._config, before = config, self._selectors
+        if not before:
+            self._connected_s = self._clock.monotonic_s()
         self._selectors = {}
         for number in list_key_numbers(config.encryption) if list_probed_peers(config) else ():
             selector = before.get(number % 2)
