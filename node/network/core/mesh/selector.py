@@ -78,6 +78,7 @@ class PathSelector:
         self.local_hosts: Sequence[str] = ()
         self.scheduler_hosts: Sequence[str] = ()
         self._port = WIREGUARD_PORTS[self.key_number % 2]
+        self._polled_s = 0.0
         self._derive_secret = derive_secret
         self._secrets: dict[str, bytes | None] = {}  # by public key
         self._paths: dict[str, PeerPaths] = {}  # by address, like the following
@@ -135,7 +136,9 @@ class PathSelector:
         own = (HostPort(host, self._port) for host in self.local_hosts)
         offers = tuple(dict.fromkeys((*own, *self._public_endpoints.values())))
         relays = sorted(self._relays, key=lambda relay: not self._is_working(relay))
-        actions = PathActions()
+        # On an overloaded host polls are late, and so the replies to the last one are old.
+        elapsed_s, self._polled_s = now_s - (self._polled_s or now_s), now_s
+        actions, interval_s = PathActions(), max(self.interval_s, elapsed_s)
         for address, (peer, key) in self._peers.items():
             if (secret := self._secrets[key]) is None:
                 continue
@@ -144,9 +147,7 @@ class PathSelector:
             known = [HostPort(host, self._port) for host in hosts]
             before, current = self._decisions.get(address), endpoints.get(key)
             paths = self._paths.setdefault(address, PeerPaths(now_s))
-            decision = self._decisions[address] = paths.decide(
-                known, current, now_s, self.interval_s
-            )
+            decision = self._decisions[address] = paths.decide(known, current, now_s, interval_s)
             if decision.endpoint is not None and decision.endpoint != current:
                 actions.endpoints[key] = decision.endpoint
                 is_repeated = before is not None and before.endpoint == decision.endpoint

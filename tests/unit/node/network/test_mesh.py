@@ -90,10 +90,10 @@ class Network:
                 reply = selector.receive(datagram.data, HostPort(source, PORT), at_s)
                 self._send(receiver, reply, at_s)
 
-    def run(self, seconds):
-        """Poll all running daemons twice a second."""
-        for _ in range(round(seconds * 2)):
-            self.now_s += 0.5
+    def run(self, seconds, step_s=0.5):
+        """Poll all running daemons, by default twice a second."""
+        for _ in range(round(seconds / step_s)):
+            self.now_s += step_s
             polled = [
                 (node, self.selectors[node.address].poll(self.endpoints[node.address], self.now_s))
                 for node in NODES
@@ -140,6 +140,13 @@ def test_a_new_public_address_is_found():
     network.public[OFFICE.address] = "203.0.113.9"
     network.run(4)
     assert {network.host(node) for node in (RELAY, SECOND_RELAY, HOME)} == {"203.0.113.9"}
+
+
+def test_an_overloaded_host_still_finds_paths():
+    """Replies are judged by the polls that have passed."""
+    network = Network().run(30, step_s=3.0)
+    assert network.host() == PUBLIC[OFFICE.address]
+    assert not network.selectors[HOME.address].is_cut_off()
 
 
 def test_a_stopped_daemon_changes_no_path():
