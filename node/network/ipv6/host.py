@@ -171,7 +171,9 @@ def configure_container(pid: int, address: str, address6: str) -> None:
         links = parse_links(run_tool(*enter, "ip", "-j", "address", "show"))
         # By its IPv4 address, which also shows that the pid still belongs to this container.
         for link in find_links_with_address(address, links):
-            run_tool(*enter, "tee", str(_SETTINGS / link.name / "disable_ipv6"), text="0")
+            # Docker disables both; without `lo` the container does not reach itself.
+            switches = (str(_SETTINGS / name / "disable_ipv6") for name in ("lo", link.name))
+            run_tool(*enter, "tee", *switches, text="0")
             commands = "\n".join(list_container_commands(link.name, address6)) + "\n"
             run_tool(*enter, "ip", "-6", "-batch", "-", text=commands)
     except CommandFailed:

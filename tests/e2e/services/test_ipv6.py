@@ -141,6 +141,8 @@ def test_containers(cluster):
         assert addresses["client"] not in run("legacy", "/bin/nslookup", "client").stdout
         # More than the tunnel's MTU.
         assert not run("client", "/bin/ping", "-w20", "-c1", "-s3000", addresses["far"]).returncode
+        for own in ("::1", addresses["client"]):
+            assert not run("client", "/bin/ping", "-w20", "-c1", own).returncode
         assert not run("client", "/bin/ping", "-w20", "-c1", uplink_address(second)).returncode
         assert run("stranger", "/bin/ping", "-W1", "-c1", uplink_address(second)).returncode
         assert first.exec(["cat", "/proc/sys/net/ipv6/conf/eth0/accept_ra"]).stdout == "2\n"
