@@ -38,6 +38,10 @@ def test_workers_behind_two_routers(lab_factory):
         wait_until_all_reach_all()
         wait_for(lambda: count_relayed() == [1, 1], "the sites use the relay", deadline_s=60.0)
         assert "relayed" in cluster.dray(home, "node", "doctor", check=False)
+        for node in cluster.json(manager, "node", "ls"):  # as for `network_mode: host`
+            if node["paths"]:
+                (container,) = home.containers("dray.project=wire")
+                assert container.exec_run(["ping", "-w20", "-c1", node["address"]]).exit_code == 0
         refusal = cluster.dray(manager, "network", "encrypt", "--off", check=False)
         assert "require encryption" in refusal
 

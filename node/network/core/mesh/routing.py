@@ -83,6 +83,8 @@ def plan_mesh_routes(
     ]
     if config.is_relay:  # it forwards packets that are larger than the default route allows
         wanted.append(Route(str(RELAYED_RANGE), device))
+    # Replies from the mesh address to containers take the host's own routes.
+    wanted += [Route(cidr, kind="throw") for cidr in (config.range_cidr, config.vip_range_cidr)]
     table = f"table {MESH_ROUTING_TABLE}"
     if _GUARD_ROUTE not in routes:
         command = f"route replace unreachable default metric {_GUARD_ROUTE.metric} {table}"
@@ -91,7 +93,12 @@ def plan_mesh_routes(
         if route not in routes:
             source = f" src {route.source}" if route.source else ""
             mtu = f" mtu {route.mtu}" if route.mtu else ""
-            command = f"route replace {route.destination} dev {device}{source}{mtu} {table}"
+            way = (
+                f"{route.destination} dev {device}"
+                if route.device
+                else f"throw {route.destination}"
+            )
+            command = f"route replace {way}{source}{mtu} {table}"
             yield command, f"the route to {route.destination} for nodes behind NAT is missing"
     for unused in {route.destination for route in routes} - {route.destination for route in wanted}:
         yield f"route delete {unused} {table}", f"the route to {unused} leads to no relay"
