@@ -15,7 +15,6 @@ __all__ = [
     "ENGINE_LABELS",
     "NODE_ATTRIBUTES",
     "NODE_LABELS",
-    "ZONE_LABEL",
     "Subnet",
     "architecture_of",
     "attribute_name",
@@ -83,6 +82,3 @@ def is_within(address: str, subnet: Subnet) -> bool:
         return ipaddress.ip_address(address) in subnet
     except ValueError:
         return False
-
-
-ZONE_LABEL: Final = "zone"

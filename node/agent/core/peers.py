@@ -10,7 +10,6 @@ from typing import Final
 
 from dray.addresses import HostPort
 from dray.cluster.mesh import derive_mesh_address, is_mesh_address
-from dray.cluster.node_attributes import ZONE_LABEL
 from dray.model import FactKey, FactView, MemberState, NodeRecord
 from dray.names import NodeId
 from dray.node.agent.core.identity import NodeConfig
@@ -58,7 +57,7 @@ def derive_tunnel_address(node_id: NodeId, address: str) -> str:
 
 def find_plain_zone(config: NodeConfig, address: str) -> str:
     """Return the node's zone if it accepts plain text inside it; otherwise empty."""
-    zone, state = dict(config.record.labels).get(ZONE_LABEL, ""), config.cluster.encryption
+    zone, state = config.record.zone, config.cluster.encryption
     is_mesh = is_mesh_address(derive_tunnel_address(config.record.node_id, address))
     return zone if state and zone in state.accepted_plain_zones and not is_mesh else ""
 

@@ -6,7 +6,6 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
-from dray.cluster.node_attributes import ZONE_LABEL
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import NO_KEY, EncryptionPhase, NetworkEncryption
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
@@ -90,12 +89,12 @@ def _refuse_if_mesh(snapshot: Snapshot) -> None:
 def _check_zones(snapshot: Snapshot, zones: Collection[str]) -> None:
     if len(zones) > PLAIN_ZONES_MAX:
         raise InvalidRequest(f"at most {PLAIN_ZONES_MAX} zones can be unencrypted")
-    known = {dict(node.labels).get(ZONE_LABEL) for node in snapshot.nodes.values()}
+    known = {node.zone for node in snapshot.nodes.values()}
     for zone in zones:
         if not zone or zone not in known:
             raise InvalidRequest(
                 f"no node is in the zone {zone[:100]!r}",
-                hint=f"`dray node label NODE {ZONE_LABEL}=NAME` puts a node in a zone",
+                hint="`dray node label NODE zone=NAME` puts a node in a zone",
             )
 
 
