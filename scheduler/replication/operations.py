@@ -20,6 +20,7 @@ from dray.errors import DeadlineExceeded, DrayError, ErrorCode, FailedPreconditi
 from dray.model import EventKind, EventLevel
 from dray.names import NodeId
 from dray.scheduler.api.core.events import EventDraft
+from dray.scheduler.nodes.core.image_sources import can_copy_by_name
 from dray.scheduler.replication.core import leases, promotion
 from dray.scheduler.replication.core.groups import (
     VolumeGroup,
@@ -248,9 +249,8 @@ class Operations:
                 raise FailedPrecondition(f"a task has started on {now.display_name} meanwhile")
             return promotion.describe_move(view, now, node_id, by)
 
-        # If the pull fails, the new task copies the image from the old node.
         on_progress(TransferProgress("pulling its images"))
-        await term.images.pull(node_id, list_group_images(term.view().snapshot, group))
+        await self._pull_images(group, node_id)
         holders = tuple(dict.fromkeys((*group.holders, node_id)))
         await term.update(group, lambda volume: replace(volume.state, holders=holders))
         on_progress(progress)
@@ -269,6 +269,24 @@ class Operations:
                 snapshot_id = await run_round(term, group, node_id, health, count)
                 takeover = Takeover(node_id, PoolSnapshot(snapshot_id), 0.0)
                 await self._take_over(group, takeover, describe, fences_tasks=True)
+
+    async def _pull_images(self, group: VolumeGroup, node_id: NodeId) -> None:
+        """Refuse a move if the node lacks an image that the new task could not copy either."""
+        view = self.term.view()
+        records = filter(None, map(view.snapshot.services.get, group.running_services))
+        needed = {
+            record.spec.pinned_image.reference
+            for record in records
+            if not can_copy_by_name(view.snapshot, record)
+        }
+        for image in list_group_images(view.snapshot, group):
+            failure = await self.term.images.pull(node_id, (image,))
+            if failure and image.reference in needed:
+                raise FailedPrecondition(
+                    f"{group.display_name} cannot move: {view.name_of(node_id)} {failure}",
+                    hint="nothing was stopped; make the registry reachable, or `docker load` the "
+                    "image there",
+                )
 
     @contextlib.asynccontextmanager
     async def _warn_of_failed_move(

@@ -28,7 +28,7 @@ from dray.names import NodeId, TaskId
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ImageLookup
 
-__all__ = ["image_sources"]
+__all__ = ["can_copy_by_name", "image_sources"]
 
 KNOWN_SOURCES_MAX: Final = 8  # nodes whose tasks have the image
 POSSIBLE_SOURCES_MAX: Final = 64  # nodes that may have it
@@ -88,12 +88,19 @@ def image_sources(
         for name in record.local_image_names:
             by_name = ImageLookup(name, platform=platform)
             sources += [(peer, by_name) for peer in peers[:POSSIBLE_SOURCES_MAX]]
-    elif record.spec.image_pin is not None or _belongs_to_project(
-        snapshot, task.slot.project, image.reference
-    ):
+    elif can_copy_by_name(snapshot, record):
         by_name = ImageLookup(image.reference, platform=platform)
         sources += [(peer, by_name) for peer in peers[:POSSIBLE_SOURCES_MAX]]
     return sources
+
+
+def can_copy_by_name(snapshot: Snapshot, record: ServiceRecord) -> bool:
+    """Return whether a service's image may be copied even when none of its tasks runs."""
+    return (
+        record.has_project_image
+        or record.spec.image_pin is not None
+        or _belongs_to_project(snapshot, record.project, record.spec.pinned_image.reference)
+    )
 
 
 def _belongs_to_project(snapshot: Snapshot, project: str, reference: str) -> bool:

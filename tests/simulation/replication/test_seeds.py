@@ -137,6 +137,20 @@ async def start_without_registry(world: World) -> None:
     assert world.nodes[state.holders[0]].has_image
 
 
+async def move_without_registry(world: World) -> None:
+    """A move to a node that can neither pull nor copy the image stops nothing."""
+    world.is_registry_down = True
+    await start(world)
+    home = world.checker.home
+    holders = world.checker.pins[world.volume_names[0]].replication.holders
+    world.leaders[-1].move(holders[0])
+    await asyncio.sleep(20.0)
+    assert world.checker.home is home
+    assert "cannot move" in world.format_history()
+    world.is_registry_down = False
+    await world.settle()
+
+
 async def lose_writer_for_good(world: World) -> None:
     """After a failover, a third node gets a replica without waiting for the lost one."""
     await start(world)
@@ -231,7 +245,7 @@ async def convert_back_without_holder(world: World) -> None:
         *(isolate_writer, deafen_writer, lose_writer_with_old_replica, drain_writer),
         *(remove_volume_loss_during_failover, start_without_registry, lose_writer_for_good),
         *(lose_writer_with_broken_holder, convert_before_container_is_removed),
-        *(change_leader_during_conversion, fail_last_step_of_move),
+        *(change_leader_during_conversion, fail_last_step_of_move, move_without_registry),
         *(lose_witnesses_in_turn, lose_node_during_move, lose_replica, convert_back_without_holder),
     ],
 )
