@@ -21,7 +21,7 @@ from dray.model import (
     Fault,
     GossipKey,
     IngressRoute,
-    MeshEntry,
+    MeshPeer,
     NetworkEncryption,
     NodeCapacity,
     NodeInfo,
@@ -76,7 +76,6 @@ __all__ = [
     "IngressConfig",
     "IngressTarget",
     "MembersQuery",
-    "MeshPeer",
     "MetricsQuery",
     "NodeConfig",
     "NodeVolume",
@@ -326,17 +325,6 @@ Up: TypeAlias = (
 
 
 # ---- down: from the scheduler
-
-
-@dataclass(frozen=True, slots=True)
-class MeshPeer:
-    """A node that the leader introduces; `hosts` are further IP addresses of a relay."""
-
-    node_id: NodeId
-    subnet: str
-    entry: MeshEntry
-    is_relay: bool = False
-    hosts: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

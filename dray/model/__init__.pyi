@@ -68,6 +68,7 @@ from .ingress import RouteRequests as RouteRequests
 from .members import MemberState as MemberState
 from .members import ReachKind as ReachKind
 from .mesh import MeshEntry as MeshEntry
+from .mesh import MeshPeer as MeshPeer
 from .mesh import NodePaths as NodePaths
 from .mesh import WireGuardKey as WireGuardKey
 from .node import UNPUBLISHED as UNPUBLISHED

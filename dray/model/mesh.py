@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-__all__ = ["MeshEntry", "NodePaths", "WireGuardKey"]
+from dray.names import NodeId
+
+__all__ = ["MeshEntry", "MeshPeer", "NodePaths", "WireGuardKey"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +26,17 @@ class MeshEntry:
 
     address: str
     keys: tuple[WireGuardKey, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class MeshPeer:
+    """A node that the leader introduces; `hosts` are further IP addresses of a relay."""
+
+    node_id: NodeId
+    subnet: str
+    entry: MeshEntry
+    is_relay: bool = False
+    hosts: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

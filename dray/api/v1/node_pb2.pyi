@@ -1500,7 +1500,7 @@ class NodeConfig(_message.Message):
         """The current `ClusterRecord.encryption`. Absent: the node keeps what it has."""
 
     @_builtins.property
-    def mesh_peers(self) -> _containers.RepeatedCompositeFieldContainer[Global___MeshPeer]:
+    def mesh_peers(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.MeshPeer]:
         """The relays and, for a relay, the nodes with a mesh address. Empty: there is no such node."""
 
     def __init__(
@@ -1513,7 +1513,7 @@ class NodeConfig(_message.Message):
         removed_nodes: _abc.Iterable[_builtins.bytes] | None = ...,
         authorities: _abc.Iterable[_builtins.str] | None = ...,
         encryption: _state_pb2.NetworkEncryption | None = ...,
-        mesh_peers: _abc.Iterable[Global___MeshPeer] | None = ...,
+        mesh_peers: _abc.Iterable[_state_pb2.MeshPeer] | None = ...,
         range6_cidr: _builtins.str | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_range6_cidr", b"_range6_cidr", "encryption", b"encryption", "range6_cidr", b"range6_cidr", "record", b"record"]  # noqa: Y015
@@ -1525,48 +1525,6 @@ class NodeConfig(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__range6_cidr) -> _WhichOneofReturnType__range6_cidr | None: ...
 
 Global___NodeConfig: _TypeAlias = NodeConfig  # noqa: Y015
-
-@_typing.final
-class MeshPeer(_message.Message):
-    """A node that the leader introduces, because gossip cannot."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    NODE_ID_FIELD_NUMBER: _builtins.int
-    SUBNET_FIELD_NUMBER: _builtins.int
-    ENTRY_FIELD_NUMBER: _builtins.int
-    IS_RELAY_FIELD_NUMBER: _builtins.int
-    HOSTS_FIELD_NUMBER: _builtins.int
-    node_id: _builtins.bytes
-    """Its id."""
-    subnet: _builtins.str
-    """Its share of the cluster's range, CIDR."""
-    is_relay: _builtins.bool
-    """It is a manager, and forwards packets between nodes that cannot reach each other."""
-    @_builtins.property
-    def entry(self) -> _state_pb2.MeshEntry:
-        """Its address and keys."""
-
-    @_builtins.property
-    def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Further IP addresses at which a relay may be reached, at most 4."""
-
-    def __init__(
-        self,
-        *,
-        node_id: _builtins.bytes = ...,
-        subnet: _builtins.str = ...,
-        entry: _state_pb2.MeshEntry | None = ...,
-        is_relay: _builtins.bool = ...,
-        hosts: _abc.Iterable[_builtins.str] | None = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["entry", b"entry"]  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["entry", b"entry", "hosts", b"hosts", "is_relay", b"is_relay", "node_id", b"node_id", "subnet", b"subnet"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___MeshPeer: _TypeAlias = MeshPeer  # noqa: Y015
 
 @_typing.final
 class NotLeader(_message.Message):

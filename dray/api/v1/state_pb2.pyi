@@ -1541,6 +1541,48 @@ class MeshEntry(_message.Message):
 Global___MeshEntry: _TypeAlias = MeshEntry  # noqa: Y015
 
 @_typing.final
+class MeshPeer(_message.Message):
+    """A node that the leader introduces, because gossip cannot."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    SUBNET_FIELD_NUMBER: _builtins.int
+    ENTRY_FIELD_NUMBER: _builtins.int
+    IS_RELAY_FIELD_NUMBER: _builtins.int
+    HOSTS_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.bytes
+    """Its id."""
+    subnet: _builtins.str
+    """Its share of the cluster's range, CIDR."""
+    is_relay: _builtins.bool
+    """It is a manager, and forwards packets between nodes that cannot reach each other."""
+    @_builtins.property
+    def entry(self) -> Global___MeshEntry:
+        """Its address and keys."""
+
+    @_builtins.property
+    def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Further IP addresses at which a relay may be reached, at most 4."""
+
+    def __init__(
+        self,
+        *,
+        node_id: _builtins.bytes = ...,
+        subnet: _builtins.str = ...,
+        entry: Global___MeshEntry | None = ...,
+        is_relay: _builtins.bool = ...,
+        hosts: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["entry", b"entry"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["entry", b"entry", "hosts", b"hosts", "is_relay", b"is_relay", "node_id", b"node_id", "subnet", b"subnet"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MeshPeer: _TypeAlias = MeshPeer  # noqa: Y015
+
+@_typing.final
 class NodePaths(_message.Message):
     """How a node with a mesh address reaches the other nodes."""
 

@@ -5,8 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dray.addresses import HostPort
-from dray.cluster.node_messages import MeshPeer
-from dray.model import ClusterRecord, Epoch, GossipKey, NodeRecord
+from dray.model import ClusterRecord, Epoch, GossipKey, MeshPeer, NodeRecord
 from dray.names import ClusterId, NodeId
 
 __all__ = ["Identity", "NodeConfig"]

@@ -15,7 +15,6 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from dray.addresses import HostPort
-from dray.cluster.node_messages import MeshPeer
 from dray.convert.codec import from_bytes, to_bytes
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import (
@@ -25,6 +24,7 @@ from dray.model import (
     Epoch,
     GossipKey,
     Health,
+    MeshPeer,
     NetworkEncryption,
     NodeRecord,
     ProjectParts,

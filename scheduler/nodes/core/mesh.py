@@ -13,8 +13,7 @@ from typing import Final
 
 from dray.addresses import HostPort, is_ip
 from dray.cluster.mesh import PUBLIC_ADDRESS_LABEL, is_mesh_address
-from dray.cluster.node_messages import MeshPeer
-from dray.model import MeshEntry, NodeRecord
+from dray.model import MeshEntry, MeshPeer, NodeRecord
 from dray.names import NodeId
 from dray.scheduler.nodes.core.observations import Observations
 from dray.scheduler.store.core.keys import node_key

@@ -64,9 +64,13 @@ def test_workers_behind_two_routers(lab_factory):
         assert wire["wireguard"] > 0
         assert not wire["plain"]
 
+        assert "is in the cluster at 2" in cluster.dray(home, "readdress")
         cluster.dray(manager, "node", "rm", "--force", office.name)
         wait_for(
             lambda: len(manager.exec(["wg", "show", "all", "peers"]).stdout.splitlines()) == 1,
             "the relay has forgotten the removed node",
             deadline_s=60.0,
         )
+        cluster.dray(office, "leave", "--yes", "--force")
+        left = office.exec(["sh", "-c", "ip address; ip rule; nft list tables; iptables -S"]).stdout
+        assert not [word for word in ("dray", "7778", "inet 24", "inet 25") if word in left]

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from dataclasses import replace
 
 import pytest
 
 from dray.cluster.mesh import derive_mesh_address
-from dray.cluster.node_messages import MeshPeer
 from dray.model import (
     ClusterRecord,
     Fact,
@@ -16,6 +17,7 @@ from dray.model import (
     Member,
     MemberState,
     MeshEntry,
+    MeshPeer,
     NetworkEncryption,
     NodeRecord,
     WireGuardKey,
@@ -29,6 +31,7 @@ from dray.node.agent.core.peers import (
     list_network_peers,
     list_stored_peers_to_keep,
 )
+from dray.node.agent.disk.disk_format import pack_config
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.interfaces import NetworkPeer
 from tests.builders import a_node, a_snapshot
@@ -121,3 +124,16 @@ def test_a_plain_zone_is_shared_only_by_nodes_that_announce_it():
     assert [peer.shares_plain_zone for peer in peers] == [True, False]
     for config in (build("10.0.0.1", *facts), build("248.0.0.1", *facts, zones=("dc1",))):
         assert not any(peer.shares_plain_zone for peer in config.peers)
+
+
+def test_a_command_reads_the_stored_introductions():
+    """Unlike the daemon, it has not imported the converters of node messages."""
+    peer = MeshPeer(PEER, "10.192.4.0/23", MeshEntry("10.0.0.2"), True)
+    config = NodeConfig(a_snapshot([]).cluster, a_node(1), mesh_peers=(peer,))
+    program = (
+        "import sys; from dray.node.agent.disk.disk_format import unpack_config; "
+        "print(unpack_config(sys.stdin.buffer.read()).mesh_peers[0].subnet)"
+    )
+    command = [sys.executable, "-c", program]
+    done = subprocess.run(command, input=pack_config(config), capture_output=True, check=True)
+    assert done.stdout == b"10.192.4.0/23\n"
