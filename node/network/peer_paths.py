@@ -15,7 +15,7 @@ from dray.cluster.mesh import PUBLIC_ADDRESS_LABEL
 from dray.model import NO_KEY
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.network.core.ipam import gateway_address_of
-from dray.node.network.core.mesh.layout import is_mesh_pair, limit_mtu
+from dray.node.network.core.mesh.layout import MESH_MTU, is_mesh_pair, limit_mtu
 from dray.node.network.core.observed import ObservedNetwork
 from dray.node.network.core.plan import count_wireguard_bytes
 from dray.node.network.core.steps import ENCAPSULATION_BYTES
@@ -147,6 +147,12 @@ def describe_low_path_mtu(
     outside, wanted = (
         mtu + ENCAPSULATION_BYTES + wireguard_bytes for mtu in (path_mtu, tunnel_mtu)
     )
+    if tunnel_mtu <= MESH_MTU and wireguard_bytes:  # the hosts' own MTU does not limit these
+        return (
+            f"packets of more than {outside} bytes do not reach {peer.address} and back: smaller "
+            "ones are used for it, which containers with enable_ipv6 cannot. A router on the way "
+            f"drops them; it must pass or fragment {wanted + wireguard_bytes} bytes"
+        )
     return (
         f"packets of more than {outside} bytes do not reach {peer.address} and back, "
         f"although the interface allows {wanted}: smaller ones are used for it. Set the "
