@@ -489,6 +489,8 @@ class TaskStepExecutor:
 
     async def _start_container(self, work: AttemptSpec, state: TaskState) -> TaskEvent:
         result = await self._runtime.start(state.container_id)
+        if isinstance(result, Refused) and result.kind is RefusalKind.ADDRESS_TAKEN:
+            await self._stop_previous_container(work)
         if isinstance(result, Refused) and self._context.has_lease_expired(work.task.task_id):
             result = Refused(
                 RefusalKind.OTHER, NO_LEASE_REASON, retryable=True
@@ -509,6 +511,13 @@ class TaskStepExecutor:
             return ContainerGone()
         started_unix_s = container.started_unix_s or self._clock.unix_s()
         return ContainerStarted(started_unix_s, container.health, container.check_failure)
+
+    async def _stop_previous_container(self, work: AttemptSpec) -> None:
+        """Free the task's address if `docker restart` revived the container that had exited."""
+        if work.attempt > 1:
+            previous = await self.find_container(replace(work, attempt=work.attempt - 1))
+            if previous is not None:
+                await self._runtime.stop(previous.container_id, signal="", grace_s=0.0)
 
     async def _connect_ipv6(self, work: AttemptSpec, state: TaskState) -> None:
         # A state that was rebuilt from its container lacks `address6`.

@@ -914,6 +914,34 @@ async def test_what_was_made_ahead_goes_when_somebody_restarts_a_container(rig: 
         await rig.published(1)
 
 
+class _RevivesFirst(FakeRuntime):
+    """An engine on which `docker restart` of the first container wins against the second."""
+
+    first = None
+    is_revived = False
+
+    async def start(self, container_id):
+        """Refuse to start another container while the first one runs."""
+        self.first = self.first or self._engine.containers[container_id]
+        if container_id != self.first.container_id and not self.is_revived:
+            self.is_revived, self.first.state = True, ContainerState.RUNNING
+        if container_id != self.first.container_id and self.first.is_running:
+            return Refused(RefusalKind.ADDRESS_TAKEN, "Address already in use", retryable=True)
+        return await super().start(container_id)
+
+
+async def test_a_revived_container_does_not_keep_the_next_one_from_starting(rig: FakeRig) -> None:
+    """It has the task's address; the periodic check would stop it only after half a minute."""
+    runtime = _RevivesFirst(rig.engine)
+    rig.connect = lambda: runtime
+    async with rig.daemon():
+        await rig.assign(a_task(1), entries=(an_entry(restart=AT_ONCE),))
+        rig.engine.end((await rig.reached(S.RUNNING)).container_id, 0)
+        await rig.reached(S.RUNNING, attempt=2)
+        assert runtime.is_revived
+        assert not runtime.first.is_running
+
+
 async def test_a_paused_container_is_reported_and_left_alone(rig: FakeRig) -> None:
     """Docker calls it unhealthy, even just after the pause; a restarted daemon keeps it too."""
     async with rig.daemon():
