@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dray.cluster.anonymous_volumes import parse_anonymous_key
+from dray.cluster.mesh import is_mesh_address
 from dray.cluster.node_messages import (
     AssignmentResult,
     AttemptReports,
@@ -735,15 +736,23 @@ class Observations:
 
     def _current_findings(self, target: NodeId) -> tuple[ProbeFinding, ...]:
         """Return the findings of connected reporters about a node's newest incarnation."""
+        # If a node behind NAT misses a connected one with a fixed address, its own way is broken.
+        distrusts_nat = self.is_connected(target) and not self._has_mesh_address(target)
         findings = [
             finding
             for reporter, finding in self._findings_by_target.get(target, {}).items()
             if self.is_connected(reporter)
+            if finding.reach is ReachKind.ANSWERED
+            or not (distrusts_nat and self._has_mesh_address(reporter))
         ]
         life = max(
             [self.incarnation_of(target), *(finding.evidence.target_life for finding in findings)]
         )
         return tuple(finding for finding in findings if finding.evidence.target_life == life)
+
+    def _has_mesh_address(self, node_id: NodeId) -> bool:
+        info = self.node_info(node_id)
+        return info is not None and is_mesh_address(info.advertise_address)
 
     def _update_timers(self, registered: frozenset[NodeId], now_s: float) -> None:
         """Note since when reporters are few, and since when half of the nodes are connected."""

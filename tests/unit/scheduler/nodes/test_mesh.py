@@ -2,9 +2,11 @@
 
 from dataclasses import replace
 
+import pytest
+
 from dray.addresses import HostPort
-from dray.cluster.node_messages import EncryptionReport, Hello
-from dray.model import MeshEntry, WireGuardKey
+from dray.cluster.node_messages import EncryptionReport, EvidenceReport, Hello
+from dray.model import MeshEntry, NodeCondition, ReachKind, WireGuardKey, WitnessEvidence
 from dray.scheduler.nodes.core.mesh import MeshDirectory, find_entry_changes, find_public_address
 from dray.scheduler.nodes.core.observations import Observations
 from tests.builders import a_node, a_snapshot, an_info, node_id
@@ -67,3 +69,20 @@ def test_a_redirect_names_a_public_address_of_the_callers_family():
     assert find_public_address(snapshot, leader, "2001:db8::3").host == "2001:db8::1"
     other = HostPort("10.0.0.2", 7400)
     assert find_public_address(snapshot, other, "198.51.100.3") == other
+
+
+@pytest.mark.parametrize(
+    ("witness_prefix", "condition"),
+    [("10", NodeCondition.ISOLATED), ("248", NodeCondition.READY)],
+)
+def test_nodes_behind_nat_do_not_isolate_a_node_with_a_fixed_address(witness_prefix, condition):
+    """Its tasks would move because their routers, or a firewall in front of it, drop UDP."""
+    observations = Observations(0.0)
+    for number, prefix in ((1, "10"), (2, witness_prefix), (3, witness_prefix)):
+        info = replace(an_info(number), advertise_address=f"{prefix}.0.0.{number}")
+        observations.record_connected(Hello(info), 0.0)
+    for number in (2, 3):
+        silent = WitnessEvidence(node_id(number), node_id(1), 1, ReachKind.SILENT, 0.0, 1.0)
+        observations.apply_report(node_id(number), EvidenceReport(True, (silent,)), 20.0, 20.0)
+    observations.update_conditions([node_id(number) for number in (1, 2, 3)], 60.0, 60.0)
+    assert observations.condition_of(node_id(1)) is condition
