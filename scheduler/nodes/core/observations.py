@@ -164,6 +164,7 @@ class _NodeState:
     def observation(self) -> NodeObservation:
         """Return what planning sees of the node."""
         if self.cached_observation is None:
+            is_connected = self.stream.kind is StreamKind.UP
             self.cached_observation = NodeObservation(
                 self.condition,
                 self.since_unix_s,
@@ -182,7 +183,7 @@ class _NodeState:
                 singleton_lease_expiry_unix_s=self.lease_expires_unix_s,
                 has_singleton_lease_expired=self.has_lease_expired,
                 is_catching_up=self.is_catching_up,
-                paths=self.encryption.paths if self.encryption else None,
+                paths=self.encryption.paths if self.encryption and is_connected else None,
                 cut_off_zone=self.cut_off_zone,
                 engine_unresponsive_since_unix_s=self.engine_down_since_unix_s,
                 anonymous_volumes={

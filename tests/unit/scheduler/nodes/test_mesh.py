@@ -6,7 +6,7 @@ import pytest
 
 from dray.addresses import HostPort
 from dray.cluster.node_messages import EncryptionReport, EvidenceReport, Hello
-from dray.model import MeshEntry, NodeCondition, ReachKind, WireGuardKey, WitnessEvidence
+from dray.model import MeshEntry, NodeCondition, NodePaths, ReachKind, WireGuardKey, WitnessEvidence
 from dray.scheduler.nodes.core.mesh import MeshDirectory, find_entry_changes, find_public_address
 from dray.scheduler.nodes.core.observations import Observations
 from tests.builders import a_node, a_snapshot, an_info, node_id
@@ -86,3 +86,15 @@ def test_nodes_behind_nat_do_not_isolate_a_node_with_a_fixed_address(witness_pre
         observations.apply_report(node_id(number), EvidenceReport(True, (silent,)), 20.0, 20.0)
     observations.update_conditions([node_id(number) for number in (1, 2, 3)], 60.0, 60.0)
     assert observations.condition_of(node_id(1)) is condition
+
+
+def test_a_lost_node_shows_no_paths():
+    """Its last report says nothing about them now."""
+    observations, paths = Observations(0.0), NodePaths(2, 1, 30)
+    observations.record_connected(Hello(an_info(1)), 0.0)
+    observations.apply_report(node_id(1), EncryptionReport(1, paths=paths), 0.0, 0.0)
+    observations.update_conditions([node_id(1)], 20.0, 20.0)
+    assert observations._nodes[node_id(1)].observation().paths == paths
+    observations.record_stream_lost(node_id(1), 21.0)
+    observations.update_conditions([node_id(1)], 22.0, 22.0)
+    assert observations._nodes[node_id(1)].observation().paths is None
