@@ -30,7 +30,15 @@ class MeshEntry:
 
 @dataclass(frozen=True, slots=True)
 class MeshPeer:
-    """A node that the leader introduces; `hosts` are further IP addresses of a relay."""
+    """A node that the leader introduces, because gossip cannot.
+
+    Attributes:
+        node_id: Its id.
+        subnet: Its share of the cluster's range, CIDR.
+        entry: Its address and keys.
+        is_relay: It is a manager, and forwards packets between other nodes.
+        hosts: Further IP addresses at which a relay may be reached.
+    """
 
     node_id: NodeId
     subnet: str
