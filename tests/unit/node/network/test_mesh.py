@@ -187,10 +187,12 @@ def test_a_node_without_any_relay_knows_it():
 def test_an_offer_inside_the_tunnel_is_not_probed(host):
     """Such an endpoint would send WireGuard's packets into WireGuard."""
     network = Network()
-    network.selectors[OFFICE.address].local_hosts = [host]
+    network.selectors[OFFICE.address].local_hosts = [host, "192.168.1.4"]
     network.run(1)
-    actions = network.selectors[HOME.address].poll({}, network.now_s + 5)
-    assert host not in {datagram.destination.host for datagram in actions.probes}
+    actions = network.selectors[HOME.address].poll({}, network.now_s + 0.5)
+    probed = {datagram.destination.host for datagram in actions.probes}
+    assert "192.168.1.4" in probed
+    assert host not in probed
 
 
 def test_a_probe_is_read_only_whole_and_with_its_secret():
