@@ -3,6 +3,8 @@
 A manager is a node whose host runs a scheduler; so is a cluster's only node. Scheduler records
 expire a few seconds after their process exits, so the role is stored in the node record. Otherwise
 tasks would move whenever a scheduler restarts or the store is unavailable.
+
+The same loop stores the nodes' mesh entries, which depend on their roles; see `core/mesh.py`.
 """
 
 from __future__ import annotations

@@ -155,8 +155,9 @@ class PathSelector:
                 if current and is_repeated and is_pulled_back and not decision.is_relayed:
                     actions.paused_hosts.append(current.host)
             for target in decision.probes:
-                told = offers if is_relayed_address(target.host) else ()  # there it is encrypted
-                probe = Probe(False, self._config.address, now_s, target, told)
+                # Own addresses are sent only through a relay, where they are encrypted.
+                offered = offers if is_relayed_address(target.host) else ()
+                probe = Probe(False, self._config.address, now_s, target, offered)
                 actions.probes.append(Datagram(target, encode_probe(probe, secret)))
             if key in actions.endpoints or decision.is_searching:
                 self.unsettled_until_s = now_s + SETTLE_S
