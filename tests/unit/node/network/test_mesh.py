@@ -189,7 +189,7 @@ def test_an_offer_inside_the_tunnel_is_not_probed(host):
     network = Network()
     network.selectors[OFFICE.address].local_hosts = [host, "192.168.1.4"]
     network.run(1)
-    actions = network.selectors[HOME.address].poll({}, network.now_s + 0.5)
+    actions = network.selectors[HOME.address].poll({}, network.now_s + 5)  # all are due again
     probed = {datagram.destination.host for datagram in actions.probes}
     assert "192.168.1.4" in probed
     assert host not in probed
