@@ -95,7 +95,7 @@ class ContainerRouter:
         members = balancer.list_set_members(list_mirrored_sets(tasks))
         is_replaced, self._table = table != self._table, ""  # after a failure it is replaced
         if is_replaced:
-            nft.run_transaction(table + render_member_changes(range6, {}, members))
+            nft.replace_table(TABLE6, table + render_member_changes(range6, {}, members))
             self._chains = _list_chains(nft)
         elif changes := render_member_changes(range6, self._members, members):
             nft.run_transaction(changes)

@@ -115,7 +115,7 @@ class Firewall:
         Raises:
             DrayError: It was not replaced; what was there stands.
         """
-        self._nft.run_transaction(tables.render_rebuild_transaction())
+        self._nft.replace_table(f"ip {NFT_TABLE_NAME}", tables.render_rebuild_transaction())
         tables.mark_written()
         with contextlib.suppress(CommandFailed):  # not all kernels have such timeouts
             self._nft.run_transaction(

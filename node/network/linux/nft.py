@@ -26,6 +26,7 @@ from dray.machine.tools import (
     TOOL_TIMEOUT_S,
     CommandFailed,
 )
+from dray.node.network.core.table.replacement import keep_base_chains
 from dray.node.network.linux import nft_child
 
 __all__ = ["NETLINK_NETFILTER", "NftClient"]
@@ -73,6 +74,22 @@ class NftClient:
             DeadlineExceeded: The time limit was reached, and the process was ended.
         """
         self._run_in_helper(text, 0)
+
+    def replace_table(self, table: str, transaction: str) -> None:
+        """Run a transaction that deletes a table and defines it again, without dropping packets.
+
+        Args:
+            table: Its family and name.
+            transaction: The commands.
+
+        Raises:
+            DrayError: As for `run_transaction`.
+        """
+        listing = self.run_list_command(f"list ruleset {table.split()[0]}", with_elements=False)
+        try:
+            self.run_transaction(keep_base_chains(transaction, table, listing))
+        except CommandFailed:  # a base chain has another priority, or the table changed meanwhile
+            self.run_transaction(transaction)
 
     def run_list_command(self, command: str, *, with_elements: bool = True) -> str:
         """Return the output of a `list` command.

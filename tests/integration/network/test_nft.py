@@ -376,3 +376,41 @@ def test_a_machine_without_the_library(monkeypatch: pytest.MonkeyPatch) -> None:
         kernel.run_list_command("list ruleset")
     assert "nftables" in refused.value.hint
     kernel.close()
+
+
+def list_with_handles():
+    """Return the lines of the rule set; a handle changes when its object is made again."""
+    return subprocess.check_output(["nft", "-a", "list", "ruleset"], text=True).splitlines()
+
+
+@pytest.mark.parametrize(
+    ("change", "keeps_hooks"),
+    [
+        ("add element ip dray peers { 192.0.2.9 }", True),
+        ("add chain ip dray other { type filter hook input priority 0; policy drop; }", True),
+        ("chain ip dray forward { policy drop; }", True),
+        ("add counter ip dray other", False),
+        ("add table ip dray { flags dormant; }", False),
+        (
+            "flush chain ip dray output; delete chain ip dray output; "
+            "add chain ip dray output { type filter hook output priority 9; }",
+            False,
+        ),
+    ],
+)
+def test_a_replaced_table_keeps_its_hooks(inside, change, keeps_hooks):
+    """Deleting a hook drops packets, so it is the last resort; the content is always restored."""
+
+    def do():
+        firewall, tables = Firewall(), NftTableState(LAYOUT)
+        firewall.rebuild_table(tables)
+        content = sorted(firewall.list_table().split())
+        (hook,) = [line for line in list_with_handles() if "chain raw {" in line]
+        table = list_with_handles()[0]
+        subprocess.run(["nft", change], check=True)
+        firewall.rebuild_table(tables)
+        assert sorted(firewall.list_table().split()) == content
+        assert ({table, hook} <= set(list_with_handles())) == keeps_hooks
+        firewall.close()
+
+    inside.submit(do).result()

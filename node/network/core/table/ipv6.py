@@ -58,6 +58,7 @@ def render_table6(
         f"delete table {TABLE6}",
         f"table {TABLE6} {{",
         *(f"set {name} {{ type ipv6_addr; }}" for name in ("egress", *list_mirrored_sets(tasks))),
+        "set own { type ipv6_addr; }",
         "set sources { type ipv6_addr . ether_addr; }",
         "map locals { type ipv6_addr : verdict; }",
         *_chain("deny", "meta l4proto tcp reject with tcp reset", "reject"),
@@ -115,6 +116,8 @@ def _forward_chains(range6: str, subnet6: str, uplinks: str) -> list[str]:
             "ct direction reply tcp flags & rst == rst accept",  # another node's refusal
             f'iifname "{TUNNEL_NAME}" ip6 saddr @gateways accept',
             "ip6 daddr vmap @locals",
+            # A verdict map is empty while the table is replaced; that must reset no connection.
+            "ip6 daddr @own drop",
             "goto refuse",
         ),
         *_chain(
@@ -140,6 +143,7 @@ def _forward_chains(range6: str, subnet6: str, uplinks: str) -> list[str]:
 def _task_commands(task: TaskFirewallInfo) -> list[str]:
     elements = {
         "sources": f"{task.address6} . {task.mac_address}",
+        "own": task.address6,
         "locals": f"{task.address6} : goto {network_group_chain_name('to', task.networks)}",
         **({"egress": task.address6} if task.allows_egress else {}),
     }

@@ -255,8 +255,10 @@ def _raw_chains(layout: AddressLayout) -> list[str]:
         "type filter hook prerouting priority -300; policy accept;",
         f'udp dport {TUNNEL_PORT} iifname != "{BRIDGE_NAME}" iifname != "{TUNNEL_NAME}" '
         "ip saddr @peers notrack accept",
-        f'iifname vmap {{ "lo" : goto raw_lo, "{BRIDGE_NAME}" : goto raw_inside, '
-        f'"{TUNNEL_NAME}" : goto raw_tunnel }}',
+        # No verdict map: it is empty for a packet that is here while the table is replaced.
+        f'iifname "{TUNNEL_NAME}" goto raw_tunnel',
+        f'iifname "{BRIDGE_NAME}" goto raw_inside',
+        'iifname "lo" goto raw_lo',
         f"udp dport {TUNNEL_PORT} fib daddr type local drop",
         f"ip saddr {layout.range_cidr} drop",
         f"ip daddr {{ {layout.range_cidr}, {layout.vip_range_cidr} }} drop",
