@@ -116,6 +116,7 @@ class TunnelEncryption:
         for step in steps[:LOGGED_REPAIRS_MAX]:
             self._log.info("repairing network", reason=step.problem)
         wireguard.apply_steps(steps, self._keys.get_private_key)
+        wireguard.tune_tunnel()
 
     async def build_report(
         self, list_alive_peers: Callable[[], Collection[NetworkPeer]]

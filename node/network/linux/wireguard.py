@@ -10,6 +10,7 @@ import json
 import shutil
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
+from typing import Final
 
 from dray.addresses import HostPort
 from dray.cluster.ports import TUNNEL_PORT, WIREGUARD_PORTS
@@ -17,6 +18,7 @@ from dray.errors import FailedPrecondition
 from dray.machine.tools import TOOL_SEARCH_PATH, CommandFailed, run_tool
 from dray.node.network.core.mesh.routing import MESH_ROUTING_TABLE, PROBE_TABLE_NAME
 from dray.node.network.core.observed import Link, Route, parse_links, parse_routes
+from dray.node.network.core.table.ruleset import TUNNEL_NAME
 from dray.node.network.core.wireguard import (
     GUARD_TABLE_NAME,
     INTERFACE_NAMES,
@@ -40,8 +42,12 @@ __all__ = [
     "read_state",
     "remove_wireguard",
     "set_endpoints",
+    "tune_tunnel",
     "write_guard_table",
 ]
+
+_INTERFACES: Final = Path("/sys/class/net")
+_GRO_TIMEOUT_NS: Final = 100_000  # 20 µs gains half as much, 400 µs no more
 
 
 def read_state(*, with_keys: bool = True) -> ObservedWireGuard:
@@ -172,6 +178,20 @@ def _create_interface(name: str) -> None:
             ) from error
 
 
+def tune_tunnel() -> None:
+    """Let the tunnel merge received TCP segments while wireguard-go carries its packets.
+
+    wireguard-go delivers one packet at a time, so each would pass the bridge and the firewall alone
+    and cause more acknowledgements. The last segment of a write does not wait.
+    """
+    in_user_space = any((_INTERFACES / name / "tun_flags").exists() for name in INTERFACE_NAMES)
+    timeout_ns = _GRO_TIMEOUT_NS if in_user_space else 0
+    setting = _INTERFACES / TUNNEL_NAME / "gro_flush_timeout"
+    with contextlib.suppress(OSError):  # no tunnel yet, or /sys is read-only
+        if int(setting.read_text()) != timeout_ns:
+            setting.write_text(str(timeout_ns))
+
+
 def list_guard_table(*, with_probes: bool = False) -> str:
     """Return the guard table, and that of probes, as `nft` lists them; empty: one is missing."""
     tables = [("ip", GUARD_TABLE_NAME), *[("inet", PROBE_TABLE_NAME)] * with_probes]
@@ -198,3 +218,4 @@ def remove_wireguard() -> None:
     """
     apply_steps(plan_wireguard_removal(read_state(with_keys=False)), lambda _: "")
     write_guard_table(render_guard_table(None))
+    tune_tunnel()

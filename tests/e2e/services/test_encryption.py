@@ -14,6 +14,11 @@ def list_routes(host):
     return host.exec(["ip", "route", "show", "table", "7777"]).stdout
 
 
+def is_merging_segments(host):
+    """Return whether the tunnel waits for further segments, as it should above wireguard-go."""
+    return host.exec(["cat", "/sys/class/net/dray-vx/gro_flush_timeout"]).stdout.strip() != "0"
+
+
 def check_faults_send_no_plain_text(cluster, first, second):
     """Without the routing rule and the interface nothing is sent, until a daemon repairs them."""
     cluster.nodes[first.index].kill()
@@ -50,6 +55,7 @@ def test_encryption_changes_without_a_failed_request(lab_factory, tmp_path):
         assert before["plain"]
         assert after["wireguard"]
         assert not after["plain"]
+        assert is_merging_segments(first) == ("tun " in first.exec(["ip", "-d", "link"]).stdout)
 
         deploy(cluster, is_encrypted=True)
         with pytest.raises(Failed, match="wire_default"):
@@ -76,6 +82,7 @@ def test_encryption_changes_without_a_failed_request(lab_factory, tmp_path):
         with traffic(first, second) as counts:
             assert "not encrypted" in cluster.dray("network", "encrypt", "--off")
         assert counts.keys() == {"requests", "long_lived", "datagrams"}, counts
+        assert not is_merging_segments(first)
         left = "ip link; ip rule; nft list tables; ls /var/lib/dray/node/network"
         output = second.exec(["sh", "-c", left]).stdout
         assert not [word for word in ("dray-wg", "7777", "wireguard") if word in output]
