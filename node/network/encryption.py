@@ -47,10 +47,12 @@ class TunnelEncryption:
         self.paths = MeshPaths(self._keys, faults, clock)
         self.was_applied = asyncio.Event()  # at least once, with or without success
         self._key_lock = threading.Lock()
+        self._apply_lock = asyncio.Lock()
         self._worker = worker
         self._faults = faults
         self._log = log
-        self._config: NetworkConfig | None = None
+        self._wanted_config: NetworkConfig | None = None
+        self._config: NetworkConfig | None = None  # the last one that was applied
         self._tested_config: NetworkConfig | None = None  # the last one whose next key passed
         self._public_keys: PublicKeys = ()
         self._reported_keys: tuple[WireGuardKey, ...] = ()
@@ -73,6 +75,16 @@ class TunnelEncryption:
 
     async def ensure(self, config: NetworkConfig) -> None:
         """Apply a configuration, or repair it. A failure is reported, and nothing is sent plain."""
+        self._wanted_config = config
+        await self.repair()
+
+    async def repair(self) -> None:
+        """Apply the newest configuration."""
+        async with self._apply_lock:
+            if self._wanted_config is not None:
+                await self._ensure(self._wanted_config)
+
+    async def _ensure(self, config: NetworkConfig) -> None:
         try:
             await self._worker.run(self._apply, config)
         except DrayError as error:

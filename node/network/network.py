@@ -19,6 +19,7 @@ from typing import Final
 from dray.clock import Clock
 from dray.cluster.node_messages import EncryptionReport
 from dray.daemon.log import Logger
+from dray.daemon.tasks import wait_for_first
 from dray.errors import DrayError, FailedPrecondition, Unavailable
 from dray.machine.core.ranges import describe_static_ip_conflicts
 from dray.machine.tools import CommandFailed
@@ -40,7 +41,7 @@ from dray.node.interfaces import (
     TaskNetworkAttachment,
 )
 from dray.node.network.balancer import LoadBalancerTable
-from dray.node.network.core.check_interval import CheckBackoff
+from dray.node.network.core.check_interval import INTERVAL_MIN_S, CheckBackoff
 from dray.node.network.core.ipv6_plan import wants_ipv6
 from dray.node.network.core.observed import (
     ObservedNetwork,
@@ -296,22 +297,32 @@ class OverlayNetwork:
 
     async def keep(self) -> None:
         """Check and repair whenever the host's network changes, and periodically; forever."""
-        interval = CheckBackoff()
         with NetworkWatcher(self._table_writer.is_own_change) as changes:
-            while True:
-                is_calm = not changes.has_changes
-                await changes.wait_for_change(self._next_check_delay_s())
-                begin_s, repairs = (
-                    self._clock.monotonic_s() - self._bridge_join_wait_total_s,
-                    self._repair_count,
-                )
-                if self._config is not None:
-                    await self._run_periodic_check(self._config)
-                elapsed_s = self._clock.monotonic_s() - self._bridge_join_wait_total_s - begin_s
-                is_well = self._is_healthy() and self._repair_count == repairs
-                await self._clock.sleep(
-                    interval.next_delay_s(elapsed_s, is_calm=is_calm, is_well=is_well)
-                )
+            await wait_for_first(self._keep_host(changes), self._keep_wireguard(changes))
+
+    async def _keep_wireguard(self, changes: NetworkWatcher) -> None:
+        """Repair WireGuard without the backoff: behind NAT, the leases of singletons need it."""
+        while True:
+            await changes.wait_for_wireguard_deletion()
+            await self.encryption.repair()
+            await self._clock.sleep(INTERVAL_MIN_S)
+
+    async def _keep_host(self, changes: NetworkWatcher) -> None:
+        interval = CheckBackoff()
+        while True:
+            is_calm = not changes.has_changes
+            await changes.wait_for_change(self._next_check_delay_s())
+            begin_s, repairs = (
+                self._clock.monotonic_s() - self._bridge_join_wait_total_s,
+                self._repair_count,
+            )
+            if self._config is not None:
+                await self._run_periodic_check(self._config)
+            elapsed_s = self._clock.monotonic_s() - self._bridge_join_wait_total_s - begin_s
+            is_well = self._is_healthy() and self._repair_count == repairs
+            await self._clock.sleep(
+                interval.next_delay_s(elapsed_s, is_calm=is_calm, is_well=is_well)
+            )
 
     async def follow(self, discovery: Discovery) -> None:
         """Keep the nftables table in step with gossip; see `TableWriter.sync_with_gossip`."""

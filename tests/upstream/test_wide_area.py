@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from tests.e2e.encryption import deploy_from, reaches
+from tests.e2e.encryption import deploy_from, reaches, traffic
 from tests.e2e.machines import TOKEN, machines
 from tests.lab import network
 from tests.lab.sites import Router
@@ -122,3 +122,57 @@ def test_workers_outside_the_managers_private_network(lab_factory):
         )
         command = ("exec", f"wire/{home.name}", "echo", "reached")
         assert cluster.dray(follower, *command, **admin(cluster)) == "reached\n"
+
+
+SINGLETON = """
+name: one
+services:
+  only:
+    image: dray-test/web:1
+    x-dray: {{singleton: true}}
+    deploy: {{placement: {{constraints: [node.hostname == {name}]}}}}
+  many:
+    image: dray-test/web:1
+    deploy: {{replicas: 6, placement: {{constraints: [node.role == worker]}}}}
+"""
+# What other network managers do, in quick succession, so that the periodic checks back off.
+DELETIONS = (
+    "for rule in 76 77 78 79 80; do ip rule delete priority $rule; done",
+    "ip route flush table 7777; ip route flush table 7778",
+    "ip link delete dray-wg0 || ip link delete dray-wg1",
+)
+
+
+def count_tasks(hosts):
+    """Return how many containers of that project run on some hosts."""
+    return sum(len(host.containers("dray.project=one")) for host in hosts)
+
+
+@pytest.mark.timeout(900)
+def test_maintenance_behind_nat(lab_factory):
+    """Four workers at two sites: a singleton outlives the loss of its routing, and one drains."""
+    lab = lab_factory(5)
+    manager, *workers = lab.hosts
+    home, office = workers[0], workers[2]
+    Router(lab, 0, workers[:2])
+    Router(lab, 1, workers[2:])
+    with machines(lab) as cluster:
+        token = TOKEN.findall(cluster.dray(manager, "init", "--advertise", manager.address))[0]
+        for host in workers:
+            cluster.dray(host, "join", manager.address, DRAY_TOKEN=token)
+        deploy_from(cluster, manager)
+        manager.exec(["tee", "/run/one.yaml"], stdin_text=SINGLETON.format(name=home.name))
+        cluster.dray(manager, "up", "-f", "/run/one.yaml")
+        wait_until_all_reach_all(lab.hosts)
+        before = {container.id for container in home.containers("dray.project=one")}
+
+        with traffic(home, office) as counts:
+            for deletion in DELETIONS * 2:
+                home.exec(["sh", "-c", deletion])
+                wait_until_all_reach_all((home, office))
+            cluster.dray(manager, "node", "drain", workers[3].name)
+            wait_for(lambda: count_tasks(workers[:3]) == 7, "the tasks moved", deadline_s=120.0)
+            wait_for(lambda: not count_tasks(workers[3:]), "the node is empty", deadline_s=120.0)
+        assert "long_lived_failed" not in counts
+        assert "requests_failed" not in counts
+        assert before <= {container.id for container in home.containers("dray.project=one")}

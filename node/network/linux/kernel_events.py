@@ -16,6 +16,7 @@ from typing import Final, Self
 
 from dray.node.network.core.netlink import MESSAGE_HEADER
 from dray.node.network.core.unbridged_links import UnbridgedVethTracker
+from dray.node.network.core.wireguard_events import is_wireguard_deletion
 from dray.node.network.linux.nft import NETLINK_NETFILTER
 
 __all__ = ["NetworkWatcher"]
@@ -50,6 +51,7 @@ class NetworkWatcher:
         self._is_own_netlink_port = is_own
         self._sockets: list[socket.socket] = []
         self._change_event = asyncio.Event()
+        self._wireguard_event = asyncio.Event()
         self._veth_tracker = UnbridgedVethTracker()
         self._bridge_join_timer: asyncio.TimerHandle | None = None
 
@@ -93,13 +95,20 @@ class NetworkWatcher:
                 await self._change_event.wait()
         self._change_event.clear()
 
+    async def wait_for_wireguard_deletion(self) -> None:
+        """Return once a WireGuard interface, route or rule was deleted since the last call."""
+        await self._wireguard_event.wait()
+        self._wireguard_event.clear()
+
     def _read_events(self, netlink_socket: socket.socket) -> None:
         try:
             for _ in range(_MESSAGES_PER_READ_MAX):
-                if not self._is_routine_event(
-                    netlink_socket, netlink_socket.recv(_MESSAGE_BYTES_MAX)
-                ):
-                    self._change_event.set()
+                message = netlink_socket.recv(_MESSAGE_BYTES_MAX)
+                if self._is_routine_event(netlink_socket, message):
+                    continue
+                self._change_event.set()
+                if netlink_socket.proto != NETLINK_NETFILTER and is_wireguard_deletion(message):
+                    self._wireguard_event.set()
         except BlockingIOError:
             pass
         except OSError:  # ENOBUFS: messages were lost, perhaps of a change

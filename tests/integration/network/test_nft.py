@@ -414,3 +414,40 @@ def test_a_replaced_table_keeps_its_hooks(inside, change, keeps_hooks):
         firewall.close()
 
     inside.submit(do).result()
+
+
+@pytest.mark.parametrize(
+    ("deletion", "is_wireguard"),
+    [
+        ("rule delete priority 77", True),
+        ("route flush table 7778", True),
+        ("link delete dray-wg0", True),
+        ("rule delete priority 100", False),
+        ("link delete other", False),
+    ],
+)
+def test_a_deletion_of_wireguard_routing_is_noticed(inside, deletion, is_wireguard):
+    """Every deletion causes a check, but only these skip its backoff."""
+    setup = """
+        link add dray-wg0 type bridge
+        link add other type bridge
+        rule add priority 77 lookup 7777
+        rule add priority 100 lookup 52
+        route add unreachable default table 7778
+    """
+
+    async def watch():
+        with NetworkWatcher(lambda _: False) as changes:
+            noticed = asyncio.create_task(changes.wait_for_wireguard_deletion())
+            process = await asyncio.create_subprocess_exec("ip", *deletion.split())
+            assert await process.wait() == 0
+            await changes.wait_for_change(30)
+            await asyncio.wait([noticed], timeout=30 if is_wireguard else 0)
+            assert noticed.done() == is_wireguard
+            noticed.cancel()
+
+    def do():
+        subprocess.run(["ip", "-batch", "-"], input=setup, text=True, check=True)
+        asyncio.run(watch())
+
+    inside.submit(do).result()
