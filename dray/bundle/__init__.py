@@ -1,0 +1,1 @@
+"""Reads and verifies bundles: archives of dray with its own Python, etcd and restic."""
