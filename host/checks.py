@@ -17,6 +17,7 @@ from typing import Final
 
 from packaging.requirements import Requirement
 
+from dray.bundle.running import list_bundled_etcd
 from dray.cluster.ports import API_PORT, GOSSIP_PORT, PEER_PORT, STORE_PORT, TUNNEL_PORT
 from dray.errors import DeadlineExceeded, DrayError, Unavailable
 from dray.host.addresses import read_interface_address
@@ -97,9 +98,10 @@ async def run_preflight_checks(
         encryption: Whether it must be able to encrypt.
     """
     wireguard_ports = () if encryption is EncryptionNeed.NONE else ENCRYPTION_PORTS
+    needs_etcd = is_manager and not await asyncio.to_thread(list_bundled_etcd)
     plan = SetupPlan(
         advertise,
-        required_programs=(*DEBIAN_PACKAGES_BY_PROGRAM, *(("etcd",) if is_manager else ())),
+        required_programs=(*DEBIAN_PACKAGES_BY_PROGRAM, *(("etcd",) if needs_etcd else ())),
         required_ports=(*(_MANAGER_PORTS if is_manager else ()), *_NODE_PORTS, *wireguard_ports),
         cluster_cidrs=tuple(ranges),
         is_new_cluster=is_new_cluster,

@@ -94,6 +94,21 @@ class HostLayout:
         return self.manager_directory / "etcd"
 
     @property
+    def etcd_version_file(self) -> Path:
+        """The minor version of the bundled etcd that this manager runs; missing: PATH's etcd."""
+        return self.manager_directory / "etcd-version"
+
+    @property
+    def releases_directory(self) -> Path:
+        """The directory of installed bundles, each in a directory named after its version."""
+        return self.root / "opt/dray"
+
+    @property
+    def current_release_link(self) -> Path:
+        """The symbolic link to the release that commands and daemons start from."""
+        return self.releases_directory / "current"
+
+    @property
     def backup_directory(self) -> Path:
         """The directory of the daily backups, unless the scheduler's settings name another."""
         return self.manager_directory / "backups"

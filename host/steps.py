@@ -48,6 +48,7 @@ from dray.host.store.certificate import (
     write_etcd_ca,
 )
 from dray.host.store.members import has_etcd_data
+from dray.host.store.program import choose_etcd_minor, record_etcd_minor
 from dray.host.store.settings import render_etcd_settings
 from dray.host.supervision.services import ForegroundServiceManager, ServiceManager
 from dray.model import NodeCondition
@@ -236,6 +237,8 @@ class SetupSteps:
 
     async def start_first_etcd_member(self, options: HostOptions, address: str) -> HostPort:
         """Start a cluster's first etcd member, wait until it listens, and return its address."""
+        if not await asyncio.to_thread(self.layout.etcd_data_directory.exists):
+            await asyncio.to_thread(lambda: record_etcd_minor(self.layout, choose_etcd_minor()))
         await self.start_etcd(render_etcd_settings(self.layout, options.name, address))
         store = HostPort(address, STORE_PORT)
         await self.wait_for_daemon("etcd", lambda: _accepts_connections(store))

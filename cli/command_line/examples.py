@@ -184,6 +184,10 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
         "dray join 192.0.2.1 --manager": "join as a manager; prompts for the token",
     },
     "leave": {"dray leave": "move this node's tasks away, then leave the cluster"},
+    "install": {
+        "dray install dray-0.2.0-linux-amd64.tar.zst": "verify a bundle and install it",
+        "dray install --activate": "switch this node to the bundle of this command",
+    },
     "dev": {"dray dev": "run a one-node cluster until Ctrl-C"},
     "backup-target add": {
         "dray backup-target add offsite s3://my-bucket/dray": "uses your AWS_* variables",

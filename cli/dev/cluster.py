@@ -7,17 +7,19 @@ import contextlib
 import os
 import random
 import re
-import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from dray.addresses import HostPort
+from dray.bundle.running import list_bundled_etcd
 from dray.client import Client, ClientLimits
 from dray.cluster.ports import API_PORT, GOSSIP_PORT
 from dray.errors import DrayError, FailedPrecondition
 from dray.host.processes import DRAY, try_lock_file
+from dray.host.store.database import database_file, read_cluster_version
+from dray.host.store.program import choose_etcd_minor, find_etcd_command
 from dray.host.supervision.daemons import Program
 from dray.host.supervision.supervisor import RESTART_BACKOFF, ProcessSupervisor
 from dray.model import NodeCondition
@@ -93,8 +95,9 @@ class DevCluster:
             FailedPrecondition: Something is missing on this host, or did not come up; the message
                 says what and why. Nothing runs any more.
         """
+        etcd = await asyncio.to_thread(self._find_etcd_command)
         lock = await asyncio.to_thread(self._check_host_and_lock)
-        programs = (self._etcd_program(), self._scheduler_program(), self._node_program())
+        programs = (self._etcd_program(etcd), self._scheduler_program(), self._node_program())
         supervisor = create_supervisor(programs, self._log_directory, self._report)
         try:
             await self._wait_for_free_ports()
@@ -108,13 +111,15 @@ class DevCluster:
             await supervisor.stop_all()
             os.close(lock)
 
+    def _find_etcd_command(self) -> tuple[str, ...]:
+        """Return the command of etcd; of a bundle's, the version that wrote the existing data."""
+        database, version = database_file(self._settings.data_directory / "etcd"), ""
+        if list_bundled_etcd() and os.access(database, os.W_OK):
+            version = read_cluster_version(database)
+        return find_etcd_command(choose_etcd_minor(version))
+
     def _check_host_and_lock(self) -> int:
         """Check the prerequisites, create the directories and take the lock."""
-        if shutil.which("etcd") is None:
-            raise FailedPrecondition(
-                "there is no etcd on this host's PATH",
-                hint="install it: apt install etcd-server",
-            )
         socket = Path(self._settings.docker_host.removeprefix("unix://"))
         if not socket.is_socket():
             raise FailedPrecondition(
@@ -160,7 +165,7 @@ class DevCluster:
         if process.returncode:
             raise FailedPrecondition(f"`dray init` failed: {output.decode().strip()}")
 
-    def _etcd_program(self) -> Program:
+    def _etcd_program(self, etcd: tuple[str, ...]) -> Program:
         settings = self._settings
         peer = f"http://{LOOPBACK_HOST}:{settings.etcd_port + 1}"
         flags = {
@@ -174,7 +179,7 @@ class DevCluster:
             "quota-backend-bytes": ETCD_QUOTA_BYTES,
             "log-level": "warn",
         }
-        command = ("etcd", *(f"--{name}={value}" for name, value in flags.items()))
+        command = (*etcd, *(f"--{name}={value}" for name, value in flags.items()))
         return _create_program("etcd", command, _create_port_probe(settings.etcd_port))
 
     def _scheduler_program(self) -> Program:

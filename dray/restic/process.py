@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Final
 
+from dray.bundle.running import find_bundled_program
 from dray.restic.failures import Failure
 from dray.restic.output import Output
 from dray.utils.timeouts import cleanup_timeout
@@ -59,7 +60,7 @@ class _Usage:
 
 def find_program(name: str) -> tuple[str, ...]:
     """Return the command that runs a program as a background child; empty if it is missing."""
-    if (program := shutil.which(name)) is None:
+    if (program := find_bundled_program(name) or shutil.which(name)) is None:
         return ()
     nice, setpriv = shutil.which("nice"), shutil.which("setpriv")
     return (

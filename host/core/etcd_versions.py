@@ -1,14 +1,14 @@
-"""Decides whether a host's etcd may join the members of a cluster."""
+"""Decides which etcd a new member runs, and whether it may join the members of a cluster."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from dray.errors import FailedPrecondition
 
-__all__ = ["check_etcd_can_join"]
+__all__ = ["check_etcd_can_join", "choose_bundled_etcd", "find_oldest_version", "to_minor_version"]
 
 # Earlier 3.5 releases may send a joining member a stale member list, which 3.6 runs with.
 SOUND_MEMBER_LIST_SINCE: Final = (3, 5, 26)
@@ -37,6 +37,37 @@ def check_etcd_can_join(own_version: str, member_versions: Iterable[str]) -> Non
         f"{'.'.join(map(str, oldest))}",
         hint=options,
     )
+
+
+def choose_bundled_etcd(bundled: Sequence[str], path_version: str, cluster_version: str) -> str:
+    """Return the bundled minor version for a member without data; empty: the etcd on PATH.
+
+    Args:
+        bundled: The bundle's minor versions, oldest first; none without a bundle.
+        path_version: The version of the etcd on PATH; empty if there is none.
+        cluster_version: That of the cluster's oldest member or of a backup; empty: a new cluster.
+    """
+    if not bundled:
+        return ""
+    if (cluster := _parse_version(cluster_version)) is None:
+        return bundled[-1]
+    minor = to_minor_version(cluster_version)
+    if minor in bundled:
+        return minor
+    if minor == to_minor_version(path_version):
+        return ""
+    later = (name for name in bundled if tuple(map(int, name.split("."))) > cluster[:2])
+    return next(later, bundled[-1])
+
+
+def find_oldest_version(versions: Iterable[str]) -> str:
+    """Return the oldest of etcd's versions; empty if none is known."""
+    return ".".join(map(str, min(filter(None, map(_parse_version, versions)), default=())))
+
+
+def to_minor_version(version: str) -> str:
+    """Return "3.5" for "3.5.16"; empty if it is not a version."""
+    return ".".join(map(str, (_parse_version(version) or ())[:2]))
 
 
 def _parse_version(text: str) -> tuple[int, int, int] | None:

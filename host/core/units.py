@@ -13,6 +13,7 @@ __all__ = [
     "is_process_stable",
     "is_unit_running",
     "render_unit_file",
+    "retarget_unit_file",
 ]
 
 STABLE_UPTIME_S: Final = 10.0  # a restarted process counts as running after this long
@@ -20,6 +21,8 @@ UNIT_STATE_PROPERTIES: Final = ("ActiveState", "NRestarts", "ActiveEnterTimestam
 # The packaged scheduler unit explains why this line is removed.
 _DYNAMIC_USER_LINE: Final = "DynamicUser=yes"
 _SAFE_ARGUMENT_PATTERN: Final = re.compile(r"[\w@%+=:,./-]+")
+_PYTHON_IN_UNIT: Final = re.compile(r'(?m)(?<=^ExecStart=)(?:"[^"\n]+"|/\S+)(?= -P -m dray\.cli)')
+_CONDITION_IN_UNIT: Final = re.compile(r"(?m)(?<=^ConditionFileIsExecutable=).*")
 
 
 def render_unit_file(packaged: str, command: Sequence[str]) -> str:
@@ -36,6 +39,17 @@ def render_unit_file(packaged: str, command: Sequence[str]) -> str:
     lines = [line for line in packaged.splitlines() if line != _DYNAMIC_USER_LINE]
     assert sum(line.startswith("ExecStart=") for line in lines) == 1, packaged
     return "\n".join(start if line.startswith("ExecStart=") else line for line in lines) + "\n"
+
+
+def retarget_unit_file(installed: str, python: str) -> str:
+    """Return an installed unit that starts dray with another Python; other lines are kept.
+
+    A unit whose command dray did not write is returned unchanged.
+    """
+    updated, count = _PYTHON_IN_UNIT.subn(lambda _: _quote_systemd_argument(python), installed)
+    if not count:
+        return installed
+    return _CONDITION_IN_UNIT.sub(lambda _: python.replace("%", "%%"), updated)
 
 
 def _quote_systemd_argument(word: str) -> str:

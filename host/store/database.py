@@ -22,7 +22,7 @@ from dray.host.store.bolt import BoltDatabase, open_database
 from dray.scheduler.store.core.etcd_members import Member, Membership
 from dray.scheduler.store.etcd.raft_log import decode_member, read_logged_membership
 
-__all__ = ["database_file", "detach_from_cluster", "repair_member_list"]
+__all__ = ["database_file", "detach_from_cluster", "read_cluster_version", "repair_member_list"]
 
 _META_BUCKET: Final = b"meta"
 _MEMBERS_BUCKET: Final = b"members"
@@ -36,6 +36,16 @@ _FORMAT_KEY: Final = b"storageVersion"  # since 3.6
 def database_file(data_directory: Path) -> Path:
     """Return the path of etcd's database."""
     return data_directory / "member/snap/db"
+
+
+def read_cluster_version(database: Path) -> str:
+    """Return the etcd version of the cluster that wrote a database file; empty if unknown.
+
+    Raises:
+        FailedPrecondition: etcd is running, or the database is damaged.
+    """
+    with open_database(database) as opened:
+        return opened.read_bucket(b"cluster").get(b"clusterVersion", b"").decode(errors="replace")
 
 
 def repair_member_list(data_directory: Path) -> list[str]:

@@ -52,7 +52,7 @@ def create_etcd_from_database(
 
     Args:
         database: A copy of an etcd database, on the layout's disk; it is moved.
-        layout: Staging paths with etcd's certificates, and without etcd data.
+        layout: Staging paths with etcd's certificates and version record, and without etcd data.
         name: The etcd member's name.
         address: Its advertised IP address.
         above: The result of `read_highest_generation`, which the new generation exceeds.
@@ -120,16 +120,13 @@ def _run_temporary_etcd(
         layout.manager_directory / "restore.yaml",
         layout.manager_directory / "restore.log",
     )
+    command = build_etcd_command(layout, settings)
     settings.write_text(yaml.safe_dump(options))
     try:
         with log.open("wb") as out:
-            process = subprocess.Popen(
-                build_etcd_command(settings), stdin=subprocess.DEVNULL, stdout=out, stderr=out
-            )
+            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=out, stderr=out)
     except OSError as error:
-        raise FailedPrecondition(
-            f"cannot start etcd: {error.strerror}", hint="install it: apt install etcd-server"
-        ) from error
+        raise FailedPrecondition(f"cannot start etcd: {error.strerror}") from error
     try:
         yield client, process, log
     finally:

@@ -10,7 +10,7 @@ from typing import Final
 from dray.access.ca_rotation import CaBundle
 from dray.addresses import parse_service_urls
 from dray.errors import DeadlineExceeded, DrayError, Unavailable
-from dray.host.core.etcd_versions import check_etcd_can_join
+from dray.host.core.etcd_versions import check_etcd_can_join, find_oldest_version
 from dray.host.layout import HostLayout
 from dray.host.steps import SetupSteps
 from dray.host.store.certificate import issue_etcd_certificate
@@ -21,7 +21,8 @@ from dray.host.store.members import (
     promote_member,
     remove_learner,
 )
-from dray.host.store.settings import read_installed_etcd_version, render_etcd_settings
+from dray.host.store.program import choose_etcd_minor, read_etcd_version, record_etcd_minor
+from dray.host.store.settings import render_etcd_settings
 from dray.tls import Tls
 from dray.views import ManagerKeys
 
@@ -45,6 +46,12 @@ async def check_etcd_version(urls: str, tls: Tls) -> None:
     Raises:
         FailedPrecondition: It cannot.
     """
+    versions = await _fetch_member_versions(urls, tls)
+    minor = await asyncio.to_thread(choose_etcd_minor, find_oldest_version(versions))
+    check_etcd_can_join(await asyncio.to_thread(read_etcd_version, minor), versions)
+
+
+async def _fetch_member_versions(urls: str, tls: Tls) -> list[str]:
     from dray.scheduler.store.etcd import EtcdStore
     from dray.scheduler.store.etcd.member_sync import fetch_current_members_status
 
@@ -54,8 +61,7 @@ async def check_etcd_version(urls: str, tls: Tls) -> None:
         status = await fetch_current_members_status(store, addresses[0])
     finally:
         await store.close()
-    own_version = await asyncio.to_thread(read_installed_etcd_version)
-    check_etcd_can_join(own_version, (member.version for member in status.members))
+    return [member.version for member in status.members]
 
 
 async def join_etcd(steps: SetupSteps, urls: str, tls: Tls, name: str, address: str) -> None:
@@ -75,9 +81,11 @@ async def join_etcd(steps: SetupSteps, urls: str, tls: Tls, name: str, address: 
     """
     layout = steps.layout
     had_settings = await asyncio.to_thread(layout.etcd_settings_file.exists)
-    members = await asyncio.to_thread(
-        lambda: add_etcd_learner(urls, tls, name, address, has_data=has_etcd_data(layout))
-    )
+    has_data = await asyncio.to_thread(has_etcd_data, layout)
+    if not has_data:
+        version = find_oldest_version(await _fetch_member_versions(urls, tls))
+        await asyncio.to_thread(lambda: record_etcd_minor(layout, choose_etcd_minor(version)))
+    members = await asyncio.to_thread(add_etcd_learner, urls, tls, name, address, has_data=has_data)
 
     async def is_promoted() -> bool:
         try:

@@ -21,10 +21,11 @@ from dray.errors import FailedPrecondition, InvalidRequest
 from dray.host.layout import HostLayout
 from dray.host.store.backup import MANIFEST_LENGTH_BYTES, key_files_by_name
 from dray.host.store.certificate import issue_etcd_certificate, read_etcd_ca
-from dray.host.store.database import database_file
+from dray.host.store.database import database_file, read_cluster_version
 from dray.host.store.encryption import BackupSecret, decrypt_chunks
 from dray.host.store.generation import create_etcd_from_database, read_highest_generation
 from dray.host.store.members import rename_with_numeric_suffix
+from dray.host.store.program import choose_etcd_minor, record_etcd_minor
 from dray.host.store.settings import render_etcd_settings
 from dray.utils.atomic_files import write_file
 
@@ -95,6 +96,7 @@ def restore_backup(
         snapshot = staging.manager_directory / "snapshot.db"
         made_unix_s = _extract_backup(file, secret, staging, snapshot)
         issue_etcd_certificate(staging, read_etcd_ca(staging), address, now_unix_s)
+        record_etcd_minor(staging, choose_etcd_minor(read_cluster_version(snapshot)))
         generation = create_etcd_from_database(
             snapshot, staging, name, address, read_highest_generation(layout)
         )

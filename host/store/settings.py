@@ -6,9 +6,6 @@ schedulers count on a new etcd leader after 1 to 2 s.
 
 from __future__ import annotations
 
-import platform
-import re
-import subprocess
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,6 +15,7 @@ from dray.addresses import HostPort, is_ip, parse_service_url
 from dray.cluster.ports import PEER_PORT, STORE_PORT
 from dray.errors import InvalidRequest
 from dray.host.layout import HostLayout
+from dray.host.store.program import find_etcd_command, read_recorded_etcd_minor
 
 __all__ = [
     "LOOPBACK",
@@ -25,22 +23,13 @@ __all__ = [
     "build_etcd_options",
     "client_url",
     "peer_url",
-    "read_installed_etcd_version",
     "read_member_name_and_address",
     "render_etcd_settings",
 ]
 
 LOOPBACK: Final = "127.0.0.1"
 BACKEND_QUOTA_BYTES: Final = 2 * 1024**3
-VERSION_TIMEOUT_S: Final = 30.0
 _FILE_HEADER: Final = "# Settings of etcd. dray writes this file; etcd reads it when it starts.\n"
-# On these, etcd 3.4 starts only with ETCD_UNSUPPORTED_ARCH set to Go's name for them.
-_UNSUPPORTED_ARCHITECTURES: Final = {
-    "aarch64": "arm64",
-    "armv7l": "arm",
-    "riscv64": "riscv64",
-    "s390x": "s390x",
-}
 
 
 def client_url(address: str) -> str:
@@ -119,24 +108,10 @@ def read_member_name_and_address(layout: HostLayout) -> tuple[str, str]:
         return "", ""
 
 
-def build_etcd_command(settings: Path) -> tuple[str, ...]:
-    """Return the command that starts etcd with a configuration file."""
-    return _build_command("--config-file", str(settings))
+def build_etcd_command(layout: HostLayout, settings: Path) -> tuple[str, ...]:
+    """Return the command that starts a host's etcd with a configuration file. Blocks.
 
-
-def read_installed_etcd_version() -> str:
-    """Return the version of this host's etcd, such as "3.5.16"; empty if unknown. Blocks."""
-    try:
-        output = subprocess.check_output(
-            _build_command("--version"), stderr=subprocess.DEVNULL, timeout=VERSION_TIMEOUT_S
-        )
-    except (OSError, subprocess.SubprocessError):
-        return ""
-    match = re.search(r"etcd Version: (\S+)", output.decode(errors="replace"))
-    return match[1] if match else ""
-
-
-def _build_command(*arguments: str) -> tuple[str, ...]:
-    command = ("etcd", *arguments)
-    architecture = _UNSUPPORTED_ARCHITECTURES.get(platform.machine())
-    return ("env", f"ETCD_UNSUPPORTED_ARCH={architecture}", *command) if architecture else command
+    Raises:
+        FailedPrecondition: The etcd that its data needs is not installed.
+    """
+    return (*find_etcd_command(read_recorded_etcd_minor(layout)), "--config-file", str(settings))

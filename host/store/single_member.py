@@ -9,6 +9,7 @@ from dray.host.layout import HostLayout
 from dray.host.store.database import database_file
 from dray.host.store.generation import create_etcd_from_database, read_highest_generation
 from dray.host.store.members import move_etcd_data_aside
+from dray.host.store.program import read_recorded_etcd_minor, record_etcd_minor
 
 __all__ = ["rebuild_as_single_member"]
 
@@ -36,6 +37,7 @@ def rebuild_as_single_member(layout: HostLayout, name: str, address: str) -> int
         staging.manager_directory.mkdir(mode=0o700, parents=True)
         for original, copy in zip(_etcd_tls_paths(layout), _etcd_tls_paths(staging), strict=True):
             shutil.copy2(original, copy)
+        record_etcd_minor(staging, read_recorded_etcd_minor(layout))
         database = staging.manager_directory / "copy.db"
         shutil.copy2(database_file(layout.etcd_data_directory), database)
         generation = create_etcd_from_database(

@@ -42,8 +42,11 @@ def main(settings: Path) -> None:
         EtcdStartRecord.write_for_this_process(layout.etcd_tls_files.ca)
     except (DrayError, OSError) as error:  # etcd itself says what it cannot read
         print(f"dray: {error}", file=sys.stderr, flush=True)
+    try:
+        command = build_etcd_command(layout, settings)
+    except DrayError as error:
+        sys.exit(f"dray: {error}")
     _repair_member_list(layout)
-    command = build_etcd_command(settings)
     os.execvp(command[0], command)  # noqa: S606  (a list of words, no shell)
 
 

@@ -45,39 +45,56 @@ class Program:
         """Return whether it should run. Overrides may read the disk."""
         return True
 
+    def resolve_command(self) -> tuple[str, ...]:
+        """Return the command line for its next start. Overrides may read the disk."""
+        return self.command
+
 
 @dataclass(frozen=True, slots=True)
 class Daemon(Program):
-    """A program that a host runs if its settings file exists."""
+    """A Python program that a host runs if its settings file exists.
+
+    Attributes:
+        settings_file: That file.
+        current_python: The Python of the host's current release; it exists only with a bundle.
+    """
 
     settings_file: Path
+    current_python: Path
 
     def is_enabled(self) -> bool:
         """Return whether its settings file exists."""
         return self.settings_file.exists()
 
+    def resolve_command(self) -> tuple[str, ...]:
+        """Start from the current release if there is one, whichever release this process is."""
+        python = str(self.current_python) if self.current_python.exists() else self.command[0]
+        return (python, *self.command[1:])
+
 
 def list_daemons(layout: HostLayout) -> tuple[Daemon, ...]:
     """Return all daemons that a host may run, in start order."""
+    python = layout.current_release_link / "bin/python"
     store = layout.etcd_settings_file
     start = (sys.executable, "-P", "-m", "dray.cli.machine.store.start", str(store))
-    etcd = Daemon("etcd", start, store, stop_timeout_s=10.0)
+    etcd = Daemon("etcd", start, store, python, stop_timeout_s=10.0)
     settings = layout.node_settings_file
     api = Daemon(
         "docker-api",
         (*DRAY, "docker-api", "--config", str(settings)),
         settings,
+        python,
         activation_sockets=tuple(
             layout.root / "run/dray" / name for name in (ALL_CALLS, QUESTIONS)
         ),
     )
     return (
         etcd,
-        _define_dray_daemon("scheduler", layout.scheduler_settings_file),
+        _define_dray_daemon("scheduler", layout.scheduler_settings_file, python),
         api,
-        _define_dray_daemon("node", settings),
+        _define_dray_daemon("node", settings, python),
     )
 
 
-def _define_dray_daemon(name: str, settings: Path) -> Daemon:
-    return Daemon(name, (*DRAY, name, "run", "--config", str(settings)), settings)
+def _define_dray_daemon(name: str, settings: Path, python: Path) -> Daemon:
+    return Daemon(name, (*DRAY, name, "run", "--config", str(settings)), settings, python)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 import sys
 import time
 from collections.abc import Awaitable, Callable
@@ -11,10 +10,16 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from dray.errors import FailedPrecondition
-from dray.host.core.units import UNIT_STATE_PROPERTIES, is_unit_running, render_unit_file
+from dray.host.core.units import (
+    UNIT_STATE_PROPERTIES,
+    is_unit_running,
+    render_unit_file,
+    retarget_unit_file,
+)
 from dray.host.layout import HostLayout
 from dray.host.supervision.control import send_control_request
 from dray.host.supervision.daemons import Daemon, list_daemons
+from dray.utils.atomic_files import write_file
 
 __all__ = [
     "ForegroundServiceManager",
@@ -50,6 +55,12 @@ class ServiceManager(Protocol):
 
     async def restart(self, name: str) -> None:
         """Restart a daemon."""
+
+    async def restart_if_running(self, name: str) -> None:
+        """Restart a daemon, unless it is stopped or does not exist."""
+
+    async def update_definitions(self) -> None:
+        """Make the next start of each installed daemon use the current release."""
 
     async def describe_failure(self, name: str) -> str:
         """Return the last lines of a daemon's log, for an error message; empty if it runs."""
@@ -89,8 +100,8 @@ class SystemdServiceManager:
         """Install, enable and start a unit.
 
         Raises:
-            FailedPrecondition: Its program is missing, systemd refuses, or the administrator has
-                written a unit of that name.
+            FailedPrecondition: systemd refuses, or the administrator has written a unit of that
+                name.
         """
         if name == "docker-api" and await asyncio.to_thread(
             has_custom_docker_api_unit, self._unit_directory
@@ -134,6 +145,26 @@ class SystemdServiceManager:
         """
         await self._run_systemctl("restart", IGNORE_DEPENDENCIES_FLAG, _service_unit_name(name))
 
+    async def restart_if_running(self, name: str) -> None:
+        """Restart a unit if it is active.
+
+        Raises:
+            FailedPrecondition: systemd refuses.
+        """
+        await self._run_systemctl(
+            *("try-restart", IGNORE_DEPENDENCIES_FLAG, _service_unit_name(name)),
+            allowed_status=UNIT_NOT_LOADED_EXIT_CODE,
+        )
+
+    async def update_definitions(self) -> None:
+        """Point the installed units that dray wrote at the current release; restart nothing.
+
+        Raises:
+            DrayError: A unit cannot be written, or systemd refuses.
+        """
+        if await asyncio.to_thread(self._retarget_units):
+            await self._run_systemctl("daemon-reload")
+
     async def describe_failure(self, name: str) -> str:
         """Return the end of a unit's journal; an empty text if the unit runs."""
         properties = ",".join(UNIT_STATE_PROPERTIES)
@@ -158,16 +189,20 @@ class SystemdServiceManager:
         sockets = (f"dray-{name}.socket",) if self._daemons_by_name[name].activation_sockets else ()
         return (*sockets, _service_unit_name(name))
 
+    def _retarget_units(self) -> bool:
+        """Return whether the host has any unit."""
+        has_units = False
+        for name, daemon in self._daemons_by_name.items():
+            if (file := self._unit_directory / _service_unit_name(name)).is_file():
+                has_units, text = True, file.read_text("utf-8")
+                if (updated := retarget_unit_file(text, daemon.resolve_command()[0])) != text:
+                    write_file(file, updated.encode(), 0o644)
+        return has_units
+
     def _install_units(self, daemon: Daemon) -> None:
-        program = shutil.which(daemon.command[0])
-        if program is None:
-            raise FailedPrecondition(
-                f"there is no {daemon.command[0]} on this host's PATH",
-                hint="install it: apt install etcd-server",
-            )
         self._unit_directory.mkdir(parents=True, exist_ok=True)
         *sockets, name = self._list_unit_names(daemon.name)
-        command = (program, *daemon.command[1:])
+        command = daemon.resolve_command()
         if sockets:
             numbers = range(FIRST_SOCKET_FD, FIRST_SOCKET_FD + len(daemon.activation_sockets))
             command = (*command, "--listeners", ",".join(map(str, numbers)))
@@ -212,6 +247,13 @@ class ForegroundServiceManager:
         """Restart a daemon, if `dray daemon` knows it."""
         if await self._supervisor_knows_daemon(name):
             await send_control_request(self._control_socket_path, f"restart {name}")
+
+    async def restart_if_running(self, name: str) -> None:
+        """Restart a daemon; `dray daemon` runs all that have settings."""
+        await self.restart(name)
+
+    async def update_definitions(self) -> None:
+        """Do nothing: `dray daemon` looks up the current release at each start."""
 
     async def describe_failure(self, name: str) -> str:
         """Return the end of a daemon's log; an empty text if it runs."""

@@ -265,10 +265,12 @@ class ProcessSupervisor:
         """
         name, state = program.name, self._states_by_name[program.name]
         loop = asyncio.get_running_loop()
-        command, descriptors = program.command, []
+        descriptors: list[int] = []
         try:
             if program.activation_sockets:
                 descriptors = await self._wait_for_connection(program)
+            command = await asyncio.to_thread(program.resolve_command)
+            if descriptors:
                 command = (*command, "--listeners", ",".join(map(str, descriptors)))
             await asyncio.to_thread(self._make_log_directory)
             process = await start_process(name, command, self._log_path(name), descriptors)

@@ -68,7 +68,7 @@ class StoreMachine:
         settings = self.layout.etcd_settings_file
         begin = (sys.executable, "-m", "dray.cli.machine.store.start", str(settings))
         with self.log.open("ab") as log:
-            command = begin if as_daemon else build_etcd_command(settings)
+            command = begin if as_daemon else build_etcd_command(self.layout, settings)
             path = {"PATH": f"{self.etcd_directory}:/bin"} if self.etcd_directory else None
             self._process = spawn(command, stdout=log, stderr=log, environment=path)
 
