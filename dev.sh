@@ -10,6 +10,7 @@ readonly HOSTS=(docker etcd etcdctl ip nft iptables conntrack busybox docker-reg
 readonly MACHINES=(qemu-system-x86_64 tcc mke2fs ssh ip busybox mmdebstrap debian-keyring)
 readonly COMPILERS=(tcc musl gcc) # to resolve names as on Alpine, and to shift the soak test's clocks
 readonly PROXIES=(caddy pebble)
+readonly BUNDLES=(git x86_64-linux-gnu-strip aarch64-linux-gnu-strip)
 readonly BACKUPS=(restic rclone ssh sshd btrfs)
 
 help() {
@@ -25,7 +26,9 @@ usage: ./dev.sh VERB [ARGUMENTS]
   lab       hosts with engines of their own: up N, status, exec, cut, heal, boot, down, build
   machines  three emulated machines: the README's quick start, restarts, a power cut (--keep)
   docs      the manual as a static site in build/manual (SPHINX ARGUMENTS)
-  package   a Debian package in dist/ (--python VERSION, --architecture NAME)
+  bundle    dray with its own Python, etcd and restic, in dist/ (--architecture A, --version V)
+  package   a bundle, and a .deb and an .rpm of it (the same, and --format deb|rpm)
+  release   commit and tag VERSION; build its bundles, packages and checksums. These three need Go
   shell     a shell, or a command, in the virtual environment
   help      this text
 
@@ -89,6 +92,9 @@ packages_of() {
     sshd) echo openssh-server ;;
     debian-keyring) echo debian-archive-keyring ;;
     musl) echo musl-dev ;;
+    x86_64-linux-gnu-strip) echo binutils-x86-64-linux-gnu ;;
+    aarch64-linux-gnu-strip) echo binutils-aarch64-linux-gnu ;;
+    rpmbuild) echo rpm ;;
     gcc) printf '%s\n' gcc libc6-dev ;;
     *) echo "$1" ;;
   esac
@@ -323,9 +329,22 @@ verb_docs() {
   say "open build/manual/index.html"
 }
 
+# Not `-m packaging.bundle`: `packaging` is also a library.
+run_builder() { PYTHONPATH="$here/packaging" exec "$python_bin" -m bundle "$@"; }
+
+verb_bundle() {
+  ready "${BUNDLES[@]}"
+  run_builder bundle "$@"
+}
+
 verb_package() {
-  ready
-  exec packaging/deb/build "$@"
+  ready "${BUNDLES[@]}" rpmbuild
+  run_builder package "$@"
+}
+
+verb_release() {
+  ready "${BUNDLES[@]}" rpmbuild
+  run_builder release "$@"
 }
 
 verb_shell() {
@@ -346,7 +365,8 @@ main() {
   local verb=${1:-help}
   [ $# -eq 0 ] || shift
   case $verb in
-    demo | test | lint | proto | clients | bench | lab | machines | docs | package | shell)
+    demo | test | lint | proto | clients | bench | lab | machines | docs | shell | \
+      bundle | package | release)
       need_home
       "verb_$verb" "$@"
       ;;

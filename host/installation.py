@@ -36,10 +36,5 @@ async def restart_daemons(layout: HostLayout) -> None:
         DrayError: A daemon cannot be restarted.
     """
     services = await asyncio.to_thread(detect_service_manager, layout)
-    for name, settings in (
-        ("scheduler", layout.scheduler_settings_file),
-        ("docker-api", layout.node_settings_file),
-        ("node", layout.node_settings_file),
-    ):
-        if await asyncio.to_thread(settings.exists):
-            await services.restart_if_running(name)
+    for name in ("scheduler", "docker-api", "node"):
+        await services.restart_if_running(name)

@@ -49,7 +49,8 @@ SOAK_ARGUMENTS: Final = ("--seed", "58", "--minutes", "2", "--logs", ".dev/soak"
 SOURCES: Final = ("dray", "proto")  # dray has links to the programs
 SCRIPTS: Final = (
     *("dev.sh", ".ci/run", ".ci/fresh"),
-    *(f"packaging/deb/{name}" for name in ("build", "postinst", "prerm")),
+    *(f"packaging/scripts/{name}" for name in ("preinst", "postinst", "prerm")),
+    "packaging/bundle/files/launcher",
     *(f"packaging/github-action/{name}.sh" for name in ("install", "deploy")),
 )
 LAB_VARIABLES: Final = "DRAY_LAB_CACHE,DRAY_LAB_ENGINE,DRAY_LAB_RELEASE"

@@ -229,6 +229,7 @@ class ForegroundServiceManager:
     def __init__(self, layout: HostLayout) -> None:
         """Use the host's control socket."""
         self._control_socket_path = control_socket_path(layout)
+        self._daemons_by_name = {daemon.name: daemon for daemon in list_daemons(layout)}
 
     async def is_supervisor_running(self) -> bool:
         """Return whether `dray daemon` runs on this host now."""
@@ -250,7 +251,8 @@ class ForegroundServiceManager:
 
     async def restart_if_running(self, name: str) -> None:
         """Restart a daemon; `dray daemon` runs all that have settings."""
-        await self.restart(name)
+        if await asyncio.to_thread(self._daemons_by_name[name].is_enabled):
+            await self.restart(name)
 
     async def update_definitions(self) -> None:
         """Do nothing: `dray daemon` looks up the current release at each start."""
