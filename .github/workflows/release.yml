@@ -1,0 +1,26 @@
+# Builds the tag that `./dev.sh release VERSION` made, and attaches the files to a draft release.
+name: release
+on:
+  push:
+    tags: ["v[0-9]*"]
+permissions: {}
+jobs:
+  release:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+        with:
+          persist-credentials: false
+          fetch-depth: 0 # with the tag
+      - run: ./dev.sh release "${GITHUB_REF_NAME#v}"
+        env:
+          GOTOOLCHAIN: go1.26.8 # the runner's Go downloads it, and verifies its checksum
+      - run: |
+          flags=(--draft --verify-tag --title "dray ${GITHUB_REF_NAME#v}" --notes-file dist/NOTES.md)
+          [[ $GITHUB_REF_NAME != *rc* ]] || flags+=(--prerelease)
+          gh release create "$GITHUB_REF_NAME" "${flags[@]}" dist/dray* dist/SHA256SUMS
+        env:
+          GH_TOKEN: ${{ github.token }}
