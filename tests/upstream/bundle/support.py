@@ -101,7 +101,9 @@ class Cluster:
         assert done.returncode == 0, (
             done.stdout
             + done.stderr
-            + host.exec(["sh", "-c", "tail /var/lib/dray/log/*.log | cut -c-400"], check=False).stdout
+            + host.exec(
+                ["sh", "-c", "tail /var/lib/dray/log/*.log | cut -c-400"], check=False
+            ).stdout
         )
         return done.stdout
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab import debian
+from tests.lab import Host, debian
 from tests.lab.cache import made_once
 from tests.lab.fixtures import LabFactory
 from tests.lab.wait import wait_for
@@ -25,12 +25,41 @@ from tests.upstream.bundle.support import (
 
 pytestmark = pytest.mark.timeout(3600)  # the first one compiles etcd and restic
 
+LIBRARY = "/opt/dray/current/lib/python3.13"
+# The host's libnftables needs the host's glibc and architecture.
+NATIVE_NFT_HELPER = """
+import os, sys
+if __name__ == "__main__" and sys.executable != "{python}":
+    os.execv("{python}", ["{python}", "-I", "-S", *sys.argv])
+"""
+# QEMU refuses netfilter's netlink protocol, but passes data on sockets that it did not open.
+NATIVE_NETLINK_SOCKETS = """
+def _open(self, family=-1, type=-1, proto=-1, fileno=None, init=socket.__init__):
+    if family == AF_NETLINK and fileno is None:
+        import subprocess
+        ours, theirs = socketpair()
+        code = f"from socket import *; s = socket({{+family}}, {{+type}}, {{proto}}); "
+        code += "send_fds(socket(fileno=0), [b'x'], [s.fileno()])"
+        with ours, theirs:
+            subprocess.run(["{python}", "-c", code], stdin=theirs, check=True)
+            (fileno,) = recv_fds(ours, 1, 1)[1]
+    init(self, family, type, proto, fileno)
+socket.__init__ = _open
+"""
+
 
 @pytest.fixture(scope="module")
 def bundle(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the unpacked bundle for amd64."""
     (archive,) = build("bundle", "--architecture", "amd64")
     return unpack(archive, tmp_path_factory.mktemp("bundle") / "unpacked")
+
+
+def use_native_nft_helper(host: Host, bundle: Path) -> None:
+    """Let the unchanged amd64 Python of a bundle run the process that loads libnftables."""
+    file = f"{LIBRARY}/site-packages/dray/node/network/linux/nft_child.py"
+    text = NATIVE_NFT_HELPER.format(python=bundle / "bin/python3.13")
+    host.exec(["tee", file], stdin_text=text + host.exec(["cat", file]).stdout)
 
 
 def check_request_and_backups(cluster: Cluster, tmp_path: Path) -> None:
@@ -130,32 +159,37 @@ def test_the_oldest_glibc(lab_factory: LabFactory, bundle: Path, tmp_path: Path)
         assert (
             cluster.run(host, "/opt/dray/current/bin/python", "-c", load_all) == f"glibc {glibc}\n"
         )
+        use_native_nft_helper(host, bundle)
         cluster.start_daemon(host)
         cluster.init()
         check_request_and_backups(cluster, tmp_path)
 
 
-def test_arm64_under_emulation(lab_factory: LabFactory, tmp_path: Path) -> None:
+def test_arm64_under_emulation(lab_factory: LabFactory, bundle: Path, tmp_path: Path) -> None:
     """Python, etcd and restic run in QEMU's user mode; Docker and the network tools are native."""
     (archive,) = build("bundle", "--architecture", "arm64")
-    bundle = unpack(archive, tmp_path / "unpacked")
+    arm64 = unpack(archive, tmp_path / "unpacked")
     qemu = extract_debian_package("qemu-user-static") / "usr/bin/qemu-aarch64-static"
     glibc = extract_debian_package("libc6-arm64-cross") / "usr/aarch64-linux-gnu"
     lab = lab_factory(1, releases=("trixie",))
     with open_cluster(lab) as cluster:
         host = cluster.first
         remove_python_and_etcd(host)
-        refusal = host.exec([bundle / "bin/dray", "install"], check=False)
+        refusal = host.exec([arm64 / "bin/dray", "install"], check=False)
         assert "needs an arm64 host" in refusal.stderr
         host.exec(["ln", "-s", glibc / "lib/ld-linux-aarch64.so.1", "/lib/"])
         host.exec(["ln", "-s", glibc / "lib", "/lib/aarch64-linux-gnu"])
-        cluster.run(host, qemu, bundle / "bin/python3.13", "-m", "dray.cli", "install")
+        cluster.run(host, qemu, arm64 / "bin/python3.13", "-m", "dray.cli", "install")
         # Wrappers, because binfmt_misc would change the whole machine.
         wrapper = f'#!/bin/sh\nexec {shlex.quote(str(qemu))} -0 "$0" "$0.arm64" "$@"\n'
         for program in ("bin/python3.13", "bin/restic", "etcd/3.6/etcd"):
             path = f"/opt/dray/current/{program}"
             script = f"mv {path} {path}.arm64 && cat >{path} && chmod 755 {path}"
             host.exec(["sh", "-c", script], stdin_text=wrapper)
+        use_native_nft_helper(host, bundle)
+        script = f"cat >>{LIBRARY}/socket.py && rm {LIBRARY}/__pycache__/socket.*"
+        addition = NATIVE_NETLINK_SOCKETS.format(python=bundle / "bin/python3.13")
+        host.exec(["sh", "-c", script], stdin_text=addition)
         cluster.start_daemon(host)
         cluster.init()
         check_request_and_backups(cluster, tmp_path)
