@@ -25,7 +25,11 @@ DEFAULT_DOCKER_HOST: Final = "unix:///var/run/docker.sock"
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
-    parser.add_argument("address", metavar="HOST[:PORT]", help="any manager of the cluster")
+    parser.add_argument(
+        "address",
+        metavar="HOST[:PORT][,…]",
+        help="any manager of the cluster; of several, the first that responds",
+    )
     parser.add_argument(
         "--token",
         metavar="TOKEN",
@@ -84,9 +88,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
     from dataclasses import replace
 
-    from dray.addresses import parse_host_port
+    from dray.addresses import parse_host_ports
     from dray.cli.access.token_input import read_token
-    from dray.client.joining import wait_for_scheduler
+    from dray.client.joining import choose_scheduler, wait_for_scheduler
     from dray.cluster.ports import API_PORT
     from dray.errors import InvalidRequest
     from dray.host.clone_guard import refuse_if_clone
@@ -97,13 +101,14 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     if args.behind_nat and args.advertise:
         raise UsageError("a node behind NAT advertises no address of its own: omit --advertise")
     try:
-        address = parse_host_port(args.address, API_PORT)
+        addresses = parse_host_ports(args.address, API_PORT)
     except InvalidRequest as error:
         raise UsageError(error.message, hint=error.hint) from error
     token = read_token(args.token, dict(context.settings.environment))
 
     async def join() -> JoinedNode:
         await refuse_if_clone(HostLayout())
+        address = await choose_scheduler(addresses, token)
         if args.wait:
             await wait_for_scheduler(address, token, args.wait)
         legacy = read_legacy_node(HostLayout())

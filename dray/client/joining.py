@@ -7,6 +7,8 @@ that the connection was closed.
 from __future__ import annotations
 
 import asyncio
+import contextlib
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -24,7 +26,7 @@ from dray.tls import Tls
 if TYPE_CHECKING:
     from dray.views import JoinResponse
 
-__all__ = ["JoinResult", "join_with_token", "wait_for_scheduler"]
+__all__ = ["JoinResult", "choose_scheduler", "join_with_token", "wait_for_scheduler"]
 
 CLOCK_SKEW_MAX_S: Final = 300.0  # more skew makes logs misleading; certificates tolerate a day
 _RETRY_INTERVAL_S: Final = 1.0
@@ -137,6 +139,22 @@ async def join_with_token(
             hint="set the clock (`timedatectl set-ntp true`), then run the command again",
         )
     return result
+
+
+async def choose_scheduler(addresses: Sequence[HostPort], text: str) -> HostPort:
+    """Return the first scheduler of a token's cluster that responds; else the first address.
+
+    Raises:
+        InvalidRequest: The text is not a token.
+    """
+    if len(addresses) > 1:
+        tls = Token.parse(text).create_tls_credentials(SystemClock().unix_s())
+        for address in addresses:
+            with contextlib.suppress(DrayError):
+                probe = await asyncio.to_thread(probe_scheduler, address, tls)
+                if probe is not ProbeResult.OTHER_CLUSTER:  # a new token may not be known yet
+                    return address
+    return addresses[0]
 
 
 async def wait_for_scheduler(address: HostPort, text: str, limit_s: float) -> None:
