@@ -82,14 +82,14 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
     "Cluster": {
         "status": "show the state of the cluster, and its problems",
         "alert": "send problems to chat, mail or a webhook",
-        "node": "list and manage nodes, or run the node daemon",
+        "node": "add, list and manage nodes, or run the node daemon",
         "network": "encrypt the traffic between nodes, or switch IPv6",
         "rebalance": "spread tasks evenly over nodes, or empty some nodes",
         "failover": "show or set the failover delay for lost nodes",
         "cost": "show what projects cost, and which nodes are unneeded",
     },
     "Setup and recovery": {
-        "init": "create a cluster, with this host as its first node",
+        "init": "create a cluster on a host over ssh, or on this one",
         "join": "add this host to a cluster",
         "leave": "remove this node from its cluster",
         "install": "install a bundle of dray on this host",

@@ -51,6 +51,7 @@ SCRIPTS: Final = (
     *("dev.sh", ".ci/run", ".ci/fresh"),
     *(f"packaging/scripts/{name}" for name in ("preinst", "postinst", "prerm")),
     "packaging/bundle/files/launcher",
+    "cli/remote/host.sh",
     *(f"packaging/github-action/{name}.sh" for name in ("install", "deploy")),
 )
 LAB_VARIABLES: Final = "DRAY_LAB_CACHE,DRAY_LAB_ENGINE,DRAY_LAB_RELEASE"

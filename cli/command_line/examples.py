@@ -140,6 +140,11 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
     "alert silence": {"dray alert silence shop/web --for 2h": "send nothing about one service"},
     "alert unsilence": {"dray alert unsilence shop/web": "end that silence"},
     "node ls": {"dray node ls": "list nodes with their conditions and faults"},
+    "node add": {
+        "dray node add --manager root@192.0.2.2 root@192.0.2.3": "add two managers over ssh",
+        "dray node add --behind-nat ann@nas": "add a worker at home, with sudo",
+        "dray node add --cloud-init --bundle-url URL": "print user data for new workers",
+    },
     "node members": {"dray node members n1": "show the cluster as n1 sees it through gossip"},
     "node drain": {"dray node drain n2": "move the tasks off n2 before maintenance"},
     "node pause": {"dray node pause n2": "keep new tasks off n2"},
@@ -176,6 +181,7 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "cost": {"dray cost": "show costs, from the nodes' `price` labels"},
     "init": {
+        "dray init root@192.0.2.1": "create a cluster on that host over ssh, and log in",
         "dray init --advertise 192.0.2.1": "create a cluster on this host, as root",
         "dray init --no-encryption": "create one whose containers exchange plain text",
     },

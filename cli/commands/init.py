@@ -1,7 +1,8 @@
-"""Create a cluster: run `dray init` on its first host, and `dray join` on the others.
+"""Create a cluster on a host that ssh reaches, or on this one.
 
-It starts etcd, a scheduler and a node daemon here, with certificates from a new CA. With `--etcd`
-it only creates the cluster in an external etcd, and you start the daemons yourself.
+It starts etcd, a scheduler and a node daemon, with certificates from a new CA. With a HOST it first
+installs Docker and dray there, and afterwards logs you in; `dray node add` adds more nodes. With
+`--etcd` it only creates the cluster in an external etcd, and you start the daemons yourself.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.commands.join import add_host_flags, prepare_host_setup
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.remote.flags import add_ssh_flags
 from dray.errors import AlreadyExists
 
 if TYPE_CHECKING:
@@ -29,6 +31,13 @@ _EXTERNAL_ETCD_FLAGS = ("etcd_cert", "etcd_key", "etcd_ca", "etcd_user", "restor
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
+    parser.add_argument(
+        "destination",
+        nargs="?",
+        metavar="[USER@]HOST",
+        help="where ssh logs in, as root or to sudo (default: this host, without ssh)",
+    )
+    add_ssh_flags(parser)
     parser.add_argument(
         "--etcd",
         metavar="URL[,URL…]",
@@ -91,11 +100,47 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Create the cluster and print it."""
+    if args.destination is None and (args.bundle or args.yes or args.no_firewall):
+        raise UsageError("--bundle, --yes and --no-firewall: only with a HOST")
     if args.etcd is None:
-        return _bootstrap_host(args, context)
+        _refuse_external_etcd_flags(args, context)
+        if args.destination is None:
+            return _bootstrap_host(args, context)
+        return _bootstrap_remote_host(args, context)
+    if args.destination is not None:
+        raise UsageError("--etcd sets up no host: omit it, or HOST")
     if args.advertise or args.name:
         raise UsageError("--advertise and --name require a managed etcd: omit --etcd")
     return _init_external_etcd(args, context)
+
+
+def _refuse_external_etcd_flags(args: argparse.Namespace, context: Context) -> None:
+    used = {f"--{name.replace('_', '-')}" for name in _EXTERNAL_ETCD_FLAGS if getattr(args, name)}
+    if context.settings.insecure:
+        used.add("--insecure")
+    if used:
+        raise UsageError(f"{', '.join(sorted(used))}: only with --etcd")
+
+
+def _bootstrap_remote_host(args: argparse.Namespace, context: Context) -> ExitCode:
+    """Run this command on another host, with the same flags."""
+    import asyncio
+
+    from dray.cli.remote.creating import create_cluster
+
+    values = {
+        "--advertise": args.advertise,
+        "--name": args.name,
+        "--docker-host": args.docker_host,
+        "--range": args.range_cidr,
+        "--vip-range": args.vip_range_cidr,
+        "--node-prefix": args.node_prefix_length,
+    }
+    flags = [f"{flag}={value}" for flag, value in values.items() if value not in (None, "")]
+    if args.encryption is not None:
+        flags.append("--encryption" if args.encryption else "--no-encryption")
+    asyncio.run(create_cluster(args, context, flags))
+    return ExitCode.CONVERGED
 
 
 def _bootstrap_host(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -104,11 +149,6 @@ def _bootstrap_host(args: argparse.Namespace, context: Context) -> ExitCode:
 
     from dray.contexts.store import ContextStore, config_directory
 
-    used = {f"--{name.replace('_', '-')}" for name in _EXTERNAL_ETCD_FLAGS if getattr(args, name)}
-    if context.settings.insecure:
-        used.add("--insecure")
-    if used:
-        raise UsageError(f"{', '.join(sorted(used))}: only with --etcd")
     contexts = ContextStore(config_directory(dict(context.settings.environment)))
     contexts.check_writable()
     ranges = (args.range_cidr, args.vip_range_cidr, args.node_prefix_length)

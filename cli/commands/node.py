@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.cli.remote.flags import add_node_add_arguments, validate_node_add_arguments
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -30,6 +31,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     listing = actions.add_parser("ls", help="list nodes")
     add_format_flag(listing)
+    add_node_add_arguments(actions.add_parser("add", help="set up hosts over ssh, and join them"))
     members = actions.add_parser("members", help="show one node's gossip view of the others")
     members.add_argument("node", metavar="NODE")
     add_format_flag(members)
@@ -131,6 +133,16 @@ def _list_nodes(_args: argparse.Namespace, context: Context) -> ExitCode:
     for node in reply.nodes:
         for fault in node.faults:
             context.warn(f"{node.record.name}: {enum_name(fault.kind)}: {fault.message}")
+    return ExitCode.CONVERGED
+
+
+def _add_nodes(args: argparse.Namespace, context: Context) -> ExitCode:
+    import asyncio
+
+    validate_node_add_arguments(args)
+    from dray.cli.remote.adding import add_nodes, print_user_data
+
+    asyncio.run((print_user_data if args.cloud_init else add_nodes)(args, context))
     return ExitCode.CONVERGED
 
 
@@ -265,6 +277,7 @@ def _rotate_gossip_key(_args: argparse.Namespace, context: Context) -> ExitCode:
 
 _HANDLERS_BY_ACTION: Final[Mapping[str, Callable[[argparse.Namespace, Context], ExitCode]]] = {
     "ls": _list_nodes,
+    "add": _add_nodes,
     "members": _list_gossip_members,
     "drain": _make_availability_handler("DRAIN"),
     "pause": _make_availability_handler("PAUSE"),

@@ -1,0 +1,1 @@
+"""Sets up hosts over ssh: `dray init HOST` and `dray node add`."""

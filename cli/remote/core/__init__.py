@@ -1,0 +1,1 @@
+"""Decides what a remote host lacks, and what is changed on it."""

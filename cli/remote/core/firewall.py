@@ -1,0 +1,85 @@
+"""Decides which ports are opened in a node's ufw or firewalld, and to whom."""
+
+from __future__ import annotations
+
+import ipaddress
+import shlex
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from dray.cluster import ports
+from dray.cluster.mesh import is_mesh_address
+
+__all__ = [
+    "ANYONE",
+    "NAT_RULES",
+    "NODE_PORTS",
+    "Rule",
+    "list_own_rules",
+    "list_peer_rules",
+    "render_rules",
+]
+
+ANYONE: Final = "any"
+_WIREGUARD: Final = f"{ports.WIREGUARD_PORTS[0]}:{ports.WIREGUARD_PORTS[-1]}"
+# The same for workers and managers, so that a promotion needs no new rules.
+NODE_PORTS: Final = {
+    "tcp": f"{ports.API_PORT},{ports.GOSSIP_PORT},{ports.STORE_PORT},{ports.PEER_PORT}",
+    "udp": f"{ports.TUNNEL_PORT},{ports.GOSSIP_PORT},{ports.LEASE_PORT},{_WIREGUARD}",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Rule:
+    """Admits an IP address, or `ANYONE`, to some ports, which are in ufw's notation."""
+
+    source: str
+    protocol: str
+    ports: str
+
+    def __str__(self) -> str:
+        return f"{self.protocol.upper()} {self.ports} to {self.source.replace(ANYONE, 'everyone')}"
+
+
+NAT_RULES: Final = (Rule(ANYONE, "tcp", str(ports.API_PORT)), Rule(ANYONE, "udp", _WIREGUARD))
+"""For the managers of nodes behind NAT, whose routers' addresses change."""
+
+
+def list_peer_rules(addresses: Iterable[str]) -> tuple[Rule, ...]:
+    """Return the rules that admit other nodes; those behind NAT arrive inside WireGuard."""
+    return tuple(
+        Rule(address, protocol, numbers)
+        for address in dict.fromkeys(addresses)
+        if _is_remote_address(address) and not is_mesh_address(address)
+        for protocol, numbers in NODE_PORTS.items()
+    )
+
+
+def list_own_rules(client: str, *, is_manager: bool, has_web_server: bool) -> tuple[Rule, ...]:
+    """Return the rules for the user's computer and for ingress.
+
+    The ports of ingress stay as they are if another program listens there: it may be private.
+    """
+    api = (Rule(client, "tcp", str(ports.API_PORT)),)
+    ingress = (Rule(ANYONE, "tcp", "80,443"), Rule(ANYONE, "udp", "443"))
+    return (
+        *(api if is_manager and _is_remote_address(client) else ()),
+        *(() if has_web_server else ingress),
+    )
+
+
+def render_rules(tools: Iterable[str], rules: tuple[Rule, ...]) -> str:
+    """Return the calls of host.sh that add rules."""
+    return "\n".join(
+        shlex.join((f"allow_in_{tool}", rule.source, rule.protocol, rule.ports))
+        for tool in tools
+        for rule in rules
+    )
+
+
+def _is_remote_address(text: str) -> bool:
+    try:
+        return not ipaddress.ip_address(text).is_loopback and "%" not in text
+    except ValueError:
+        return False

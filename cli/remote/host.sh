@@ -1,0 +1,226 @@
+# shellcheck shell=sh
+# The steps that set up a host, as root. dray appends a call of one function, and sends the script
+# over ssh's standard input or in cloud-init's user data. Every step can be repeated.
+
+export LC_ALL=C.UTF-8 PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+HOME=~root
+export HOME
+unset XDG_CONFIG_HOME DRAY_CONTEXT DRAY_HOST
+umask 022
+cd / || exit
+
+CA=/var/lib/dray/identity/ca.pem
+LOGIN_PENDING=/etc/dray/login-pending
+
+fail() {
+  echo "$*"
+  exit 1
+}
+
+has() { command -v "$1" >/dev/null; }
+
+dray() {
+  if [ -x /opt/dray/current/bin/dray ]; then
+    /opt/dray/current/bin/dray "$@"
+  else
+    command dray "$@"
+  fi
+}
+
+# Runs a step to its end even if the connection drops, after any earlier step that still runs.
+run_to_end() (
+  trap '' HUP
+  exec 4>&1 9>/run/dray-setup.lock
+  if ! flock -n 9; then
+    echo "waiting for an earlier setup of this host"
+    flock -w 1800 9 || fail "another setup of this host has been running for 30 minutes"
+  fi
+  # The second cat takes over when nobody reads, so the step never gets SIGPIPE.
+  exit "$({
+    {
+      (set -e && "$@") </dev/null 2>&1 3>&- 4>&- 9>&-
+      echo $? >&3
+    } | { cat || cat >/dev/null; } >&4 2>/dev/null
+  } 3>&1)"
+)
+
+# ---- facts ----
+
+fact() { printf 'fact %s %s\n' "$1" "$(printf %s "$2" | tr '\n' ' ')"; }
+
+# shellcheck disable=SC1091
+os_ids() (. /etc/os-release && echo "${ID:-} ${ID_LIKE:-}")
+
+free_kib() { { df -Pk "$1" || df -Pk /; } | { read -r _ && read -r _ _ _ free _ && echo "$free"; }; }
+
+list_firewalls() {
+  if has ufw && ufw status | grep -qx 'Status: active'; then echo ufw; fi
+  if has firewall-cmd && firewall-cmd -q --state 2>/dev/null; then echo firewalld; fi
+}
+
+is_provided() {
+  case $1 in
+    dockerd) has dockerd || [ -S /run/docker.sock ] ;;
+    wireguard-go)
+      has wireguard-go || [ -d /sys/module/wireguard ] ||
+        grep -qs /wireguard.ko "/lib/modules/$(uname -r)/modules.dep"
+      ;;
+    *) has "$1" ;;
+  esac
+}
+
+# The marker lets `dray init HOST` resume until its user is logged in, and for this cluster only.
+is_login_pending() { [ -s $LOGIN_PENDING ] && [ "$(cat $LOGIN_PENDING)" = "$(cat $CA)" ]; }
+
+# print_facts PROGRAM...: changes nothing.
+print_facts() {
+  fact system "$(uname -s)"
+  fact machine "$(uname -m)"
+  fact hostname "$(uname -n)"
+  fact os_ids "$(os_ids)"
+  fact libc "$(getconf GNU_LIBC_VERSION)"
+  fact boot_id "$(cat /proc/sys/kernel/random/boot_id)"
+  fact firewalls "$(list_firewalls)"
+  fact missing "$(for program; do is_provided "$program" || echo "$program"; done)"
+  fact free_kib "$(free_kib /opt) $(free_kib /var/lib)"
+  fact web_server "$(grep -hE '^ *[0-9]+: [0-9A-F]+:(0050|01BB) [0-9A-F:]+ 0A' /proc/net/tcp*)"
+  fact files "$(ls -d /run/systemd/system /etc/dray/* /var/lib/dray/manager/etcd /opt/dray/*/bundle.json)"
+  fact unfinished "$(cat /etc/dray/unfinished)"
+  fact identity "$(cat /var/lib/dray/node/identity.json)"
+  fact login_pending "$(is_login_pending && echo yes)"
+} 2>/dev/null
+
+# Prints this host's address towards another one.
+print_source_address() {
+  fact source "$(ip -o route get "$1" | sed -n 's/.* src \([^ ]*\).*/\1/p')"
+}
+
+# ---- packages ----
+
+# Runs a package manager quietly. On a new cloud host, cloud-init or automatic upgrades hold its
+# locks; apt's own option for waiting does not cover the lock of its lists.
+run_package_manager() {
+  attempts=0
+  until output=$("$@" 2>&1); do
+    attempts=$((attempts + 1))
+    [ $attempts -le 300 ] || output="the package manager is still locked after 15 minutes"
+    case $output in
+      *"Could not get lock"*)
+        [ $attempts -gt 1 ] || echo "waiting for another program that installs packages"
+        sleep 3
+        ;;
+      *"dpkg was interrupted"*) dpkg --force-confold --configure -a >/dev/null || return ;;
+      *)
+        printf '%s\n' "$output" | tail -n 8
+        return 1
+        ;;
+    esac
+  done
+}
+
+install_with_apt() {
+  export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
+  run_package_manager apt-get update -q || true # one broken source need not matter
+  case " $* " in *" docker.io "*)
+    # What it needs of its recommendations; those of wireguard-tools would add a kernel.
+    set -- "$@" ca-certificates
+    if apt-cache show docker-cli 2>/dev/null | grep -q '^Package'; then set -- "$@" docker-cli; fi
+    if grep -qs Y /sys/module/apparmor/parameters/enabled; then set -- "$@" apparmor; fi
+    ;;
+  esac
+  run_package_manager apt-get install -qy --no-install-recommends --no-remove \
+    -o Dpkg::Options::=--force-confold "$@"
+}
+
+install_with_dnf() { run_package_manager dnf install -qy "$@"; }
+
+# install_programs apt|dnf PROGRAM=PACKAGE...: installs the packages of those that are missing.
+install_programs() {
+  manager=$1 packages='' needs_docker=''
+  shift
+  for pair; do
+    [ "${pair%=*}" != dockerd ] || needs_docker=yes
+    is_provided "${pair%=*}" && continue
+    [ -n "${pair#*=}" ] || fail "${pair%=*} is missing, and this distribution has no package for it"
+    case "$packages " in *" ${pair#*=} "*) ;; *) packages="$packages ${pair#*=}" ;; esac
+  done
+  if [ -n "$packages" ]; then
+    echo "installing$packages"
+    # shellcheck disable=SC2086 # several words
+    "install_with_$manager" $packages || fail "the packages could not be installed"
+  fi
+  if [ -n "$needs_docker" ] && has dockerd && systemctl cat docker.service >/dev/null 2>&1; then
+    systemctl -q is-active docker || systemctl -q enable --now docker
+  fi
+}
+
+# ---- the bundle ----
+
+unpack_and_install() {
+  zstd -dcq "$1/bundle" | tar -x --no-same-owner -C "$1" || fail "cannot unpack the bundle in /opt"
+  rm "$1/bundle"
+  set -- "$1"/*/bin/dray
+  "$1" install
+}
+
+# install_bundle SHA256 <ARCHIVE
+install_bundle() {
+  find /opt -maxdepth 1 -name '.dray-upload.*' -mmin +180 -exec rm -rf {} + 2>/dev/null # of a crash
+  mkdir -p /opt && upload=$(mktemp -d /opt/.dray-upload.XXXXXX) || exit
+  trap 'rm -rf "$upload"' EXIT
+  trap 'exit 1' HUP INT PIPE TERM
+  cat >"$upload/bundle" || fail "cannot write the bundle to /opt"
+  [ "$(sha256sum <"$upload/bundle")" = "$1  -" ] ||
+    fail "the bundle has arrived incomplete or changed: its SHA-256 is not $1"
+  run_to_end unpack_and_install "$upload"
+}
+
+# ---- firewalls: rules are only added, and nothing is enabled or reloaded, so ssh stays open ----
+
+# allow_in_TOOL SOURCE|any tcp|udp PORT[:PORT][,...]
+allow_in_ufw() { ufw allow proto "$2" from "$1" to any port "$3" >/dev/null; }
+
+allow_in_firewalld() {
+  source=$1 protocol=$2 ports=$3
+  case $source in
+    any) match='' route=$(ip -o route show default) ;;
+    *:*) match="family=ipv6 source address=$source" route=$(ip -o route get "$source") || true ;;
+    *) match="family=ipv4 source address=$source" route=$(ip -o route get "$source") || true ;;
+  esac
+  interface=$(echo "$route" | sed -n '1s/.* dev \([^ ]*\).*/\1/p')
+  zone=$(firewall-cmd --get-zone-of-interface="$interface" 2>/dev/null) ||
+    zone=$(firewall-cmd --get-default-zone)
+  set --
+  for port in $(echo "$ports" | tr ,: ' -'); do
+    set -- "$@" "--add-rich-rule=rule $match port port=$port protocol=$protocol accept"
+  done
+  for scope in --permanent ''; do
+    output=$(firewall-cmd $scope --zone="$zone" "$@" 2>&1) || fail "firewalld: $output"
+  done
+}
+
+# ---- the cluster ----
+
+init_cluster() {
+  if is_login_pending; then return; fi # an earlier attempt has finished meanwhile
+  dray init "$@" >/dev/null # the output has tokens
+  cp $CA $LOGIN_PENDING
+}
+
+finish_login() { rm -f $LOGIN_PENDING; }
+
+# join_cluster TOKEN ARGUMENT...: printf is built in, so no process has the token as an argument.
+join_cluster() {
+  token=$1
+  shift
+  printf '%s\n' "$token" | dray join --token - "$@"
+}
+
+# Nodes that have just joined need a moment to find each other.
+run_doctor() {
+  for delay in 0 2 5 10; do
+    sleep $delay
+    output=$(dray node doctor 2>&1) && return
+  done
+  fail "$output"
+}

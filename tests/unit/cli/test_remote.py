@@ -1,0 +1,187 @@
+"""Tests the decisions of `dray init HOST` and `dray node add`, without ssh."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+import yaml
+
+from dray.bundle.archive import verify_bundle
+from dray.bundle.manifest import BundleFile, Manifest, archive_name, render_manifest
+from dray.cli import app
+from dray.cli.exit_status import ExitCode
+from dray.cli.remote import bundles
+from dray.cli.remote.core import facts, firewall
+from dray.cli.remote.core.user_data import render_user_data
+from dray.cli.remote.ssh import read_steps, validate_destination
+from dray.errors import NotFound, UsageError
+
+NEW_HOST = {
+    "system": "Linux",
+    "machine": "x86_64",
+    "hostname": "Web_1.example.com",
+    "os_ids": "ubuntu debian",
+    "libc": "glibc 2.39",
+    "boot_id": "1",
+    "missing": "dockerd nft wg wireguard-go",
+    "free_kib": "9000000 9000000",
+    "files": "/run/systemd/system",
+}
+
+
+def make_facts(**changes: str) -> facts.RemoteFacts:
+    """Return a new host's facts, after a line of its login script."""
+    lines = (f"fact {name} {value}" for name, value in (NEW_HOST | changes).items())
+    return facts.parse_facts(["Welcome!", *lines])
+
+
+def make_bundle(directory: Path, version: str, architecture: str = "amd64") -> Path:
+    """Write a small archive, and leave its unpacked directory beside it."""
+    unpacked = directory / f"{version}.{architecture}"
+    unpacked.mkdir(parents=True)
+    (unpacked / "file").write_bytes(b"x")
+    files = {"file": BundleFile(hashlib.sha256(b"x").hexdigest(), 1)}
+    manifest = Manifest(version, architecture, "2.28", ("3.6.1",), files)
+    (unpacked / "bundle.json").write_bytes(render_manifest(manifest))
+    return bundles.prepare_bundle(unpacked, directory).archive
+
+
+@pytest.mark.parametrize(
+    "text", ["n1", "ann@n1.example.com", "ann@corp@n1", "root@2001:db8::1", "ssh://ann@[::1]:22"]
+)
+def test_destinations_of_ssh_are_accepted(text):
+    """Names, addresses and URLs."""
+    assert validate_destination(text) is None
+
+
+@pytest.mark.parametrize("text", ["", "-v", "ann@-v", "ssh://-v", "n1:22", "n1 n2", "n1\n", "a;b"])
+def test_other_texts_are_not_destinations(text):
+    """In particular what ssh could read as an option."""
+    with pytest.raises(UsageError):
+        validate_destination(text)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "init --yes",
+        "init n1 --etcd http://127.0.0.1:1",
+        "init n1 --restored",
+        "node add",
+        "node add --name one n1 n2",
+        "node add --manager --behind-nat n1",
+        "node add --ttl 1h n1",
+        "node add --cloud-init",
+        "node add --cloud-init --bundle-url file:///bundle",
+        "node add --cloud-init --bundle-url https://example.com/bundle n1",
+    ],
+)
+def test_contradicting_flags_are_refused(command, tmp_path):
+    """Before any connection."""
+    assert app.main(command.split(), {"HOME": str(tmp_path)}) == ExitCode.USAGE
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({}, []),
+        ({"os_ids": "amzn fedora", "machine": "aarch64"}, []),
+        ({"os_ids": "rocky rhel centos fedora"}, ["no package of the Docker Engine"]),
+        ({"os_ids": "rocky rhel centos fedora", "missing": "nft"}, []),
+        ({"os_ids": "arch"}, ["install dockerd, nft there first"]),
+        ({"os_ids": "arch", "missing": "wireguard-go"}, []),
+        ({"machine": "riscv64"}, ["riscv64"]),
+        ({"libc": "", "files": "", "free_kib": "9000000 5"}, ["glibc", "systemd", "/var/lib has"]),
+    ],
+)
+def test_all_problems_of_a_host_are_found(changes, expected):
+    """A distribution without apt or dnf is fine if nothing is missing."""
+    problems = list(facts.find_problems(make_facts(**changes), facts.PROGRAMS))
+    assert len(problems) == len(expected)
+    assert all(part in problem for part, problem in zip(expected, problems, strict=True))
+
+
+def test_packages_are_those_of_the_distribution():
+    """An optional program without a package is left to the checks of `dray join`."""
+    programs = ("dockerd", "ip", "wireguard-go")
+    assert facts.list_install_arguments(["fedora"], programs) == (
+        *("dnf", "dockerd=moby-engine", "ip=iproute"),
+    )
+    assert facts.list_install_arguments(["ubuntu"], programs)[:2] == ("apt", "dockerd=docker.io")
+
+
+def test_membership_is_read():
+    """An unfinished host is no member, but is not free either."""
+    identity = '{"version": 1, "node_id": "abc", "life": 2, "cluster_id": "xyz"}'
+    member = make_facts(files="/etc/dray/node.toml", identity=identity)
+    assert (member.is_member, member.node_id, member.cluster_id) == (True, "abc", "xyz")
+    unfinished = make_facts(files="/etc/dray/node.toml", unfinished="dray join")
+    assert (unfinished.is_member, unfinished.has_cluster_state) == (False, True)
+    assert not make_facts().has_cluster_state
+    assert make_facts().name == "web-1"
+
+
+def test_hosts_and_names_must_differ():
+    """A node that is named again keeps its own name."""
+    hosts = {
+        "first": (make_facts(), "a"),
+        "same-host": (make_facts(), "b"),
+        "same-name": (make_facts(boot_id="2"), "a"),
+        "taken": (make_facts(boot_id="3"), "old"),
+        "member": (make_facts(boot_id="4", identity='"node_id": "id2"'), "own"),
+        "clone": (make_facts(boot_id="5", identity='"node_id": "id2"'), "own"),
+    }
+    found = dict(facts.find_duplicates(hosts, {"old": "id1", "own": "id2"}))
+    assert list(found) == ["same-host", "same-name", "taken", "clone"]
+
+
+def test_only_real_addresses_get_rules():
+    """What a host reports can never open the cluster's ports to everyone."""
+    addresses = ["192.0.2.2", "192.0.2.2", "", "any", "0.0.0.0/0", "249.1.2.3", "127.0.0.1"]
+    assert {rule.source for rule in firewall.list_peer_rules(addresses)} == {"192.0.2.2"}
+    assert not firewall.list_own_rules("192.0.2.9", is_manager=False, has_web_server=True)
+    rules = firewall.list_own_rules("192.0.2.9", is_manager=True, has_web_server=True)
+    assert firewall.render_rules(["ufw"], rules) == "allow_in_ufw 192.0.2.9 tcp 7400"
+
+
+def test_the_bundle_matches_the_host_and_the_cluster(tmp_path, monkeypatch):
+    """A new cluster gets the latest build; a given file wins."""
+    monkeypatch.chdir(tmp_path)
+    old, arm = make_bundle(Path(), "0.9.0"), make_bundle(Path(), "0.11.0", "arm64")
+    earlier, latest = (make_bundle(Path("dist"), f"0.10.0+g{commit}") for commit in "ba")
+    os.utime(earlier, (1, 1))
+    assert bundles.find_bundle([], "amd64", "") == latest
+    assert bundles.find_bundle([], "amd64", "0.9.0") == old
+    assert bundles.find_bundle([old, arm], "arm64", "0.9.0") == arm
+    for given, version in (([], "0.11.0"), ([arm], "")):
+        with pytest.raises(NotFound):
+            bundles.find_bundle(given, "amd64", version)
+
+
+def test_the_running_bundle_is_the_last_choice(tmp_path, monkeypatch):
+    """It is packed again for the upload."""
+    monkeypatch.chdir(tmp_path)
+    make_bundle(tmp_path / "opt", "1.0.0").unlink()
+    monkeypatch.setattr(bundles, "find_running_bundle", lambda: tmp_path / "opt/1.0.0.amd64")
+    bundle = bundles.prepare_bundle(bundles.find_bundle([], "amd64", "1.0.0"), tmp_path)
+    assert bundle.archive.name == archive_name("1.0.0", "amd64")
+    assert verify_bundle(bundle.archive) == bundle.manifest
+    with pytest.raises(NotFound):
+        bundles.find_bundle([], "arm64", "")
+
+
+def test_user_data_is_small_and_keeps_its_url_as_text():
+    """AWS takes 16 KB; tests/upstream runs it."""
+    url = "https://example.com/b?x=1&y='2'"
+    text = render_user_data(
+        read_steps(), url=url, sha256="0" * 64, token="DRAY-1-A", join_arguments=["192.0.2.1"]
+    )
+    assert len(text.encode()) < 12_000
+    document = yaml.safe_load(text)
+    script = document["write_files"][0]["content"]
+    subprocess.run(["sh", "-n"], input=script, text=True, check=True)
+    assert "DRAY-1-A" not in str(document["runcmd"])
