@@ -7,7 +7,7 @@ readonly PYTHONS=(/usr/bin/python3 python3 python3.11 python3.12 python3.13 pyth
 readonly BASE=(ca-certificates venv)
 readonly HOSTS=(docker etcd etcdctl ip nft iptables conntrack busybox docker-registry ps nsenter
   mmdebstrap debian-keyring wg wireguard-go)
-readonly MACHINES=(qemu-system-x86_64 tcc mke2fs ssh ip busybox mmdebstrap debian-keyring)
+readonly MACHINES=(qemu-system-x86_64 tcc mke2fs ssh ip curl caddy dpkg-scanpackages busybox mmdebstrap debian-keyring)
 readonly COMPILERS=(tcc musl gcc) # to resolve names as on Alpine, and to shift the soak test's clocks
 readonly PROXIES=(caddy pebble)
 readonly BUNDLES=(git x86_64-linux-gnu-strip aarch64-linux-gnu-strip)
@@ -88,6 +88,7 @@ packages_of() {
     qemu-system-x86_64) echo qemu-system-x86 ;;
     btrfs) echo btrfs-progs ;;
     mke2fs) echo e2fsprogs ;;
+    dpkg-scanpackages) echo dpkg-dev ;;
     ssh) echo openssh-client ;;
     sshd) echo openssh-server ;;
     debian-keyring) echo debian-archive-keyring ;;

@@ -9,13 +9,12 @@ from __future__ import annotations
 import argparse
 import subprocess
 import sys
-import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
 from tests.lab.errors import LabError
-from tests.machines.cluster import Machines
+from tests.machines.cluster import Machines, build_bundle
 from tests.machines.encryption import Encryption
 from tests.machines.moves import Moves
 from tests.machines.story import Story, Transcript
@@ -39,7 +38,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
             if options.down:
                 machines.down()
             else:
-                _run(machines, story, first=options.first, keep=options.keep)
+                bundle = options.bundle
+                if bundle is None and story is not Moves and not options.first:
+                    bundle = build_bundle()
+                _run(machines, story, bundle, first=options.first, keep=options.keep)
     except LabError as error:
         print(f"machines: {error}", file=sys.stderr)
         return 1
@@ -65,6 +67,9 @@ def _parser() -> argparse.ArgumentParser:
         help="machines that share this one's kernel: as fast as this one",
     )
     parser.add_argument("--suite", default="trixie", help="Debian's release (default: trixie)")
+    parser.add_argument(
+        "--bundle", type=Path, metavar="FILE", help="to install (default: a new one is built)"
+    )
     parser.add_argument("--keep", action="store_true", help="leave the machines up at the end")
     kept = parser.add_argument_group("with machines that were kept")
     kept.add_argument("--from", dest="first", metavar="STEP", help="go on from a step")
@@ -73,12 +78,14 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _run(machines: Machines, story: type[Story], *, first: str | None, keep: bool) -> None:
+def _run(
+    machines: Machines, story: type[Story], bundle: Path | None, *, first: str | None, keep: bool
+) -> None:
     """Go through all steps on new machines, or on those that are there from one step on."""
     TRANSCRIPT.parent.mkdir(exist_ok=True)
-    with TRANSCRIPT.open("a" if first else "w") as file, tempfile.TemporaryDirectory() as folder:
+    with TRANSCRIPT.open("a" if first else "w") as file:
         transcript = Transcript(file)
-        steps = story(machines, Path(folder), transcript).steps()
+        steps = story(machines, transcript).steps()
         names = list(steps)
         if first and first not in names:
             raise LabError(f"there is no step {first}, only {', '.join(names)}")
@@ -86,6 +93,8 @@ def _run(machines: Machines, story: type[Story], *, first: str | None, keep: boo
             if not first:
                 transcript.say(f"{len(machines.all)} machines are made and started")
                 machines.up()
+            if bundle is not None:
+                machines.provide_bundle(bundle)
             for name in names[names.index(first) if first else 0 :]:
                 steps[name]()
         finally:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
+import shlex
+import shutil
 import subprocess
 import sys
 import time
@@ -18,12 +20,13 @@ from tests.machines.clock import Clock
 from tests.machines.contained import Contained
 from tests.machines.machine import Machine
 from tests.machines.network import Network
-from tests.machines.root import Root
+from tests.machines.root import TOP, BareRoot, PipRoot
 
-__all__ = ["Machines"]
+__all__ = ["LAPTOP", "Machines", "build_bundle"]
 
 FOLDER: Final = Path("/var/tmp/dray-machines")  # noqa: S108 - disks of gigabytes, for root alone
-COMMAND_LIMIT_S: Final = 1200.0
+LAPTOP: Final = FOLDER / "laptop"  # the home directory of the user outside
+COMMAND_LIMIT_S: Final = 7200  # emulated machines install Docker and dray in one command
 T = TypeVar("T")
 
 
@@ -41,9 +44,9 @@ class Machines:
             has_dray: Whether dray is installed already.
             is_contained: They share this machine's kernel, and are as fast.
         """
-        self._is_contained = is_contained
+        self.is_contained = is_contained
         kind = Contained if is_contained else Machine
-        self._root = Root(suite, has_dray=has_dray)
+        self._root = PipRoot(suite) if has_dray else BareRoot(suite)
         self._network = Network()
         numbers = range(1, count + 1)
         self._clock = Clock(FOLDER / "slow_motion.so")
@@ -76,13 +79,35 @@ class Machines:
         key = FOLDER / "key"
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
         self._root.prepare(key.with_suffix(".pub").read_text(), len(self.all))
-        if not self._is_contained:
+        if not self.is_contained:
             self._root.make_disks([machine.disk for machine in self.all])
             self._clock.begin()
-        self._network.up(0 if self._is_contained else len(self.all))
+        self._prepare_laptop(key)
+        self._network.up(0 if self.is_contained else len(self.all))
         for machine in self.all:
             machine.boot()
         self.each(Machine.wait_until_up)
+
+    def _prepare_laptop(self, key: Path) -> None:
+        """Give the user outside an ssh configuration with the machines' real host key."""
+        (LAPTOP / "bin").mkdir(parents=True)
+        host_key = (self._root.path / "etc/ssh/ssh_host_ed25519_key.pub").read_text()
+        names = ",".join(machine.address for machine in self.all)
+        (LAPTOP / "known_hosts").write_text(f"{names} {host_key}")
+        (LAPTOP / "ssh_config").write_text(
+            f"IdentityFile {key}\nUserKnownHostsFile {LAPTOP}/known_hosts\n"
+            "ConnectTimeout 300\nServerAliveInterval 60\nServerAliveCountMax 10\n"
+        )
+        # ssh ignores $HOME.
+        program = shlex.join((shutil.which("ssh") or "ssh", "-F", str(LAPTOP / "ssh_config")))
+        (LAPTOP / "bin/ssh").write_text(f'#!/bin/sh\nexec {program} "$@"\n')
+        (LAPTOP / "bin/ssh").chmod(0o755)
+
+    def provide_bundle(self, bundle: Path) -> None:
+        """Put a bundle where the user outside would have built it."""
+        shutil.rmtree(LAPTOP / "dist", ignore_errors=True)
+        (LAPTOP / "dist").mkdir()
+        shutil.copy(bundle, LAPTOP / "dist")
 
     def down(self) -> None:
         """End all, and remove their disks and the network."""
@@ -90,13 +115,14 @@ class Machines:
             machine.power_off()
             machine.forget()
         self._network.down()
+        shutil.rmtree(LAPTOP, ignore_errors=True)
         for pattern in ("n*.*", "key*", "*.so"):
             for path in FOLDER.glob(pattern):
                 path.unlink()
 
     def pass_by(self, seconds: float) -> None:
         """Let some of their time pass while they have little to do."""
-        if self._is_contained:
+        if self.is_contained:
             time.sleep(seconds)
         else:
             self._clock.pass_by(seconds)
@@ -108,18 +134,36 @@ class Machines:
             return list(pool.map(do, on))
 
     def outside(
-        self, script: str, folder: Path, limit_s: float = COMMAND_LIMIT_S
+        self, script: str, show: Callable[[str], object] = len
     ) -> subprocess.CompletedProcess[str]:
-        """Run lines of shell beside the machines, where the `dray` of this checkout is."""
-        tools = Path(sys.executable).parent
-        return subprocess.run(
-            self._network.inside(["bash", "-ec", script]),
-            cwd=folder,
-            env={"PATH": f"{tools}:{os.environ['PATH']}", "HOME": str(folder), "LANG": "C.UTF-8"},
+        """Run lines of shell beside the machines, and `show` each line of output at once."""
+        lines = []
+        with self.start_outside(script) as process:
+            for line in process.stdout:
+                lines.append(line)
+                show(line)
+        return subprocess.CompletedProcess(script, process.returncode, "".join(lines))
+
+    def start_outside(self, script: str) -> subprocess.Popen[str]:
+        """Start lines of shell beside the machines, where the `dray` of this checkout is."""
+        path = f"{LAPTOP}/bin:{Path(sys.executable).parent}:{os.environ['PATH']}"
+        return subprocess.Popen(
+            self._network.inside(["timeout", str(COMMAND_LIMIT_S), "bash", "-ec", script]),
+            cwd=LAPTOP,
+            env={"PATH": path, "HOME": str(LAPTOP), "LANG": "C.UTF-8"},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            check=False,
-            timeout=limit_s,
         )
+
+
+def build_bundle() -> Path:
+    """Build the bundle of this checkout, as the README says, and return it.
+
+    Raises:
+        LabError: That failed.
+    """
+    if subprocess.run([TOP / "dev.sh", "bundle"], cwd=TOP, check=False).returncode:
+        raise LabError("./dev.sh bundle failed")
+    return max(TOP.glob("dist/dray-*-linux-amd64.tar.zst"), key=lambda path: path.stat().st_mtime)

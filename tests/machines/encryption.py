@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import Final
 
-from tests.machines.quickstart import three_machines
 from tests.machines.story import Story, expect
 
 __all__ = ["Encryption"]
@@ -23,10 +21,8 @@ class Encryption(Story):
 
     def steps(self) -> Mapping[str, Callable[[], None]]:
         """Return all steps by name, in order; one that does not hold raises `LabError`."""
-        typed = three_machines(self._readme)
         return {
-            "new": self._say_what_they_are,
-            **{str(number): partial(self._follow, step) for number, step in enumerate(typed, 1)},
+            **self._list_quick_start_steps(),
             "encrypted": self._check_encrypted,
             "ways": self._try_ways_with_capture,
             "rotate": self._rotate,

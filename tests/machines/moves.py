@@ -63,9 +63,9 @@ BACKUPS: Final = "/var/lib/dray/manager/backups"
 class Moves(Story):
     """The steps, each checked."""
 
-    def __init__(self, machines: Machines, folder: Path, transcript: Transcript) -> None:
-        """Tell it of machines that are up; the folder is the one of who uses the cluster."""
-        super().__init__(machines, folder, transcript)
+    def __init__(self, machines: Machines, transcript: Transcript) -> None:
+        """Take machines that are up."""
+        super().__init__(machines, transcript)
         hosts = ",".join(machine.address for machine in machines.all)
         self._plain = f"export DRAY_HOST={hosts} DRAY_INSECURE=1\n"
 
@@ -73,6 +73,7 @@ class Moves(Story):
         """Return all steps by name, in order; one that does not hold raises `LabError`."""
         return {
             "new": self._say_what_they_are,
+            "images": self._load_images,
             "etcd": self._set_up_etcd,
             "daemons": self._set_up_daemons,
             "secure": self._secure,

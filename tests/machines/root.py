@@ -1,8 +1,7 @@
-"""What is on the machines when they are new? A Debian with a kernel, and what dray's README needs.
+"""Builds the root file system of the machines: Debian with a kernel, systemd, sshd and ufw.
 
-The root that all machines of a release share is a folder on this machine, kept for the next run; a
-disk is made from it. The machines reach no index and no registry, so what they would fetch there
-lies in the root: wheels and container images.
+All machines of a release share one root, a cached directory from which their disks are made. They
+reach no archive and no registry, so the root contains the packages and images that they fetch.
 """
 
 from __future__ import annotations
@@ -16,30 +15,58 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from dray.cluster import ingress
 from tests.lab import debian
 from tests.lab.errors import LabError
-from tests.lab.images import BUSYBOX, CACHE_DIRECTORY, WEB, Image, image_archive
+from tests.lab.images import BUSYBOX, CACHE_DIRECTORY, WEB, Image, image_archive, program_files
 from tests.machines.network import OUTSIDE, SUBNET_BITS, address, hardware_address
 
-__all__ = ["CHECKOUT", "Root"]
+__all__ = ["CHECKOUT", "IMAGES_FILE", "RESTORE_PYTHON", "TOP", "BareRoot", "PipRoot", "Root"]
 
 TOP: Final = Path(__file__).parents[2]
 CHECKOUT: Final = "/srv/dray"  # where the machines have this repository
-PACKAGES: Final = (
-    *("linux-image-cloud-amd64", "systemd-sysv", "dbus", "udev", "openssh-server"),
+IMAGES_FILE: Final = "/srv/images.tar"
+BASE_PACKAGES: Final = ("linux-image-cloud-amd64", "systemd-sysv", "dbus", "udev", "openssh-server")
+PIP_PACKAGES: Final = (
+    *BASE_PACKAGES,
     *("docker.io", "docker-cli", "apparmor", "ufw", "iputils-ping", "procps", "ca-certificates"),
-    # What the quick start installs: there is no source of packages, so its command finds them here.
     *("python3-venv", "etcd-server", "etcd-client"),
     *("nftables", "iptables", "iproute2", "wireguard-tools"),
 )
-FORMAT: Final = "2"  # part of the cache's key: raise it when `_finish` changes
-# The quick start's project runs an image that the machines cannot pull: this one has its name.
-IMAGES: Final = (BUSYBOX, WEB, Image("nginx:1.29", WEB.files, WEB.config))
+# In the local apt source: what dray installs, then what tests/upstream does.
+AVAILABLE_PACKAGES: Final = (
+    *("docker.io", "docker-cli", "apparmor", "ca-certificates", "zstd", "curl"),
+    *("nftables", "iproute2", "wireguard-tools", "wireguard-go"),
+    *("sudo", "firewalld"),
+)
+APT_SOURCE: Final = "/srv/apt"
+# Packages are recompressed, since xz takes an emulated processor minutes. ufw is written in Python,
+# and keeps an interpreter that nothing else finds.
+MAKE_BARE: Final = f"""
+apt-get update -q
+apt-get install -qy --download-only --no-install-recommends {" ".join(AVAILABLE_PACKAGES)}
+apt-get install -qy --download-only --no-install-recommends cloud-init  # conflicts with firewalld
+mkdir {APT_SOURCE}
+for package in /var/cache/apt/archives/*.deb; do
+  dpkg-deb --raw-extract "$package" /tmp/package
+  dpkg-deb -Zzstd -z1 --build /tmp/package {APT_SOURCE}
+  rm -r /tmp/package "$package"
+done
+rm -rf /var/lib/apt/lists/* /var/cache/apt/*.bin
+echo 'deb [trusted=yes] file:{APT_SOURCE} ./' >/etc/apt/sources.list
+python=$(readlink -f /usr/bin/python3)
+mv "$python" /usr/lib/ufw/
+rm /usr/bin/python3
+sed -i "1s|.*|#!/usr/lib/ufw/${{python##*/}}|" /usr/sbin/ufw
+"""
+RESTORE_PYTHON: Final = "ln -s /usr/lib/ufw/python3.* /usr/bin/ && ln -s /usr/bin/python3{.*,}"
+FORMAT: Final = "2"  # part of the cache's key: raise it when `FINISH` or `_build` changes
 FINISH: Final = """
 passwd -qd root
 systemctl -q enable systemd-networkd
 # They can fetch nothing; and profiles of programs that are not there take long to load.
-systemctl -q disable apt-daily.timer apt-daily-upgrade.timer apparmor.service
+systemctl -q disable apt-daily.timer apt-daily-upgrade.timer
+systemctl -q mask apparmor.service
 /usr/lib/systemd/systemd-update-done  # the first start has nothing to bring up to date
 echo /dev/vda / ext4 defaults 0 1 >/etc/fstab
 rm -f /etc/hostname     # the kernel's command line names each machine
@@ -76,10 +103,8 @@ fi
 /opt/dray/bin/pip install -q '{CHECKOUT}[all]'
 PYTHONPYCACHEPREFIX={COMPILED} python3 -m compileall -q -j 0 --invalidation-mode unchecked-hash \\
   /usr/lib/python3* /opt/dray/lib || true  # some files of packages are templates
-rm -f /usr/local/bin/dray
+ln -sf /opt/dray/bin/dray /usr/local/bin/
 """
-REMOVE: Final = "rm -r /opt/dray"
-LINK: Final = "ln -s /opt/dray/bin/dray /usr/local/bin/"
 FAST: Final = {
     "etc/environment": f"PYTHONPYCACHEPREFIX={COMPILED}\n",
     "etc/systemd/system.conf.d/compiled.conf": "[Manager]\n"
@@ -94,10 +119,10 @@ REACH: Final = ("PIP_", "UV_", "SSL_CERT_FILE", "http_proxy", "https_proxy", "no
 class Root:
     """The root of all machines of one release."""
 
-    def __init__(self, suite: str, *, has_dray: bool = False) -> None:
-        """Name a root, on which dray may be installed already; `prepare` makes it."""
-        self._has_dray = has_dray
-        key = hashlib.sha256(repr((FORMAT, PACKAGES)).encode()).hexdigest()[:12]
+    def __init__(self, suite: str, packages: Sequence[str], *recipe: str) -> None:
+        """Name a root; `prepare` makes it. `recipe` is what else its cache depends on."""
+        self._packages = packages
+        key = hashlib.sha256(repr((FORMAT, packages, *recipe)).encode()).hexdigest()[:12]
         self.suite = suite
         self.path = CACHE_DIRECTORY / "machines" / f"{suite}-{key}"
 
@@ -112,7 +137,7 @@ class Root:
         return max(self.path.glob("boot/initrd.img-*"))
 
     def prepare(self, public_key: str, machines: int) -> None:
-        """Make the root, unless an earlier run did, and put today's dray into it.
+        """Make the root, unless an earlier run did, and add the files of this run.
 
         Args:
             public_key: Who may log in as root.
@@ -125,8 +150,7 @@ class Root:
             unfinished = self.path.with_suffix(".new")
             shutil.rmtree(unfinished, ignore_errors=True)
             unfinished.mkdir(parents=True)
-            debian.make(self.suite, unfinished, PACKAGES, variant="minbase")
-            _run_inside(unfinished, ["sh", "-ec", FINISH])
+            self._build(unfinished)
             unfinished.rename(self.path)
         self._write("root/.ssh/authorized_keys", public_key, mode=0o600)
         for number in range(1, machines + 1):
@@ -135,13 +159,21 @@ class Root:
                 f"[Match]\nMACAddress={hardware_address(number)}\n"
                 f"[Network]\nAddress={address(number)}/{SUBNET_BITS}\n",
             )
-        for name, text in FAST.items():
-            self._write(name, text)
-        self._put_checkout()
-        self._put_wheels()
+        self._update()
         self._write("etc/resolv.conf", f"nameserver {address(OUTSIDE)}\n")  # which knows no names
-        _run_inside(self.path, ["sh", "-ec", COMPILE + (LINK if self._has_dray else REMOVE)])
-        shutil.copyfile(image_archive(IMAGES), self.path / "srv/images.tar")
+        # The quick start runs public images: these have their names.
+        images = (
+            *(BUSYBOX, WEB, Image("nginx:1.29", WEB.files, WEB.config)),
+            Image(ingress.IMAGE, program_files("caddy")),
+        )
+        shutil.copyfile(image_archive(images), self.path / IMAGES_FILE.lstrip("/"))
+
+    def _build(self, directory: Path) -> None:
+        debian.make(self.suite, directory, self._packages, variant="minbase")
+        _run_inside(directory, ["sh", "-ec", FINISH])
+
+    def _update(self) -> None:
+        """Add what depends on the checkout."""
 
     def make_disks(self, paths: Sequence[Path]) -> None:
         """Make disks with this root on them."""
@@ -151,6 +183,41 @@ class Root:
         debian.run_here(["mke2fs", "-q", "-t", "ext4", "-d", str(self.path), str(first)])
         for path in others:
             debian.run_here(["cp", "--sparse=always", str(first), str(path)])
+
+    def _write(self, name: str, text: str, mode: int = 0o644) -> None:
+        path = self.path / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
+        path.chmod(mode)
+
+
+class BareRoot(Root):
+    """A new server: no Docker, Python or etcd, but an apt source with what dray installs."""
+
+    def __init__(self, suite: str) -> None:
+        """Name the root of a release."""
+        super().__init__(suite, (*BASE_PACKAGES, "ufw", "procps"), MAKE_BARE)
+
+    def _build(self, directory: Path) -> None:
+        super()._build(directory)
+        _run_inside(directory, ["sh", "-ec", MAKE_BARE])
+        scan = 'cd "$0" && dpkg-scanpackages --hash sha256 . >Packages'
+        debian.run_here(["sh", "-c", scan, f"{directory}{APT_SOURCE}"])
+
+
+class PipRoot(Root):
+    """A server with Docker, Debian's etcd, and this checkout installed by pip."""
+
+    def __init__(self, suite: str) -> None:
+        """Name the root of a release."""
+        super().__init__(suite, PIP_PACKAGES)
+
+    def _update(self) -> None:
+        for name, text in FAST.items():
+            self._write(name, text)
+        self._put_checkout()
+        self._put_wheels()
+        _run_inside(self.path, ["sh", "-ec", COMPILE])
 
     def _put_checkout(self) -> None:
         """Put the files of this repository there as they are now."""
@@ -176,12 +243,6 @@ class Root:
         _run_inside(self.path, ["sh", "-ec", FETCH, "sh", *wanted])
         (self.path / "etc/pip.conf").write_text(PIP)
         stamp.write_text(key)
-
-    def _write(self, name: str, text: str, mode: int = 0o644) -> None:
-        path = self.path / name
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(text)
-        path.chmod(mode)
 
 
 def _run_inside(root: Path, command: Sequence[str]) -> None:

@@ -13,15 +13,8 @@ from typing import IO, Any, Final
 from tests.lab.errors import LabError
 from tests.machines.cluster import Machines
 from tests.machines.machine import Machine
-from tests.machines.quickstart import (
-    Step,
-    Where,
-    on_machine,
-    one_machine,
-    three_machines,
-    tokens,
-    with_token,
-)
+from tests.machines.quickstart import on_machine, read_steps
+from tests.machines.root import IMAGES_FILE
 
 __all__ = ["STILL_GOES_ON", "Story", "Transcript", "expect"]
 
@@ -31,6 +24,8 @@ STILL_LIMIT_S: Final = 1200.0  # without any news of nodes and tasks: nothing co
 LOOK_EVERY_S: Final = 10.0  # each look costs an emulated processor as much as some seconds of rest
 STILL_GOES_ON: Final = 4  # of `dray up`: a slow machine needs longer than it waits
 REFUSED: Final = 1  # of `dray`: among others when a slow machine loses its leader meanwhile
+GLOBAL_SERVICES: Final = ("client", "caddy")
+SLOW_ATTEMPTS: Final = 3  # of a command that an emulated machine may be too slow for
 CUT_OFF: Final = 255  # of `ssh`: the machine went down before it could answer
 # In a container: asks every way to the service once, and says which did not answer.
 ASK: Final = """for way in $*; do
@@ -49,14 +44,15 @@ class Transcript:
 
     def say(self, text: str) -> None:
         """Say what comes next, and when."""
-        self._write(f"\n# [{time.monotonic() - self._began_s:.0f} s] {text}\n")
+        self.write(f"\n# [{time.monotonic() - self._began_s:.0f} s] {text}\n")
 
     def typed(self, where: str, script: str, printed: str) -> None:
         """Show what was typed somewhere, and what came of it."""
         prompted = "\n".join(f"{where}$ {line}" for line in script.strip().split("\n"))
-        self._write(f"{prompted}\n{printed.rstrip()}\n")
+        self.write(f"{prompted}\n{printed.rstrip()}".rstrip() + "\n")
 
-    def _write(self, text: str) -> None:
+    def write(self, text: str) -> None:
+        """Show some output."""
         with self._writing:
             print(text, end="", flush=True)
             self._file.write(text)
@@ -66,21 +62,17 @@ class Transcript:
 class Story:
     """The steps, each checked."""
 
-    def __init__(self, machines: Machines, folder: Path, transcript: Transcript) -> None:
-        """Tell it of machines that are up; the folder is the one of who uses the cluster."""
+    def __init__(self, machines: Machines, transcript: Transcript) -> None:
+        """Take machines that are up."""
         self._machines = machines
-        self._folder = folder
         self._out = transcript
-        self._readme = (TOP / "README.md").read_text()
+        self._quick_start = read_steps((TOP / "README.md").read_text())
         self._news: dict[str, object] = {}
-        self._token = ""  # the last one that was printed: for the next step
 
     def steps(self) -> Mapping[str, Callable[[], None]]:
         """Return all steps by name, in order; one that does not hold raises `LabError`."""
-        typed = three_machines(self._readme)
         return {
-            "new": self._say_what_they_are,
-            **{str(number): partial(self._follow, step) for number, step in enumerate(typed, 1)},
+            **self._list_quick_start_steps(),
             "ways": self._try_all_ways,
             "reboot": self._reboot_all,
             "ways-again": self._try_all_ways,
@@ -91,34 +83,68 @@ class Story:
 
     # ---- the quick start -------------------------------------------------------------------------
 
+    def _list_quick_start_steps(self) -> Mapping[str, Callable[[], None]]:
+        return {
+            "new": self._say_what_they_are,
+            "bundle": self._show_bundle,
+            "cluster": self._create_cluster,
+            "deploy": self._deploy,
+            "https": self._open_page,
+        }
+
     def _say_what_they_are(self) -> None:
         self._out.say("new machines, with a firewall that lets nobody in but by ssh")
         about = (
-            "uname -r; docker version -f '{{.Server.Version}}'; ip -V; nft -v; "
-            "stat -fc %T /sys/fs/cgroup; systemctl --version | head -n 1"
+            "uname -r; stat -fc %T /sys/fs/cgroup; systemctl --version | head -n 1\n"
+            "for name in dray docker python3 etcd ip nft wg zstd; do "
+            "command -v $name || echo no $name; done"
         )
         self._type(self._machines.all[0], about)
         self._on_each("ufw allow ssh && ufw --force enable")
-        self._on_each("docker load -qi /srv/images.tar")  # they reach no registry
 
-    def _follow(self, step: Step) -> None:
-        """Type what the README says, where it says so."""
+    def _show_bundle(self) -> None:
+        """The bundle was built before the machines started, and `dray` is the checkout's."""
+        self._out.say(self._quick_start["bundle"].text)
+        self._outside("ls -Lsh dist")
+
+    def _create_cluster(self) -> None:
+        step = self._quick_start["cluster"]
         self._out.say(step.text)
-        match step.where:
-            case Where.EACH:
-                self._on_each(step.script)
-            case Where.FIRST:
-                self._token = tokens(self._type(self._machines.all[0], step.script))[-1]
-            case Where.OTHERS:
-                for machine in self._machines.all[1:]:
-                    self._type(machine, with_token(step.script, self._token), is_for_all=True)
-            case Where.OUTSIDE:
-                login, *used = with_token(step.script, self._token).splitlines()
-                self._outside(login)
-                self._wait("all nodes are ready", self._is_ready)
-                lines = (one_machine(self._readme, "printf "), *used)
-                self._outside("\n".join(lines), may_end_with=STILL_GOES_ON)
-                self._wait("all of it runs", self._is_whole)
+        for command in step.commands:
+            self._repeat_if_slow(command)
+        self._wait("all nodes are ready", self._is_ready)
+        self._outside("dray node ls")
+        self._type(self._machines.all[0], "ufw status; docker version -f '{{.Server.Version}}'")
+
+    def _deploy(self) -> None:
+        step = self._quick_start["deploy"]
+        self._out.say(step.text)
+        self._load_images()
+        for command in step.commands:
+            self._repeat_if_slow(command, may_end_with=STILL_GOES_ON)
+        self._wait("all of it runs", self._is_whole)
+
+    def _load_images(self) -> None:
+        self._on_each(f"docker load -qi {IMAGES_FILE}")  # they reach no registry
+
+    def _open_page(self) -> None:
+        step = self._quick_start["https"]
+        self._out.say(step.text)
+        script = "\n".join(step.commands)
+        self._wait("the certificate is served", lambda: bool(self._quietly(script)))
+        expect("web-" in self._outside(script), "the page is not the service's")
+
+    def _repeat_if_slow(self, command: str, may_end_with: int = 0) -> None:
+        """Type a command; again if it fails on emulated machines, which can lose their leader."""
+        for _ in range(0 if self._machines.is_contained else SLOW_ATTEMPTS - 1):
+            try:
+                self._outside(command, may_end_with)
+            except LabError as error:
+                self._out.say(f"{error}; it is typed again")
+                time.sleep(6 * LOOK_EVERY_S)
+            else:
+                return
+        self._outside(command, may_end_with)
 
     # ---- what must hold --------------------------------------------------------------------------
 
@@ -194,7 +220,9 @@ class Story:
         """Return whether every replica of every service runs; a global one where there is power."""
         on = {machine.name for machine in self._machines.all if machine.is_on()}
         tasks = [
-            task for task in self._tasks() if task["service"] != "client" or task["node"] in on
+            task
+            for task in self._tasks()
+            if task["service"] not in GLOBAL_SERVICES or task["node"] in on
         ]
         return bool(tasks) and all(task["state"] == "running" for task in tasks)
 
@@ -236,21 +264,21 @@ class Story:
         self, machine: Machine, script: str, may_end_with: int = 0, *, is_for_all: bool = False
     ) -> str:
         own = script if is_for_all else on_machine(script, machine.number)
-        done = machine.run(f"cd /srv/dray && set -e\n{own}")
+        done = machine.run(f"cd /srv/dray 2>/dev/null; set -e\n{own}")
         self._out.typed(machine.name, own, done.stdout)
         is_well = done.returncode in (0, may_end_with)
         expect(is_well, f"it ended with {done.returncode} on {machine.name}")
         return done.stdout
 
     def _outside(self, script: str, may_end_with: int = 0) -> str:
-        done = self._machines.outside(script, self._folder)
-        self._out.typed("laptop", script, done.stdout)
+        self._out.typed("laptop", script, "")
+        done = self._machines.outside(script, self._out.write)
         expect(done.returncode in (0, may_end_with), f"it ended with {done.returncode}")
         return done.stdout
 
     def _quietly(self, script: str) -> str:
         """Return what a command prints; empty: it failed."""
-        done = self._machines.outside(f"{script} 2>/dev/null", self._folder)
+        done = self._machines.outside(f"{script} 2>/dev/null")
         return "" if done.returncode else done.stdout
 
 

@@ -1,5 +1,7 @@
 """The commands of docs/tutorial.md work on three hosts, as the page shows them.
 
+The first host stands in for the reader's computer. Lab hosts have neither sshd nor systemd, so they
+run `dray init` and `dray join` themselves; `./dev.sh machines` and tests/upstream cover ssh.
 With `pytest -s` the test prints a transcript in the page's form, to update the page from.
 """
 
@@ -16,7 +18,7 @@ import pytest
 
 from dray.cluster import ingress
 from tests.e2e.cluster import Failed
-from tests.e2e.machines import TOKEN, Machines, machines
+from tests.e2e.machines import Machines, machines
 from tests.lab.fixtures import LabFactory
 from tests.lab.images import Image, program_files
 from tests.lab.process import SYSTEM_PATH
@@ -24,7 +26,7 @@ from tests.lab.wait import wait_for
 
 TOP: Final = Path(__file__).parents[3]
 CONSOLE_BLOCK: Final = re.compile(r"^```console\n(.*?)^```", re.MULTILINE | re.DOTALL)
-PROMPT: Final = re.compile(r"^host(\d)# (.+)\n", re.MULTILINE)
+PROMPT: Final = re.compile(r"^(?:host(\d)#|\$) (.+)\n", re.MULTILINE)
 TABLE_ROW: Final = re.compile(r"^(\S+) +(?:manager +|worker +)?([a-z-]+) ", re.MULTILINE)
 # These can be repeated, so they are retried until they print what the page shows.
 QUERIES: Final = ("curl ", "dray node ls", "dray ps", "dray ingress authority")
@@ -48,7 +50,7 @@ class Step:
 def read_steps(page: str) -> list[Step]:
     """Return the commands of all console blocks, in order."""
     _, *parts = PROMPT.split("".join(CONSOLE_BLOCK.findall(page)))
-    return [Step(int(parts[i]), parts[i + 1], parts[i + 2]) for i in range(0, len(parts), 3)]
+    return [Step(int(parts[i] or 1), parts[i + 1], parts[i + 2]) for i in range(0, len(parts), 3)]
 
 
 def stable_lines(command: str, output: str) -> set[str]:
@@ -59,18 +61,21 @@ def stable_lines(command: str, output: str) -> set[str]:
 
 
 class Reader:
-    """Types the page's commands, with the lab's addresses and the token that was printed."""
+    """Types the page's commands, with the lab's addresses."""
 
     def __init__(self, cluster: Machines, checkout: Path) -> None:
         self._cluster = cluster
         self._directory = checkout
-        self._token = ""
 
     def follow(self, step: Step) -> None:
         """Carry out one step; raise if it fails or never prints what the page shows."""
-        print(f"host{step.host}# {step.command}", flush=True)
+        print(f"$ {step.command}", flush=True)
         if step.command.startswith("cd "):
             self._directory /= step.command.removeprefix("cd ")
+        elif step.command.startswith("dray init "):
+            self._cluster.form(managers=1, is_encrypted=True)
+        elif step.command.startswith("dray node add "):
+            pass  # `form` has joined them
         elif step.command.startswith("poweroff"):
             self._cluster.lab.host(step.host).power_off()
             self._wait_for_failover(f"host{step.host}")
@@ -97,7 +102,7 @@ class Reader:
         addresses = {f"192.0.2.{host.index}": host.address for host in lab.hosts}
         command = re.sub(r"192\.0\.2\.\d", lambda match: addresses[match[0]], step.command)
         result = lab.host(step.host).exec(
-            ["sh", "-c", f"exec 2>&1; {command.replace('DRAY-1-…', self._token)}"],
+            ["sh", "-c", f"exec 2>&1; {command.replace('sudo ', '')}"],
             check=False,
             timeout_s=TIMEOUT_S,
             environment=ENVIRONMENT,
@@ -106,11 +111,9 @@ class Reader:
         output = result.stdout
         if result.returncode:
             raise Failed(f"`{command}` exited with {result.returncode}:\n{output}")
-        if tokens := TOKEN.findall(output):
-            self._token = tokens[0]  # the workers' token comes first
         for on_page, in_lab in addresses.items():
             output = output.replace(in_lab, on_page)
-        return TOKEN.sub("DRAY-1-…", output)
+        return output
 
     def _wait_for_failover(self, lost: str) -> None:
         def has_three_replicas() -> bool:
@@ -131,7 +134,7 @@ class Reader:
 def test_the_tutorial_can_be_followed(lab_factory: LabFactory, tmp_path: Path) -> None:
     """Every command succeeds, and responses, nodes and tasks are those on the page."""
     steps = read_steps((TOP / "docs/tutorial.md").read_text())
-    assert {step.host for step in steps} == {1, 2, 3}
+    assert {step.host for step in steps} == {1, 3}
     shutil.copytree(TOP / "examples", tmp_path / "examples")
     # The lab reaches no registry: these have the same programs as the public images.
     caddies = [Image(name, program_files("caddy")) for name in ("caddy:2", ingress.IMAGE)]
