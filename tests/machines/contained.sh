@@ -40,11 +40,11 @@ start() {
     mount -t "$type" cgroup "$top$point" ${options:+-o "$options"}
   done <"$folder/cgroups"
   mount -t tmpfs dev "$top/dev" -o mode=755
-  mkdir "$top"/dev/{pts,shm}
+  mkdir "$top"/dev/{net,pts,shm}
   mount -t devpts devpts "$top/dev/pts" -o newinstance,ptmxmode=666,mode=620,gid=5
   ln -s pts/ptmx "$top/dev/ptmx"
   ln -s /proc/self/fd "$top/dev/fd"
-  for node in "null 1 3" "zero 1 5" "full 1 7" "random 1 8" "urandom 1 9" "tty 5 0"; do
+  for node in "null 1 3" "zero 1 5" "full 1 7" "random 1 8" "urandom 1 9" "tty 5 0" "net/tun 10 200"; do
     # shellcheck disable=SC2086 # three words
     set -- $node
     mknod -m 666 "$top/dev/$1" c "$2" "$3"

@@ -34,6 +34,8 @@ class Encryption(Story):
         self._out.say("traffic between the machines is encrypted")
         self._on_each("sysctl -w net.ipv4.conf.all.rp_filter=1")  # as on RHEL
         self._outside("dray network status")
+        if self._machines.is_contained:  # this kernel may lack the module
+            return
         kinds = self._on_each("ip -br link show type wireguard")
         expect(
             all("dray-wg" in kind for kind in kinds), "a machine does not use the kernel's module"
