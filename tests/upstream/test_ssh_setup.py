@@ -22,13 +22,16 @@ from tests.lab.wait import wait_for
 from tests.machines.cluster import LAPTOP, Machines, build_bundle
 from tests.machines.root import RESTORE_PYTHON
 
-pytestmark = pytest.mark.timeout(1800)
+pytestmark = [
+    pytest.mark.timeout(1800),
+    pytest.mark.filterwarnings("ignore:subprocess .* is still running"),  # the machines
+]
 
 DRAY = shlex.join((sys.executable, not_linux.__file__))
 N1, N2, N3, N4 = (f"root@192.0.2.{number}" for number in range(1, 5))
-INSTALLED = "ls -d /opt/dray/* /opt/.dray* /etc/dray /usr/sbin/dockerd 2>/dev/null; true"
+INSTALLED = "ls -d /opt/dray/* /opt/.dray* /etc/dray /usr/sbin/dockerd 2>/dev/null || true"
 PASSWORD = "correct horse $1"
-# Reads the arguments of all processes until it is stopped, on the machines and outside.
+# Reads the arguments of all processes of a machine until it is stopped.
 WATCH_ARGUMENTS = "while sleep 0.1; do cat /proc/[0-9]*/cmdline | grep -ao 'DRAY-1-[A-Z2-7]'; done"
 
 
@@ -58,14 +61,14 @@ class World:
             for line in process.stdout:
                 lines.append(line)
                 if marker in line:
-                    sessions = "$(pgrep -P $(systemctl show -P MainPID ssh))"
+                    sessions = "$(pgrep -x sshd-session)"  # of this machine only
                     self.machines.all[number - 1].run(f"kill -9 {sessions}")
         assert process.returncode == 1, lines
         return "".join(lines)
 
     def list_nodes(self) -> dict[str, str]:
         """Return the roles of the nodes that are ready."""
-        nodes = json.loads(self.dray("node ls --format json"))
+        nodes = json.loads(self.dray("node ls --format json 2>/dev/null"))
         return {node["name"]: node["role"] for node in nodes if node["condition"] == "ready"}
 
 
@@ -138,16 +141,6 @@ def test_all_problems_are_reported_at_once(world):
     assert not any(world.on(number, INSTALLED) for number in (2, 3, 4))
 
 
-def test_another_cluster_is_never_taken_over(world):
-    """Neither by `dray init` of another user, nor by `dray node add`."""
-    world.dray(f"init {N3}")
-    world.dray("context use 192.0.2.1")
-    world.dray("context rm 192.0.2.3")
-    assert "belongs to a cluster already" in world.dray(f"init {N3}", 1)
-    assert "belongs to another cluster" in world.dray(f"node add --yes {N3}", 1)
-    world.on(3, "dray leave --force")
-
-
 def test_sudo_with_a_password_behind_a_jump_host_while_apt_is_locked(world):
     """The first node's firewall admits the new one, and no process shows a token."""
     world.on(2, f"apt-get update; apt-get install -y sudo; echo 'ann:{PASSWORD}' | chpasswd")
@@ -158,13 +151,12 @@ def test_sudo_with_a_password_behind_a_jump_host_while_apt_is_locked(world):
     # apt holds its lock while it waits for an answer.
     world.on(2, "systemd-run -u lock sh -c 'sleep 1h | apt-get install curl'")
     command = shlex.quote(f"{DRAY} node add second")
-    watch = ["sh", "-c", f"exec 2>/dev/null; {WATCH_ARGUMENTS}"]
+    world.on(2, f"systemd-run -u watch sh -c {shlex.quote(f'{WATCH_ARGUMENTS} >/run/tokens')}")
     terminal = ["ip", "netns", "exec", "dray-machines", "script", "-qec", *shlex.split(command)]
     environment = {"PATH": f"{LAPTOP}/bin:{os.environ['PATH']}", "HOME": str(LAPTOP)}
     answers = {"sudo's password on second: ": PASSWORD, "[y/N] ": "y"}
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     with (
-        subprocess.Popen(watch, **pipes) as watcher,
         subprocess.Popen([*terminal, os.devnull], cwd=LAPTOP, env=environment, **pipes) as process,
     ):
         output = ""
@@ -174,25 +166,13 @@ def test_sudo_with_a_password_behind_a_jump_host_while_apt_is_locked(world):
                 print(answers[prompt], file=process.stdin, flush=True)
             if output.endswith("waiting for another program"):
                 world.on(2, "systemctl stop lock")
-        watcher.kill()
-        assert not watcher.stdout.read()
     print(output)
     assert process.returncode == 0
     assert "waiting for another program" in output
     assert PASSWORD not in output
+    assert not world.on(2, "systemctl stop watch; cat /run/tokens")
     assert "192.0.2.2" in world.on(1, "ufw status")
     assert world.list_nodes() == {"n1": "manager", "n2": "worker"}
-
-
-def test_firewalld_and_a_promotion(world):
-    """A host that has left another cluster joins; a worker that is named again is promoted."""
-    world.on(3, f"{RESTORE_PYTHON}; apt-get install -y --no-install-recommends firewalld")
-    world.on(3, "systemctl start firewalld; firewall-cmd --state")
-    world.dray(f"node add --yes --manager {N2} {N3}")
-    assert world.list_nodes() == {"n1": "manager", "n2": "manager", "n3": "manager"}
-    for scope in ("", "--permanent"):
-        assert "192.0.2.2" in world.on(3, f"firewall-cmd {scope} --list-rich-rules")
-    assert "uploading" not in world.dray(f"node add --yes --manager {N2} {N3}")
 
 
 def test_user_data_is_valid_and_joins_a_host(world):
@@ -214,6 +194,44 @@ def test_user_data_is_valid_and_joins_a_host(world):
     assert world.on(4, INSTALLED) == "/usr/sbin/dockerd"
     world.machines.outside(f"ssh {N4} 'cat >/srv/www/{bundle.name}' <{bundle}")
     world.on(1, "ufw allow from 192.0.2.4")
-    world.on(3, "firewall-cmd --zone trusted --add-source 192.0.2.4")
     print(world.on(4, shlex.join(command)))
     assert world.list_nodes()["n4"] == "worker"
+
+
+def test_a_worker_behind_nat(world):
+    """Only the managers open ports for it, and to everyone."""
+    world.on(4, "dray leave")
+    world.on(4, "ufw allow ssh && ufw --force enable")
+    world.on(1, "ufw delete allow from 192.0.2.4")
+    assert "inside WireGuard" in world.dray(f"node add --yes --behind-nat {N4}")
+    assert world.list_nodes()["n4"] == "worker"
+    assert "192.0.2.4" not in world.on(1, "ufw status")
+
+
+def test_another_cluster_is_never_taken_over(world):
+    """Neither by `dray init` of another user, nor by `dray node add`."""
+    # As in a cloud, the address that ssh uses is on no interface of the host.
+    translate = world.machines.outside(
+        "ip route add 198.51.100.3 dev machines\n"
+        "nft 'table ip cloud { chain out { type nat hook output priority -100; "
+        "ip daddr 198.51.100.3 dnat to 192.0.2.3; }; }'\n"
+        "printf 'Host 198.51.100.3\\nHostKeyAlias 192.0.2.3\\n' >>ssh_config"
+    )
+    assert translate.returncode == 0, translate.stdout
+    assert "address    192.0.2.3 " in world.dray("init root@198.51.100.3")
+    world.dray("context use 192.0.2.1")
+    world.dray("context rm 198.51.100.3")
+    assert "belongs to a cluster already" in world.dray(f"init {N3}", 1)
+    assert "belongs to another cluster" in world.dray(f"node add --yes {N3}", 1)
+    world.on(3, "dray leave --force")
+
+
+def test_firewalld_and_a_promotion(world):
+    """A host that has left another cluster joins; a worker that is named again is promoted."""
+    world.on(3, f"{RESTORE_PYTHON}; apt-get install -y --no-install-recommends firewalld")
+    world.on(3, "systemctl start firewalld; firewall-cmd --state")
+    world.dray(f"node add --yes --manager {N2} {N3}")
+    assert [world.list_nodes()[name] for name in ("n2", "n3")] == ["manager"] * 2
+    for scope in ("", "--permanent"):
+        assert "192.0.2.2" in world.on(3, f"firewall-cmd {scope} --list-rich-rules")
+    assert "uploading" not in world.dray(f"node add --yes --manager {N2} {N3}")

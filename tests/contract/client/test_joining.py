@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from dray.access.authority import CertificateAuthority, generate_private_key
-from dray.client.joining import join_with_token
+from dray.addresses import HostPort
+from dray.client.joining import choose_scheduler, join_with_token
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition
 from dray.host.layout import HostLayout
@@ -52,6 +53,18 @@ async def test_a_machine_of_another_cluster_is_not_let_in() -> None:
         assert (await root.list_nodes()).nodes == ()
         await join_with_token(host, token.text, **own, cluster_id=CLUSTER_ID)
         assert [each.record.name for each in (await root.list_nodes()).nodes] == ["n1"]
+
+
+async def test_a_manager_that_does_not_respond_is_skipped() -> None:
+    """If none responds, the join reports the failure of the first."""
+    authority = CertificateAuthority.new(SystemClock().unix_s())
+    closed = [HostPort("127.0.0.1", port) for port in (1, 2)]
+    async with cluster(authority=authority) as made:
+        async with made.client(tls=user(authority, "root")) as root:
+            token = await token_for(root, authority, TokenKind.WORKER)
+        running = made.first.address
+        assert await choose_scheduler([*closed, running], token.text) == running
+        assert await choose_scheduler(closed, token.text) == closed[0]
 
 
 async def test_a_host_that_cannot_encrypt_joins_a_plain_cluster() -> None:
