@@ -73,5 +73,6 @@ def print_message(text: str, stream: TextIO) -> None:
 
         columns = os.get_terminal_size(stream.fileno()).columns or 80  # 0: the size was never set
         columns = max(columns, 20)
-        line = textwrap.fill(line, columns, break_long_words=False, break_on_hyphens=False)
+        wrapper = textwrap.TextWrapper(columns, break_long_words=False, break_on_hyphens=False)
+        line = "\n".join(map(wrapper.fill, line.split("\n")))
     print(line, file=stream, flush=True)

@@ -13,6 +13,7 @@ import yaml
 from dray.bundle.archive import verify_bundle
 from dray.bundle.manifest import BundleFile, Manifest, archive_name, render_manifest
 from dray.cli import app
+from dray.cli.context import print_message
 from dray.cli.exit_status import ExitCode
 from dray.cli.remote import bundles
 from dray.cli.remote.core import facts, firewall
@@ -185,3 +186,11 @@ def test_user_data_is_small_and_keeps_its_url_as_text():
     script = document["write_files"][0]["content"]
     subprocess.run(["sh", "-n"], input=script, text=True, check=True)
     assert "DRAY-1-A" not in str(document["runcmd"])
+
+
+def test_a_terminal_shows_each_problem_on_its_own_line():
+    """Wrapping must not join them."""
+    screen, terminal = os.openpty()
+    with open(screen) as shown, open(terminal, "w") as stream:
+        print_message("problems:\n  n1: one", stream)
+        assert [shown.readline(), shown.readline()] == ["dray: problems:\n", "  n1: one\n"]
