@@ -32,8 +32,9 @@ import os, sys
 if __name__ == "__main__" and sys.executable != "{python}":
     os.execv("{python}", ["{python}", "-I", "-S", *sys.argv])
 """
-# QEMU refuses netfilter's netlink protocol, but passes data on sockets that it did not open.
-NATIVE_NETLINK_SOCKETS = """
+# QEMU refuses netfilter's netlink protocol, but passes data on sockets that it did not open. It
+# also lacks socket options, such as the one that spreads DNS queries over sockets.
+SOCKETS_FOR_QEMU = """
 def _open(self, family=-1, type=-1, proto=-1, fileno=None, init=socket.__init__):
     if family == AF_NETLINK and fileno is None:
         import subprocess
@@ -45,6 +46,13 @@ def _open(self, family=-1, type=-1, proto=-1, fileno=None, init=socket.__init__)
             (fileno,) = recv_fds(ours, 1, 1)[1]
     init(self, family, type, proto, fileno)
 socket.__init__ = _open
+def _set_option(self, *arguments, set_option=socket.setsockopt):
+    try:
+        set_option(self, *arguments)
+    except OSError as error:
+        if error.errno != errno.ENOPROTOOPT:
+            raise
+socket.setsockopt = _set_option
 """
 
 
@@ -188,7 +196,7 @@ def test_arm64_under_emulation(lab_factory: LabFactory, bundle: Path, tmp_path: 
             host.exec(["sh", "-c", script], stdin_text=wrapper)
         use_native_nft_helper(host, bundle)
         script = f"cat >>{LIBRARY}/socket.py && rm {LIBRARY}/__pycache__/socket.*"
-        addition = NATIVE_NETLINK_SOCKETS.format(python=bundle / "bin/python3.13")
+        addition = SOCKETS_FOR_QEMU.format(python=bundle / "bin/python3.13")
         host.exec(["sh", "-c", script], stdin_text=addition)
         cluster.start_daemon(host)
         cluster.init()
