@@ -80,9 +80,9 @@ class Cluster:
         self.daemons: dict[str, Process] = {}
 
     def start_daemon(self, host: Host) -> None:
-        """Run `dray daemon`, as an init system would."""
+        """Run `dray daemon` by its old name, which the earlier package knows too."""
         with (self.lab.directory / f"{host.name}.run.log").open("ab") as log:
-            self.daemons[host.name] = host.popen(["dray", "daemon"], stdout=log, stderr=log)
+            self.daemons[host.name] = host.popen(["dray", "run"], stdout=log, stderr=log)
         socket = host.outside_path("/run/dray-run.sock")
         wait_for(socket.exists, "`dray daemon` listens", deadline_s=120)
 
