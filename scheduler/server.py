@@ -87,6 +87,7 @@ from dray.scheduler.store.interface import Store
 from dray.scheduler.store.mirror import StoreCache
 from dray.scheduler.sync.loop import run_syncs
 from dray.scheduler.sync.worker import SyncContext
+from dray.scheduler.upgrades.loop import UpgradeLoop
 from dray.tls import (
     Tls,
     TlsFiles,
@@ -455,6 +456,8 @@ class Server:
         supervisor.add("news", lambda: self._refresh_status(parts))
         supervisor.add("etcd space", lambda: self._recover_etcd_space(parts, state_file))
         self._add_webhooks(supervisor)
+        assert self._api is not None
+        supervisor.add("bundles", self._api.upgrades.sync_bundles)
         secrets_keys = parts.secrets_keys
         if secrets_keys is not None:
             supervisor.add("secrets keys", lambda: secrets_keys.run(parts.mirror, self._clock))
@@ -494,14 +497,20 @@ class Server:
             parts.store, is_responsible, clock=self._clock, rng=self._rng, log=self._log
         )
 
-    def _new_daily_backups(self, parts: _Components, state_file: StateFile) -> DailyBackups | None:
-        """Build the daily backup loop; None if backups are disabled."""
+    @property
+    def _backup_config(self) -> BackupConfig | None:
+        """The settings of backups; None if there is no key to encrypt them with."""
         settings = self._settings
-        if not settings.backup_keep or settings.secrets_key is None:
+        if settings.secrets_key is None:
             return None
-        plan = BackupConfig(
+        return BackupConfig(
             settings.backup_dir, settings.backup_hour, settings.backup_keep, settings.secrets_key
         )
+
+    def _new_daily_backups(self, parts: _Components, state_file: StateFile) -> DailyBackups | None:
+        """Build the daily backup loop; None if backups are disabled."""
+        if (plan := self._backup_config) is None or not plan.keep_count:
+            return None
         return DailyBackups(
             plan, state_file.scheduler_id, parts.store, parts.mirror, self._clock, self._log
         )
@@ -549,11 +558,13 @@ class Server:
         supervisor = LoopSupervisor(clock=self._clock, rng=self._rng, log=self._log)
         supervisor.add("nodes", lambda: parts.nodes.run(streams))
         supervisor.add("rounds", lambda: rounds().run())
-        supervisor.add("grants", lambda: streams.lease_granter.run(parts.store, term.fence))
+        granting = partial(streams.lease_granter.run, parts.store, term.fence, parts.mirror)
+        supervisor.add("grants", granting)
         supervisor.add("scaling", lambda: self._new_scaling_loop(parts, term).run())
         self._add_rebalancing(supervisor, parts, term)
         self._add_ingress(supervisor, parts, term, streams)
         self._add_syncs(supervisor, term)
+        self._add_upgrades(supervisor, parts, term, streams)
         assert self._api is not None
         supervisor.add("volume backups", partial(self._api.backups.run_schedule, term.fence))
         supervisor.add("replication", partial(self._api.replication.run, term.fence, term.epoch))
@@ -580,6 +591,16 @@ class Server:
         directory, hosts = self._settings.data_dir / "sync-repositories", self._settings.sync_hosts
         context = SyncContext(self._api.syncs, term.fence, directory, hosts.split())
         supervisor.add("syncs", lambda: run_syncs(context))
+
+    def _add_upgrades(
+        self, supervisor: LoopSupervisor, parts: _Components, term: LeaderTerm, streams: NodeStreams
+    ) -> None:
+        """Add the leader's loop that upgrades dray."""
+        assert self._api is not None
+        environment = self._api.syncs.environment
+        backups = self._backup_config if environment.has_managed_etcd else None
+        loop = UpgradeLoop(environment, streams, term.fence, parts.store.members, backups)
+        supervisor.add("upgrades", partial(self._api.upgrades.lead, loop))
 
     def _add_webhooks(self, supervisor: LoopSupervisor) -> None:
         """Add the server for the webhooks of syncs, if it has an address."""

@@ -47,8 +47,11 @@ class SimNode:
         pushes: Assignments that were accepted.
         log_relays: How often it was asked to open a relay for logs; it opens none of any kind.
         failing_images: Tasks of these images fail instead of running.
+        upgrade: Its report; every step of an upgrade succeeds at once.
         is_mute: While set, it does not connect.
     """
+
+    wire_minor = 0
 
     def __init__(self, info: NodeInfo, schedulers: Sequence[HostPort]) -> None:
         self.info = info
@@ -57,6 +60,7 @@ class SimNode:
         self.version: tuple[Epoch, StoreRevision] = (NO_EPOCH, StoreRevision(0))
         self.pushes = 0
         self.log_relays = 0
+        self.upgrade = node_pb2.UpgradeReport()
         self.failing_images: set[str] = set()
         self._failed: set[TaskId] = set()
         self.cluster_id = b""
@@ -88,6 +92,12 @@ class SimNode:
                         return HostPort(leader.host, leader.port) if leader.host else None
                     case "welcome":
                         await self._send(call, attempts=self._reports(is_complete=True))
+                        await self._send(call, upgrade=self.upgrade)
+                    case "upgrade":
+                        self.upgrade.order.CopyFrom(message.upgrade)
+                        if message.upgrade.step == node_pb2.UPGRADE_STEP_SWITCH:
+                            self.upgrade.release = message.upgrade.version
+                        await self._send(call, upgrade=self.upgrade)
                     case "assignment":
                         await self._take(call, message.assignment.assignment)
                     case "ping":
@@ -102,6 +112,7 @@ class SimNode:
 
     def _hello(self) -> node_pb2.Hello:
         hello = node_pb2.Hello(node=to_proto(self.info, state_pb2.NodeInfo), is_new=True)
+        hello.wire_minor = self.wire_minor
         epoch, revision = self.version
         if epoch != NO_EPOCH:
             hello.epoch.CopyFrom(to_proto(epoch, state_pb2.Epoch))

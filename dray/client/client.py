@@ -22,6 +22,7 @@ from dray.client.alerts import AlertCalls
 from dray.client.large import ChunkedProjectCalls, split_into_apply_requests
 from dray.client.replicas import ReplicaCalls
 from dray.client.unary import Write
+from dray.client.upgrades import UpgradeCalls
 from dray.convert import PAGE_ITEMS_MAX, from_proto, to_proto
 from dray.errors import DrayError, ErrorCode, InvalidCompose, ResourceExhausted
 from dray.names import TaskId, id_bytes
@@ -49,7 +50,7 @@ _V = TypeVar("_V")
 _DEFAULT_WRITE: Final = Write()
 
 
-class Client(AlertCalls, ReplicaCalls, ChunkedProjectCalls):
+class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
     """A client of one cluster.
 
     Use it from one event loop. Close it with `close`, or use it as a context manager.

@@ -239,6 +239,9 @@ class SyncClient:
     remove_alert_target = _blocking_call(Client.remove_alert_target)
     test_alert_target = _blocking_call(Client.test_alert_target)
     set_silence = _blocking_call(Client.set_silence)
+    start_upgrade = _blocking_call(Client.start_upgrade)
+    get_upgrade = _blocking_call(Client.get_upgrade)
+    download_bundle = _blocking_stream(Client.download_bundle)
     list_revisions = _blocking_call(Client.list_revisions)
     diff_revisions = _blocking_call(Client.diff_revisions)
     revert_service = _blocking_call(Client.revert_service)
@@ -283,6 +286,12 @@ class SyncClient:
         return self.thread.wait(
             self.client.load_image(node, image, _as_async_iterator(archive), project=project)
         )
+
+    def upload_bundle(
+        self, bundle: views.UpgradeBundle, archive: Iterator[bytes]
+    ) -> views.UploadBundleResponse:
+        """Store a bundle on one manager; see `Client.upload_bundle`."""
+        return self.thread.wait(self.client.upload_bundle(bundle, _as_async_iterator(archive)))
 
     def forward_port(self, target: views.PortTarget, data: Iterator[bytes]) -> Iterator[bytes]:
         """Connect to a port of a running container; see `Client.forward_port`."""

@@ -13,6 +13,7 @@ from typing import Final, TypeAlias
 from dray.addresses import HostPort
 from dray.cluster.backup_jobs import BackupJob, RepositoryDirectory
 from dray.cluster.replication import ReplicaSession
+from dray.cluster.upgrades import UpgradeOrder, UpgradeReport
 from dray.model import (
     Assignment,
     AttemptReport,
@@ -321,6 +322,7 @@ Up: TypeAlias = (
     | GrantRequest
     | RequestReport
     | EncryptionReport
+    | UpgradeReport
 )
 
 
@@ -537,10 +539,11 @@ class Grant:
 
 @dataclass(frozen=True, slots=True)
 class GrantReply:
-    """Which singletons may run for `GRANT_S` from when the request was sent."""
+    """Which singletons may run for `GRANT_S + extension_s` from when the request was sent."""
 
     sequence: int
     grants: tuple[Grant, ...] = ()
+    extension_s: float = 0.0
 
 
 Down: TypeAlias = (
@@ -558,4 +561,5 @@ Down: TypeAlias = (
     | Rejoin
     | IngressConfig
     | GrantReply
+    | UpgradeOrder
 )

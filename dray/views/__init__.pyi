@@ -193,6 +193,14 @@ from .tasks import GetTaskResponse as GetTaskResponse
 from .tasks import JobResult as JobResult
 from .tasks import ListTasksResponse as ListTasksResponse
 from .tasks import Task as Task
+from .upgrades import GetUpgradeResponse as GetUpgradeResponse
+from .upgrades import NodeUpgrade as NodeUpgrade
+from .upgrades import NodeUpgradeState as NodeUpgradeState
+from .upgrades import StartUpgradeResponse as StartUpgradeResponse
+from .upgrades import Upgrade as Upgrade
+from .upgrades import UpgradeBundle as UpgradeBundle
+from .upgrades import UpgradePhase as UpgradePhase
+from .upgrades import UploadBundleResponse as UploadBundleResponse
 from .usage import GetUsageHistoryResponse as GetUsageHistoryResponse
 from .usage import SlotUsage as SlotUsage
 from .usage import UsageHistory as UsageHistory

@@ -11,6 +11,7 @@ from dray.names import NodeId, SchedulerId
 from dray.views.header import NO_HEADER, ResponseHeader
 from dray.views.ingress import CertificateStatus
 from dray.views.slots import SlotStateCount
+from dray.views.upgrades import Upgrade
 
 __all__ = [
     "ConditionCount",
@@ -162,6 +163,7 @@ class GetStatusResponse:
             them, one sentence each.
         certificate_warnings: Ingress certificates that cannot be obtained, expire soon or have
             expired; at most 100, the earliest expiry first.
+        upgrade: The latest upgrade, if it is running or something in it has failed.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -174,6 +176,7 @@ class GetStatusResponse:
     orphans: int = 0
     problems: tuple[str, ...] = ()
     certificate_warnings: tuple[CertificateStatus, ...] = ()
+    upgrade: Upgrade | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -46,7 +46,7 @@ _PROJECT_BY_TYPE: Final[Mapping[str, Callable[[Any], str]]] = {
 }
 # Fields for the cluster's operators, which can mention any project.
 _OPERATOR_FIELDS_BY_TYPE: Final[Mapping[str, tuple[str, ...]]] = {
-    "GetStatusResponse": ("problems", "orphans", "last_round"),
+    "GetStatusResponse": ("problems", "orphans", "last_round", "upgrade"),
     "GetNodeResponse": ("replicated_volumes",),
     "BackupTarget": ("spec", "volume_count", "cluster_backups", "problem"),
     "StorageAnswer": ("build_cache_bytes",),

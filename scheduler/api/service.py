@@ -35,6 +35,7 @@ from dray.scheduler.api.secrets_keys import SecretsKeyHandlers
 from dray.scheduler.api.streams.relayed import StreamHandlers
 from dray.scheduler.api.streams.watch import WatchHandler
 from dray.scheduler.api.syncs import SyncHandlers
+from dray.scheduler.api.upgrades import UpgradeService
 from dray.scheduler.api.volume_snapshots import VolumeSnapshotService
 from dray.scheduler.api.writes.commit import Committer
 from dray.scheduler.api.writes.handlers import WriteHandlers
@@ -76,6 +77,7 @@ class ClusterService:
         self.backups = BackupService(environment, states, writes, self._stream_handlers)
         self.replication = ReplicationService(environment, states, self._stream_handlers)
         self.alerts = AlertService(environment, states, writes)
+        self.upgrades = UpgradeService(environment, states, self._middleware, writes)
         self._snapshots = VolumeSnapshotService(
             environment, states, self._middleware, writes, self._stream_handlers, self.replication
         )
@@ -89,6 +91,7 @@ class ClusterService:
             *self.backups.unary_rpcs,
             *self.replication.unary_rpcs,
             *self.alerts.unary_rpcs,
+            *self.upgrades.unary_rpcs,
             *self._snapshots.unary_rpcs,
             *_diagnostic_rpcs(environment, states, previews),
             *_membership_rpcs(admission),
@@ -122,6 +125,7 @@ class ClusterService:
             **self.backups.stream_handlers,
             **self.replication.stream_handlers,
             **self._snapshots.stream_handlers,
+            **self.upgrades.stream_handlers,
         }
         handlers = {name: self._build_handler(name, serve) for name, serve in behaviours.items()}
         generic = grpc.method_handlers_generic_handler(SERVICE_NAME, handlers)

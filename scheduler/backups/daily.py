@@ -24,7 +24,7 @@ from dray.scheduler.store.interface import Store
 from dray.scheduler.store.mirror import StoreCache
 from dray.scheduler.store.registration import update_scheduler_record
 
-__all__ = ["BackupConfig", "DailyBackups", "backup_command"]
+__all__ = ["BackupConfig", "DailyBackups", "backup_command", "run_backup"]
 
 POLL_INTERVAL_S: Final = 60.0
 BACKUP_TIMEOUT_S: Final = 1_800.0  # for one backup: 2 GiB on a slow disk take minutes
@@ -127,7 +127,7 @@ class DailyBackups:
     async def _make_backup(self) -> None:
         """Make a backup, and remember why it failed."""
         started_s = self._clock.monotonic_s()
-        self._last_error = await _run_backup(self._config.directory, self._backup_argv)
+        self._last_error = await run_backup(self._config.directory, self._backup_argv)
         duration_ms = round((self._clock.monotonic_s() - started_s) * 1000)
         fields = {"path": str(self._config.directory), "duration_ms": duration_ms}
         if self._last_error:
@@ -154,7 +154,7 @@ def _read_backup_and_key_mtimes(config: BackupConfig) -> tuple[list[float], floa
         return [], 0.0
 
 
-async def _run_backup(directory: Path, argv: Sequence[str]) -> str:
+async def run_backup(directory: Path, argv: Sequence[str]) -> str:
     """Create the directory and run the backup command; return its error, or "" on success."""
     try:
         await asyncio.to_thread(directory.mkdir, mode=0o700, exist_ok=True)

@@ -32,6 +32,7 @@ from dray.cluster.node_messages import (
     Up,
     Welcome,
 )
+from dray.cluster.upgrades import UpgradeOrder, UpgradeReport
 from dray.daemon.log import Logger
 from dray.daemon.tasks import wait_for_first
 from dray.errors import Unavailable
@@ -81,6 +82,7 @@ class NodeConnection:
         self.peer_host = ""  # IP address that the stream comes from
         self.last_config: NodeConfig | None = None
         self.last_ingress_config: IngressConfig | None = None
+        self.upgrade_report: UpgradeReport | None = None
         self.activity = asyncio.Event()  # set by each message of the node, and by the stream's end
         self._outbox = Outbox()
         self._has_output = asyncio.Event()
@@ -158,6 +160,7 @@ class NodeStreams:
         self.observations = Observations(started_s, expected)
         self.lease_granter = SingletonLeaseGranter(self.observations, started_s, clock)
         self._sessions = Sessions(self.observations, started_s)
+        self.upgrade_report_count = 0
         self._clock = clock
         self._log = log
         self._get_registered_nodes = registered
@@ -271,6 +274,9 @@ class NodeStreams:
         node_id = self._sessions.node_of(link.stream_number)
         if isinstance(message, GrantRequest) and node_id is not None:
             self.lease_granter.enqueue_request(node_id, link, message)
+        if isinstance(message, UpgradeReport):
+            link.upgrade_report = message
+            self.upgrade_report_count += 1
         self._handle_event(MessageReceived(link.stream_number, message, self.read_clock()))
 
     def handle_unreadable_message(self, link: NodeConnection, error: Exception) -> None:
@@ -325,6 +331,16 @@ class NodeStreams:
         if link is not None and link.last_ingress_config != config:
             link.last_ingress_config = config
             link.put(config)
+
+    def get_upgrade_report(self, node_id: NodeId) -> UpgradeReport | None:
+        """Return a node's last report about upgrades on its current stream."""
+        link = self._connection_of(node_id)
+        return link.upgrade_report if link else None
+
+    def send_upgrade_order(self, node_id: NodeId, order: UpgradeOrder) -> None:
+        """Send a node an order, if it is connected."""
+        if link := self._connection_of(node_id):
+            link.put(order)
 
     def connected_nodes(self) -> list[NodeId]:
         """Return the nodes with a stream that is up, by id."""

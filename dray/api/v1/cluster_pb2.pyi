@@ -421,6 +421,90 @@ ROLE_TENANT: Role.ValueType  # 5
 """Sees and changes only the projects whose names match, which cannot reach their nodes."""
 Global___Role: _TypeAlias = Role  # noqa: Y015
 
+class _UpgradePhase:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _UpgradePhaseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_UpgradePhase.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    UPGRADE_PHASE_UNSPECIFIED: _UpgradePhase.ValueType  # 0
+    """Never sent."""
+    UPGRADE_PHASE_BACKUP: _UpgradePhase.ValueType  # 1
+    """The leader backs up the cluster."""
+    UPGRADE_PHASE_STAGING: _UpgradePhase.ValueType  # 2
+    """Nodes fetch, verify and test the release. Nothing restarts."""
+    UPGRADE_PHASE_SWITCHING: _UpgradePhase.ValueType  # 3
+    """Nodes restart their daemons with the release."""
+    UPGRADE_PHASE_ETCD: _UpgradePhase.ValueType  # 4
+    """Managers restart etcd with a newer version."""
+    UPGRADE_PHASE_DONE: _UpgradePhase.ValueType  # 5
+    """All connected nodes run the release; others catch up when they return."""
+    UPGRADE_PHASE_STOPPED: _UpgradePhase.ValueType  # 6
+    """It has failed, and changes nothing more."""
+
+class UpgradePhase(_UpgradePhase, metaclass=_UpgradePhaseEnumTypeWrapper):
+    """What an upgrade is doing."""
+
+UPGRADE_PHASE_UNSPECIFIED: UpgradePhase.ValueType  # 0
+"""Never sent."""
+UPGRADE_PHASE_BACKUP: UpgradePhase.ValueType  # 1
+"""The leader backs up the cluster."""
+UPGRADE_PHASE_STAGING: UpgradePhase.ValueType  # 2
+"""Nodes fetch, verify and test the release. Nothing restarts."""
+UPGRADE_PHASE_SWITCHING: UpgradePhase.ValueType  # 3
+"""Nodes restart their daemons with the release."""
+UPGRADE_PHASE_ETCD: UpgradePhase.ValueType  # 4
+"""Managers restart etcd with a newer version."""
+UPGRADE_PHASE_DONE: UpgradePhase.ValueType  # 5
+"""All connected nodes run the release; others catch up when they return."""
+UPGRADE_PHASE_STOPPED: UpgradePhase.ValueType  # 6
+"""It has failed, and changes nothing more."""
+Global___UpgradePhase: _TypeAlias = UpgradePhase  # noqa: Y015
+
+class _NodeUpgradeState:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _NodeUpgradeStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_NodeUpgradeState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    NODE_UPGRADE_STATE_UNSPECIFIED: _NodeUpgradeState.ValueType  # 0
+    """Never sent."""
+    NODE_UPGRADE_STATE_ABSENT: _NodeUpgradeState.ValueType  # 1
+    """It is not connected."""
+    NODE_UPGRADE_STATE_TOO_OLD: _NodeUpgradeState.ValueType  # 2
+    """Its daemon cannot upgrade itself."""
+    NODE_UPGRADE_STATE_PENDING: _NodeUpgradeState.ValueType  # 3
+    """It runs another release, and has not begun."""
+    NODE_UPGRADE_STATE_WORKING: _NodeUpgradeState.ValueType  # 4
+    """It is carrying out a step."""
+    NODE_UPGRADE_STATE_STAGED: _NodeUpgradeState.ValueType  # 5
+    """It has installed and tested the release."""
+    NODE_UPGRADE_STATE_UPGRADED: _NodeUpgradeState.ValueType  # 6
+    """It runs the release."""
+    NODE_UPGRADE_STATE_FAILED: _NodeUpgradeState.ValueType  # 7
+    """A step has failed; it runs the release that it had."""
+
+class NodeUpgradeState(_NodeUpgradeState, metaclass=_NodeUpgradeStateEnumTypeWrapper):
+    """How far a node is in an upgrade."""
+
+NODE_UPGRADE_STATE_UNSPECIFIED: NodeUpgradeState.ValueType  # 0
+"""Never sent."""
+NODE_UPGRADE_STATE_ABSENT: NodeUpgradeState.ValueType  # 1
+"""It is not connected."""
+NODE_UPGRADE_STATE_TOO_OLD: NodeUpgradeState.ValueType  # 2
+"""Its daemon cannot upgrade itself."""
+NODE_UPGRADE_STATE_PENDING: NodeUpgradeState.ValueType  # 3
+"""It runs another release, and has not begun."""
+NODE_UPGRADE_STATE_WORKING: NodeUpgradeState.ValueType  # 4
+"""It is carrying out a step."""
+NODE_UPGRADE_STATE_STAGED: NodeUpgradeState.ValueType  # 5
+"""It has installed and tested the release."""
+NODE_UPGRADE_STATE_UPGRADED: NodeUpgradeState.ValueType  # 6
+"""It runs the release."""
+NODE_UPGRADE_STATE_FAILED: NodeUpgradeState.ValueType  # 7
+"""A step has failed; it runs the release that it had."""
+Global___NodeUpgradeState: _TypeAlias = NodeUpgradeState  # noqa: Y015
+
 @_typing.final
 class GetClusterInfoRequest(_message.Message):
     """Asks which cluster this is."""
@@ -531,6 +615,7 @@ class GetStatusResponse(_message.Message):
     ORPHANS_FIELD_NUMBER: _builtins.int
     PROBLEMS_FIELD_NUMBER: _builtins.int
     CERTIFICATE_WARNINGS_FIELD_NUMBER: _builtins.int
+    UPGRADE_FIELD_NUMBER: _builtins.int
     orphans: _builtins.int
     """Orphans on all nodes, see RemoveOrphans."""
     @_builtins.property
@@ -573,6 +658,10 @@ class GetStatusResponse(_message.Message):
         earliest expiry first.
         """
 
+    @_builtins.property
+    def upgrade(self) -> Global___Upgrade:
+        """The latest upgrade, if it is running or something in it has failed."""
+
     def __init__(
         self,
         *,
@@ -586,10 +675,11 @@ class GetStatusResponse(_message.Message):
         orphans: _builtins.int = ...,
         problems: _abc.Iterable[_builtins.str] | None = ...,
         certificate_warnings: _abc.Iterable[Global___CertificateStatus] | None = ...,
+        upgrade: Global___Upgrade | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "last_round", b"last_round", "leader", b"leader"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "last_round", b"last_round", "leader", b"leader", "upgrade", b"upgrade"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_warnings", b"certificate_warnings", "etcd", b"etcd", "header", b"header", "last_round", b"last_round", "leader", b"leader", "nodes", b"nodes", "orphans", b"orphans", "problems", b"problems", "schedulers", b"schedulers", "slots", b"slots"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_warnings", b"certificate_warnings", "etcd", b"etcd", "header", b"header", "last_round", b"last_round", "leader", b"leader", "nodes", b"nodes", "orphans", b"orphans", "problems", b"problems", "schedulers", b"schedulers", "slots", b"slots", "upgrade", b"upgrade"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -10270,3 +10360,483 @@ class SetSilenceResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___SetSilenceResponse: _TypeAlias = SetSilenceResponse  # noqa: Y015
+
+@_typing.final
+class UpgradeBundle(_message.Message):
+    """A bundle of dray for one architecture."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ARCHITECTURE_FIELD_NUMBER: _builtins.int
+    SHA256_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    ETCD_VERSIONS_FIELD_NUMBER: _builtins.int
+    architecture: _builtins.str
+    """"amd64" or "arm64"."""
+    sha256: _builtins.str
+    """SHA-256 of the archive, in lower-case hexadecimal."""
+    size_bytes: _builtins.int
+    """Size of the archive, at most 1 GiB."""
+    @_builtins.property
+    def etcd_versions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The versions of etcd in it, one for each minor version."""
+
+    def __init__(
+        self,
+        *,
+        architecture: _builtins.str = ...,
+        sha256: _builtins.str = ...,
+        size_bytes: _builtins.int = ...,
+        etcd_versions: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["architecture", b"architecture", "etcd_versions", b"etcd_versions", "sha256", b"sha256", "size_bytes", b"size_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpgradeBundle: _TypeAlias = UpgradeBundle  # noqa: Y015
+
+@_typing.final
+class Upgrade(_message.Message):
+    """An upgrade or rollback. The store holds the latest one."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    UPGRADE_ID_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    PHASE_FIELD_NUMBER: _builtins.int
+    GENERATION_FIELD_NUMBER: _builtins.int
+    BUNDLES_FIELD_NUMBER: _builtins.int
+    PREVIOUS_VERSION_FIELD_NUMBER: _builtins.int
+    PREVIOUS_BUNDLES_FIELD_NUMBER: _builtins.int
+    IS_ROLLBACK_FIELD_NUMBER: _builtins.int
+    TIMEOUT_S_FIELD_NUMBER: _builtins.int
+    SWITCHING_FIELD_NUMBER: _builtins.int
+    ETCD_VERSION_FIELD_NUMBER: _builtins.int
+    BEHIND_FIELD_NUMBER: _builtins.int
+    WAITING_FIELD_NUMBER: _builtins.int
+    FAILURE_FIELD_NUMBER: _builtins.int
+    LOG_TAIL_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
+    BY_FIELD_NUMBER: _builtins.int
+    STARTED_UNIX_S_FIELD_NUMBER: _builtins.int
+    EXTENDS_LEASES_FIELD_NUMBER: _builtins.int
+    HAS_EXTENDED_LEASES_FIELD_NUMBER: _builtins.int
+    IS_ANNOUNCED_FIELD_NUMBER: _builtins.int
+    SWITCHED_FIELD_NUMBER: _builtins.int
+    upgrade_id: _builtins.str
+    """Id of the request that started it."""
+    version: _builtins.str
+    """The release that all nodes get."""
+    phase: Global___UpgradePhase.ValueType
+    """What it is doing."""
+    generation: _builtins.int
+    """The cluster's generation when it started."""
+    previous_version: _builtins.str
+    """The release that a rollback returns to; empty: none."""
+    is_rollback: _builtins.bool
+    """It is a rollback, which leaves etcd alone."""
+    timeout_s: _builtins.float
+    """How long a restarted node daemon may take to become ready, seconds."""
+    etcd_version: _builtins.str
+    """The version that etcd is being upgraded to; empty: none."""
+    waiting: _builtins.str
+    """What it waits for, one phrase."""
+    failure: _builtins.str
+    """Why it has stopped, or why a node could not catch up."""
+    log_tail: _builtins.str
+    """The last log lines of the release that failed, at most 4,000 characters."""
+    backup: _builtins.str
+    """Where its backup is; empty: none was made."""
+    by: _builtins.str
+    """The user who started it."""
+    started_unix_s: _builtins.float
+    """When it started."""
+    extends_leases: _builtins.bool
+    """The leader grants singletons extended leases."""
+    has_extended_leases: _builtins.bool
+    """Extended leases may not have expired yet."""
+    is_announced: _builtins.bool
+    """The event of its start is stored."""
+    @_builtins.property
+    def bundles(self) -> _containers.RepeatedCompositeFieldContainer[Global___UpgradeBundle]:
+        """The release's bundles; empty: nodes must have it installed."""
+
+    @_builtins.property
+    def previous_bundles(self) -> _containers.RepeatedCompositeFieldContainer[Global___UpgradeBundle]:
+        """Its bundles, if the managers have them."""
+
+    @_builtins.property
+    def switching(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """Ids of the nodes that are restarting their daemons or etcd."""
+
+    @_builtins.property
+    def behind(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """Ids of the nodes that were absent when it ended, and have not caught up."""
+
+    @_builtins.property
+    def switched(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """Ids of the nodes that it has switched so far, which must stay connected."""
+
+    def __init__(
+        self,
+        *,
+        upgrade_id: _builtins.str = ...,
+        version: _builtins.str = ...,
+        phase: Global___UpgradePhase.ValueType = ...,
+        generation: _builtins.int = ...,
+        bundles: _abc.Iterable[Global___UpgradeBundle] | None = ...,
+        previous_version: _builtins.str = ...,
+        previous_bundles: _abc.Iterable[Global___UpgradeBundle] | None = ...,
+        is_rollback: _builtins.bool = ...,
+        timeout_s: _builtins.float = ...,
+        switching: _abc.Iterable[_builtins.bytes] | None = ...,
+        etcd_version: _builtins.str = ...,
+        behind: _abc.Iterable[_builtins.bytes] | None = ...,
+        waiting: _builtins.str = ...,
+        failure: _builtins.str = ...,
+        log_tail: _builtins.str = ...,
+        backup: _builtins.str = ...,
+        by: _builtins.str = ...,
+        started_unix_s: _builtins.float = ...,
+        extends_leases: _builtins.bool = ...,
+        has_extended_leases: _builtins.bool = ...,
+        is_announced: _builtins.bool = ...,
+        switched: _abc.Iterable[_builtins.bytes] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "behind", b"behind", "bundles", b"bundles", "by", b"by", "etcd_version", b"etcd_version", "extends_leases", b"extends_leases", "failure", b"failure", "generation", b"generation", "has_extended_leases", b"has_extended_leases", "is_announced", b"is_announced", "is_rollback", b"is_rollback", "log_tail", b"log_tail", "phase", b"phase", "previous_bundles", b"previous_bundles", "previous_version", b"previous_version", "started_unix_s", b"started_unix_s", "switched", b"switched", "switching", b"switching", "timeout_s", b"timeout_s", "upgrade_id", b"upgrade_id", "version", b"version", "waiting", b"waiting"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Upgrade: _TypeAlias = Upgrade  # noqa: Y015
+
+@_typing.final
+class NodeUpgrade(_message.Message):
+    """One node in an upgrade."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    ARCHITECTURE_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    IS_MANAGER_FIELD_NUMBER: _builtins.int
+    IS_LEADER_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """Its name."""
+    state: Global___NodeUpgradeState.ValueType
+    """How far it is."""
+    version: _builtins.str
+    """The version of its daemon; empty: unknown."""
+    architecture: _builtins.str
+    """Its architecture; empty: unknown."""
+    address: _builtins.str
+    """Its advertised address; empty: unknown."""
+    is_manager: _builtins.bool
+    """It is a manager."""
+    is_leader: _builtins.bool
+    """The leader runs on its host."""
+    problem: _builtins.str
+    """Why its last step failed."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        state: Global___NodeUpgradeState.ValueType = ...,
+        version: _builtins.str = ...,
+        architecture: _builtins.str = ...,
+        address: _builtins.str = ...,
+        is_manager: _builtins.bool = ...,
+        is_leader: _builtins.bool = ...,
+        problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "architecture", b"architecture", "is_leader", b"is_leader", "is_manager", b"is_manager", "name", b"name", "problem", b"problem", "state", b"state", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NodeUpgrade: _TypeAlias = NodeUpgrade  # noqa: Y015
+
+@_typing.final
+class UploadBundleRequest(_message.Message):
+    """One message of an upload."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OPEN_FIELD_NUMBER: _builtins.int
+    ARCHIVE_FIELD_NUMBER: _builtins.int
+    archive: _builtins.bytes
+    """A piece of the archive, at most 64 KiB."""
+    @_builtins.property
+    def open(self) -> Global___UploadBundleOpen:
+        """First message, once."""
+
+    def __init__(
+        self,
+        *,
+        open: Global___UploadBundleOpen | None = ...,
+        archive: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "message", b"message", "open", b"open"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "message", b"message", "open", b"open"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["open", "archive"]  # noqa: Y015
+    _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
+
+Global___UploadBundleRequest: _TypeAlias = UploadBundleRequest  # noqa: Y015
+
+@_typing.final
+class UploadBundleOpen(_message.Message):
+    """Begins an upload."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    BUNDLE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def bundle(self) -> Global___UpgradeBundle:
+        """What follows. An archive with another size or SHA-256 is refused."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        bundle: Global___UpgradeBundle | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["bundle", b"bundle", "header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bundle", b"bundle", "header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UploadBundleOpen: _TypeAlias = UploadBundleOpen  # noqa: Y015
+
+@_typing.final
+class UploadBundleResponse(_message.Message):
+    """The bundle is stored. It is removed after a day if no upgrade uses it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UploadBundleResponse: _TypeAlias = UploadBundleResponse  # noqa: Y015
+
+@_typing.final
+class DownloadBundleRequest(_message.Message):
+    """Asks for a bundle."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    SHA256_FIELD_NUMBER: _builtins.int
+    sha256: _builtins.str
+    """Its SHA-256."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        sha256: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "sha256", b"sha256"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DownloadBundleRequest: _TypeAlias = DownloadBundleRequest  # noqa: Y015
+
+@_typing.final
+class DownloadBundleResponse(_message.Message):
+    """A piece of a bundle."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    ARCHIVE_FIELD_NUMBER: _builtins.int
+    archive: _builtins.bytes
+    """At most 1 MiB."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header; absent."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        archive: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DownloadBundleResponse: _TypeAlias = DownloadBundleResponse  # noqa: Y015
+
+@_typing.final
+class StartUpgradeRequest(_message.Message):
+    """Starts an upgrade or a rollback."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    BUNDLES_FIELD_NUMBER: _builtins.int
+    ROLLBACK_FIELD_NUMBER: _builtins.int
+    TIMEOUT_S_FIELD_NUMBER: _builtins.int
+    version: _builtins.str
+    """The release in the bundles; empty for a rollback to the previous release."""
+    rollback: _builtins.bool
+    """Go back: to the previous release, or to that of the bundles."""
+    timeout_s: _builtins.float
+    """How long a restarted node daemon may take to become ready, 5 to 600 seconds; 0: 15."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written."""
+
+    @_builtins.property
+    def bundles(self) -> _containers.RepeatedCompositeFieldContainer[Global___UpgradeBundle]:
+        """One for each architecture of the nodes, uploaded before."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        version: _builtins.str = ...,
+        bundles: _abc.Iterable[Global___UpgradeBundle] | None = ...,
+        rollback: _builtins.bool = ...,
+        timeout_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bundles", b"bundles", "header", b"header", "rollback", b"rollback", "timeout_s", b"timeout_s", "version", b"version", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StartUpgradeRequest: _TypeAlias = StartUpgradeRequest  # noqa: Y015
+
+@_typing.final
+class StartUpgradeResponse(_message.Message):
+    """The upgrade that was started, or the same one that was running already."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    UPGRADE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def upgrade(self) -> Global___Upgrade:
+        """The upgrade."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        upgrade: Global___Upgrade | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "upgrade", b"upgrade"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "upgrade", b"upgrade"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StartUpgradeResponse: _TypeAlias = StartUpgradeResponse  # noqa: Y015
+
+@_typing.final
+class GetUpgradeRequest(_message.Message):
+    """Asks for the latest upgrade."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetUpgradeRequest: _TypeAlias = GetUpgradeRequest  # noqa: Y015
+
+@_typing.final
+class GetUpgradeResponse(_message.Message):
+    """The latest upgrade."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    UPGRADE_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def upgrade(self) -> Global___Upgrade:
+        """Absent: there has been none."""
+
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeUpgrade]:
+        """All nodes, by name."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        upgrade: Global___Upgrade | None = ...,
+        nodes: _abc.Iterable[Global___NodeUpgrade] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "upgrade", b"upgrade"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "nodes", b"nodes", "upgrade", b"upgrade"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GetUpgradeResponse: _TypeAlias = GetUpgradeResponse  # noqa: Y015

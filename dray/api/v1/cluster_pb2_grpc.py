@@ -75,6 +75,26 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSilenceRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSilenceResponse.FromString,
                 _registered_method=True)
+        self.UploadBundle = channel.stream_unary(
+                '/dray.api.v1.ClusterService/UploadBundle',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.UploadBundleRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.UploadBundleResponse.FromString,
+                _registered_method=True)
+        self.DownloadBundle = channel.unary_stream(
+                '/dray.api.v1.ClusterService/DownloadBundle',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.DownloadBundleRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.DownloadBundleResponse.FromString,
+                _registered_method=True)
+        self.StartUpgrade = channel.unary_unary(
+                '/dray.api.v1.ClusterService/StartUpgrade',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.StartUpgradeRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.StartUpgradeResponse.FromString,
+                _registered_method=True)
+        self.GetUpgrade = channel.unary_unary(
+                '/dray.api.v1.ClusterService/GetUpgrade',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetUpgradeRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetUpgradeResponse.FromString,
+                _registered_method=True)
         self.RotateGossipKey = channel.unary_unary(
                 '/dray.api.v1.ClusterService/RotateGossipKey',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RotateGossipKeyRequest.SerializeToString,
@@ -587,6 +607,34 @@ class ClusterServiceServicer(object):
 
     def SetSilence(self, request, context):
         """Keeps problems out of alerts for a time.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UploadBundle(self, request_iterator, context):
+        """Stores a bundle on the scheduler that is called, for `StartUpgrade`.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DownloadBundle(self, request, context):
+        """Returns a bundle of an upgrade, to a node or to another scheduler. NOT_FOUND: ask another one.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def StartUpgrade(self, request, context):
+        """Starts an upgrade of dray on all nodes, or a rollback. The leader carries it out.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetUpgrade(self, request, context):
+        """Returns the latest upgrade, and how far each node is.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1281,6 +1329,26 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSilenceRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetSilenceResponse.SerializeToString,
             ),
+            'UploadBundle': grpc.stream_unary_rpc_method_handler(
+                    servicer.UploadBundle,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.UploadBundleRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.UploadBundleResponse.SerializeToString,
+            ),
+            'DownloadBundle': grpc.unary_stream_rpc_method_handler(
+                    servicer.DownloadBundle,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.DownloadBundleRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.DownloadBundleResponse.SerializeToString,
+            ),
+            'StartUpgrade': grpc.unary_unary_rpc_method_handler(
+                    servicer.StartUpgrade,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.StartUpgradeRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.StartUpgradeResponse.SerializeToString,
+            ),
+            'GetUpgrade': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetUpgrade,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetUpgradeRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetUpgradeResponse.SerializeToString,
+            ),
             'RotateGossipKey': grpc.unary_unary_rpc_method_handler(
                     servicer.RotateGossipKey,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RotateGossipKeyRequest.FromString,
@@ -1954,6 +2022,114 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/SetSilence',
             dray_dot_api_dot_v1_dot_cluster__pb2.SetSilenceRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.SetSilenceResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UploadBundle(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_unary(
+            request_iterator,
+            target,
+            '/dray.api.v1.ClusterService/UploadBundle',
+            dray_dot_api_dot_v1_dot_cluster__pb2.UploadBundleRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.UploadBundleResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DownloadBundle(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/DownloadBundle',
+            dray_dot_api_dot_v1_dot_cluster__pb2.DownloadBundleRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.DownloadBundleResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def StartUpgrade(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/StartUpgrade',
+            dray_dot_api_dot_v1_dot_cluster__pb2.StartUpgradeRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.StartUpgradeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetUpgrade(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/GetUpgrade',
+            dray_dot_api_dot_v1_dot_cluster__pb2.GetUpgradeRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.GetUpgradeResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -65,6 +65,14 @@ class ClusterServiceStub:
     """Lists the alert targets, without their URLs, and the silences."""
     SetSilence: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetSilenceRequest, _cluster_pb2.SetSilenceResponse]
     """Keeps problems out of alerts for a time."""
+    UploadBundle: _grpc.StreamUnaryMultiCallable[_cluster_pb2.UploadBundleRequest, _cluster_pb2.UploadBundleResponse]
+    """Stores a bundle on the scheduler that is called, for `StartUpgrade`."""
+    DownloadBundle: _grpc.UnaryStreamMultiCallable[_cluster_pb2.DownloadBundleRequest, _cluster_pb2.DownloadBundleResponse]
+    """Returns a bundle of an upgrade, to a node or to another scheduler. NOT_FOUND: ask another one."""
+    StartUpgrade: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.StartUpgradeRequest, _cluster_pb2.StartUpgradeResponse]
+    """Starts an upgrade of dray on all nodes, or a rollback. The leader carries it out."""
+    GetUpgrade: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetUpgradeRequest, _cluster_pb2.GetUpgradeResponse]
+    """Returns the latest upgrade, and how far each node is."""
     RotateGossipKey: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RotateGossipKeyRequest, _cluster_pb2.RotateGossipKeyResponse]
     """Replaces a gossip key by a new one, without a pause: all nodes learn it before it seals."""
     SetNetworkEncryption: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetNetworkEncryptionRequest, _cluster_pb2.SetNetworkEncryptionResponse]
@@ -287,6 +295,14 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Lists the alert targets, without their URLs, and the silences."""
     SetSilence: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetSilenceRequest, _cluster_pb2.SetSilenceResponse]  # type: ignore[assignment]
     """Keeps problems out of alerts for a time."""
+    UploadBundle: _aio.StreamUnaryMultiCallable[_cluster_pb2.UploadBundleRequest, _cluster_pb2.UploadBundleResponse]  # type: ignore[assignment]
+    """Stores a bundle on the scheduler that is called, for `StartUpgrade`."""
+    DownloadBundle: _aio.UnaryStreamMultiCallable[_cluster_pb2.DownloadBundleRequest, _cluster_pb2.DownloadBundleResponse]  # type: ignore[assignment]
+    """Returns a bundle of an upgrade, to a node or to another scheduler. NOT_FOUND: ask another one."""
+    StartUpgrade: _aio.UnaryUnaryMultiCallable[_cluster_pb2.StartUpgradeRequest, _cluster_pb2.StartUpgradeResponse]  # type: ignore[assignment]
+    """Starts an upgrade of dray on all nodes, or a rollback. The leader carries it out."""
+    GetUpgrade: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetUpgradeRequest, _cluster_pb2.GetUpgradeResponse]  # type: ignore[assignment]
+    """Returns the latest upgrade, and how far each node is."""
     RotateGossipKey: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RotateGossipKeyRequest, _cluster_pb2.RotateGossipKeyResponse]  # type: ignore[assignment]
     """Replaces a gossip key by a new one, without a pause: all nodes learn it before it seals."""
     SetNetworkEncryption: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetNetworkEncryptionRequest, _cluster_pb2.SetNetworkEncryptionResponse]  # type: ignore[assignment]
@@ -554,6 +570,38 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.SetSilenceResponse, _abc.Awaitable[_cluster_pb2.SetSilenceResponse]]:
         """Keeps problems out of alerts for a time."""
+
+    @_abc_1.abstractmethod
+    def UploadBundle(
+        self,
+        request_iterator: _MaybeAsyncIterator[_cluster_pb2.UploadBundleRequest],
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.UploadBundleResponse, _abc.Awaitable[_cluster_pb2.UploadBundleResponse]]:
+        """Stores a bundle on the scheduler that is called, for `StartUpgrade`."""
+
+    @_abc_1.abstractmethod
+    def DownloadBundle(
+        self,
+        request: _cluster_pb2.DownloadBundleRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.DownloadBundleResponse], _abc.AsyncIterator[_cluster_pb2.DownloadBundleResponse]]:
+        """Returns a bundle of an upgrade, to a node or to another scheduler. NOT_FOUND: ask another one."""
+
+    @_abc_1.abstractmethod
+    def StartUpgrade(
+        self,
+        request: _cluster_pb2.StartUpgradeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.StartUpgradeResponse, _abc.Awaitable[_cluster_pb2.StartUpgradeResponse]]:
+        """Starts an upgrade of dray on all nodes, or a rollback. The leader carries it out."""
+
+    @_abc_1.abstractmethod
+    def GetUpgrade(
+        self,
+        request: _cluster_pb2.GetUpgradeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.GetUpgradeResponse, _abc.Awaitable[_cluster_pb2.GetUpgradeResponse]]:
+        """Returns the latest upgrade, and how far each node is."""
 
     @_abc_1.abstractmethod
     def RotateGossipKey(

@@ -99,6 +99,34 @@ REFUSED_REASON_PROTOCOL: RefusedReason.ValueType  # 10
 """It sent something that the protocol does not allow."""
 Global___RefusedReason: _TypeAlias = RefusedReason  # noqa: Y015
 
+class _UpgradeStep:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _UpgradeStepEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_UpgradeStep.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    UPGRADE_STEP_UNSPECIFIED: _UpgradeStep.ValueType  # 0
+    """Never sent."""
+    UPGRADE_STEP_STAGE: _UpgradeStep.ValueType  # 1
+    """Fetch, verify, install and test the release."""
+    UPGRADE_STEP_SWITCH: _UpgradeStep.ValueType  # 2
+    """Restart the daemons with it, and go back if they do not become ready."""
+    UPGRADE_STEP_ETCD: _UpgradeStep.ValueType  # 3
+    """Restart etcd with another version."""
+
+class UpgradeStep(_UpgradeStep, metaclass=_UpgradeStepEnumTypeWrapper):
+    """What a node does for an upgrade."""
+
+UPGRADE_STEP_UNSPECIFIED: UpgradeStep.ValueType  # 0
+"""Never sent."""
+UPGRADE_STEP_STAGE: UpgradeStep.ValueType  # 1
+"""Fetch, verify, install and test the release."""
+UPGRADE_STEP_SWITCH: UpgradeStep.ValueType  # 2
+"""Restart the daemons with it, and go back if they do not become ready."""
+UPGRADE_STEP_ETCD: UpgradeStep.ValueType  # 3
+"""Restart etcd with another version."""
+Global___UpgradeStep: _TypeAlias = UpgradeStep  # noqa: Y015
+
 @_typing.final
 class CompareGenerationsRequest(_message.Message):
     """The caller's side of the comparison."""
@@ -223,6 +251,7 @@ class SessionRequest(_message.Message):
     GRANT_REQUEST_FIELD_NUMBER: _builtins.int
     REQUESTS_FIELD_NUMBER: _builtins.int
     ENCRYPTION_FIELD_NUMBER: _builtins.int
+    UPGRADE_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """The cluster that the node belongs to; empty only in the Hello of a node that has not joined
     one yet.
@@ -279,6 +308,10 @@ class SessionRequest(_message.Message):
     def encryption(self) -> Global___EncryptionReport:
         """How far it is with the network's encryption (wire_minor 11)."""
 
+    @_builtins.property
+    def upgrade(self) -> Global___UpgradeReport:
+        """Its release, and its last step of an upgrade (wire_minor 13)."""
+
     def __init__(
         self,
         *,
@@ -296,12 +329,13 @@ class SessionRequest(_message.Message):
         grant_request: Global___GrantRequest | None = ...,
         requests: Global___RequestReport | None = ...,
         encryption: Global___EncryptionReport | None = ...,
+        upgrade: Global___UpgradeReport | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "message", b"message", "orphans", b"orphans", "pong", b"pong", "requests", b"requests", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "message", b"message", "orphans", b"orphans", "pong", b"pong", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "cluster_id", b"cluster_id", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "message", b"message", "orphans", b"orphans", "pong", b"pong", "requests", b"requests", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "cluster_id", b"cluster_id", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "message", b"message", "orphans", b"orphans", "pong", b"pong", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "attempts", "usage", "faults", "evidence", "pong", "goodbye", "assignment_result", "orphans", "volumes", "grant_request", "requests", "encryption"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "attempts", "usage", "faults", "evidence", "pong", "goodbye", "assignment_result", "orphans", "volumes", "grant_request", "requests", "encryption", "upgrade"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -1114,6 +1148,7 @@ class SessionResponse(_message.Message):
     REJOIN_FIELD_NUMBER: _builtins.int
     GRANTS_FIELD_NUMBER: _builtins.int
     INGRESS_FIELD_NUMBER: _builtins.int
+    UPGRADE_FIELD_NUMBER: _builtins.int
     SENT_UNIX_S_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """The cluster that the scheduler serves. A node of another one ends the stream."""
@@ -1183,6 +1218,10 @@ class SessionResponse(_message.Message):
     def ingress(self) -> Global___IngressConfig:
         """What the node's proxy does, if it runs one."""
 
+    @_builtins.property
+    def upgrade(self) -> Global___UpgradeOrder:
+        """Carry out a step of an upgrade (wire_minor 13)."""
+
     def __init__(
         self,
         *,
@@ -1202,13 +1241,14 @@ class SessionResponse(_message.Message):
         rejoin: Global___SessionResponse.Rejoin | None = ...,
         grants: Global___GrantReply | None = ...,
         ingress: Global___IngressConfig | None = ...,
+        upgrade: Global___UpgradeOrder | None = ...,
         sent_unix_s: _builtins.float = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment", b"assignment", "config", b"config", "epoch", b"epoch", "grants", b"grants", "ingress", b"ingress", "message", b"message", "not_leader", b"not_leader", "open_relay", b"open_relay", "ping", b"ping", "refused", b"refused", "rejoin", b"rejoin", "remove_orphans", b"remove_orphans", "remove_volumes", b"remove_volumes", "resync", b"resync", "specs", b"specs", "welcome", b"welcome"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment", b"assignment", "config", b"config", "epoch", b"epoch", "grants", b"grants", "ingress", b"ingress", "message", b"message", "not_leader", b"not_leader", "open_relay", b"open_relay", "ping", b"ping", "refused", b"refused", "rejoin", b"rejoin", "remove_orphans", b"remove_orphans", "remove_volumes", b"remove_volumes", "resync", b"resync", "specs", b"specs", "upgrade", b"upgrade", "welcome", b"welcome"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment", b"assignment", "cluster_id", b"cluster_id", "config", b"config", "epoch", b"epoch", "grants", b"grants", "ingress", b"ingress", "message", b"message", "not_leader", b"not_leader", "open_relay", b"open_relay", "ping", b"ping", "refused", b"refused", "rejoin", b"rejoin", "remove_orphans", b"remove_orphans", "remove_volumes", b"remove_volumes", "resync", b"resync", "sent_unix_s", b"sent_unix_s", "specs", b"specs", "welcome", b"welcome"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment", b"assignment", "cluster_id", b"cluster_id", "config", b"config", "epoch", b"epoch", "grants", b"grants", "ingress", b"ingress", "message", b"message", "not_leader", b"not_leader", "open_relay", b"open_relay", "ping", b"ping", "refused", b"refused", "rejoin", b"rejoin", "remove_orphans", b"remove_orphans", "remove_volumes", b"remove_volumes", "resync", b"resync", "sent_unix_s", b"sent_unix_s", "specs", b"specs", "upgrade", b"upgrade", "welcome", b"welcome"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["welcome", "not_leader", "refused", "assignment", "specs", "ping", "config", "open_relay", "resync", "remove_orphans", "remove_volumes", "rejoin", "grants", "ingress"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["welcome", "not_leader", "refused", "assignment", "specs", "ping", "config", "open_relay", "resync", "remove_orphans", "remove_volumes", "rejoin", "grants", "ingress", "upgrade"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -1224,8 +1264,11 @@ class GrantReply(_message.Message):
 
     SEQUENCE_FIELD_NUMBER: _builtins.int
     GRANTS_FIELD_NUMBER: _builtins.int
+    EXTENSION_S_FIELD_NUMBER: _builtins.int
     sequence: _builtins.int
     """The request's."""
+    extension_s: _builtins.float
+    """Seconds that these grants last longer, during an upgrade."""
     @_builtins.property
     def grants(self) -> _containers.RepeatedCompositeFieldContainer[Global___Grant]:
         """One for each claim."""
@@ -1235,10 +1278,11 @@ class GrantReply(_message.Message):
         *,
         sequence: _builtins.int = ...,
         grants: _abc.Iterable[Global___Grant] | None = ...,
+        extension_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["grants", b"grants", "sequence", b"sequence"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["extension_s", b"extension_s", "grants", b"grants", "sequence", b"sequence"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2899,3 +2943,97 @@ class DnsEndpoint(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DnsEndpoint: _TypeAlias = DnsEndpoint  # noqa: Y015
+
+@_typing.final
+class UpgradeOrder(_message.Message):
+    """One step of an upgrade. A node ignores an order that equals its last one, and any order while it
+    works; the leader repeats it.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    UPGRADE_ID_FIELD_NUMBER: _builtins.int
+    STEP_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    SHA256_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    KEPT_VERSION_FIELD_NUMBER: _builtins.int
+    TIMEOUT_S_FIELD_NUMBER: _builtins.int
+    ETCD_VERSION_FIELD_NUMBER: _builtins.int
+    upgrade_id: _builtins.str
+    """Id of the upgrade."""
+    step: Global___UpgradeStep.ValueType
+    """The step."""
+    version: _builtins.str
+    """The release."""
+    sha256: _builtins.str
+    """SHA-256 of its bundle for this node; empty: the release must be installed."""
+    size_bytes: _builtins.int
+    """Size of that bundle."""
+    kept_version: _builtins.str
+    """A release that must not be pruned."""
+    timeout_s: _builtins.float
+    """How long a restarted node daemon may take to become ready, seconds."""
+    etcd_version: _builtins.str
+    """With ETCD: the version, "3.6.4"."""
+    def __init__(
+        self,
+        *,
+        upgrade_id: _builtins.str = ...,
+        step: Global___UpgradeStep.ValueType = ...,
+        version: _builtins.str = ...,
+        sha256: _builtins.str = ...,
+        size_bytes: _builtins.int = ...,
+        kept_version: _builtins.str = ...,
+        timeout_s: _builtins.float = ...,
+        etcd_version: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["etcd_version", b"etcd_version", "kept_version", b"kept_version", "sha256", b"sha256", "size_bytes", b"size_bytes", "step", b"step", "timeout_s", b"timeout_s", "upgrade_id", b"upgrade_id", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpgradeOrder: _TypeAlias = UpgradeOrder  # noqa: Y015
+
+@_typing.final
+class UpgradeReport(_message.Message):
+    """A node's release and its last order: sent on each new stream, and when it changes. The node also
+    keeps this message on its disk, where two releases read it.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RELEASE_FIELD_NUMBER: _builtins.int
+    ORDER_FIELD_NUMBER: _builtins.int
+    IS_RUNNING_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    LOG_TAIL_FIELD_NUMBER: _builtins.int
+    release: _builtins.str
+    """The bundle that the host starts its daemons from; empty: none."""
+    is_running: _builtins.bool
+    """The step is in progress."""
+    problem: _builtins.str
+    """Why it has failed; empty: it has not."""
+    log_tail: _builtins.str
+    """The last log lines of what has failed."""
+    @_builtins.property
+    def order(self) -> Global___UpgradeOrder:
+        """Absent: it has had none."""
+
+    def __init__(
+        self,
+        *,
+        release: _builtins.str = ...,
+        order: Global___UpgradeOrder | None = ...,
+        is_running: _builtins.bool = ...,
+        problem: _builtins.str = ...,
+        log_tail: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["order", b"order"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_running", b"is_running", "log_tail", b"log_tail", "order", b"order", "problem", b"problem", "release", b"release"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UpgradeReport: _TypeAlias = UpgradeReport  # noqa: Y015

@@ -82,6 +82,6 @@ class LeaseTable:
             if grant.wait_s:
                 claim = replace(claim, other_lease_expires_at_s=sent_at_s + grant.wait_s)
             else:
-                until_s = max(claim.expires_at_s, sent_at_s + GRANT_S)
+                until_s = max(claim.expires_at_s, sent_at_s + GRANT_S + reply.extension_s)
                 claim = replace(claim, expires_at_s=until_s, other_lease_expires_at_s=0.0)
             self._claims[grant.task_id] = claim

@@ -82,7 +82,8 @@ RIGHT_BY_RPC: Final[Mapping[str, Right]] = {
         Right.READ,
     ),
     **dict.fromkeys(
-        ("ListMembers", "PlanRebalance", "GetRebalancing", "ListAlertTargets"), Right.INSPECT
+        ("ListMembers", "PlanRebalance", "GetRebalancing", "ListAlertTargets", "GetUpgrade"),
+        Right.INSPECT,
     ),
     **dict.fromkeys(
         (
@@ -160,6 +161,9 @@ RIGHT_BY_RPC: Final[Mapping[str, Right]] = {
             "SetAlertTarget",  # the leader sends requests to its URL
             "RemoveAlertTarget",
             "TestAlertTarget",
+            "UploadBundle",
+            "DownloadBundle",  # and nodes
+            "StartUpgrade",
         ),
         Right.ADMINISTER,
     ),
@@ -247,7 +251,8 @@ def authorize(caller: Caller, method: str, project: str, node: str = "") -> None
         text = "a token can only be used to join" if is_token else "you have already joined"
         raise PermissionDenied(text)
     if identity.kind is IdentityKind.NODE:
-        if needed is Right.MEMBER or (method in _OWN_NODE_RPCS and node == identity.name):
+        is_own = method in _OWN_NODE_RPCS and node == identity.name
+        if needed is Right.MEMBER or is_own or method == "DownloadBundle":
             return
         raise PermissionDenied(
             "a node's certificate does not give access to the API",

@@ -119,7 +119,7 @@ class ReadHandlers:
             is_own=self._environment.has_managed_etcd,
         )
         leader = self._environment.leadership.leader()
-        memory = state.leader_state
+        memory, upgrade = state.leader_state, state.snapshot.upgrade
         tenant = find_tenant_scope(state.snapshot, request.header.caller)
         reply = GetStatusResponse(
             leader=_leader_status(leader),
@@ -131,6 +131,7 @@ class ReadHandlers:
             orphans=sum(map(len, memory.orphans.values())) if memory else 0,
             problems=tuple(islice(describe_skipped(state), PROBLEMS_MAX)),
             certificate_warnings=certificate_warnings(state.snapshot, state.now_unix_s),
+            upgrade=upgrade if upgrade and (upgrade.is_running or upgrade.failure) else None,
         )
         return HandlerResult(reply, state)
 

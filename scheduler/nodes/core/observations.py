@@ -210,6 +210,7 @@ class Observations:
         self.traffic = TrafficAggregator()
         self.zones = ZoneMonitor()
         self._term_started_s = started_s
+        self.earlier_lease_extension_s = 0.0  # of singleton leases from earlier leaders
         self._expected_nodes = frozenset(expected)
         self._nodes: dict[NodeId, _NodeState] = {}
         self.key_change_count = 0  # of reports with new WireGuard keys, for polling loops
@@ -356,7 +357,8 @@ class Observations:
 
     def record_lease_granted(self, node_id: NodeId, asked_at_s: float) -> None:
         """Record that a node got singleton leases, for a request received at `asked_at_s`."""
-        self._get_or_add_node(node_id).lease_granted_at_s = asked_at_s
+        node = self._get_or_add_node(node_id)
+        node.lease_granted_at_s = max(node.lease_granted_at_s, asked_at_s)
 
     def forget_node(self, node_id: NodeId) -> None:
         """Forget a node that was removed from the registry."""
@@ -517,9 +519,8 @@ class Observations:
         expired = []
         for node_id in sorted(frozenset(registered) - self._stable_nodes - self._connected_nodes):
             node = self._get_or_add_node(node_id)
-            expires_at_s = (
-                max(node.lease_granted_at_s, self._term_started_s) + SINGLETON_FAILOVER_WAIT_S
-            )
+            earlier_s = self._term_started_s + self.earlier_lease_extension_s
+            expires_at_s = max(node.lease_granted_at_s, earlier_s) + SINGLETON_FAILOVER_WAIT_S
             expires_at_s = max(expires_at_s, node.stream.since_s + RECONNECT_GRACE_S)
             if not node.lease_expires_unix_s:
                 node.lease_expires_unix_s, node.cached_observation = (

@@ -2,8 +2,8 @@
 
 The latest assignment wins: it replaces an unsent one. Service revisions are sent once per stream,
 and again when one was changed in place; those that do not fit into a message together with the
-assignment go ahead of it. A configuration (of the node or its proxy) or a request to resync
-replaces an unsent one; the number of all other messages is limited.
+assignment go ahead of it. A configuration (of the node or its proxy), a request to resync or an
+order for an upgrade replaces an unsent one; the number of all other messages is limited.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from dray.cluster.node_messages import (
     SpecPush,
     Welcome,
 )
+from dray.cluster.upgrades import UpgradeOrder
 from dray.model import ServiceKey, ServiceRevision, TaskSpecEntry
 
 __all__ = ["PUSH_SPECS_MAX", "UNSENT_MESSAGES_MAX", "Outbox"]
@@ -50,7 +51,7 @@ class Outbox:
         Returns:
             False: there are `UNSENT_MESSAGES_MAX` already, since the node does not read.
         """
-        if isinstance(message, NodeConfig | IngressConfig | Resync):
+        if isinstance(message, NodeConfig | IngressConfig | Resync | UpgradeOrder):
             self._messages = deque(
                 queued for queued in self._messages if type(queued) is not type(message)
             )

@@ -7,6 +7,8 @@ The rules within one leader term:
    was requested. Nodes count from when they sent the request, which is earlier.
 2. Leases granted by earlier leaders are unknown. A task that holds one keeps it, since no other
    task can have one; any other task waits for `SINGLETON_FAILOVER_WAIT_S` after the election.
+3. During an upgrade, leases are extended, so that singletons outlast a failed restart of a daemon.
+   The store records that first, and the next leader then waits longer by the same time.
 
 The caller must ensure that it responds only while no other leader can exist.
 """
@@ -39,11 +41,16 @@ class SingletonLeaseTable:
     def __init__(self, started_s: float) -> None:
         """Begin a term, in which nothing has been granted yet."""
         self._earlier_leases_expire_at_s = started_s + SINGLETON_FAILOVER_WAIT_S
+        self._earlier_extension_s = 0.0
         self._holders: dict[SlotKey, _LeaseHolder] = {}
         self._slots_by_node: defaultdict[NodeId, set[SlotKey]] = defaultdict(set)
 
+    def extend_earlier_leases(self, extension_s: float) -> None:
+        """Allow for extended leases of earlier leaders; call it before the first request."""
+        self._earlier_extension_s = extension_s
+
     def handle_request(
-        self, node_id: NodeId, request: GrantRequest, asked_at_s: float
+        self, node_id: NodeId, request: GrantRequest, asked_at_s: float, extension_s: float = 0.0
     ) -> GrantReply:
         """Return the response to a node's lease request, and record the leases granted.
 
@@ -51,6 +58,7 @@ class SingletonLeaseTable:
             node_id: The node.
             request: Its request. Those of one node are answered in the order in which it sent them.
             asked_at_s: When the request was received; never less than before.
+            extension_s: How much longer than usual the leases last.
         """
         if request.is_complete:
             self._release_unclaimed(node_id, {claim.task_id for claim in request.claims})
@@ -58,19 +66,27 @@ class SingletonLeaseTable:
         for claim in request.claims:
             wait_s = self._available_at_s(claim) - asked_at_s
             if wait_s <= 0.0:
-                self._grant(node_id, claim, asked_at_s + SINGLETON_FAILOVER_WAIT_S)
+                self._grant(node_id, claim, asked_at_s + SINGLETON_FAILOVER_WAIT_S + extension_s)
             grants.append(Grant(claim.task_id, max(0.0, wait_s)))
-        return GrantReply(request.sequence, tuple(grants))
+        return GrantReply(request.sequence, tuple(grants), extension_s)
+
+    @property
+    def _earlier_leases_end_s(self) -> float:
+        return self._earlier_leases_expire_at_s + self._earlier_extension_s
 
     def _available_at_s(self, claim: GrantClaim) -> float:
         """Return from when on no other task can run in the slot of a claim."""
         holder = self._holders.get(claim.slot)
         if holder is None:
-            return 0.0 if claim.is_held else self._earlier_leases_expire_at_s
+            return 0.0 if claim.is_held else self._earlier_leases_end_s
         return 0.0 if holder.task_id == claim.task_id else holder.expires_at_s
 
     def _grant(self, node_id: NodeId, claim: GrantClaim, expires_at_s: float) -> None:
         before = self._holders.get(claim.slot)
+        # A node never shortens a lease, so an extended one outlasts a later renewal.
+        earlier_s = self._earlier_leases_end_s if before is None else before.expires_at_s
+        if claim.is_held or before is not None:
+            expires_at_s = max(expires_at_s, earlier_s)
         if before is not None and before.node_id != node_id:
             self._remove_node_slot(before.node_id, claim.slot)
         self._holders[claim.slot] = _LeaseHolder(claim.task_id, node_id, expires_at_s)

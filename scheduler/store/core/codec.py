@@ -21,7 +21,7 @@ from dray.scheduler.store.core.backup_records import BackupStatus, BackupTargetR
 from dray.scheduler.store.core.keys import KeyKind, ParsedKey, parse_key
 from dray.scheduler.store.interface import Item
 from dray.scheduler.store.v1 import records_pb2
-from dray.views import Silence, User
+from dray.views import Silence, Upgrade, User
 
 __all__ = [
     "READ_FORMAT_VERSION",
@@ -75,6 +75,7 @@ StoredValue: TypeAlias = (
     | AlertTargetRecord
     | ProblemLog
     | Silence
+    | Upgrade
     | records.TokenRecord
     | records.VolumePin
     | str
@@ -121,6 +122,7 @@ RECORD_CLASSES: Final[dict[KeyKind, type]] = {
     KeyKind.REBALANCING: records.RebalancingRecord,
     KeyKind.REBALANCING_STATUS: records.MovesRecord,
     KeyKind.INGRESS_KEY: records.IngressKey,
+    KeyKind.UPGRADE: Upgrade,
 }
 TEXT_VALUED_KINDS: Final = frozenset(
     {KeyKind.NODE_NAME, KeyKind.SUBNET, KeyKind.VIP, KeyKind.PORTS}

@@ -30,6 +30,7 @@ __all__ = [
     "REBALANCING_SETTINGS_KEY",
     "REBALANCING_STATUS_KEY",
     "SEALING_KEYS_KEY",
+    "UPGRADE_KEY",
     "KeyKind",
     "ParsedKey",
     "alert_target_key",
@@ -82,6 +83,7 @@ PUBLISHED_PORTS_GUARD_KEY: Final = KEY_ROOT + "ports"
 REBALANCING_SETTINGS_KEY: Final = KEY_ROOT + "rebalancing"
 REBALANCING_STATUS_KEY: Final = KEY_ROOT + "status/moves"
 SEALING_KEYS_KEY: Final = KEY_ROOT + "sealing"
+UPGRADE_KEY: Final = KEY_ROOT + "upgrade"
 KEY_NUMBER_MAX: Final = 9_999_999_999  # ten digits: a revision a second lasts for 300 years
 EVENT_SLOT_MAX: Final = 99_999  # five digits: the ring of events has 10,000 by default
 
@@ -135,6 +137,7 @@ class KeyKind(enum.Enum):
     REBALANCING = "rebalancing"
     REBALANCING_STATUS = "status/moves"
     INGRESS_KEY = "ingress-keys"
+    UPGRADE = "upgrade"
 
 
 # Number of parts after the kind.
@@ -180,6 +183,7 @@ _PART_COUNTS: Final[dict[KeyKind, int]] = {
     KeyKind.REBALANCING: 0,
     KeyKind.REBALANCING_STATUS: 0,
     KeyKind.INGRESS_KEY: 1,
+    KeyKind.UPGRADE: 0,
 }
 
 

@@ -50,7 +50,7 @@ from dray.scheduler.store.core.records import (
     TokenRecord,
     VolumePin,
 )
-from dray.views import Silence, User
+from dray.views import Silence, Upgrade, User
 
 __all__ = ["JobVerdict", "Leader", "Snapshot", "VolumeKey", "differing_keys"]
 
@@ -124,6 +124,7 @@ class Snapshot:
         alert_targets: The URLs that are notified of problems, by name.
         silences: The silences, also expired ones, by the last part of their key.
         problem_log: The problems, or None.
+        upgrade: The latest upgrade of dray, or None.
         mod_revisions: Mod revision of every existing key, for compare-and-set.
         damaged: Keys whose values cannot be read, and why. Of the other mappings only
             `mod_revisions` has them. For a damaged node `nodes` has a paused entry with its name
@@ -173,6 +174,7 @@ class Snapshot:
     alert_targets: Mapping[str, AlertTargetRecord] = field(default_factory=dict)
     silences: Mapping[str, Silence] = field(default_factory=dict)
     problem_log: ProblemLog | None = None
+    upgrade: Upgrade | None = None
     mod_revisions: Mapping[str, StoreRevision] = field(default_factory=dict)
     damaged: Mapping[str, str] = field(default_factory=dict)
 

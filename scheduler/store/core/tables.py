@@ -56,6 +56,7 @@ from dray.scheduler.store.core.shared_environments import (
 )
 from dray.scheduler.store.core.snapshot import Leader, Snapshot, VolumeKey
 from dray.scheduler.store.interface import Change, Item
+from dray.views import Upgrade
 
 __all__ = ["DecodedChange", "StoreTables", "decode_change"]
 
@@ -210,6 +211,7 @@ class StoreTables:
         self._rebalancing: RebalancingRecord | None = None
         self._rebalancing_status: MovesRecord | None = None
         self._problem_log: ProblemLog | None = None
+        self._upgrade: Upgrade | None = None
         self._cached_snapshot: Snapshot | None = None
         self._staged_parts_by_change: dict[
             str, dict[str, tuple[DecodedChange, ...]]
@@ -298,6 +300,9 @@ class StoreTables:
             case KeyKind.PROBLEMS:
                 assert change.value is None or isinstance(change.value, ProblemLog)
                 self._problem_log = change.value
+            case KeyKind.UPGRADE:
+                assert change.value is None or isinstance(change.value, Upgrade)
+                self._upgrade = change.value
             case KeyKind.REQUEST | KeyKind.PORTS:
                 pass
             case KeyKind.CONTENT:
@@ -417,6 +422,7 @@ class StoreTables:
             rebalancing=self._rebalancing,
             moves=self._rebalancing_status,
             problem_log=self._problem_log,
+            upgrade=self._upgrade,
             **self._tables,
         )
         return self._cached_snapshot
@@ -463,5 +469,6 @@ assert {field.name for field in dataclasses.fields(Snapshot)} == {
     "rebalancing",
     "moves",
     "problem_log",
+    "upgrade",
     *_TABLE_NAMES,
 }, "a part of Snapshot has no table"

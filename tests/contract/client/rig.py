@@ -8,6 +8,7 @@ import secrets
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 
 from dray.access.authority import CertificateAuthority
 from dray.addresses import HostPort
@@ -183,6 +184,8 @@ class AheadClock(SystemClock):
 class ApiScheduler:
     """One scheduler's API: its store, its mirror, its address."""
 
+    directory: Path | None = None  # for bundles
+
     def __init__(self, number: int, store: Store, clock: AheadClock) -> None:
         self.clock = clock
         self.scheduler_id = SchedulerId(an_id(900 + number))
@@ -227,6 +230,7 @@ class ApiScheduler:
             certificates=self.certificates,
             store_urls=("https://192.0.2.1:7404",),
             etcd_client_chain=lambda: self.shown_to_store,
+            scratch_directory=self.directory,
         )
         issued = self.certificates
         bound = server(self.address, issued.server_tls if issued else None)

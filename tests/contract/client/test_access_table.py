@@ -46,7 +46,7 @@ TABLE = {
     "ListSyncs ExplainService ExplainDns ListEvents Watch StreamLogs GetUsageHistory": (
         f"{READERS} tenant"
     ),
-    "ListMembers PlanRebalance GetRebalancing ListAlertTargets": READERS,
+    "ListMembers PlanRebalance GetRebalancing ListAlertTargets GetUpgrade": READERS,
     "ApplyProject ApplyLargeProject RemoveProject GetConfig ScaleServices RevertService": (
         f"{WRITERS} admin-task deployer-task"
     ),
@@ -64,6 +64,8 @@ TABLE = {
     "ReplaceAuthority RetireAuthorities GetSecretsKeys RotateSecretsKey RetireSecretsKeys": "admin",
     "SetBackupTarget RemoveBackupTarget BackUpCluster": "admin",
     "SetAlertTarget RemoveAlertTarget TestAlertTarget": "admin",
+    "UploadBundle StartUpgrade": "admin",
+    "DownloadBundle": "admin node other-node",
     "Join": "join-token",
     "ExchangeDeployKey": "key-before-login",
 }

@@ -31,7 +31,12 @@ def test_every_reply_of_the_contract_has_a_class() -> None:
         for method in cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"].methods
     }
     # A header and a part: the client hands on the part.
-    parts = {"ExecResponse", "CopyFromTaskResponse", "ForwardPortResponse"}
+    parts = {
+        "ExecResponse",
+        "CopyFromTaskResponse",
+        "DownloadBundleResponse",
+        "ForwardPortResponse",
+    }
     # Parts of a reply that has a class.
     parts |= {"ApplyLargeProjectResponse", "GetLargeProjectResponse"}
     assert replies - parts <= set(VALUES)

@@ -45,6 +45,7 @@ from dray.cluster.node_messages import (
     VolumeReport,
     Welcome,
 )
+from dray.cluster.upgrades import UpgradeOrder, UpgradeReport, UpgradeStep
 from dray.convert.node_messages import LEADER_TO_NODE_CONVERTER, NODE_TO_LEADER_CONVERTER
 from dray.errors import InvalidRequest
 from dray.model import (
@@ -73,6 +74,7 @@ UPS: dict[str, Up] = {
     "volumes": VolumeReport(False, (NodeVolume("shop", "data", "shop_data"),), ("x",)),
     "grant_request": GrantRequest(3, is_complete=True),
     "encryption": EncryptionReport(2, "no wg", "blocked"),
+    "upgrade": UpgradeReport("0.1.0", UpgradeOrder("1", UpgradeStep.STAGE, "0.2.0"), True),
     "requests": RequestReport(
         (RouteRequests(ServiceKey("shop", "web"), "https://a.test", task_id(1), 2, 1, (1, 1)),)
     ),
@@ -95,6 +97,7 @@ DOWNS: dict[str, Down] = {
         is_served=True,
     ),
     "grants": GrantReply(3),
+    "upgrade": UpgradeOrder("1", UpgradeStep.ETCD, "0.2.0", etcd_version="3.6.9"),
     "rejoin": Rejoin(HostPort("192.0.2.1", 7400), "DRAY-1-TOKEN", is_manager=True),
 }
 

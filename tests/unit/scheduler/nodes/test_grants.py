@@ -56,3 +56,17 @@ def test_a_new_leader_lets_go_on_what_runs() -> None:
     book = SingletonLeaseTable(0.0)
     assert wait_s(book, 2, 1.0) == SINGLETON_FAILOVER_WAIT_S - 1.0
     assert wait_s(book, 2, SINGLETON_FAILOVER_WAIT_S) == 0.0
+
+
+def test_an_extended_lease_outlasts_renewals_and_leaders() -> None:
+    """Its node keeps the later expiry, so other tasks wait for that."""
+    book, claim = SingletonLeaseTable(0.0), GrantClaim(task_id(1), SLOT, True)
+    reply = book.handle_request(node_id(1), GrantRequest(1, True, (claim,)), LATER_S, 30.0)
+    assert reply.extension_s == 30.0
+    assert wait_s(book, 1, LATER_S + 1.0, is_held=True) == 0.0
+    assert wait_s(book, 2, LATER_S + 1.0) == SINGLETON_FAILOVER_WAIT_S + 29.0
+    book = SingletonLeaseTable(0.0)
+    book.extend_earlier_leases(30.0)
+    assert wait_s(book, 2, 1.0) == SINGLETON_FAILOVER_WAIT_S + 29.0
+    assert wait_s(book, 1, 1.0, is_held=True) == 0.0
+    assert wait_s(book, 2, 1.0) == SINGLETON_FAILOVER_WAIT_S + 29.0

@@ -1,0 +1,63 @@
+"""Implements the client's calls for upgrades of dray itself."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncGenerator, AsyncIterable, Sequence
+from typing import Final
+
+from dray import views
+from dray.api.v1 import cluster_pb2
+from dray.client.streams import StreamCalls
+from dray.client.unary import UnaryCalls, Write
+from dray.convert import from_proto, to_proto
+
+__all__ = ["UpgradeCalls"]
+
+DOWNLOAD_TIMEOUT_S: Final = 3_000.0  # including the wait for other nodes' downloads
+_DEFAULT_WRITE: Final = Write()
+
+
+class UpgradeCalls(StreamCalls, UnaryCalls):
+    """The upgrade calls of a client."""
+
+    async def upload_bundle(
+        self, bundle: views.UpgradeBundle, archive: AsyncIterable[bytes]
+    ) -> views.UploadBundleResponse:
+        """Store a bundle on one manager; the others copy it once an upgrade names it."""
+        opened = cluster_pb2.UploadBundleOpen(bundle=to_proto(bundle, cluster_pb2.UpgradeBundle))
+        reply = await self._send_archive("UploadBundle", opened, archive)
+        return from_proto(reply, views.UploadBundleResponse)
+
+    async def download_bundle(self, sha256: str) -> AsyncGenerator[bytes, None]:
+        """Yield a bundle of the latest upgrade from the current scheduler, without retries."""
+        request = cluster_pb2.DownloadBundleRequest(header=self.header(), sha256=sha256)
+        replies = self.channels.stream(
+            "DownloadBundle", request, cluster_pb2.DownloadBundleResponse, DOWNLOAD_TIMEOUT_S
+        )
+        async with contextlib.aclosing(replies):
+            async for reply in replies:
+                yield reply.archive
+
+    async def start_upgrade(
+        self,
+        version: str = "",
+        bundles: Sequence[views.UpgradeBundle] = (),
+        write: Write = _DEFAULT_WRITE,
+        *,
+        rollback: bool = False,
+        timeout_s: float = 0.0,
+    ) -> views.StartUpgradeResponse:
+        """Start an upgrade to uploaded bundles, or a rollback, which needs none."""
+        request = cluster_pb2.StartUpgradeRequest(
+            version=version,
+            bundles=[to_proto(bundle, cluster_pb2.UpgradeBundle) for bundle in bundles],
+            rollback=rollback,
+            timeout_s=timeout_s,
+        )
+        return await self._call_write(request, write, views.StartUpgradeResponse)
+
+    async def get_upgrade(self) -> views.GetUpgradeResponse:
+        """Return the latest upgrade, and how far each node is."""
+        request = cluster_pb2.GetUpgradeRequest()
+        return await self._call_and_decode(request, views.GetUpgradeResponse)

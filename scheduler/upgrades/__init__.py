@@ -1,0 +1,1 @@
+"""Upgrades dray on all nodes: the leader's loop, and the bundles that managers keep."""

@@ -1,0 +1,1 @@
+"""Decides whether an upgrade may start, and what it does next. Pure."""
