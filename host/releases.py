@@ -32,6 +32,7 @@ from dray.host.store.program import read_recorded_etcd_minor
 from dray.utils.atomic_files import link_file
 
 __all__ = [
+    "SPARE_BYTES",
     "activate_release",
     "install_release",
     "link_command",

@@ -27,6 +27,7 @@ from dray.daemon.log import Logger
 from dray.daemon.metrics_server import MetricsServer
 from dray.daemon.tasks import SHUTDOWN_GRACE_PERIOD_S, LoopSupervisor, wait_for_first
 from dray.errors import DrayError, FailedPrecondition
+from dray.machine.upgrade_job import UpgradeJob
 from dray.model import (
     ContentRef,
     FactView,
@@ -98,6 +99,7 @@ from dray.node.resources.monitor import HostMonitor
 from dray.node.runtime.docker.logins import read_node_login
 from dray.node.runtime.interface import Runtime, VolumeRequest
 from dray.node.settings import NodeSettings
+from dray.node.upgrades import NodeUpgrader
 from dray.node.volumes.pool.pool import POOL_DIRECTORY, Pool
 from dray.node.volumes.pool.runtime import PoolRuntime
 from dray.node.volumes.pool.store import ReplicaStore
@@ -321,6 +323,7 @@ class _Node:
         self._proxy = self._make_proxy()
         self._proxy_requests = AccessLogTailer(settings.run_dir, self._gossip.view, base.clock)
         self._relays, self._replicas = self._make_relays()
+        self._upgrader = NodeUpgrader(UpgradeJob(), settings.data_dir, base.clock, base.log)
         self._session = self._make_session()
         self._certificate_renewer = self._make_renewal()
         self._supervisor = LoopSupervisor(clock=base.clock, rng=base.rng, log=base.log)
@@ -381,6 +384,7 @@ class _Node:
             base.clock,
             self._proxy_requests.route_counts,
             self._network.build_encryption_report,
+            (self._upgrader.send_reports,),
         )
         parts = SessionDependencies(
             base.disk,
@@ -396,6 +400,7 @@ class _Node:
             self._relays.open,
             partial(rejoin, run_dir=self._settings.run_dir, log=base.log),
             self._proxy.set_config,
+            self._upgrader.accept_order,
         )
         return Session(base.session_settings, parts, self._identity, self._config)
 
@@ -502,6 +507,7 @@ class _Node:
         add("metrics", self._serve_metrics_endpoints)
         add("faults", self._collect_faults)
         add("engine", self._report_engine_changes)
+        add("upgrades", self._run_upgrades)
         running = asyncio.create_task(self._supervisor.run(), name="loops")
         try:
             await asyncio.wait({running})
@@ -528,6 +534,17 @@ class _Node:
             await self._network.encryption.was_applied.wait()
         await self._gossip.run()
 
+    async def _run_upgrades(self) -> None:
+        def is_ready() -> bool:
+            return self._agent.has_adopted_containers and self._session.connection is not None
+
+        def list_schedulers() -> tuple[HostPort, ...]:
+            connection = self._session.connection  # behind NAT, no other address may work
+            leader = () if connection is None else (connection.address,)
+            return tuple(dict.fromkeys((*leader, *self._session.list_scheduler_addresses())))
+
+        await self._upgrader.run(is_ready, list_schedulers)
+
     async def _stop_if_clone(self) -> None:
         """Stop all tasks and the daemon if this host turns out to be a clone of a running node.
 
@@ -552,7 +569,7 @@ class _Node:
     async def _drain_tasks(self) -> None:
         """Let tasks move to other nodes, if configured; all loops still run."""
         drain_s = self._settings.drain_on_stop_s
-        if drain_s > 0:
+        if drain_s > 0 and not await self._upgrader.is_switching():
             self._base.log.info("waiting for tasks to move away", duration_ms=drain_s * 1000)
             await self._session.drain_and_leave(drain_s)
             await self._gossip.leave()

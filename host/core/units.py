@@ -12,6 +12,7 @@ __all__ = [
     "UNIT_STATE_PROPERTIES",
     "is_process_stable",
     "is_unit_running",
+    "render_trial_drop_in",
     "render_unit_file",
     "retarget_unit_file",
 ]
@@ -50,6 +51,15 @@ def retarget_unit_file(installed: str, python: str) -> str:
     if not count:
         return installed
     return _CONDITION_IN_UNIT.sub(lambda _: python.replace("%", "%%"), updated)
+
+
+def render_trial_drop_in(installed: str, python: str) -> str:
+    """Return a drop-in that runs a unit's command with another Python; empty: not dray's unit."""
+    if not _PYTHON_IN_UNIT.search(installed):
+        return ""
+    lines = retarget_unit_file(installed, python).splitlines()
+    start = next(line for line in reversed(lines) if line.startswith("ExecStart="))
+    return f"[Service]\nExecStart=\n{start}\n"
 
 
 def _quote_systemd_argument(word: str) -> str:

@@ -32,12 +32,14 @@ async def run_daemons(layout: HostLayout, report: Callable[[str], None]) -> None
     supervisor = ProcessSupervisor(daemons, layout.log_directory, report, random.Random())
 
     async def handle_request(request: str) -> str:
-        verb, _, name = request.partition(" ")
+        verb, name, argument, *_ = (*request.split(" ", 2), "", "")
         if not any(daemon.name == name for daemon in daemons):
             return ""  # a daemon of a later release
         match verb:
-            case "has":
+            case "has" | "can-try":
                 return name
+            case "try":
+                return str(await supervisor.restart_on_trial(name, argument))
             case "start":
                 await supervisor.start(name)
             case "stop":

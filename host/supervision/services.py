@@ -22,6 +22,7 @@ from dray.host.supervision.daemons import Daemon, list_daemons
 from dray.utils.atomic_files import write_file
 
 __all__ = [
+    "CommandRunner",
     "ForegroundServiceManager",
     "ServiceManager",
     "SystemdServiceManager",
@@ -29,6 +30,7 @@ __all__ = [
     "detect_service_manager",
     "has_custom_docker_api_unit",
     "has_systemd",
+    "run_command",
 ]
 
 JOURNAL_TAIL_LINES: Final = 15
@@ -70,7 +72,8 @@ CommandRunner = Callable[..., Awaitable[tuple[int, str]]]
 """Runs a command; returns its exit status and output, errors included."""
 
 
-async def _run_command(*command: str) -> tuple[int, str]:
+async def run_command(*command: str) -> tuple[int, str]:
+    """Run a command with a timeout; return its exit status and output, errors included."""
     process = await asyncio.create_subprocess_exec(
         *command,
         stdin=asyncio.subprocess.DEVNULL,
@@ -90,7 +93,7 @@ async def _run_command(*command: str) -> tuple[int, str]:
 class SystemdServiceManager:
     """The daemons as units of systemd."""
 
-    def __init__(self, layout: HostLayout, call: CommandRunner = _run_command) -> None:
+    def __init__(self, layout: HostLayout, call: CommandRunner = run_command) -> None:
         """Use `call` to run systemd's commands."""
         self._unit_directory = layout.root / "etc/systemd/system"
         self._daemons_by_name = {daemon.name: daemon for daemon in list_daemons(layout)}

@@ -101,6 +101,7 @@ class ProcessSupervisor:
         self._explicitly_stopped_names: set[str] = set()  # by `stop`, and still enabled
         self._activation_sockets_by_name: dict[str, _ActivationSockets] = {}
         self._fatal_error: FailedPrecondition | None = None
+        self._trials: dict[str, tuple[str, asyncio.Future[int]]] = {}  # for the next start
 
     async def run_forever(self) -> None:
         """Start each program once it is enabled, one per poll, in order, and rotate the logs.
@@ -152,6 +153,14 @@ class ProcessSupervisor:
         """Stop a program and start it again. Its sockets stay, because containers mount them."""
         await self._stop_process(name)
         await self.start(name)
+
+    async def restart_on_trial(self, name: str, executable: str) -> int:
+        """Restart a program once with another executable; return its process id, or 0."""
+        await self._stop_process(name)
+        started: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        self._trials[name] = (executable, started)
+        await self.start(name)
+        return await asyncio.shield(started)
 
     async def stop_all(self, first: Sequence[str] = ()) -> None:
         """Stop the programs one by one: those named in `first`, then the rest in reverse order."""
@@ -266,15 +275,19 @@ class ProcessSupervisor:
         name, state = program.name, self._states_by_name[program.name]
         loop = asyncio.get_running_loop()
         descriptors: list[int] = []
+        executable, started = self._trials.pop(name, ("", loop.create_future()))
         try:
             if program.activation_sockets:
                 descriptors = await self._wait_for_connection(program)
             command = await asyncio.to_thread(program.resolve_command)
+            command = (executable or command[0], *command[1:])
             if descriptors:
                 command = (*command, "--listeners", ",".join(map(str, descriptors)))
             await asyncio.to_thread(self._make_log_directory)
             process = await start_process(name, command, self._log_path(name), descriptors)
+            started.set_result(process.pid)
         except FailedPrecondition as error:
+            started.set_result(0)
             if program.readiness_probe is not None:
                 await self._give_up(error)
             return 0.0, error.message

@@ -216,7 +216,7 @@ class Agent:
         self._published_assignment: AssignedTasks | None = None
         self._published_states: tuple[TaskState, ...] = ()
         self.endpoints_published = asyncio.Event()
-        self._has_adopted_containers = False
+        self.has_adopted_containers = False
         self._has_host_rebooted = False
         self._is_shutting_down = False
         self._cluster_joined = ChangeSignal()
@@ -541,7 +541,7 @@ class Agent:
             stored = group.create_task(self._publish_stored_endpoints(), name="stored endpoints")
             await self._adopt_containers()
             stored.cancel()
-            self._has_adopted_containers = True
+            self.has_adopted_containers = True
             self._update_stop_signals()
             await self.singletons.claim_running_slots()
             self._task_group = group
@@ -895,7 +895,7 @@ class Agent:
 
     def _state_for_peers(self, state: TaskState) -> TaskState | None:
         """Return a task as peers see it; None: it has no endpoint."""
-        if not self._has_adopted_containers:  # it may have ended while no daemon ran: a last resort
+        if not self.has_adopted_containers:  # it may have ended while no daemon ran: a last resort
             may_run = has_endpoint(state) and not self._has_host_rebooted
             return replace(state, health=Health.STARTING) if may_run else None
         if not has_endpoint(state):

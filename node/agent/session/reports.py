@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Final, Protocol
 
 from dray.clock import Clock, sleep_in_step
@@ -87,6 +87,7 @@ class StatusReporter:
         clock: Clock,
         requests: Callable[[], Sequence[RouteRequests]] = tuple,
         build_encryption_report: Callable[[], Awaitable[EncryptionReport | None]] | None = None,
+        other_loops: Sequence[Callable[[SendToLeader], Coroutine[None, None, None]]] = (),
     ) -> None:
         """Report on these components; `requests` returns the ingress proxy's counters."""
         self._agent = agent
@@ -97,6 +98,7 @@ class StatusReporter:
         self._clock = clock
         self._get_request_counts = requests
         self._build_encryption_report = build_encryption_report
+        self._other_loops = other_loops
 
     async def run(self, send: SendToLeader) -> None:
         """Send everything, then what changes, until cancelled."""
@@ -112,6 +114,7 @@ class StatusReporter:
                 self._report_volumes,
                 self._report_encryption,
                 self._send_lease_requests,
+                *self._other_loops,
             ):
                 group.create_task(loop(send), name=loop.__name__)
 

@@ -45,6 +45,7 @@ from dray.cluster.node_messages import (
     Up,
     Welcome,
 )
+from dray.cluster.upgrades import UpgradeOrder
 from dray.convert import WIRE_MINOR, from_proto, to_proto
 from dray.convert.node_messages import LEADER_TO_NODE_CONVERTER, NODE_TO_LEADER_CONVERTER
 from dray.daemon.log import Logger
@@ -139,6 +140,7 @@ class SessionDependencies:
     """Called when the cluster switches to mTLS; rejoins this node."""
     on_ingress_config: Callable[[IngressConfig], None]
     """Called with the ingress configuration for this node's proxy."""
+    on_upgrade_order: Callable[[UpgradeOrder], None] = lambda order: None
 
 
 @dataclass(frozen=True, slots=True)
@@ -548,6 +550,8 @@ class Session:
                 await self._parts.rejoin(message)
             case IngressConfig():
                 self._parts.on_ingress_config(message)
+            case UpgradeOrder():
+                self._parts.on_upgrade_order(message)
             case _:
                 pass  # a newer leader sent it
 

@@ -21,7 +21,7 @@ from dray.host.supervision.control import (
     send_control_request,
     serve_control_requests,
 )
-from dray.host.supervision.daemons import DAEMON_STOP_ORDER, Daemon
+from dray.host.supervision.daemons import DAEMON_STOP_ORDER, Daemon, Program
 from dray.host.supervision.services import ForegroundServiceManager, control_socket_path
 from dray.host.supervision.supervisor import ProcessSupervisor
 from dray.retry import Backoff
@@ -286,3 +286,19 @@ async def test_a_daemon_without_its_program_says_so(tmp_path: Path) -> None:
     following.cancel()
     await asyncio.wait({following})
     await supervisor.stop_all(first=DAEMON_STOP_ORDER)
+
+
+async def test_a_trial_lasts_for_one_start(tmp_path: Path) -> None:
+    """After its crash the program's own command runs again."""
+    said: list[str] = []
+    program = Program("node", ("sleep", "600"))
+    supervisor = ProcessSupervisor([program], tmp_path, said.append, random.Random(1), QUICK)
+    try:
+        pid = await supervisor.restart_on_trial("node", "false")
+        assert pid > 0
+        async with asyncio.timeout(LIMIT_S):
+            while not any("exited with status 1" in line for line in said[:-1]):
+                await asyncio.sleep(0.01)
+        assert said[-1].split() == ["node", "started"]
+    finally:
+        await supervisor.stop_all()
