@@ -93,6 +93,7 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "join": "add this host to a cluster",
         "leave": "remove this node from its cluster",
         "install": "install a bundle of dray on this host",
+        "upgrade": "upgrade dray on all nodes, or roll it back",
         "dev": "run a one-node cluster for development",
         "backup": "save the state of the cluster to an encrypted file",
         "backup-target": "manage the places where backups are stored",

@@ -13,6 +13,7 @@ __all__ = [
     "add_compose_flags",
     "add_compose_load_flags",
     "add_format_flag",
+    "add_ready_timeout_flag",
     "add_wait_flags",
     "parse_duration_s",
     "parse_past_time",
@@ -151,4 +152,16 @@ def add_wait_flags(parser: argparse.ArgumentParser) -> None:
         metavar="DURATION",
         help=f"how long to wait; the operation continues afterwards "
         f"(default: {DEFAULT_WAIT_TIMEOUT})",
+    )
+
+
+def add_ready_timeout_flag(parser: argparse.ArgumentParser) -> None:
+    """Add `--ready-timeout`, for commands that switch nodes to another release; 0: the default."""
+    parser.add_argument(
+        "--ready-timeout",
+        type=parse_duration_s,
+        default=0.0,
+        metavar="DURATION",
+        help="how long a restarted daemon may take to become ready (default: 15s); with more, a "
+        "release that hangs makes tasks move",
     )

@@ -194,6 +194,11 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
         "dray install dray-0.2.0-linux-amd64.tar.zst": "verify a bundle and install it",
         "dray install --activate": "switch this node to the bundle of this command",
     },
+    "upgrade": {
+        "dray upgrade dray-0.2.0-linux-amd64.tar.zst": "upgrade all nodes, and follow it",
+        "dray upgrade": "show how far it is, or why it has stopped",
+        "dray upgrade --rollback": "go back to the previous release",
+    },
     "dev": {"dray dev": "run a one-node cluster until Ctrl-C"},
     "backup-target add": {
         "dray backup-target add offsite s3://my-bucket/dray": "uses your AWS_* variables",

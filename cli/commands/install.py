@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
+from dray.cli.command_line.arguments import add_ready_timeout_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -27,8 +28,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--activate",
         action="store_true",
-        help="switch a node to it, and restart dray's daemons; containers and etcd keep running",
+        help="restart a node's daemons with it, and go back unless they become ready; containers "
+        "and etcd keep running",
     )
+    parser.add_argument(
+        "--force", action="store_true", help="with --activate: neither test it nor go back"
+    )
+    add_ready_timeout_flag(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -52,10 +58,13 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     layout = HostLayout()
     version = install_release(layout, bundle).version
     directory = layout.releases_directory / version
-    print(f"dray {version} is installed in {directory}", file=context.out)
+    print(f"dray {version} is installed in {directory}", file=context.out, flush=True)
     if args.activate or not is_node(layout):
-        asyncio.run(switch_release(layout, version))
-        asyncio.run(restart_daemons(layout))
+        if args.force or not is_node(layout):
+            asyncio.run(switch_release(layout, version))
+            asyncio.run(restart_daemons(layout))
+        else:
+            _switch_node(version, args.ready_timeout, context)
         print(f"dray {version} is the current release", file=context.out)
     elif read_current_release(layout) != version:
         context.warn(
@@ -63,3 +72,20 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             "--activate"
         )
     return ExitCode.CONVERGED
+
+
+def _switch_node(version: str, timeout_s: float, context: Context) -> None:
+    import asyncio
+
+    from dray.cli.views.upgrades import format_log_tail
+    from dray.cluster.upgrades import DEFAULT_READY_TIMEOUT_S
+    from dray.host.layout import HostLayout
+    from dray.host.upgrade.job import switch_node
+    from dray.host.upgrade.switch import StepFailed
+
+    try:
+        asyncio.run(switch_node(HostLayout(), version, timeout_s or DEFAULT_READY_TIMEOUT_S))
+    except StepFailed as error:
+        for line in format_log_tail(error.log_tail):
+            print(line, file=context.err)
+        raise

@@ -257,10 +257,16 @@ class RemoteSetup:
 
     async def install(self, host: Host) -> None:
         """Install the missing packages and the bundle, unless the host is a node already."""
-        if (bundle := host.bundle) is None:
+        if host.bundle is None:
             return
         if arguments := list_install_arguments(host.facts.os_ids, self._programs):
             await self.run(host, "run_to_end", "install_programs", *arguments)
+        await self.upload(host)
+
+    async def upload(self, host: Host) -> None:
+        """Install the host's bundle; a node keeps running its current release."""
+        bundle = host.bundle
+        assert bundle is not None
         version = bundle.manifest.version
         if host.facts.has_release(version):
             with contextlib.suppress(FailedPrecondition):  # it is damaged: the upload repairs it

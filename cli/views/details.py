@@ -21,6 +21,7 @@ from dray.cli.views.text import (
     format_timestamp,
     rollout_to_json,
 )
+from dray.cli.views.upgrades import describe_upgrade, upgrade_to_json
 from dray.model import ONLY_BY_HAND
 from dray.views import Problem
 
@@ -66,6 +67,8 @@ class StatusView:
             ("slots", format_slot_counts(reply.slots)),
             ("last round", self._format_last_round()),
         ]
+        if reply.upgrade is not None:
+            rows.append(("upgrade", describe_upgrade(reply.upgrade)))
         if reply.orphans:
             text = f"{reply.orphans} containers do not belong to the cluster: `dray node orphans`"
             rows.append(("orphans", text))
@@ -143,6 +146,7 @@ class StatusView:
             "problems": list(reply.problems),
             "open_problems": list(map(problem_to_json, self.problems)),
             "certificate_warnings": list(map(certificate_to_json, reply.certificate_warnings)),
+            "upgrade": upgrade_to_json(reply.upgrade),
         }
 
 

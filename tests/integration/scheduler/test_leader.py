@@ -4,16 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
+import io
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from dray import __version__
 from dray.addresses import parse_host_port
+from dray.cli.context import Context
+from dray.cli.settings import CliSettings
+from dray.cli.upgrading.command import follow_upgrade
 from dray.client import Client
+from dray.convert import WIRE_MINOR
 from dray.model import (
     Assignment,
     ClusterRecord,
@@ -30,6 +38,7 @@ from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import CLUSTER_KEY, LEADER_KEY, assignment_key, node_key
 from dray.scheduler.store.etcd import EtcdStore
 from dray.scheduler.store.interface import Committed, Put, Store, Txn
+from dray.views import UpgradeBundle
 from tests.builders import CLUSTER_ID, a_node, a_service, an_info, node_id, task_id
 from tests.lab.etcd import EtcdCluster
 from tests.lab.process import Process, spawn
@@ -118,6 +127,37 @@ async def test_what_is_asked_runs_and_survives_the_leaders_death(
         after = {task for node in nodes for task in node.tasks}
         assert before <= after, "a task was replaced by the change of leaders"
         assert not [task for node in nodes for task in node.ended]
+
+
+@pytest.mark.timeout(120)
+async def test_an_upgrade_and_its_bundle_survive_the_leaders_death(
+    start: Callable[[int, int], Schedulers], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The other scheduler has copied the bundle, and continues from the stored record."""
+    monkeypatch.setattr(SimNode, "wire_minor", WIRE_MINOR)
+    schedulers = await asyncio.to_thread(start, 2, 5)
+    leader = await asyncio.to_thread(schedulers.leader)
+    bundle = UpgradeBundle("amd64", hashlib.sha256(b"bundle").hexdigest(), 6)
+
+    async def chunks():
+        yield b"bundle"
+
+    async with (
+        running_nodes([replace(an_info(1), version=__version__)], schedulers.addresses) as nodes,
+        Client(schedulers.addresses) as client,
+    ):
+        while [node.state.name for node in (await client.get_upgrade()).nodes] != ["PENDING"]:
+            await client.clock.sleep(0.05)
+        await client.upload_bundle(bundle, chunks())
+        started = (await client.start_upgrade(__version__, [bundle])).upgrade
+        copies = f"**/bundles/{bundle.sha256}"
+        await until(lambda: len([*tmp_path.glob(copies)]) == 2, "both have the bundle")
+        leader.running().kill()
+        context = Context(CliSettings(), io.StringIO(), io.StringIO())
+        await follow_upgrade(client, started, context)
+        assert nodes[0].upgrade.release == __version__
+        events = (await client.list_events()).events
+        assert {"upgrade started", "upgrade finished"} <= {event.reason for event in events}
 
 
 async def test_a_leader_that_stops_hands_over_at_once(

@@ -1,0 +1,58 @@
+"""Upgrade dray on all nodes from bundles, or show how far the upgrade is.
+
+The cluster is backed up, and every node verifies and tests the release before anything restarts.
+Then the managers restart their daemons one at a time, the workers by tenths, and etcd follows.
+Containers keep running. A node that does not become ready goes back by itself, and the upgrade
+stops. It continues if this command is interrupted.
+"""
+
+from __future__ import annotations
+
+import argparse
+from pathlib import Path
+
+from dray.cli.command_line.arguments import add_format_flag, add_ready_timeout_flag
+from dray.cli.context import Context
+from dray.cli.exit_status import ExitCode, UsageError
+
+__all__ = ["add_arguments", "run"]
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the command's arguments."""
+    parser.add_argument(
+        "bundles",
+        nargs="*",
+        type=Path,
+        metavar="BUNDLE",
+        help="the release's archive for each architecture of the nodes",
+    )
+    parser.add_argument(
+        "--rollback",
+        action="store_true",
+        help="go back to the previous release, or to that of the bundles; etcd stays as it is",
+    )
+    parser.add_argument(
+        "--ssh",
+        nargs="?",
+        const="",
+        metavar="USER",
+        help="first upgrade over ssh the nodes that are too old to upgrade themselves",
+    )
+    add_ready_timeout_flag(parser)
+    add_format_flag(parser)
+
+
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
+    """Start an upgrade or a rollback and follow it, or show the latest one."""
+    from dray.cli.connection import call_cluster
+    from dray.cli.upgrading.command import fetch_upgrade, run_upgrade
+    from dray.cli.views.upgrades import UpgradeView
+
+    if not args.bundles and (args.ssh is not None or (args.ready_timeout and not args.rollback)):
+        raise UsageError("name a bundle first", hint="dray upgrade BUNDLE --ssh root")
+    if args.bundles or args.rollback:
+        call_cluster(context, lambda client: run_upgrade(client, args, context))
+    else:
+        context.print_result(UpgradeView(call_cluster(context, fetch_upgrade)))
+    return ExitCode.CONVERGED
