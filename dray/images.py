@@ -10,10 +10,14 @@ from dray.names import dns_label
 
 __all__ = [
     "DOCKER_HUB",
+    "HELD_CHAINS_MAX",
+    "HELD_LAYERS_KEY",
     "IMAGES_PER_QUERY_MAX",
+    "LAYERS_MAX",
     "PROJECT_IMAGE_HOST",
     "abbreviate_digests",
     "full_name",
+    "has_same_content",
     "is_digest",
     "is_meant",
     "is_reference",
@@ -28,6 +32,9 @@ __all__ = [
 
 DOCKER_HUB: Final = "docker.io"  # the registry of references that name none
 IMAGES_PER_QUERY_MAX: Final = 100  # images in one `ImageQuery`
+LAYERS_MAX: Final = 512  # of an image that is sent by layer; Docker's overlay2 allows 128
+HELD_CHAINS_MAX: Final = 512  # chain ids in one request for a copy
+HELD_LAYERS_KEY: Final = "held_layers"  # in the context of the error for an empty archive
 PROJECT_IMAGE_HOST: Final = "dray.invalid"  # in the names of tenants' images on nodes
 _LEGACY_HUB_HOST: Final = "index.docker.io"
 _DIGEST_PATTERN: Final = re.compile(r"sha256:[0-9a-f]{64}")
@@ -65,6 +72,12 @@ def sent_reference(reference: str, image_id: str) -> str:
 def is_sent(reference: str) -> bool:
     """Return whether a reference names an image that `dray up` uploaded."""
     return _UPLOADED_TAG_PATTERN.search(reference) is not None
+
+
+def has_same_content(reference: str, other: str) -> bool:
+    """Return whether two references are names that `dray up` gave to one image."""
+    is_same = reference.rpartition("-")[2] == other.rpartition("-")[2]
+    return is_same and is_sent(reference) and is_sent(other)
 
 
 def is_meant(reference: str, image_id: str, found_id: str) -> bool:

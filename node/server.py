@@ -467,10 +467,12 @@ class _Node:
         """Fetch content from the leader."""
         return await self._session.fetch(project, ref)
 
-    def _stream_peer_image(self, task_id: TaskId) -> AsyncGenerator[bytes, None]:
+    def _stream_peer_image(
+        self, task_id: TaskId, held_chains: Sequence[str]
+    ) -> AsyncGenerator[bytes, None]:
         certificate = self._base.session_settings.certificate
         return stream_peer_image(
-            self._session, certificate, task_id, insecure=self._settings.insecure
+            self._session, certificate, task_id, held_chains, insecure=self._settings.insecure
         )
 
     # ---- running ---------------------------------------------------------------------------------

@@ -271,6 +271,8 @@ class StreamCalls(ClientCore):
         archive: AsyncIterable[bytes],
         *,
         project: str = "",
+        source_node: str = "",
+        held_layers: int = 0,
     ) -> views.LoadImageResponse:
         """Upload an image to a node, without a registry.
 
@@ -281,13 +283,24 @@ class StreamCalls(ClientCore):
                 the node has the image.
             project: The project that it is for. A tenant must name one, and only that project gets
                 the image.
+            source_node: A node that has the image, which is copied from there instead of `archive`;
+                needs `image.layers`.
+            held_layers: How many of the lowest layers that copy omits.
 
         Raises:
             NotFound: There is no such node; or it has no such image, and the archive was empty.
+                With `image.layers`, `context["held_layers"]` then tells how many of them the node
+                has, unless it or the leader is of an older release.
             DrayError: It was refused or interrupted; the node never keeps a partial image.
         """
         identity = to_proto(image, stream_pb2.ImageIdentity)
-        opened = cluster_pb2.LoadImageOpen(node=node, image=identity, project=project)
+        opened = cluster_pb2.LoadImageOpen(
+            node=node,
+            image=identity,
+            project=project,
+            source_node=source_node,
+            held_layers=held_layers,
+        )
         reply = await self._send_archive("LoadImage", opened, archive)
         return from_proto(reply, views.LoadImageResponse)
 

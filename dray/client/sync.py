@@ -280,11 +280,25 @@ class SyncClient:
         return self.thread.wait(self.client.copy_to_task(options, _as_async_iterator(archive)))
 
     def load_image(
-        self, node: str, image: views.ImageIdentity, archive: Iterator[bytes], *, project: str = ""
+        self,
+        node: str,
+        image: views.ImageIdentity,
+        archive: Iterator[bytes],
+        *,
+        project: str = "",
+        source_node: str = "",
+        held_layers: int = 0,
     ) -> views.LoadImageResponse:
         """Upload an image to a node, without a registry; see `Client.load_image`."""
         return self.thread.wait(
-            self.client.load_image(node, image, _as_async_iterator(archive), project=project)
+            self.client.load_image(
+                node,
+                image,
+                _as_async_iterator(archive),
+                project=project,
+                source_node=source_node,
+                held_layers=held_layers,
+            )
         )
 
     def upload_bundle(

@@ -35,6 +35,7 @@ from dray.images import registry_of
 from dray.views import ApplyProjectResponse, ChangeKind, ServiceChange
 
 if TYPE_CHECKING:
+    from dray.deploy.images.docker_client import LocalImage
     from dray.deploy.options import DeployOptions
     from dray.deploy.output import DeployOutput
     from dray.model import ProjectSpec
@@ -87,7 +88,7 @@ class Deployment:
             service.name for service in _select_services(options, loaded).project.services
         )
         self._deployed: ProjectSpec | None = None
-        self._built_images: dict[str, str] = {}  # ids by reference
+        self._built_images: dict[str, LocalImage] = {}  # by reference
 
     async def prepare(self, client: Client) -> str:
         """Read the deployed project, and add copies of the local files that nodes lack.
@@ -182,6 +183,7 @@ class Deployment:
                     self._built_images,
                     output.err,
                     project=project.name,
+                    deployed=self._deployed,
                     is_color=output.is_color,
                 )
             await prepull_images(client, output, project, credentials)

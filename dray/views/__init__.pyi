@@ -59,6 +59,7 @@ from .images import FetchImageResponse as FetchImageResponse
 from .images import ImageFetch as ImageFetch
 from .images import ImageIdentity as ImageIdentity
 from .images import ImageInfo as ImageInfo
+from .images import ImageLayers as ImageLayers
 from .images import ImageLookup as ImageLookup
 from .images import ImageQuery as ImageQuery
 from .images import InspectImagesResponse as InspectImagesResponse

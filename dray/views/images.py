@@ -11,6 +11,7 @@ __all__ = [
     "ImageFetch",
     "ImageIdentity",
     "ImageInfo",
+    "ImageLayers",
     "ImageLookup",
     "ImageQuery",
     "InspectImagesResponse",
@@ -19,11 +20,33 @@ __all__ = [
 
 
 @dataclass(frozen=True, slots=True)
+class ImageLayers:
+    """The layers of an image whose archive may omit those that the node has.
+
+    Attributes:
+        digests: The digests of their uncompressed content, the lowest first; at most 512.
+        related: References of at most 100 images that may share layers with it. A tenant's upload
+            reuses only layers of these, and only if its project has them.
+    """
+
+    digests: tuple[str, ...] = ()
+    related: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class ImageIdentity:
-    """Which image an archive holds: the reference that tasks name, and the engine's id of it."""
+    """Which image an archive holds.
+
+    Attributes:
+        reference: The reference that tasks name.
+        image_id: The engine's id of it.
+        layers: Its layers, if its name is from `dray.images.sent_reference`. None: the archive is
+            complete, and names the image.
+    """
 
     reference: str
     image_id: str
+    layers: ImageLayers | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,12 +91,14 @@ class ImageLookup:
         image_id: Id of a local image of that repository, which is meant instead; empty: none.
         platform: "linux/arm64": a local image of another platform counts as missing. Empty: any.
         auth: As `ImageFetch.auth`.
+        held_chains: For a copy between nodes: the chain ids of layers that the archive may omit.
     """
 
     reference: str
     image_id: str = ""
     platform: str = ""
     auth: bytes = field(default=b"", repr=False)
+    held_chains: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ respond, methods raise `Unavailable`: a fault of the node, while containers may 
 from __future__ import annotations
 
 import enum
-from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import Final, Protocol
@@ -45,6 +45,7 @@ __all__ = [
     "ExecRequest",
     "ExecSession",
     "HostPortBinding",
+    "LocalLayers",
     "LogChunk",
     "LogQuery",
     "LogStream",
@@ -452,6 +453,21 @@ class PullResult:
 
 
 @dataclass(frozen=True, slots=True)
+class LocalLayers:
+    """The layers of a local image.
+
+    Attributes:
+        image_id: The engine's id of the image.
+        layers: The digests of their uncompressed content, the lowest first.
+        reference: The name under which the image was asked for; empty: it was not.
+    """
+
+    image_id: str
+    layers: tuple[str, ...]
+    reference: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class PullProgress:
     """Progress of a pull, summed over layers; the totals grow while layers become known.
 
@@ -776,6 +792,29 @@ class Runtime(Protocol):
 
     async def import_image(self, reference: str, chunks: AsyncIterator[bytes]) -> None:
         """Load an archive of `save_image` under a tag; raises `InvalidRequest` if it is none."""
+        ...
+
+    async def list_image_layers(
+        self, references: Sequence[str], *, with_others: bool = True
+    ) -> tuple[LocalLayers, ...]:
+        """Return the layers of those images that are here, then of the engine's newest others."""
+        ...
+
+    async def assemble_image(
+        self, reference: str, chunks: AsyncIterator[bytes], bases: Sequence[LocalLayers]
+    ) -> None:
+        """Load an untrusted archive under a tag and no other name, and verify its layers.
+
+        The archive may omit the layers of `bases`. After a failure the tag is not set.
+
+        Raises:
+            InvalidRequest: The archive is malformed, or a layer is corrupt or missing.
+            ResourceExhausted: The disk is full.
+        """
+        ...
+
+    async def tag_image(self, image_id: str, reference: str) -> None:
+        """Give a local image another name."""
         ...
 
     async def load_image(self, reference: str, image_id: str, chunks: AsyncIterator[bytes]) -> None:

@@ -7,7 +7,7 @@ record of that, so restarts need no registry. Layers are still stored once for a
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import replace
 from typing import TypeAlias
 
@@ -17,6 +17,7 @@ from dray.model import ImageOptions, PullPolicy
 from dray.node.runtime.interface import (
     ContainerRequest,
     CreateResult,
+    LocalLayers,
     PullProgress,
     PullResult,
     RefusalKind,
@@ -24,6 +25,7 @@ from dray.node.runtime.interface import (
     RegistryCredentials,
     Runtime,
 )
+from dray.utils.chunks import prepend_chunk
 from dray.views import ImageInfo, ImageLookup
 
 __all__ = ["ImageStore", "ProjectImages"]
@@ -83,25 +85,29 @@ class ProjectImages:
 
     async def load_image(self, reference: str, image_id: str, chunks: AsyncIterator[bytes]) -> None:
         """Load an uploaded archive, whatever names it contains; see `Runtime.load_image`."""
-        from dray.node.runtime.core.image_archive import ArchiveRewriter
-
         present = await self.inspect_image(ImageLookup(reference))
         if is_meant(reference, image_id, present.image_id):
             return
         first = await anext(chunks, b"")
         if not first:
             raise NotFound(f"there is no image {reference} on this node")
+        await self.assemble_image(reference, prepend_chunk(first, chunks), ())
 
-        async def rewrite() -> AsyncIterator[bytes]:
-            rewriter = ArchiveRewriter()
-            chunk: bytes | None = first
-            while chunk is not None:
-                if output := rewriter.feed(chunk):
-                    yield output
-                chunk = await anext(chunks, None)
-            yield rewriter.finish()
+    async def list_image_layers(self, references: Sequence[str]) -> tuple[LocalLayers, ...]:
+        """Return the layers of those images that the project has, and of no others."""
+        by_name = {self._to_local_name(reference): reference for reference in references}
+        images = await self._runtime.list_image_layers(tuple(by_name), with_others=False)
+        return tuple(replace(image, reference=by_name[image.reference]) for image in images)
 
-        await self.import_image(reference, rewrite())
+    async def assemble_image(
+        self, reference: str, chunks: AsyncIterator[bytes], bases: Sequence[LocalLayers]
+    ) -> None:
+        """Load an archive as one of the project's images; `bases` are from `list_image_layers`."""
+        await self._runtime.assemble_image(self._to_local_name(reference), chunks, bases)
+
+    async def tag_image(self, image_id: str, reference: str) -> None:
+        """Give an image from `list_image_layers` another name in the project."""
+        await self._runtime.tag_image(image_id, self._to_local_name(reference))
 
     def _to_local_name(self, reference: str) -> str:
         return project_image_name(self._project, reference)

@@ -1,4 +1,4 @@
-"""Relays an image from a node that has it to a node that cannot pull it from the registry."""
+"""Relays an image from a node that has it to a node that needs it."""
 
 from __future__ import annotations
 
@@ -10,13 +10,14 @@ from typing import Final
 from dray.cluster.node_messages import OpenRelay
 from dray.errors import DrayError, ErrorCode, NotFound, PeerMisbehaved, Unavailable
 from dray.names import NodeId
-from dray.scheduler.api.core.interfaces import RelayBroker
+from dray.scheduler.api.core.interfaces import Relay, RelayBroker
 from dray.views import ImageLookup
 
 __all__ = ["ImageCopier"]
 
 CONCURRENT_COPIES_MAX: Final = 4  # at a time: every byte passes through the leader
 READ_TIMEOUT_S: Final = 300.0  # an engine packs a whole image before it sends the first byte
+STALL_TIMEOUT_S: Final = 60.0  # once bytes flow
 
 _IMAGE_MISSING_CODES: Final = (ErrorCode.NOT_FOUND, ErrorCode.UNIMPLEMENTED)
 
@@ -28,18 +29,59 @@ class ImageCopier:
         """Start without copies."""
         self._relays = relays
         self._copy_semaphore = asyncio.Semaphore(CONCURRENT_COPIES_MAX)
+        self._interrupted_sources: set[NodeId] = set()  # their last copy broke off
+
+    async def copy_to_node(
+        self, node_id: NodeId, request: OpenRelay, sources: Iterable[tuple[NodeId, ImageLookup]]
+    ) -> int:
+        """Give a node's load request the archive of a source; return the bytes that it took.
+
+        Raises:
+            DrayError: As `stream_archive`, or the node refused the archive.
+        """
+        async with self._relays.open(node_id, request) as relay:
+            loading = asyncio.create_task(_wait_for_end(relay), name="image load")
+            sending = asyncio.create_task(self._send_archive(relay, sources), name="image copy")
+            try:
+                await asyncio.wait({loading, sending}, return_when=asyncio.FIRST_COMPLETED)
+                if not loading.done():
+                    sending.result()
+                await loading
+            finally:
+                loading.cancel()
+                sending.cancel()
+                await asyncio.gather(loading, sending, return_exceptions=True)
+            return relay.copied_bytes
+
+    async def _send_archive(
+        self, relay: Relay, sources: Iterable[tuple[NodeId, ImageLookup]]
+    ) -> None:
+        """Send an archive, or as much as the node takes: its response says why it stopped."""
+        async with contextlib.aclosing(self.stream_archive(sources)) as pieces:
+            async for piece in pieces:
+                try:
+                    async with asyncio.timeout(READ_TIMEOUT_S):
+                        await relay.send(piece)
+                except TimeoutError:
+                    raise Unavailable(f"the node took nothing for {READ_TIMEOUT_S:g} s") from None
+                except Unavailable:
+                    return
+        with contextlib.suppress(Unavailable):
+            await relay.end_input()
 
     async def stream_archive(
         self, sources: Iterable[tuple[NodeId, ImageLookup]]
     ) -> AsyncGenerator[bytes, None]:
-        """Yield the archive from the first node that has the image.
+        """Yield the archive from the first node that has the image; one that broke off is last.
 
         Raises:
             NotFound: No node has it.
             Unavailable: A node that may have it failed, or the copy broke off.
         """
         failure = ""
-        for node_id, lookup in sources:
+        for node_id, lookup in sorted(
+            sources, key=lambda source: source[0] in self._interrupted_sources
+        ):
             has_begun = False
             try:
                 async with (
@@ -51,9 +93,11 @@ class ImageCopier:
                         yield piece
             except DrayError as error:
                 if has_begun:
+                    self._interrupted_sources.add(node_id)
                     raise Unavailable(f"the copy was interrupted: {error.message}") from error
                 failure = failure if error.code in _IMAGE_MISSING_CODES else error.message
             if has_begun:
+                self._interrupted_sources.discard(node_id)
                 return
         raise Unavailable(failure) if failure else NotFound("no other node has the image")
 
@@ -61,15 +105,22 @@ class ImageCopier:
         self, node_id: NodeId, lookup: ImageLookup
     ) -> AsyncGenerator[bytes, None]:
         async with self._relays.open(node_id, OpenRelay(save_image=lookup)) as relay:
-            output = relay.output()
+            output, timeout_s = relay.output(), READ_TIMEOUT_S
             while True:
                 try:
-                    async with asyncio.timeout(READ_TIMEOUT_S):
+                    async with asyncio.timeout(timeout_s):
                         piece = await anext(output, None)
                 except TimeoutError:
-                    raise Unavailable(f"a node sent nothing for {READ_TIMEOUT_S:g} s") from None
+                    raise Unavailable(f"a node sent nothing for {timeout_s:g} s") from None
                 if piece is None:
                     return
                 if not isinstance(piece, bytes):
                     raise PeerMisbehaved("the node sent no archive")
-                yield piece
+                if piece:  # an empty one only shows progress
+                    timeout_s = STALL_TIMEOUT_S
+                    yield piece
+
+
+async def _wait_for_end(relay: Relay) -> None:
+    async for _ in relay.output():
+        continue

@@ -33,6 +33,7 @@ from dray.errors import (
     PermissionDenied,
     Unavailable,
 )
+from dray.images import HELD_CHAINS_MAX, is_digest
 from dray.model import (
     ContentRef,
     Epoch,
@@ -679,6 +680,8 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             sources = image_sources(
                 self._get_snapshot(), observed.attempts, platforms, node_id, task_id, engines_down
             )
+            chains = tuple(filter(is_digest, request.held_chains[:HELD_CHAINS_MAX]))
+            sources = [(peer, replace(lookup, held_chains=chains)) for peer, lookup in sources]
             async with (
                 guard_stream(partial(self._recheck_member, context, node_id)),
                 contextlib.aclosing(self._image_copies.stream_archive(sources)) as pieces,

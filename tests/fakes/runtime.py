@@ -11,7 +11,7 @@ import contextlib
 import io
 import posixpath
 import tarfile
-from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from typing import Final
 
 from dray.errors import DeadlineExceeded, FailedPrecondition, InvalidRequest, NotFound, Unavailable
@@ -40,6 +40,7 @@ from dray.node.runtime.interface import (
     EngineInfo,
     ExecRequest,
     ExecSession,
+    LocalLayers,
     LogChunk,
     LogQuery,
     LogStream,
@@ -469,11 +470,34 @@ class FakeRuntime:
     async def import_image(self, reference: str, chunks: AsyncIterator[bytes]) -> None:
         """Load an archive of `save_image` under a tag; raises `InvalidRequest` if it is none."""
         data = b"".join([chunk async for chunk in chunks])
-        if b"manifest.json\0" in data:  # a tenant's upload
+        if b"manifest.json\0" in data:  # an upload
             data = _IMAGE_HEADER + b"linux/amd64"
         if not data.startswith(_IMAGE_HEADER):
             raise InvalidRequest("not an archive of an image")
         (await self._get_engine()).images[reference] = data.removeprefix(_IMAGE_HEADER).decode()
+
+    async def list_image_layers(
+        self, references: Sequence[str], *, with_others: bool = True
+    ) -> tuple[LocalLayers, ...]:
+        """Return the layers of local images; each has one, which no other shares."""
+        images = (await self._get_engine()).images
+        names = [name for name in references if name in images]
+        others = [name for name in images if with_others and name not in names]
+        return tuple(
+            LocalLayers(image_digest(name), (image_digest(name),), name if name in names else "")
+            for name in (*names, *others)
+        )
+
+    async def assemble_image(
+        self, reference: str, chunks: AsyncIterator[bytes], bases: Sequence[LocalLayers]
+    ) -> None:
+        """Load an archive under a tag."""
+        await self.import_image(reference, chunks)
+
+    async def tag_image(self, image_id: str, reference: str) -> None:
+        """Give a local image another name."""
+        images = (await self._get_engine()).images
+        images[reference] = next(images[name] for name in images if image_digest(name) == image_id)
 
     async def load_image(self, reference: str, image_id: str, chunks: AsyncIterator[bytes]) -> None:
         """Load an image from an archive, unless the engine has it."""

@@ -6142,10 +6142,18 @@ class LoadImageOpen(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     IMAGE_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
+    SOURCE_NODE_FIELD_NUMBER: _builtins.int
+    HELD_LAYERS_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     """The node, by name or id."""
     project: _builtins.str
     """The project that it is for. A tenant must name one, and only that project gets the image."""
+    source_node: _builtins.str
+    """A node that has the image, by name or id; needs `image.layers`. The leader copies the image from
+    there, and the stream has no archive. Empty: the stream has it.
+    """
+    held_layers: _builtins.int
+    """How many of the lowest layers the copy from `source_node` omits."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -6161,10 +6169,12 @@ class LoadImageOpen(_message.Message):
         node: _builtins.str = ...,
         image: _stream_pb2.ImageIdentity | None = ...,
         project: _builtins.str = ...,
+        source_node: _builtins.str = ...,
+        held_layers: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "image", b"image"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "image", b"image", "node", b"node", "project", b"project"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "held_layers", b"held_layers", "image", b"image", "node", b"node", "project", b"project", "source_node", b"source_node"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1762,22 +1762,28 @@ class CopyImageRequest(_message.Message):
     NODE_ID_FIELD_NUMBER: _builtins.int
     LIFE_FIELD_NUMBER: _builtins.int
     TASK_ID_FIELD_NUMBER: _builtins.int
+    HELD_CHAINS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.bytes
     """The node that asks."""
     life: _builtins.int
     """Its life; only that of its session is answered."""
     task_id: _builtins.bytes
     """A task of its assignment."""
+    @_builtins.property
+    def held_chains(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """As `ImageLookup.held_chains`."""
+
     def __init__(
         self,
         *,
         node_id: _builtins.bytes = ...,
         life: _builtins.int = ...,
         task_id: _builtins.bytes = ...,
+        held_chains: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["life", b"life", "node_id", b"node_id", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["held_chains", b"held_chains", "life", b"life", "node_id", b"node_id", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1966,7 +1972,9 @@ class OpenRelay(_message.Message):
 
     @_builtins.property
     def save_image(self) -> _stream_pb2.ImageLookup:
-        """Send a local image as an archive without tags; NOT_FOUND: the engine lacks it."""
+        """Send a local image as an archive without tags; NOT_FOUND: the engine lacks it. Empty pieces
+        show progress while held layers are skipped.
+        """
 
     @_builtins.property
     def project_images(self) -> Global___ProjectImageRequest:

@@ -614,23 +614,65 @@ class ImageIdentity(_message.Message):
 
     REFERENCE_FIELD_NUMBER: _builtins.int
     IMAGE_ID_FIELD_NUMBER: _builtins.int
+    LAYERS_FIELD_NUMBER: _builtins.int
     reference: _builtins.str
     """The reference that tasks name."""
     image_id: _builtins.str
     """The engine's id of it, "sha256:…"."""
+    @_builtins.property
+    def layers(self) -> Global___ImageLayers:
+        """Only for a reference whose tag ends in "dray-" and 12 hexadecimal digits. Absent: the archive is
+        complete, and names the image. With it, a node that lacks the image responds to an empty archive
+        with NOT_FOUND, whose context has "held_layers": how many of the lowest layers the archive may
+        omit. Older nodes and leaders send no such context.
+        """
+
     def __init__(
         self,
         *,
         reference: _builtins.str = ...,
         image_id: _builtins.str = ...,
+        layers: Global___ImageLayers | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["layers", b"layers"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["image_id", b"image_id", "reference", b"reference"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["image_id", b"image_id", "layers", b"layers", "reference", b"reference"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ImageIdentity: _TypeAlias = ImageIdentity  # noqa: Y015
+
+@_typing.final
+class ImageLayers(_message.Message):
+    """The layers of an image whose archive may omit those that the node has."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DIGESTS_FIELD_NUMBER: _builtins.int
+    RELATED_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The digests of their uncompressed content, the lowest first; at most 512."""
+
+    @_builtins.property
+    def related(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """References of at most 100 images that may share layers with it. A tenant's upload reuses only
+        layers of these, and only if its project has them.
+        """
+
+    def __init__(
+        self,
+        *,
+        digests: _abc.Iterable[_builtins.str] | None = ...,
+        related: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digests", b"digests", "related", b"related"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ImageLayers: _TypeAlias = ImageLayers  # noqa: Y015
 
 @_typing.final
 class ImageLookup(_message.Message):
@@ -642,6 +684,7 @@ class ImageLookup(_message.Message):
     IMAGE_ID_FIELD_NUMBER: _builtins.int
     PLATFORM_FIELD_NUMBER: _builtins.int
     AUTH_FIELD_NUMBER: _builtins.int
+    HELD_CHAINS_FIELD_NUMBER: _builtins.int
     reference: _builtins.str
     """Its reference."""
     image_id: _builtins.str
@@ -650,6 +693,12 @@ class ImageLookup(_message.Message):
     """"linux/arm64": a local image of another platform counts as missing. Empty: any."""
     auth: _builtins.bytes
     """As `ImageFetch.auth`."""
+    @_builtins.property
+    def held_chains(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """For a copy between nodes: the OCI chain ids of layers that the archive may omit, at most 512.
+        An older node sends all layers.
+        """
+
     def __init__(
         self,
         *,
@@ -657,10 +706,11 @@ class ImageLookup(_message.Message):
         image_id: _builtins.str = ...,
         platform: _builtins.str = ...,
         auth: _builtins.bytes = ...,
+        held_chains: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "image_id", b"image_id", "platform", b"platform", "reference", b"reference"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "held_chains", b"held_chains", "image_id", b"image_id", "platform", b"platform", "reference", b"reference"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -35,11 +35,11 @@ def build_images(
     loaded: Loaded,
     environment: Mapping[str, str],
     deployed: ProjectSpec | None,
-) -> tuple[Loaded, dict[str, str]]:
+) -> tuple[Loaded, dict[str, LocalImage]]:
     """Build and push what is asked for or missing, and name it by its content.
 
     Returns:
-        The project with those names, and the images that the nodes are to be given: ids by name.
+        The project with those names, and the images that the nodes are to be given, by name.
 
     Raises:
         FailedPrecondition: A build or push failed, or an image is neither here nor anywhere else.
@@ -61,8 +61,8 @@ def build_images(
         _check_images_exist(loaded, local)
     images = select_images_to_send(loaded.builds, local)
     if not options.dry_run:
-        for reference, image_id in images.items():
-            tag_image(image_id, reference)
+        for reference, image in images.items():
+            tag_image(image.image_id, reference)
     return dataclasses.replace(
         loaded, project=with_content_references(loaded.project, local)
     ), images
@@ -71,13 +71,15 @@ def build_images(
 def _inspect_built_images(builds: Iterable[Build]) -> dict[str, LocalImage]:
     """Return the built images that exist locally.
 
-    A multi-platform image is identified by its id, which covers all platforms.
+    A multi-platform image is identified by its id, which covers all platforms, and is sent whole.
     """
     images = inspect_local_images(spec.image for spec in builds)
     for spec in builds:
         platforms: Any = spec.options.get("platforms") or ()
         if spec.image in images and len(platforms) > 1:
-            images[spec.image] = dataclasses.replace(images[spec.image], content_digest="")
+            images[spec.image] = dataclasses.replace(
+                images[spec.image], content_digest="", layers=()
+            )
     return images
 
 

@@ -50,11 +50,15 @@ class LocalImage:
             not there.
         content_digest: A digest of one platform's layers and config, "sha256:…", for containerd's
             image store, where the id also depends on the build time. Empty if the id suffices.
+        layers: The digests of its layers, the lowest first. Empty: it can only be sent whole.
+        architecture: The one that these layers are for; the image may have others too.
     """
 
     image_id: str
     registry_digest: str = ""
     content_digest: str = ""
+    layers: tuple[str, ...] = ()
+    architecture: str = ""
 
 
 def inspect_local_images(references: Iterable[str]) -> dict[str, LocalImage]:
@@ -84,7 +88,9 @@ def _parse_inspection(reference: str, inspection: dict[str, Any]) -> LocalImage:
     digests = dict(text.split("@", 1) for text in inspection.get("RepoDigests") or ())
     # Only containerd's image store uses the registry digest as the image id.
     content = _compute_content_digest(inspection) if image_id in digests.values() else ""
-    return LocalImage(image_id, digests.get(name, ""), content)
+    layers = tuple((inspection.get("RootFS") or {}).get("Layers") or ())
+    architecture = inspection.get("Architecture") or ""
+    return LocalImage(image_id, digests.get(name, ""), content, layers, architecture)
 
 
 def _compute_content_digest(inspection: dict[str, Any]) -> str:

@@ -1,22 +1,20 @@
 """Uploads locally built images to the nodes.
 
 `dray up` names each image by its content, so that a new build is a new revision: by its registry
-digest, or by a dray tag if its name has no registry. Images of the second kind are sent, as a
-`docker save` archive, to every reachable node that lacks them.
+digest, or by a dray tag if its name has no registry. Images of the second kind are sent to
+every reachable node that lacks them.
 """
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import dataclasses
-from collections.abc import AsyncGenerator, Callable, Mapping
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from dray.clock import SystemClock
-from dray.deploy.images.docker_client import LocalImage, save_image
+from dray.deploy.images.docker_client import LocalImage
 from dray.deploy.images.transfers import TransferDisplay
-from dray.errors import DrayError, InvalidRequest, NotFound, Unavailable
+from dray.errors import Unavailable
 from dray.images import is_sent, names_registry, sent_reference
 
 if TYPE_CHECKING:
@@ -25,10 +23,10 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.compose import Build
     from dray.model import ProjectSpec
+    from dray.views import Node
 
 __all__ = ["select_images_to_send", "send_images", "with_content_references"]
 
-CONCURRENT_UPLOADS_MAX: Final = 4  # nodes that receive an image at the same time
 ALL_NODES_TIMEOUT_S: Final = 5.0  # for live nodes to reconnect to a new leader
 FIRST_NODE_TIMEOUT_S: Final = 15.0  # for a new leader to be elected
 POLL_INTERVAL_S: Final = 0.5
@@ -36,8 +34,8 @@ POLL_INTERVAL_S: Final = 0.5
 
 def select_images_to_send(
     builds: tuple[Build, ...], images: Mapping[str, LocalImage]
-) -> dict[str, str]:
-    """Return the ids of built images that go to no registry, by their new reference.
+) -> dict[str, LocalImage]:
+    """Return the built images that go to no registry, by their new reference.
 
     Args:
         builds: What the file builds.
@@ -45,7 +43,7 @@ def select_images_to_send(
     """
     built = {build.image: images[build.image] for build in builds if build.image in images}
     return {
-        sent_reference(reference, image.content_digest or image.image_id): image.image_id
+        sent_reference(reference, image.content_digest or image.image_id): image
         for reference, image in built.items()
         if not names_registry(reference)
     }
@@ -79,55 +77,39 @@ def with_content_references(project: ProjectSpec, images: Mapping[str, LocalImag
 
 async def send_images(
     client: Client,
-    images: Mapping[str, str],
+    images: Mapping[str, LocalImage],
     err: TextIO,
     *,
     project: str = "",
+    deployed: ProjectSpec | None = None,
     is_color: bool = True,
 ) -> None:
-    """Upload images to all reachable nodes that lack them.
+    """Get images to all reachable nodes that lack them.
 
     Args:
         client: The cluster.
-        images: Image ids by reference.
+        images: The images by reference.
         err: Receives progress and per-node failures.
         project: The project that they are for.
+        deployed: That project as it runs; its images may share layers with the new ones.
         is_color: Whether a terminal gets colours.
 
     Raises:
         DrayError: An image reached no node, or no node is reachable.
     """
+    from dray.deploy.images.distribution import ImageDistribution, select_related_images
+
     nodes = await _wait_for_reachable_nodes(client)
-    semaphore = asyncio.Semaphore(CONCURRENT_UPLOADS_MAX)
-    failures: dict[str, list[DrayError]] = {reference: [] for reference in images}
-
-    async def upload(node: str, reference: str, image_id: str) -> None:
-        async with semaphore:
-            try:
-                copied_bytes = await _upload_image(
-                    client, node, project, reference, image_id, progress
-                )
-            except DrayError as error:
-                failures[reference].append(error)
-                progress.print_line(f"warning: cannot send {reference} to {node}: {error}")
-                return
-            finally:
-                progress.mark_finished(reference, node)
-        if copied_bytes:
-            size = f"{copied_bytes / 1_000_000:.0f} MB"
-            progress.print_line(f"{reference} sent to {node} ({size})", is_progress=True)
-
+    previous = (
+        [spec.task.container.image.reference for spec in deployed.services] if deployed else []
+    )
     with TransferDisplay(err, is_color=is_color) as progress:
-        async with asyncio.TaskGroup() as group:
-            for reference, image_id in images.items():
-                for node in nodes:
-                    group.create_task(upload(node, reference, image_id))
-    for errors in failures.values():
-        if len(errors) == len(nodes):
-            raise errors[0]
+        for reference, image in images.items():  # in turn, so that each reuses the others' layers
+            related = select_related_images(reference, [*previous, *images])
+            await ImageDistribution(client, project, reference, image, related, progress).run(nodes)
 
 
-async def _wait_for_reachable_nodes(client: Client) -> list[str]:
+async def _wait_for_reachable_nodes(client: Client) -> list[Node]:
     """Return the reachable nodes, waiting briefly for them to connect to a new leader.
 
     Raises:
@@ -140,7 +122,7 @@ async def _wait_for_reachable_nodes(client: Client) -> list[str]:
     started_s = clock.monotonic_s()
     while True:
         reply = await client.list_nodes()
-        nodes = [node.record.name for node in reply.nodes if node.condition in reachable]
+        nodes = [node for node in reply.nodes if node.condition in reachable]
         are_all_known = all(node.condition is not NodeCondition.UNKNOWN for node in reply.nodes)
         waited_s = clock.monotonic_s() - started_s
         if (nodes and are_all_known) or waited_s >= (
@@ -154,42 +136,3 @@ async def _wait_for_reachable_nodes(client: Client) -> list[str]:
             hint="see `dray node ls`, and try again",
         )
     return nodes
-
-
-async def _upload_image(
-    client: Client,
-    node: str,
-    project: str,
-    reference: str,
-    image_id: str,
-    progress: TransferDisplay,
-) -> int:
-    """Upload an image to a node; return the bytes sent, 0 if the node has it already."""
-    from dray.views import ImageIdentity
-
-    image = ImageIdentity(reference, image_id)
-    try:
-        await client.load_image(node, image, _empty_archive(), project=project)
-    except (NotFound, InvalidRequest):  # nodes of the last release try to unpack it
-        async with contextlib.aclosing(save_image(reference)) as archive:
-            sent = _count_bytes(
-                archive, lambda size: progress.record_progress("sending", reference, node, size)
-            )
-            return (await client.load_image(node, image, sent, project=project)).copied_bytes
-    return 0
-
-
-async def _count_bytes(
-    archive: AsyncGenerator[bytes, None], report_progress: Callable[[int], None]
-) -> AsyncGenerator[bytes, None]:
-    """Yield the chunks of an archive and report the running byte count."""
-    size = 0
-    async for chunk in archive:
-        yield chunk
-        size += len(chunk)
-        report_progress(size)
-
-
-async def _empty_archive() -> AsyncGenerator[bytes, None]:
-    """Yield an empty archive, which only asks a node whether it has the image."""
-    yield b""

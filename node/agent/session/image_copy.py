@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from typing import Any, Final
 
 import grpc
@@ -21,7 +21,12 @@ _NO_SOURCE_STATUS_CODES: Final = (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.UNI
 
 
 async def stream_peer_image(
-    session: Session, certificate: CertificateStore | None, task_id: TaskId, *, insecure: bool
+    session: Session,
+    certificate: CertificateStore | None,
+    task_id: TaskId,
+    held_chains: Sequence[str],
+    *,
+    insecure: bool,
 ) -> AsyncGenerator[bytes, None]:
     """Yield the archive of a task's image, on a connection that delays no assignment.
 
@@ -33,7 +38,10 @@ async def stream_peer_image(
     if connection is None:
         raise Unavailable("the node is not connected to a leader")
     request = node_pb2.CopyImageRequest(
-        node_id=id_bytes(identity.node_id), life=identity.life, task_id=id_bytes(task_id)
+        node_id=id_bytes(identity.node_id),
+        life=identity.life,
+        task_id=id_bytes(task_id),
+        held_chains=held_chains,
     )
     tls = None if certificate is None else await certificate.read_async()
     channel = client_channel(connection.address, tls, insecure=insecure, has_own_connection=True)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import AsyncGenerator
 from dataclasses import replace
 from typing import Final
 
 from dray.errors import NotFound, Unavailable
+from dray.image_archive import omit_held_layers
 from dray.images import reference_for_copied_image, registry_of
 from dray.node.runtime.core.logins import parse_credentials
 from dray.node.runtime.interface import Refused, Runtime
@@ -54,7 +56,7 @@ async def _resolve_in_registry(runtime: ImageStore, lookup: ImageLookup) -> Imag
 
 
 async def export_image(runtime: Runtime, lookup: ImageLookup) -> AsyncGenerator[bytes, None]:
-    """Yield a local image, pulled or copied, as an archive without tags.
+    """Yield a local image, pulled or copied, as an archive without tags and held layers.
 
     Raises:
         NotFound: The node lacks it.
@@ -70,6 +72,12 @@ async def export_image(runtime: Runtime, lookup: ImageLookup) -> AsyncGenerator[
         raise Unavailable(f"a Docker Engine did not respond for {LOOKUP_TIMEOUT_S:g} s") from None
     if not image.image_id:
         raise NotFound(f"there is no image {lookup.reference} on this node")
-    async with runtime.save_image(image.image_id) as pieces:
+
+    async def save() -> AsyncGenerator[bytes, None]:
+        async with runtime.save_image(image.image_id) as pieces:
+            async for piece in pieces:
+                yield piece
+
+    async with contextlib.aclosing(omit_held_layers(save, frozenset(lookup.held_chains))) as pieces:
         async for piece in pieces:
             yield piece

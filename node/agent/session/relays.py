@@ -40,6 +40,7 @@ from dray.node.agent.logs.reader import LogReader
 from dray.node.agent.session.backup_relay import BackupRelay
 from dray.node.agent.session.image_fetch import prefetch_image
 from dray.node.agent.session.image_queries import export_image, inspect_images
+from dray.node.agent.session.image_upload import receive_image
 from dray.node.agent.session.port_forward import connect_to_container_port
 from dray.node.agent.session.replica_relay import ReplicaRelay
 from dray.node.agent.session.reports import to_pull_progress_message
@@ -203,6 +204,7 @@ class _Relay:
         self._copied_bytes = 0
         self._opened_boottime_s = parts.clock.boottime_s()
         self._read_task: asyncio.Task[None] | None = None  # cancelling a read would end the call
+        self._archive_read: asyncio.Task[Any] | None = None  # outlives a consumer that gives up
 
     async def run(self, message: node_pb2.OpenRelay) -> None:
         """Open the relay, answer the request, and send the result."""
@@ -216,6 +218,15 @@ class _Relay:
             relay_id=message.relay_id,
         )
         await self._call.write(node_pb2.RelayRequest(hello=hello))
+        try:
+            await self._respond(message)
+        finally:
+            reads = [task for task in (self._read_task, self._archive_read) if task is not None]
+            for task in reads:
+                task.cancel()
+            await asyncio.gather(*reads, return_exceptions=True)
+
+    async def _respond(self, message: node_pb2.OpenRelay) -> None:
         end = node_pb2.RelayEnd()
         try:
             await self._dispatch(message)
@@ -223,17 +234,12 @@ class _Relay:
             end.error.CopyFrom(error_to_proto(error))
             end.code = error.code.value
         end.copied_bytes = self._copied_bytes
-        try:
-            await self._call.write(node_pb2.RelayRequest(end=end))
-            await self._call.done_writing()
-            async with asyncio.timeout(CLOSE_TIMEOUT_S):
-                if self._read_task is None:
-                    await self._discard_input()
-                else:
-                    await asyncio.wait({self._read_task})
-        finally:
-            if self._read_task is not None:
-                self._read_task.cancel()
+        await self._call.write(node_pb2.RelayRequest(end=end))
+        await self._call.done_writing()
+        async with asyncio.timeout(CLOSE_TIMEOUT_S):
+            if self._read_task is None:
+                await self._discard_input()
+            else:
                 await asyncio.wait({self._read_task})
 
     async def _dispatch(self, message: node_pb2.OpenRelay) -> None:
@@ -253,7 +259,7 @@ class _Relay:
                 answer = await self._parts.dns.explain(question)
                 await self._send(dns=to_proto(answer, node_pb2.DnsAnswer))
             case OpenRelay(load_image=ImageIdentity() as image):
-                await store.load_image(image.reference, image.image_id, self._receive_archive())
+                await receive_image(store, image, self._receive_archive())
             case OpenRelay(fetch_image=ImageFetch() as wanted):
                 await self._run_until_closed(
                     self._serve_image_prefetch(store, wanted), self._discard_input()
@@ -392,6 +398,8 @@ class _Relay:
 
     async def _discard_input(self) -> None:
         with contextlib.suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
+            if self._archive_read is not None:
+                await self._archive_read
             while await self._call.read() is not grpc.aio.EOF:
                 continue
 
@@ -542,7 +550,10 @@ class _Relay:
         Raises:
             FailedPrecondition: It ended before it was complete.
         """
-        while (response := await self._call.read()) is not grpc.aio.EOF:
+        while True:
+            self._archive_read = asyncio.create_task(self._call.read())
+            if (response := await asyncio.shield(self._archive_read)) is grpc.aio.EOF:
+                break
             match response.WhichOneof("message"):
                 case "archive":
                     self._copied_bytes += len(response.archive)
@@ -578,7 +589,7 @@ class _Relay:
     async def _serve_image_export(self, lookup: ImageLookup) -> None:
         async with contextlib.aclosing(export_image(self._parts.runtime, lookup)) as pieces:
             async for piece in pieces:
-                await self._send(archive=piece)
+                await (self._send_in_chunks(piece) if piece else self._send(archive=b""))
 
     # ---- members ---------------------------------------------------------------------------------
 

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections import deque
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from dataclasses import replace
 from typing import Final, TypeAlias
 from weakref import WeakValueDictionary
 
-from dray.errors import DrayError, NotFound
-from dray.images import abbreviate_digests, is_sent, reference_for_copied_image
+from dray.errors import DrayError, InvalidRequest, NotFound, ResourceExhausted
+from dray.image_archive import compute_chain_ids
+from dray.images import HELD_CHAINS_MAX, abbreviate_digests, is_sent, reference_for_copied_image
 from dray.model import ImageOptions, PullPolicy
 from dray.names import TaskId
 from dray.node.agent.core.container_request import AttemptSpec
@@ -18,6 +20,7 @@ from dray.node.agent.tasks.contents import ContentFileStore
 from dray.node.runtime.interface import (
     ContainerRequest,
     CreateResult,
+    LocalLayers,
     PullProgress,
     PullResult,
     RefusalKind,
@@ -29,10 +32,12 @@ from dray.node.runtime.project_images import ImageStore, ProjectImages
 
 __all__ = ["PeerImageFetcher", "TaskImageProvider", "can_use_local_image"]
 
-PeerImageFetcher: TypeAlias = Callable[[TaskId], AsyncGenerator[bytes, None]]
-"""Yields the archive of a task's image from another node; raises `NotFound` if none has it."""
+PeerImageFetcher: TypeAlias = Callable[[TaskId, Sequence[str]], AsyncGenerator[bytes, None]]
+"""Yields the archive of a task's image from another node, which may omit the layers with the given
+chain ids; raises `NotFound` if no node has it."""
 
 PEER_COPY_DELAY_S: Final = 10.0  # without a manifest from the registry, before a copy is tried
+REMEMBERED_IMAGES_MAX: Final = 100  # built images of recent tasks, whose layers a copy can reuse
 
 _ProgressCallback: TypeAlias = Callable[[PullProgress], None]
 _NO_PEER_COPY_REFUSALS: Final = (
@@ -63,6 +68,7 @@ class TaskImageProvider:
         self._fetch_peer_image = peer
         self._peer_copy_delay_s = patience_s
         self._copy_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._built_references: deque[str] = deque(maxlen=REMEMBERED_IMAGES_MAX)
 
     async def ensure_image(
         self, work: AttemptSpec, progress: _ProgressCallback
@@ -73,6 +79,8 @@ class TaskImageProvider:
             Unavailable: There is no leader to fetch the project's credentials from.
         """
         image = work.spec_entry.template.container.image
+        if is_sent(image.reference) and image.reference not in self._built_references:
+            self._built_references.appendleft(image.reference)
         if can_use_local_image(image):  # first: credentials come from a leader, which may be away
             local = await self._find_local_image(work)
             if isinstance(local, PullResult):
@@ -142,8 +150,22 @@ class TaskImageProvider:
         peer: PeerImageFetcher,
         progress: _ProgressCallback,
     ) -> PullResult | Refused:
-        """Pull an image; copy it if its registry refuses, or is slow to respond."""
+        """Pull an image; copy it if its registry refuses, or is slow to respond.
+
+        A built image is copied first, and pulled only if no node has it.
+        """
         image = work.spec_entry.template.container.image
+        if is_sent(image.reference):
+            try:
+                return await self._copy_from_peer(work, peer, progress)
+            except NotFound:
+                store = self._get_store(work)
+                return await store.pull(image, credentials=credentials, progress=progress)
+            except DrayError as error:
+                is_full = isinstance(error, ResourceExhausted)
+                kind = RefusalKind.DISK_FULL if is_full else RefusalKind.OTHER
+                text = f"copying it from another node failed: {error.message}"
+                return Refused(kind, text, retryable=True)
         has_layers = asyncio.Event()
 
         def note(pulled: PullProgress) -> None:
@@ -182,15 +204,30 @@ class TaskImageProvider:
             DrayError: The copy failed.
         """
         image = work.spec_entry.template.container.image
-        async with self._copy_locks.setdefault(image.reference, asyncio.Lock()):
+        store, is_built = self._get_store(work), is_sent(image.reference)
+
+        async def copy(bases: Sequence[LocalLayers]) -> None:
+            chains = dict.fromkeys(id_ for base in bases for id_ in compute_chain_ids(base.layers))
+            held_chains = tuple(chains)[:HELD_CHAINS_MAX]
+            async with contextlib.aclosing(peer(work.task.task_id, held_chains)) as pieces:
+                archive = _stream_with_progress(await anext(pieces, b""), pieces, progress)
+                if is_built:
+                    await store.assemble_image(image.reference, archive, bases)
+                else:  # unchanged, so that it keeps the id that it has on the other nodes
+                    await store.import_image(reference_for_copied_image(image.reference), archive)
+
+        # A project's built images share layers, so each copy waits for the one before.
+        lock_key = f"project {work.task.slot.project}" if is_built else image.reference
+        async with self._copy_locks.setdefault(lock_key, asyncio.Lock()):
             if isinstance(local := await self._find_local_image(work), PullResult):
                 return local
-            async with contextlib.aclosing(peer(work.task.task_id)) as pieces:
-                first = await anext(pieces, b"")
-                archive = _stream_with_progress(first, pieces, progress)
-                await self._get_store(work).import_image(
-                    reference_for_copied_image(image.reference), archive
-                )
+            bases = await store.list_image_layers(tuple(self._built_references)) if is_built else ()
+            try:
+                await copy(bases)
+            except InvalidRequest:
+                if not bases:
+                    raise
+                await copy(())
             if isinstance(local := await self._find_local_image(work), Refused):
                 raise NotFound(local.message)
             return local

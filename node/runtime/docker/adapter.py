@@ -19,6 +19,7 @@ from collections.abc import (
     Coroutine,
     Iterable,
     Mapping,
+    Sequence,
 )
 from contextlib import AbstractAsyncContextManager
 from functools import partial
@@ -75,7 +76,9 @@ from dray.node.runtime.docker.images import (
     import_image,
     inspect_image,
     open_image_archive,
+    tag_image,
 )
+from dray.node.runtime.docker.layers import LayerIndex, assemble_image
 from dray.node.runtime.docker.load import load_image
 from dray.node.runtime.docker.log_rotation import LogDefaults, is_log_rotated
 from dray.node.runtime.docker.logins import NodeLoginReader, retry_with_node_login
@@ -97,6 +100,7 @@ from dray.node.runtime.interface import (
     EngineInfo,
     ExecRequest,
     ExecSession,
+    LocalLayers,
     LogChunk,
     LogQuery,
     PullProgress,
@@ -175,6 +179,7 @@ class DockerRuntime:
         self._cached_cpu_count = 0
         self._log_defaults = LogDefaults(self._client)
         self._loaded_image_ids: dict[tuple[str, str], str] = {}
+        self._layer_index = LayerIndex(self._client)
         self._volume_recreate_lock = asyncio.Lock()  # a volume
         self._unstarted_container_ids: set[str] = set()  # created here and not started yet
         self._event_hub = EventHub(self._open_events, asyncio.sleep, self._inspect_cache)
@@ -631,6 +636,22 @@ class DockerRuntime:
     async def import_image(self, reference: str, chunks: AsyncIterator[bytes]) -> None:
         """Load an archive of `save_image` under a tag; raises `InvalidRequest` if it is none."""
         await import_image(self._client, reference, chunks)
+
+    async def list_image_layers(
+        self, references: Sequence[str], *, with_others: bool = True
+    ) -> tuple[LocalLayers, ...]:
+        """Return the layers of those images that are here, then of the engine's newest others."""
+        return await self._layer_index.list_layers(references, with_others=with_others)
+
+    async def assemble_image(
+        self, reference: str, chunks: AsyncIterator[bytes], bases: Sequence[LocalLayers]
+    ) -> None:
+        """Load an untrusted archive under a tag and no other name, and verify its layers."""
+        await assemble_image(self._client, reference, chunks, bases)
+
+    async def tag_image(self, image_id: str, reference: str) -> None:
+        """Give a local image another name."""
+        await tag_image(self._client, image_id, reference)
 
     async def load_image(self, reference: str, image_id: str, chunks: AsyncIterator[bytes]) -> None:
         """Load an image from an archive, unless the engine has it."""

@@ -6,10 +6,10 @@ import contextlib
 from collections.abc import AsyncIterator
 from typing import Final
 
-from dray.errors import InvalidRequest, NotFound, Unavailable
+from dray.errors import InvalidRequest, NotFound, ResourceExhausted, Unavailable
 from dray.images import repository_of
-from dray.node.runtime.docker.client import EngineClient, quote_path_segment
-from dray.node.runtime.docker.core.errors import to_single_line
+from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_path_segment
+from dray.node.runtime.docker.core.errors import classify_pull_error, to_single_line
 from dray.node.runtime.docker.http import EngineStream
 from dray.node.runtime.docker.load import UNPACK_TIMEOUT_S, read_load_result
 from dray.node.runtime.docker.pull import (
@@ -17,12 +17,21 @@ from dray.node.runtime.docker.pull import (
     matches_platform,
     split_name_and_tag,
 )
+from dray.node.runtime.interface import RefusalKind
 from dray.views import ImageInfo, ImageLookup
 
-__all__ = ["import_image", "inspect_image", "open_image_archive"]
+__all__ = [
+    "import_image",
+    "inspect_image",
+    "load_untagged_image",
+    "open_image_archive",
+    "remove_if_unnamed",
+    "tag_image",
+]
 
 IMAGE_EXPORT_TIMEOUT_S: Final = 300.0  # the engine packs a whole image before it responds
 _LOADED_ID_PREFIX: Final = "Loaded image ID: "
+_UNPACK_ERROR_PREFIX: Final = "Error unpacking image "  # containerd's store keeps the image
 
 
 async def inspect_image(client: EngineClient, lookup: ImageLookup) -> ImageInfo:
@@ -56,6 +65,16 @@ async def _iter_body(stream: EngineStream) -> AsyncIterator[bytes]:
 
 async def import_image(client: EngineClient, reference: str, chunks: AsyncIterator[bytes]) -> None:
     """Load an archive of `open_image_archive` and tag its image; see `Runtime.import_image`."""
+    await tag_image(client, await load_untagged_image(client, chunks), reference)
+
+
+async def load_untagged_image(client: EngineClient, chunks: AsyncIterator[bytes]) -> str:
+    """Load an archive of one image without tags, and return the image's id.
+
+    Raises:
+        InvalidRequest: The engine refused the archive, or could not unpack it.
+        ResourceExhausted: The disk is full.
+    """
     async with client.stream(
         "POST",
         "/images/load",
@@ -68,9 +87,29 @@ async def import_image(client: EngineClient, reference: str, chunks: AsyncIterat
     ids = [
         line.removeprefix(_LOADED_ID_PREFIX) for line in lines if line.startswith(_LOADED_ID_PREFIX)
     ]
+    for line in lines:
+        if line.startswith(_UNPACK_ERROR_PREFIX):
+            problem = to_single_line(line)
+            for image_id in ids:
+                await remove_if_unnamed(client, image_id)
+    if problem and classify_pull_error(stream.status, problem).kind is RefusalKind.DISK_FULL:
+        raise ResourceExhausted(f"the disk is full: {problem}", hint="see `dray system df`")
     if problem or len(ids) != 1:
         raise InvalidRequest(problem or f"the archive has {len(ids)} images without a tag, not 1")
+    return ids[0]
+
+
+async def remove_if_unnamed(client: EngineClient, image_id: str) -> None:
+    """Remove an image unless it has a name, which shows that it was there before."""
+    image = await find_image(client, image_id)
+    if image is not None and not image.get("RepoTags") and not image.get("RepoDigests"):
+        with contextlib.suppress(EngineApiError):
+            await client.call("DELETE", f"/images/{quote_path_segment(image_id)}")
+
+
+async def tag_image(client: EngineClient, image_id: str, reference: str) -> None:
+    """Give a local image a name."""
     name, tag = split_name_and_tag(reference)
     await client.call(
-        "POST", f"/images/{quote_path_segment(ids[0])}/tag", query={"repo": name, "tag": tag}
+        "POST", f"/images/{quote_path_segment(image_id)}/tag", query={"repo": name, "tag": tag}
     )

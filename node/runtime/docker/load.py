@@ -18,6 +18,7 @@ from dray.node.runtime.docker.core.answers import extract_stream_error
 from dray.node.runtime.docker.core.errors import to_single_line
 from dray.node.runtime.docker.http import EngineStream
 from dray.node.runtime.docker.pull import find_image
+from dray.utils.chunks import prepend_chunk
 
 __all__ = ["UNPACK_TIMEOUT_S", "load_image", "read_load_result"]
 
@@ -54,7 +55,7 @@ async def load_image(
         "/images/load",
         query={"quiet": "1"},
         headers={"Content-Type": "application/x-tar"},
-        upload=_prepend(first, chunks),
+        upload=prepend_chunk(first, chunks),
         answer_timeout_s=UNPACK_TIMEOUT_S,
     ) as stream:
         problem, names = await read_load_result(stream)
@@ -68,12 +69,6 @@ async def load_image(
         return
     cause = problem or f"the archive contains {loaded_id or 'no such image'}, not {image_id}"
     raise InvalidRequest(f"image {reference}: {cause}")
-
-
-async def _prepend(first: bytes, others: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    yield first
-    async for chunk in others:
-        yield chunk
 
 
 async def _find_image_id(client: EngineClient, reference: str) -> str:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Final, TypeVar
 
 import grpc
@@ -28,7 +28,14 @@ from dray.errors import (
     PeerMisbehaved,
     Unavailable,
 )
-from dray.images import IMAGES_PER_QUERY_MAX, is_reference, registry_of
+from dray.images import (
+    IMAGES_PER_QUERY_MAX,
+    LAYERS_MAX,
+    is_digest,
+    is_reference,
+    is_sent,
+    registry_of,
+)
 from dray.names import NodeId
 from dray.scheduler.access.core.policy.enforcement import find_tenant
 from dray.scheduler.access.core.task_rights import check_may_enter
@@ -49,11 +56,13 @@ from dray.scheduler.api.streams.log_merge import LogMerger
 from dray.scheduler.api.streams.tenant_access import (
     build_fetch_relay,
     build_load_relay,
+    build_source_lookup,
     check_access,
     split_image_query,
 )
 from dray.scheduler.api.writes.core.ownership.names import NameOwnership
 from dray.scheduler.api.writes.core.volume_moves import services_using_volume, volume_in_use_error
+from dray.scheduler.nodes.image_copies import ImageCopier
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.reconcile.data.copies import (
     pin_after_copy_removed,
@@ -111,6 +120,7 @@ class StreamHandlers:
         self._middleware = calls
         self._log_merger = LogMerger(environment, states)
         self._contents = ProjectContentStore(environment)
+        self._image_copier = ImageCopier(environment.relays)
 
     # --- one request ---
 
@@ -407,13 +417,11 @@ class StreamHandlers:
 
     async def copy_to_task(self, requests: AsyncIterator[Any], context: Any) -> Any:
         """Unpack a tar archive in a container."""
-        return await self._receive_archive(
-            "CopyToTask", requests, context, self.resolve_copy_destination
-        )
+        return await self._receive_archive("CopyToTask", requests, context, self._receive_copy)
 
     async def load_image(self, requests: AsyncIterator[Any], context: Any) -> Any:
         """Give a node an image."""
-        return await self._receive_archive("LoadImage", requests, context, self._image_destination)
+        return await self._receive_archive("LoadImage", requests, context, self._receive_image)
 
     def resolve_copy_source(self, request: Any) -> tuple[NodeId, OpenRelay]:
         """Return the relay that reads what a request's `options` name, if its caller may."""
@@ -467,22 +475,26 @@ class StreamHandlers:
             options, target=TaskTarget(assigned.task.task_id)
         )
 
-    def _image_destination(self, opened: Any) -> tuple[NodeId, OpenRelay]:
-        image = from_proto(opened.image, ImageIdentity, name="image")
-        if not image.reference or not image.image_id:
-            raise InvalidRequest(
-                "the image needs a reference and an id", context={"field": "image"}
-            )
-        snapshot = self._states.current().snapshot
-        relay_request = build_load_relay(snapshot, self._find_tenant(opened), opened.project, image)
-        return find_node(snapshot, opened.node).node_id, relay_request
+    async def _receive_copy(self, opened: Any, requests: AsyncIterator[Any]) -> int:
+        return await self._relay_archive(requests, *self.resolve_copy_destination(opened))
+
+    async def _receive_image(self, opened: Any, requests: AsyncIterator[Any]) -> int:
+        image, snapshot = _parse_image(opened), self._states.current().snapshot
+        tenant = self._find_tenant(opened)
+        relay_request = build_load_relay(snapshot, tenant, opened.project, image)
+        node_id = find_node(snapshot, opened.node).node_id
+        if not opened.source_node:
+            return await self._relay_archive(requests, node_id, relay_request)
+        lookup = build_source_lookup(tenant, opened.project, image, opened.held_layers)
+        source = (find_node(snapshot, opened.source_node).node_id, lookup)
+        return await self._image_copier.copy_to_node(node_id, relay_request, [source])
 
     async def _receive_archive(
         self,
         method: str,
         requests: AsyncIterator[Any],
         context: Any,
-        resolve_destination: Callable[[Any], tuple[NodeId, OpenRelay]],
+        receive: Callable[[Any, AsyncIterator[Any]], Awaitable[int]],
     ) -> Any:
         """Receive an archive, here or at the leader, and return the reply."""
         try:
@@ -492,7 +504,7 @@ class StreamHandlers:
                 await self._states.update_index()
                 if leader is not None:
                     return await self._forward_archive(method, first, requests, leader, context)
-                copied_bytes = await self._relay_archive(requests, *resolve_destination(first.open))
+                copied_bytes = await receive(first.open, requests)
             await drain_requests(requests, context)
             header = to_proto(self._response_header(), types_pb2.ResponseHeader)
             return getattr(cluster_pb2, f"{method}Response")(
@@ -613,6 +625,28 @@ def _check_running(state: ClusterState, assigned: AssignedTask, name: str) -> No
 
 def _pin_exec_to_task(start: ExecStart, assigned: AssignedTask) -> ExecStart:
     return dataclasses.replace(start, target=TaskTarget(assigned.task.task_id))
+
+
+def _parse_image(opened: Any) -> ImageIdentity:
+    image = from_proto(opened.image, ImageIdentity, name="image")
+    if not image.reference or not image.image_id:
+        raise InvalidRequest("the image needs a reference and an id", context={"field": "image"})
+    if (layers := image.layers) is None and not opened.source_node:
+        return image
+    if not (
+        layers is not None
+        and is_sent(image.reference)
+        and 0 <= opened.held_layers <= len(layers.digests) <= LAYERS_MAX
+        and len(layers.related) <= IMAGES_PER_QUERY_MAX
+        and all(map(is_digest, layers.digests))
+        and all(map(is_reference, (image.reference, *layers.related)))
+    ):
+        raise InvalidRequest(
+            "an image that is sent by layer needs a name from `dray.images.sent_reference`, at "
+            f"most {LAYERS_MAX} digests and at most {IMAGES_PER_QUERY_MAX} related references",
+            context={"field": "image.layers"},
+        )
+    return image
 
 
 def _parse_copy_options(message: Any) -> CopyOptions:

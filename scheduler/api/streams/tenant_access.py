@@ -7,6 +7,7 @@ from dataclasses import replace
 from dray.access.allowances import may_use_node_image
 from dray.cluster.node_messages import OpenRelay, ProjectImageRequest
 from dray.errors import InvalidRequest, NotFound, PermissionDenied
+from dray.image_archive import compute_chain_ids
 from dray.images import is_digest, is_reference, is_sent, project_image_name
 from dray.names import check_project_name
 from dray.scheduler.access.core.policy.enforcement import TenantPolicy
@@ -20,12 +21,19 @@ from dray.views import (
     ExecStart,
     ImageFetch,
     ImageIdentity,
+    ImageLookup,
     ImageQuery,
     PortTarget,
     User,
 )
 
-__all__ = ["build_fetch_relay", "build_load_relay", "check_access", "split_image_query"]
+__all__ = [
+    "build_fetch_relay",
+    "build_load_relay",
+    "build_source_lookup",
+    "check_access",
+    "split_image_query",
+]
 
 
 def check_access(
@@ -85,6 +93,16 @@ def build_load_relay(
         if name in record.local_image_names:
             policy.check_removal(record)
     return OpenRelay(project_images=ProjectImageRequest(project, load=image))
+
+
+def build_source_lookup(
+    tenant: User | None, project: str, image: ImageIdentity, held_layers: int
+) -> ImageLookup:
+    """Return what an upload copies from another node. A tenant gets only its project's image."""
+    assert image.layers is not None
+    name = image.reference if tenant is None else project_image_name(project, image.reference)
+    chains = compute_chain_ids(image.layers.digests[:held_layers])
+    return ImageLookup(name, held_chains=tuple(chains[-1:]))
 
 
 def build_fetch_relay(

@@ -99,16 +99,17 @@ def can_copy_by_name(snapshot: Snapshot, record: ServiceRecord) -> bool:
     return (
         record.has_project_image
         or record.spec.image_pin is not None
+        or is_sent(record.spec.pinned_image.reference)  # `dray up` gave it to all nodes
         or _belongs_to_project(snapshot, record.project, record.spec.pinned_image.reference)
     )
 
 
 def _belongs_to_project(snapshot: Snapshot, project: str, reference: str) -> bool:
-    """Return whether a project built an image or has a login for it, and no other one names it."""
+    """Return whether a project has a login for an image, and no other one names it."""
     record = snapshot.projects.get(project)
     login = (ContentKind.REGISTRY_AUTH, registry_of(reference))
     has_login = record is not None and any((ref.kind, ref.key) == login for ref in record.contents)
-    if not has_login and not is_sent(reference):
+    if not has_login:
         return False
     others = {
         other.spec.task.container.image.reference

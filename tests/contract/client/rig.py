@@ -75,7 +75,8 @@ class FakeRelay:
 
     def __init__(self, script: Iterable[RelayOutput | DrayError], request: OpenRelay) -> None:
         self._script = list(script)
-        self._takes_archive = bool(request.copy_to or request.load_image)
+        is_project_load = request.project_images and request.project_images.load
+        self._takes_archive = bool(request.copy_to or request.load_image or is_project_load)
         self._is_connection = request.connect is not None
         self.inputs: list[RelayInput] = []
         self.is_input_ended = asyncio.Event()

@@ -38,6 +38,8 @@ from dray.views import (
     ExecStart,
     GossipMember,
     ImageIdentity,
+    ImageLayers,
+    ImageLookup,
     LogLine,
     LogLines,
     LogPosition,
@@ -479,6 +481,32 @@ async def test_an_image_goes_to_the_node_that_is_named(asked: int) -> None:
         relays.scripts[node_id(2)] = [InvalidRequest("this is no image")]
         with pytest.raises(InvalidRequest, match="no image"):
             await client.load_image("n2", image, pieces(b"x"))
+
+
+@pytest.mark.parametrize("asked", [0, 1], ids=["leader", "other"])
+async def test_an_image_is_copied_from_another_node(asked: int) -> None:
+    """Without the held layers; the copy of a source that fails is not ended as complete."""
+    async with cluster(2) as made, made.client(made.schedulers[asked]) as client:
+        relays = await two_running(made, client)
+        digests = ("sha256:" + "1" * 64, "sha256:" + "2" * 64)
+        image = ImageIdentity("shop-web:dray-0123456789ab", "sha256:0", ImageLayers(digests))
+        relays.scripts = {node_id(1): [b"one", b"two"], node_id(2): []}
+        reply = await client.load_image("n2", image, pieces(), source_node="n1", held_layers=1)
+        assert reply.copied_bytes == 6
+        lookup = ImageLookup(image.reference, held_chains=digests[:1])
+        assert relays.opened[1] == (node_id(1), OpenRelay(save_image=lookup))
+        relays.scripts[node_id(1)] = [b"one", Unavailable("lost")]
+        with pytest.raises(Unavailable, match="interrupted"):
+            await client.load_image("n2", image, pieces(), source_node="n1")
+        assert not relays.relays[2].is_input_ended.is_set()
+        for invalid in (
+            replace(image, layers=None),
+            replace(image, reference="shop-web:1"),
+            replace(image, layers=ImageLayers(("1",))),
+            replace(image, layers=ImageLayers(digests, ("web:1",) * 101)),
+        ):
+            with pytest.raises(InvalidRequest, match="sent by layer"):
+                await client.load_image("n2", invalid, pieces(), source_node="n1")
 
 
 @pytest.mark.parametrize("asked", [0, 1], ids=["leader", "other"])

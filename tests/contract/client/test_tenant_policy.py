@@ -7,9 +7,19 @@ from dataclasses import replace
 import pytest
 
 from dray.client import Write
-from dray.errors import PermissionDenied
+from dray.errors import NotFound, PermissionDenied
+from dray.images import project_image_name
 from dray.model import EnvVar, Security
-from dray.views import ImageFetch, ImageIdentity, ImageInfo, ImageLookup, ImageQuery, Role, User
+from dray.views import (
+    ImageFetch,
+    ImageIdentity,
+    ImageInfo,
+    ImageLayers,
+    ImageLookup,
+    ImageQuery,
+    Role,
+    User,
+)
 from tests.builders import a_container, a_service, a_slot, a_task, node_id
 from tests.contract.client.rig import project_of, running
 from tests.contract.client.test_tenant_visibility import call_all, two_tenants
@@ -93,3 +103,19 @@ async def test_image_calls_reach_the_node_with_the_project():
         *confined, shared = (request for _, request in relays.opened)
         assert [request.project_images.project for request in confined] == ["shop"] * 3
         assert shared.inspect_images.images == query.images[1:]
+
+
+async def test_a_tenant_copies_only_its_projects_image_between_nodes():
+    """The source is asked for the project's name of the image, not for the shared one."""
+    built = ImageIdentity("base:dray-0123456789ab", "sha256:1", ImageLayers())
+    async with two_tenants() as (made, log_in):
+        relays = made.first.relays
+        relays.scripts[node_id(1)] = [NotFound("no image"), b""]
+        async with made.client(made.first, tls=log_in(TENANT.name)) as tenant:
+            with pytest.raises(NotFound):
+                await tenant.load_image(
+                    "n1", built, stream_nothing(), project="shop", source_node="n1"
+                )
+        load, save = (request for _, request in relays.opened)
+        assert load.project_images.project == "shop"
+        assert save.save_image.reference == project_image_name("shop", built.reference)

@@ -58,8 +58,9 @@ def test_built_images_reach_the_nodes(cluster: Cluster, tmp_path: Path) -> None:
             (tmp_path / "motd").write_text(f" {word}")
             status, _, said = cluster.try_dray("up", "--build", "-f", str(file), on=first)
             assert status == 0, said
-            assert said.count(" sent to host2 (") == 1
-            assert " sent to host1 (" not in said  # it was built there
+            assert said.count(" copied from host1 to host2 (") == 1
+            assert " kB)" in said  # without busybox, which has 2 MB
+            assert " sent to " not in said  # it was built on host1
             assert said.count("pushing ") == 1, said
             expected = [f"{word} {word} private conf"] * 2
             assert words(cluster, "web") == words(cluster, "pushed") == expected
@@ -72,5 +73,6 @@ def test_built_images_reach_the_nodes(cluster: Cluster, tmp_path: Path) -> None:
         for flags in ((), ("--build",)):
             _, out, said = cluster.try_dray("up", *flags, "-f", str(file), on=first)
             assert "sent to" not in said
+            assert "copied from" not in said
             assert "pushing" not in said
             assert out.count("unchanged") == 2, out

@@ -34,6 +34,7 @@ __all__ = [
     "parse_engine_info",
     "parse_rfc3339_ns",
     "usage_from_stats",
+    "uses_containerd_store",
     "volume_from_json",
 ]
 
@@ -305,16 +306,20 @@ def parse_engine_info(data: EngineJson) -> EngineInfo:
     )
 
 
+def uses_containerd_store(data: EngineJson) -> bool:
+    """Return whether an engine's `/info` names containerd's image store."""
+    status = dict(tuple(pair) for pair in data.get("DriverStatus") or () if len(pair) == 2)
+    return status.get("driver-type") == "io.containerd.snapshotter.v1"
+
+
 def _uses_external_containerd_store(data: EngineJson) -> bool:
     """Return whether images are stored by a containerd that the engine did not start.
 
     Docker 27 and later name its socket; a containerd that the engine started has it below `docker`,
     and its data below the engine's.
     """
-    status = dict(tuple(pair) for pair in data.get("DriverStatus") or () if len(pair) == 2)
     address = str((data.get("Containerd") or {}).get("Address", ""))
-    is_store = status.get("driver-type") == "io.containerd.snapshotter.v1"
-    return is_store and "/docker/containerd/" not in address
+    return uses_containerd_store(data) and "/docker/containerd/" not in address
 
 
 # ---- settings without effect ---------------------------------------------------------------------

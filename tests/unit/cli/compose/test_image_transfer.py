@@ -42,7 +42,7 @@ def test_only_images_without_a_registry_are_sent() -> None:
     builds = tuple(Build("web", image, {}) for image in ("web:1", "example.com/web:1", "gone:1"))
     digest = "sha256:fe"
     images = {"web:1": LocalImage(ID), "example.com/web:1": LocalImage(ID, digest)}
-    assert select_images_to_send(builds, images) == {"web:1-dray-0123456789ab": ID}
+    assert select_images_to_send(builds, images) == {"web:1-dray-0123456789ab": LocalImage(ID)}
     services = []
     for image in ("web:1", "example.com/web:1", "busybox"):
         service = a_service()
@@ -101,12 +101,12 @@ def test_a_build_that_comes_to_the_same_is_the_same_image() -> None:
     ):
         other = _parse_inspection("web", _shown("sha256:aa", "containerd", **{field: value}))
         assert other.content_digest != first.content_digest, field
-    assert _parse_inspection("web", _shown("sha256:aa", "overlay2")) == LocalImage(
-        "sha256:aa", "sha256:fe"
+    assert _parse_inspection("web", _shown("sha256:aa", "overlay2")) == replace(
+        first, registry_digest="sha256:fe", content_digest=""
     )
     builds = (Build("web", "web", {}),)
     assert select_images_to_send(builds, {"web": first}) == {
-        sent_reference("web", first.content_digest): "sha256:aa"
+        sent_reference("web", first.content_digest): first
     }
 
 
@@ -140,7 +140,7 @@ async def test_nodes_that_a_new_leader_has_not_heard_of_yet_get_images(
     monkeypatch.setattr(dray.deploy.images.image_transfer, "POLL_INTERVAL_S", 0.001)
     ready, unknown, down = NodeCondition.READY, NodeCondition.UNKNOWN, NodeCondition.DOWN
     cluster = Election((unknown,) * 3, (ready, unknown, unknown), (ready, ready, down))
-    await send_images(cluster, {"web:1": ID}, io.StringIO())  # type: ignore[arg-type]
+    await send_images(cluster, {"web:1": LocalImage(ID)}, io.StringIO())  # type: ignore[arg-type]
     assert sorted(cluster.given) == ["n1", "n2"]
 
 
@@ -148,7 +148,7 @@ async def test_without_any_node_nothing_is_applied(monkeypatch: pytest.MonkeyPat
     """The command says so before it changes the project."""
     monkeypatch.setattr(dray.deploy.images.image_transfer, "FIRST_NODE_TIMEOUT_S", 0.0)
     with pytest.raises(Unavailable, match="no node can be reached"):
-        await send_images(Election(()), {"web:1": ID}, io.StringIO())  # type: ignore[arg-type]
+        await send_images(Election(()), {"web:1": LocalImage(ID)}, io.StringIO())  # type: ignore[arg-type]
 
 
 class Refusing(Election):
@@ -170,7 +170,7 @@ class Refusing(Election):
 
 async def test_every_image_must_reach_a_node() -> None:
     """Nodes copy an image from each other, but one that no node has can never run."""
-    images = {"web:1": ID, "db:1": ID}
+    images = {"web:1": LocalImage(ID), "db:1": LocalImage(ID)}
     cluster: Any = Refusing(("n1", "web:1"), ("n2", "db:1"))
     err = io.StringIO()
     await send_images(cluster, images, err)

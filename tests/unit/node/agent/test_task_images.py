@@ -62,7 +62,7 @@ async def test_an_image_is_copied_once_and_runs_without_its_digest(tmp_path: Pat
     """Tasks share the copy, and the node can pass it on."""
     source, runtime, asked = a_runtime(PINNED), a_runtime(), []
 
-    def peer(task_id):
+    def peer(task_id, _):
         asked.append(task_id)
         return export_image(source, ImageLookup(PINNED))
 
@@ -101,7 +101,7 @@ async def test_a_hung_engine_does_not_hold_up_a_copy(monkeypatch) -> None:
 async def test_a_task_runs_with_the_image_of_another_node(tmp_path: Path, monkeypatch) -> None:
     """The agent falls back on a copy when the registry refuses."""
 
-    def peer(_):
+    def peer(*_):
         return export_image(a_runtime(PINNED), ImageLookup(PINNED))
 
     monkeypatch.setattr(
@@ -113,6 +113,42 @@ async def test_a_task_runs_with_the_image_of_another_node(tmp_path: Path, monkey
         assert (await node.reached(AttemptState.RUNNING)).attempt == 1
 
 
+async def test_a_built_image_is_copied_by_layer_and_then_whole(tmp_path: Path) -> None:
+    """The second request names no held layers."""
+    built, requests = "web:dray-0123456789ab", []
+
+    async def peer(_, held_chains):
+        requests.append(len(held_chains))
+        if held_chains:
+            yield b"damaged"
+            return
+        async for piece in export_image(a_runtime(built), ImageLookup(built)):
+            yield piece
+
+    contents = ContentFileStore(Contents(), tmp_path, tmp_path)
+    images = TaskImageProvider(a_runtime("base:1"), contents, peer)
+    work = replace(a_work(), spec_entry=an_entry(image=ImageOptions(built)))
+    assert isinstance(await images.ensure_image(work, lambda _: None), PullResult)
+    assert requests == [1, 0]
+
+
+@pytest.mark.parametrize(
+    ("error", "reason"), [(NotFound("no source"), "`dray up` again"), (Unavailable("lost"), "lost")]
+)
+async def test_a_built_image_that_is_not_copied_names_no_registry(tmp_path, error, reason) -> None:
+    """Only a missing source is final."""
+
+    async def peer(*_):
+        yield b"fake"
+        raise error
+
+    images = TaskImageProvider(a_runtime(), ContentFileStore(Contents(), tmp_path, tmp_path), peer)
+    work = replace(a_work(), spec_entry=an_entry(image=ImageOptions("web:dray-0123456789ab")))
+    refused = await images.ensure_image(work, lambda _: None)
+    assert refused.message.endswith(reason)
+    assert refused.retryable == isinstance(error, Unavailable)
+
+
 async def test_a_silent_registry_is_not_waited_for(tmp_path: Path) -> None:
     """The engine would take up to two minutes to give it up."""
 
@@ -122,7 +158,7 @@ async def test_a_silent_registry_is_not_waited_for(tmp_path: Path) -> None:
                 await asyncio.Event().wait()
             return await super().pull(image, **options)
 
-    def peer(_):
+    def peer(*_):
         return export_image(a_runtime(PINNED), ImageLookup(PINNED))
 
     runtime = Silent(FakeEngine(SystemClock().unix_s))
@@ -134,7 +170,7 @@ async def test_a_silent_registry_is_not_waited_for(tmp_path: Path) -> None:
 async def test_without_a_copy_the_reason_is_the_registrys(tmp_path: Path, error) -> None:
     """A copy that broke off is retried; the message has no digest of 64 digits."""
 
-    async def peer(_):
+    async def peer(*_):
         yield b"fake"
         raise error
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from types import SimpleNamespace
 
 import pytest
 
 from dray.errors import NotFound, Unavailable, Unimplemented
+from dray.scheduler.nodes import image_copies
 from dray.scheduler.nodes.image_copies import ImageCopier
 from dray.views import ImageLookup
 from tests.builders import node_id
@@ -46,3 +48,24 @@ async def test_only_a_missing_image_is_final() -> None:
         await copy([Unavailable("gone")], [NotFound("no")])
     with pytest.raises(Unavailable, match="was interrupted"):
         await copy([b"a", NotFound("removed")], [b"b"])
+
+
+async def test_a_source_that_stalls_is_asked_last_the_next_time(monkeypatch) -> None:
+    """Empty pieces, which only show progress, are not passed on."""
+    monkeypatch.setattr(image_copies, "STALL_TIMEOUT_S", 0.0)
+
+    @contextlib.asynccontextmanager
+    async def open_relay(node, request):
+        async def output():
+            yield b""
+            yield node.encode()
+            if node == node_id(1):
+                await asyncio.Event().wait()
+
+        yield SimpleNamespace(output=output)
+
+    copies = ImageCopier(SimpleNamespace(open=open_relay))
+    sources = [(node_id(number), ImageLookup("app:1")) for number in (1, 2)]
+    with pytest.raises(Unavailable, match="sent nothing"):
+        _ = [piece async for piece in copies.stream_archive(sources)]
+    assert [piece async for piece in copies.stream_archive(sources)] == [node_id(2).encode()]

@@ -89,3 +89,12 @@ def test_a_node_whose_engine_hangs_is_not_asked() -> None:
     """It has the image of the very task that is moved away from it."""
     assert sources("shop", ImagePin(DIGEST))
     assert sources("shop", ImagePin(DIGEST), engines_away={node_id(2)}) == []
+
+
+def test_a_built_image_is_copied_although_another_project_has_its_name() -> None:
+    """Staging and production may come from one file."""
+    built = "app:dray-0123456789ab"
+    records = [a_record(a_service(image=built), project=name) for name in ("shop", "other")]
+    snapshot = a_snapshot(records, {1: [a_task(1, a_slot(1))]})
+    found = image_sources(snapshot, {}, NODES, node_id(1), task_id(1))
+    assert found == [(node_id(2), ImageLookup(built, "", "linux/amd64"))]
