@@ -58,6 +58,7 @@ from dray.scheduler.leader.election.prober import watch_leader
 from dray.scheduler.leader.election.state_file import StateFile
 from dray.scheduler.leader.election.witnesses import LeaderHostFailureDetector
 from dray.scheduler.leader.image_cleanup import ImageCleanup
+from dray.scheduler.leader.image_redundancy import ImageRedundancy
 from dray.scheduler.leader.leadership import SchedulerLeadership
 from dray.scheduler.leader.network_encryption import run_encryption_changes
 from dray.scheduler.leader.on_scale_hook import OnScaleHook
@@ -572,6 +573,7 @@ class Server:
         environment = self._api.syncs.environment
         images = ImageCleanup(environment, self._settings.image_cleanup_percent)
         supervisor.add("image clean-up", images.run)
+        supervisor.add("image redundancy", ImageRedundancy(environment).run)
         encryption = partial(run_encryption_changes, environment, streams.observations, term.fence)
         supervisor.add("network encryption", encryption)
         self._add_store_maintenance(supervisor, parts, term)
