@@ -390,11 +390,18 @@ class SwimCore:
                     self._outbox.send_to_member(member, PiggybackOnly())
 
     def _ping_seeds(self, now_s: float) -> None:
-        """Ping some seeds; others later, unless one has answered by then."""
+        """Ping some seeds; others later, unless one has answered by then.
+
+        Each ping carries as many of this node's facts as fit. A peer of commit 6a298c4b resets the
+        connections to a restarted node's containers if it hears of the restart before the facts.
+        """
         seeds = self._seeds
+        own_facts = self._store.get_node_facts(self._identity.node_id).facts.values()
         start = self._rng.randrange(len(seeds)) if len(seeds) > SEEDS_PER_ATTEMPT else 0
         for seed in (seeds[start:] + seeds[:start])[:SEEDS_PER_ATTEMPT]:
             self._outbox.send(seed, Ping(self._outbox.next_sequence(), None))
+            for fact in own_facts:  # the ping must not count as one of their transmissions
+                self._broadcast_fact(fact)
         if seeds:
             self._outbox.arm_timer(JOIN_TIMER, "", now_s + self._parameters.join_period_s)
 

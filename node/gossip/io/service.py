@@ -319,10 +319,10 @@ class GossipService:
         self._gossip_loop = (
             loop  # from now on commands are passed on; earlier ones are repeated here
         )
-        self._driver.handle(JoinCluster((*self._seeds, *seeds)))
         self._driver.handle(RemoveMembers(self._removed_node_ids))
         for name, value in self._published_facts.copy().items():
             self._driver.handle(PublishFact(name, value))
+        self._driver.handle(JoinCluster((*self._seeds, *seeds)))  # its pings carry the facts
         try:
             async with asyncio.TaskGroup() as group:
                 refresh = group.create_task(self._refresh_snapshots())

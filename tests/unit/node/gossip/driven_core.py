@@ -13,6 +13,7 @@ from dray.node.gossip.core.interface import (
     DatagramReceived,
     Effect,
     GossipAddress,
+    JoinCluster,
     PublishFact,
     SendDatagram,
     TcpProbeFinished,
@@ -110,6 +111,10 @@ class Bench:
     def publish(self, name: str, value: bytes | None) -> None:
         """Publish a fact of its own."""
         self._take(self.core.handle(PublishFact(name, value), self.now_s))
+
+    def join(self, seeds: tuple[GossipAddress, ...]) -> list[tuple[GossipAddress, Datagram]]:
+        """Join through some seeds; return what it sends."""
+        return self._take(self.core.handle(JoinCluster(seeds), self.now_s))
 
     def member(self, name: str) -> Member:
         """Return what it knows of a member."""

@@ -355,3 +355,15 @@ def test_an_identity_that_cannot_be_told_is_refused(name: str, host: str, life: 
     """A name, address or life that no datagram can carry is refused at once, not in mid-work."""
     with pytest.raises(InvalidRequest, match="cannot gossip"):
         NodeIdentity(CLUSTER, ME.node_id, name, GossipAddress(host, 1), life)
+
+
+def test_every_seed_hears_the_facts_with_the_first_ping():
+    """Peers of commit 6a298c4b reset connections if a restart arrives ahead of its facts."""
+    bench = Bench()
+    bench.publish("one", b"first value")
+    bench.publish("two", b"second value")
+    sent = bench.join(tuple(GossipAddress("127.0.0.1", port) for port in range(2, 18)))
+    assert len(sent) == 16
+    for _, ping in sent:
+        assert {item.key.name for item in ping.items} == {"one", "two"}
+    assert bench.core.is_broadcast_pending("one")
