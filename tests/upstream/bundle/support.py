@@ -81,10 +81,16 @@ class Cluster:
 
     def start_daemon(self, host: Host) -> None:
         """Run `dray daemon` by its old name, which the earlier package knows too."""
-        with (self.lab.directory / f"{host.name}.run.log").open("ab") as log:
-            self.daemons[host.name] = host.popen(["dray", "run"], stdout=log, stderr=log)
+        log_file = self.lab.directory / f"{host.name}.run.log"
+        with log_file.open("ab") as log:
+            daemon = self.daemons[host.name] = host.popen(["dray", "run"], stdout=log, stderr=log)
         socket = host.outside_path("/run/dray-run.sock")
-        wait_for(socket.exists, "`dray daemon` listens", deadline_s=120)
+        wait_for(
+            lambda: socket.exists() or daemon.poll() is not None,
+            "`dray daemon` listens",
+            deadline_s=120,
+        )
+        assert daemon.poll() is None, log_file.read_text()
 
     def stop_daemon(self, host: Host) -> None:
         """Stop `dray daemon` and its daemons."""
