@@ -26,6 +26,7 @@ from dray.host.supervision.services import ForegroundServiceManager, control_soc
 from dray.host.supervision.supervisor import ProcessSupervisor
 from dray.retry import Backoff
 
+NO_RELEASE = Path("/nonexistent/bin/python")
 LIMIT_S = 30.0
 QUICK = Backoff(first_s=0.01, max_s=0.02)
 # Stands for etcd: tells of its start and end, with its process id.
@@ -213,7 +214,7 @@ async def test_daemons_end_in_order(machine: Machine) -> None:
     await machine.get_etcd()
     root = machine.layout.root
     daemons = [
-        Daemon(name, (str(root / "bin/etcd"),), machine.layout.etcd_settings_file)
+        Daemon(name, (str(root / "bin/etcd"),), machine.layout.etcd_settings_file, NO_RELEASE)
         for name in ("etcd", "scheduler", "node")
     ]
     said: list[str] = []
@@ -253,7 +254,7 @@ async def test_a_daemon_runs_when_somebody_connects(tmp_path: Path) -> None:
     program, path, said = tmp_path / "asked", tmp_path / "run/api.sock", list[str]()
     await asyncio.to_thread(program.write_text, ASKED.format(python=sys.executable))
     await asyncio.to_thread(program.chmod, 0o755)
-    daemon = Daemon("api", (str(program),), program, activation_sockets=(path,))
+    daemon = Daemon("api", (str(program),), program, NO_RELEASE, activation_sockets=(path,))
     supervisor = ProcessSupervisor([daemon], tmp_path, said.append, random.Random(1), QUICK)
     following = asyncio.create_task(supervisor.run_forever())
     async with asyncio.timeout(LIMIT_S):
@@ -276,7 +277,7 @@ async def test_a_daemon_runs_when_somebody_connects(tmp_path: Path) -> None:
 async def test_a_daemon_without_its_program_says_so(tmp_path: Path) -> None:
     """It is tried again and again: somebody may install it."""
     said: list[str] = []
-    daemon = Daemon("etcd", ("no-such-etcd",), tmp_path)
+    daemon = Daemon("etcd", ("no-such-etcd",), tmp_path, NO_RELEASE)
     supervisor = ProcessSupervisor([daemon], tmp_path, said.append, random.Random(1), QUICK)
     following = asyncio.create_task(supervisor.run_forever())
     async with asyncio.timeout(LIMIT_S):

@@ -90,6 +90,8 @@ def test_upgrade_from_the_package_before_bundles(lab_factory: LabFactory) -> Non
 
         cluster.run(host, *DPKG, "--install", package)
         check_runs(version)
+        completion = host.exec(["cat", "/usr/share/bash-completion/completions/dray"]).stdout
+        assert completion == cluster.dray("completion", "bash")
         assert host.exec(["ls", "/opt/dray"]).stdout.split() == [version, "bin", "current"]
         cluster.dray("install", str(later), "--activate")
         cluster.run(host, *DPKG, "--install", package)
