@@ -126,7 +126,7 @@ def test_old_nodes_are_named(world, bundle):
 def test_a_broken_release_goes_back_to_the_old_commit(world, bundle, module, code):
     """Leases are not extended yet, so the way back has 7 s."""
     broken = derive_bundle(bundle, f"0.1.1+{len(code)}", module, code)
-    with world.undisturbed(LOADED, has_old_nodes=True):
+    with world.undisturbed(LOADED):
         output = world.dray(f"upgrade {broken} --ssh root", 1)
     assert "on purpose" in output
     assert "so it went back" in output
@@ -135,7 +135,7 @@ def test_a_broken_release_goes_back_to_the_old_commit(world, bundle, module, cod
 def test_the_old_commit_moves_to_the_bundle(world, bundle):
     """Then etcd goes from Debian's 3.5.16 through the latest 3.5 to 3.6."""
     manifest = read_manifest(bundle)
-    with world.undisturbed(LOADED, has_old_nodes=True):
+    with world.undisturbed(LOADED):
         output = world.dray(f"upgrade {bundle} --ssh root")
     assert {*world.read_versions().values()} == {manifest.version}
     assert output.index(manifest.etcd_versions[0]) < output.index(manifest.etcd_versions[1])

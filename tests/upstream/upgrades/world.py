@@ -166,11 +166,8 @@ class World:
         return sorted(line for n in range(count) for line in self.on(n + 1, script).splitlines())
 
     @contextlib.contextmanager
-    def undisturbed(self, count: int, *, has_old_nodes: bool = False) -> Iterator[None]:
-        """Keep load on the first machines, and check that the block disturbs nothing.
-
-        A node of the old commit may reset its connections to another node whose daemon restarts.
-        """
+    def undisturbed(self, count: int) -> Iterator[None]:
+        """Keep load on the first machines, and check that the block disturbs nothing."""
         before = self.list_containers(count)
         addresses = [machine.address for machine in self.machines[:count]]
         (DIRECTORY / "insert.sql").write_text("INSERT INTO log VALUES (now());\n")
@@ -195,8 +192,6 @@ class World:
         after = self.list_containers(count)
         print(f"[{len(responses)} requests: {set(responses)}; changed: {set(after) ^ set(before)}]")
         print(f"[connections that broke, by entry: {[entry for entry, _ in ended]}]")
-        if has_old_nodes:  # PostgreSQL runs on the first machine
-            ended = [item for item in ended if item[0] == f"-h{addresses[0]}"]
         assert not ended, f"a connection to PostgreSQL broke: {ended}"
         assert {*responses} == {"ok"}
         assert after == before
