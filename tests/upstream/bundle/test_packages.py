@@ -75,7 +75,7 @@ def test_upgrade_from_the_package_before_bundles(lab_factory: LabFactory) -> Non
         host.exec(["sh", "-c", "mkdir -p /var/lib/dpkg && touch /var/lib/dpkg/status"])
         cluster.run(host, *DPKG, "--install", earlier)
         cluster.start_daemon(host)
-        cluster.init()
+        cluster.dray("init", "--advertise", host.address)
         cluster.deploy()
         before = describe_processes(host)
 
