@@ -93,6 +93,13 @@ def test_upgrade_from_the_package_before_bundles(lab_factory: LabFactory) -> Non
         completion = host.exec(["cat", "/usr/share/bash-completion/completions/dray"]).stdout
         assert completion == cluster.dray("completion", "bash")
         assert host.exec(["ls", "/opt/dray"]).stdout.split() == [version, "bin", "current"]
+
+        # The earlier package's supervisor cannot try a release. Its etcd stops with it.
+        cluster.stop_daemon(host)
+        cluster.start_daemon(host)
+        cluster.wait_for_etcd("3.4")
+        assert describe_processes(host)[1] == before[1]
+        before = describe_processes(host)
         cluster.dray("install", str(later), "--activate")
         cluster.run(host, *DPKG, "--install", package)
         check_runs("99.0.0")
@@ -101,9 +108,6 @@ def test_upgrade_from_the_package_before_bundles(lab_factory: LabFactory) -> Non
         assert host.exec(["ls", "/opt/dray"]).stdout.split() == ["99.0.0", "bin", "current"]
         cluster.run(host, "/opt/dray/current/bin/dray", "install", "--activate")
         check_runs("99.0.0")
-        cluster.stop_daemon(host)
-        cluster.start_daemon(host)
-        cluster.wait_for_etcd("3.4")
 
 
 def test_rpm(tmp_path: Path) -> None:
