@@ -230,6 +230,7 @@ def test_firewalld_and_a_promotion(world):
     """A host that has left another cluster joins; a worker that is named again is promoted."""
     world.on(3, f"{RESTORE_PYTHON}; apt-get install -y --no-install-recommends firewalld")
     world.on(3, "systemctl start firewalld; firewall-cmd --state")
+    world.on(3, "systemctl restart docker")  # it puts its bridges in a zone if it finds firewalld
     world.dray(f"node add --yes --manager {N2} {N3}")
     assert [world.list_nodes()[name] for name in ("n2", "n3")] == ["manager"] * 2
     for scope in ("", "--permanent"):

@@ -144,6 +144,8 @@ async def _test_dns(resolver: str) -> str:
                 continue
             except ConnectionRefusedError:
                 return "refused"
+            except OSError:  # a firewall rejects it with "host prohibited"
+                break
             return "answered"
     return "silent"
 

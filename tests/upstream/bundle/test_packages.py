@@ -105,7 +105,8 @@ def test_upgrade_from_the_package_before_bundles(lab_factory: LabFactory) -> Non
         check_runs("99.0.0")
 
         cluster.run(host, *DPKG, "--remove", "dray")
-        assert host.exec(["ls", "/opt/dray"]).stdout.split() == ["99.0.0", "bin", "current"]
+        kept = [version, "99.0.0", "bin", "current"]  # the supervisor runs from the first
+        assert host.exec(["ls", "/opt/dray"]).stdout.split() == kept
         cluster.run(host, "/opt/dray/current/bin/dray", "install", "--activate")
         check_runs("99.0.0")
 
