@@ -19,7 +19,10 @@ from tests.lab.wait import wait_for
 from tests.machines.cluster import build_bundle
 from tests.upstream.upgrades.world import DIRECTORY, World, derive_bundle
 
-pytestmark = pytest.mark.timeout(1200)
+pytestmark = [
+    pytest.mark.timeout(1200),
+    pytest.mark.filterwarnings("ignore:subprocess .* is still running"),  # the machines
+]
 
 MANAGERS = int(os.environ.get("DRAY_TEST_MANAGERS", "3"))
 LOADED = MANAGERS + 1  # the machines with tasks; one more joins later
