@@ -109,7 +109,7 @@ class Node:
         """Return when the loop sleeps: it reads and writes files in threads."""
         async with asyncio.timeout(10.0):
             while not self.clock.sleeper_count:
-                await asyncio.sleep(0)
+                await asyncio.sleep(0.001)  # a busy loop would starve the threads of the GIL
 
     async def later(self, duration_s):
         """Let time pass, of which the loop sees the end only."""
