@@ -25,7 +25,7 @@ ORDER = UpgradeOrder("1", UpgradeStep.SWITCH, "0.2.0")
 
 
 class _FakeClock:
-    """Time passes only while somebody sleeps."""
+    """Time passes only while the caller sleeps."""
 
     now_s = 0.0
 
