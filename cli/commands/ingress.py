@@ -134,6 +134,7 @@ def _enable_ingress(args: argparse.Namespace, context: Context) -> int:
 async def _deploy_proxies(args: argparse.Namespace, context: Context, acme: Acme) -> ExitCode:
     from dray.cli.certificate_renewal import warn_of_kept_certificates
     from dray.cli.connection import open_client, print_warnings
+    from dray.cli.ingress_on_demand import clear_on_demand_label
     from dray.cli.proxy_options import (
         check_caddy_version,
         choose_setup,
@@ -162,6 +163,7 @@ async def _deploy_proxies(args: argparse.Namespace, context: Context, acme: Acme
         )
         reply = await client.apply_project(project)
         print_warnings(context, reply.header)
+        await clear_on_demand_label(client)
         await warn_of_kept_certificates(client, context, acme)
         view = ChangesView(project.name, reply.revision, reply.services)
         exit_code = await report_changes_and_wait(client, context, args, project.name, view)

@@ -222,6 +222,11 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
 
     project = deployment.loaded.project
     async with open_client(context) as client:
+        proxies = None
+        if not args.dry_run and any(service.dray.ingress for service in project.services):
+            from dray.cli import ingress_on_demand
+
+            proxies = await ingress_on_demand.start_proxies_on_demand(client, context)
         reply = await deployment.apply(client)
         # Imported only now, so that the deployment does not wait for the reporting code.
         from dray.cli.views.changes import ChangesView
@@ -233,8 +238,11 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
         status = await report_changes_and_wait(client, context, args, project.name, view)
         if status is not ExitCode.CONVERGED or args.detach:
             return status
-        is_replaced = await deployment.check_if_overwritten(client, reply)
-        return ExitCode.REFUSED if is_replaced else status
+        if await deployment.check_if_overwritten(client, reply):
+            return ExitCode.REFUSED
+        if proxies is None:
+            return status
+        return await ingress_on_demand.wait_for_proxies(client, context, proxies, args.timeout)
 
 
 def _print_dry_run_plan(

@@ -17,6 +17,7 @@ from dray.cli.context import Context
 from dray.cli.exit_status import UsageError
 from dray.cli.remote.hosts import Host, open_remote_setup, raise_problems, run_on_each
 from dray.cli.remote.known_nodes import KnownNodes
+from dray.cluster.ingress import NODE_LABEL, ON_DEMAND
 from dray.cluster.mesh import PUBLIC_ADDRESS_LABEL
 from dray.cluster.ports import API_PORT
 from dray.contexts.saved_context import SavedContext
@@ -68,9 +69,10 @@ async def create_cluster(args: argparse.Namespace, context: Context, flags: Sequ
         if not host.facts.is_member or host.facts.is_login_pending:
             known = KnownNodes(dict(context.settings.environment), saved.cluster_id)
             await asyncio.to_thread(known.add, {name: setup.get_firewall_destination(host)})
+            labels = [f"{NODE_LABEL}={ON_DEMAND}"]
             if address := host.public_address:
-                label = f"{PUBLIC_ADDRESS_LABEL}={address}"
-                await host.session.run(shlex.join(("dray", "node", "label", name, label)))
+                labels.append(f"{PUBLIC_ADDRESS_LABEL}={address}")
+            await host.session.run(shlex.join(("dray", "node", "label", name, *labels)))
         await host.session.run("finish_login")
         await run_on_each(hosts, setup.run_doctor)
         raise_problems(hosts, "the cluster exists, and you are logged in")

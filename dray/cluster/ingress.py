@@ -38,6 +38,7 @@ __all__ = [
     "FOLDER",
     "IMAGE",
     "NODE_LABEL",
+    "ON_DEMAND",
     "PROXY",
     "PROXY_PORTS",
     "REQUESTS",
@@ -57,6 +58,8 @@ PROXY: Final = ServiceKey("dray-ingress", "caddy")
 IMAGE: Final = "caddy:2.11.9"  # the version that tests/upstream runs
 NODE_LABEL: Final = "ingress"
 """Unless all nodes run a proxy, those with this label set to "true" do."""
+ON_DEMAND: Final = "on-demand"
+"""While a node has this value in `NODE_LABEL`, `dray up` enables ingress for a host name."""
 FOLDER: Final = "/run/dray/ingress"  # on the daemon's tmpfs; same path in the container
 CONFIG: Final = "caddy.json"
 REQUESTS: Final = "requests.log"

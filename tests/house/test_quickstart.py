@@ -18,7 +18,7 @@ def test_the_steps_are_those_that_the_machines_expect() -> None:
     init, add = STEPS["cluster"].commands
     assert init.startswith("dray init ")
     assert add.startswith("dray node add ")
-    assert STEPS["deploy"].commands[-1] == "dray up"
+    assert STEPS["deploy"].commands[1:] == ("dray up",)
     assert " https://" in STEPS["https"].commands[-1]
 
 

@@ -44,6 +44,37 @@ async def test_up_pins_a_tag_until_it_is_pulled_again(tmp_path):
             assert service.pinned_image.reference == f"web:latest@{pinned}"
 
 
+ROUTED = "{image: web, x-ports: ['shop.test:80/https']}"
+
+
+async def test_up_enables_ingress_on_demand_once(tmp_path):
+    """It takes the label and a host name. Ingress that a user has disabled stays disabled."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+
+        async def is_enabled_after(service, *flags):
+            await up(made, tmp_path, service, *flags)
+            return (await client.get_ingress()).is_enabled
+
+        assert not await is_enabled_after(ROUTED)
+        await client.update_node("n1", labels={"ingress": "on-demand"})
+        assert not await is_enabled_after("{image: web}")
+        assert await is_enabled_after(ROUTED)
+        (node,) = (await client.list_nodes()).nodes
+        assert "ingress" not in dict(node.record.labels)
+
+
+async def test_ingress_on_demand_leaves_the_ports_to_a_service(tmp_path, capsys):
+    """The project is deployed all the same."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await client.update_node("n1", labels={"ingress": "on-demand"})
+        await up(made, tmp_path, "{image: web, ports: ['80:80']}")
+        await up(made, tmp_path, "{image: web, ports: ['80:80'], x-ports: ['a.test:80/https']}")
+        assert not (await client.get_ingress()).is_enabled
+    assert "ingress was not enabled: port 80/tcp" in capsys.readouterr().err
+
+
 @pytest.fixture
 def directory(tmp_path):
     """Return a project directory with a world-readable `app.conf` beside it."""

@@ -74,6 +74,7 @@ class Reader:
             self._directory /= step.command.removeprefix("cd ")
         elif step.command.startswith("dray init "):
             self._cluster.form(managers=1, is_encrypted=True)
+            self._run(Step(1, f"dray node label host1 ingress={ingress.ON_DEMAND}", ""))
         elif step.command.startswith("dray node add "):
             pass  # `form` has joined them
         elif step.command.startswith("poweroff"):

@@ -1,0 +1,56 @@
+"""Enables ingress for the first project with host names, in a cluster that was created over ssh.
+
+Proxies from the start would take ports 80 and 443 from Compose files that publish them. Other
+clusters never start proxies by themselves: their users may be about to choose an image or a CA.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from dray.cli.exit_status import ExitCode
+from dray.cli.wait.converged import wait_and_report_outcome
+from dray.cluster.ingress import IMAGE, NODE_LABEL, ON_DEMAND, PROXY, Acme, proxy_project
+from dray.deploy.rollout.progress import RolloutTracker
+from dray.deploy.waiting import select_awaited_revisions
+from dray.errors import AlreadyExists, PermissionDenied
+
+if TYPE_CHECKING:
+    from dray.cli.context import Context
+    from dray.client import Client
+
+__all__ = ["clear_on_demand_label", "start_proxies_on_demand", "wait_for_proxies"]
+
+
+async def start_proxies_on_demand(client: Client, context: Context) -> RolloutTracker | None:
+    """Start the proxies if the cluster waits for its first host name; return their progress."""
+    try:
+        if (await client.get_ingress()).is_enabled or not await _list_labelled_nodes(client):
+            return None
+        reply = await client.apply_project(proxy_project(IMAGE, Acme(), is_everywhere=True))
+    except PermissionDenied:  # the deployment warns that an admin must enable ingress
+        return None
+    except AlreadyExists as error:  # a service publishes their ports
+        context.warn(f"warning: ingress was not enabled: {error.message}")
+        return None
+    context.warn("enabling ingress: each node runs a proxy on ports 80 and 443")
+    await clear_on_demand_label(client)
+    return RolloutTracker(select_awaited_revisions(reply.services))
+
+
+async def wait_for_proxies(
+    client: Client, context: Context, progress: RolloutTracker, timeout_s: float
+) -> ExitCode:
+    """Wait until the proxies that `start_proxies_on_demand` has started run."""
+    return await wait_and_report_outcome(client, context, PROXY.project, progress, timeout_s)
+
+
+async def clear_on_demand_label(client: Client) -> None:
+    """Remove the label once ingress is enabled, so that `dray ingress disable` lasts."""
+    for name in await _list_labelled_nodes(client):
+        await client.update_node(name, labels_removed=[NODE_LABEL])
+
+
+async def _list_labelled_nodes(client: Client) -> list[str]:
+    records = (node.record for node in (await client.list_nodes()).nodes)
+    return [record.name for record in records if (NODE_LABEL, ON_DEMAND) in record.labels]
