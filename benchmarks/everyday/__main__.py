@@ -3,7 +3,8 @@
 `python -m benchmarks.everyday [--only ROW…] [--ways WAY…] [--turns N] [--into FILE]` (as root)
 has five hosts of the lab, three of them managers, and runs only one way at a time on them; with
 `--release sid` they have that Debian release's engine, etcd and Python. dray's cluster is made by
-`dray init` and `dray join`. 20 replicas and a single one run meanwhile. Rows:
+`dray init` and `dray join`; the way `encrypted` is that cluster with WireGuard. The Swarm is not
+encrypted, since that needs ESP in the kernel. 20 replicas and a single one run meanwhile. Rows:
 
 - *deploy*: from the command to the start of the last of 1, 20 and 100 replicas, by the engines'
   records; see `benchmarks.deploy`. The engines alone: `docker run`, eight at a time.
@@ -46,7 +47,7 @@ from tests.lab.releases import SUITES
 
 HOSTS: Final = 5
 ROWS: Final = ("deploy", "idle", "crash", "update", "worker", "leader")
-WAYS: Final = ("dray", "swarm", "docker")
+WAYS: Final = ("dray", "encrypted", "swarm", "docker")
 
 
 def plain_cluster(lab: Lab) -> Cluster:
@@ -65,11 +66,12 @@ def made(names: Collection[str], *, is_plain: bool, release: str = "") -> Iterat
     with Lab.up(HOSTS, engine={"live-restore": False}, releases=[release] * HOSTS) as lab:
         deploy.make_bridges(lab.hosts)
         found: dict[str, Way] = {}
-        if "dray" in names:
+        if "dray" in names or "encrypted" in names:
             cluster = plain_cluster(lab) if is_plain else formed_cluster(lab, MANAGERS)
             found["dray"] = Dray(cluster, lab.hosts)
-        others: dict[str, Way] = {"swarm": Swarm(lab.hosts), "docker": Engines(lab.hosts)}
-        yield found | {name: way for name, way in others.items() if name in names}
+            found["encrypted"] = Dray(cluster, lab.hosts, is_encrypted=True)
+        found |= {"swarm": Swarm(lab.hosts), "docker": Engines(lab.hosts)}
+        yield {name: way for name, way in found.items() if name in names}
 
 
 def measured(way: Way, only: Collection[str]) -> Iterator[tuple[str, Run]]:

@@ -10,7 +10,12 @@ from benchmarks.figures import NEVER, summary
 
 __all__ = ["Turn", "merged", "summarised", "table"]
 
-WAYS: Final = ("dray", "swarm", "docker")
+TITLES_BY_WAY: Final = {
+    "dray": "dray",
+    "encrypted": "dray, encrypted",
+    "swarm": "Docker Swarm",
+    "docker": "the engines alone",
+}
 SHOWN: Final[tuple[tuple[str, str, str], ...]] = (
     ("worker", "moved_s", "a worker loses power: its replicas run elsewhere"),
     ("worker", "forgotten_s", "… and its addresses are gone from DNS"),
@@ -20,16 +25,18 @@ SHOWN: Final[tuple[tuple[str, str, str], ...]] = (
     ("update", "replaced_s", "20 replicas updated, two at a time, start-first"),
     ("update", "p99_ms", "… p99 of requests meanwhile"),
     ("update", "steady_p99_ms", "… p99 of requests before"),
+    ("update", "steady_p50_ms", "… median of requests before"),
     ("update", "failed", "… failed requests"),
     ("update", "machine_cpu_s", "… processor time of all hosts"),
     ("update", "daemons_cpu_s", "… of that the daemons' (a Swarm's are the engines)"),
     ("deploy", "1_s", "1 replica runs"),
     ("deploy", "20_s", "20 replicas run"),
     ("deploy", "100_s", "100 replicas run"),
-    ("idle", "manager_cpu_percent", "a manager at rest: percent of a core"),
+    ("idle", "manager_total_cpu_percent", "a manager at rest: percent of a core"),
+    ("idle", "manager_cpu_percent", "… its daemons (a Swarm's are the engines)"),
     ("idle", "manager_etcd_cpu_percent", "… its etcd"),
     ("idle", "manager_engine_cpu_percent", "… its engine"),
-    ("idle", "worker_cpu_percent", "a worker at rest: percent of a core"),
+    ("idle", "worker_total_cpu_percent", "a worker at rest: percent of a core"),
     ("idle", "worker_engine_cpu_percent", "… its engine"),
     ("idle", "manager_mib", "a manager at rest: MiB"),
     ("idle", "manager_etcd_mib", "… its etcd"),
@@ -102,12 +109,26 @@ def summarised(turns: Sequence[Turn]) -> dict[str, dict[str, Any]]:
 
 
 def table(summaries: Mapping[str, Mapping[str, Any]]) -> str:
-    """Return the medians as a table in Markdown."""
-    lines = ["| median | dray | Docker Swarm | the engines alone |", "|---|---|---|---|"]
+    """Return the medians as a table in Markdown; dray's have their ratio to Swarm's."""
+    lines = [f"| median | {' | '.join(TITLES_BY_WAY.values())} |", "|---|---|---|---|---|"]
     for row, figure, text in SHOWN:
-        ways = summaries.get(row, {})
-        cells = [ways.get(way, {}).get(figure, {}).get("median", "") for way in WAYS]
-        if any(cell != "" for cell in cells):
-            shown = ["never" if cell is None else f"{cell}" for cell in cells]
-            lines.append(f"| {' | '.join([text, *shown])} |")
+        medians = {
+            way: figures[figure]["median"]
+            for way, figures in summaries.get(row, {}).items()
+            if figure in figures
+        }
+        if medians:
+            cells = (_format_cell(way, medians) for way in TITLES_BY_WAY)
+            lines.append(f"| {' | '.join([text, *cells])} |")
     return "\n".join(lines)
+
+
+def _format_cell(way: str, medians: Mapping[str, float | None]) -> str:
+    if way not in medians:
+        return ""
+    median, swarm = medians[way], medians.get("swarm")
+    if median is None:
+        return "never"
+    if swarm and way in ("dray", "encrypted"):
+        return f"{median} ({median / swarm:.2f}x)"
+    return f"{median}"

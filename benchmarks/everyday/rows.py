@@ -121,6 +121,9 @@ def idle(way: Cluster) -> Run:
             run[f"{name}_cpu_percent"] = statistics.mean(
                 percent * sum(cpu_s(pid) - used[pid] for pid in each) for each in pids
             )
+        run[f"{role}_total_cpu_percent"] = sum(
+            value for name, value in run.items() if name.startswith(role) and "_cpu_" in name
+        )
     return run
 
 
@@ -157,6 +160,7 @@ def update(way: Cluster) -> Run:
         "told_s": time.time() - began_s,
         "p99_ms": during["p99_ms"] or NEVER,
         "steady_p99_ms": before["p99_ms"] or NEVER,
+        "steady_p50_ms": before["p50_ms"] or NEVER,
         "requests": during["asked"],
         "failed": during["failed"],
         "daemons_cpu_s": own_s,

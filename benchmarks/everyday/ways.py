@@ -134,12 +134,12 @@ def engine(host: Host) -> set[int]:
     return {pid for pid in host.own_processes() if _told(pid, "comm").strip() in ENGINE}
 
 
-def name_server(host: Host) -> set[int]:
-    """Return the process that answers names, which is no child of the daemon: it outlives it."""
+def find_detached_helpers(host: Host) -> set[int]:
+    """Return the DNS server and wireguard-go, which outlive the daemon and are not its children."""
     return {
         pid
         for pid in host.lab.cgroups.processes(host.name, "user")
-        if "dray.node.dns.child" in _told(pid, "cmdline")
+        if "dray.node.dns.child" in _told(pid, "cmdline") or "wireguard" in _told(pid, "comm")
     }
 
 
@@ -179,6 +179,7 @@ class Dray:
 
     cluster: e2e.Cluster
     hosts: Sequence[Host]
+    is_encrypted: bool = False
     web: str = "web.shop.dray.internal"
     tasks: str = "tasks.web.shop.dray.internal"
     one: str = "one.shop.dray.internal"
@@ -189,6 +190,9 @@ class Dray:
         renew_engines(self.hosts)
         managers = self.hosts[:MANAGERS]
         with self.cluster.etcd, e2e.running(self.cluster, managers, self.hosts):
+            if self.cluster.json("network", "status")["encrypted"] != self.is_encrypted:
+                flags = () if self.is_encrypted else ("--off",)
+                self.cluster.dray("network", "encrypt", *flags, limit_s=LIMIT_S)
             yield
 
     def serve(self) -> None:
@@ -227,7 +231,7 @@ class Dray:
         own = [each[host.index].pid for each in daemons if host.index in each]
         stores = [each.process for each in self.cluster.etcd.members if each.host is host]
         return {
-            "": {pid for each in own for pid in tree(each)} | name_server(host),
+            "": {pid for each in own for pid in tree(each)} | find_detached_helpers(host),
             "etcd": {each.pid for each in stores if each is not None},
             "engine": engine(host),
         }

@@ -36,7 +36,13 @@ def test_the_table_has_the_medians_of_what_was_measured() -> None:
     found = summarised([turn("dray", 0.5), turn("dray", 0.7), turn("swarm", NEVER)])
     assert found["crash"]["dray"] == {"turns": 2, "reachable_s": {"median": 0.6, "worst": 0.7}}
     [_, _, line] = table(found).splitlines()
-    assert line == "| a container is killed: reachable again by name | 0.6 | never |  |"
+    assert line == "| a container is killed: reachable again by name | 0.6 |  | never |  |"
+
+
+def test_drays_medians_have_their_ratio_to_swarms() -> None:
+    """The engines alone have none."""
+    turns = [turn("dray", 1.0), turn("encrypted", 3.0), turn("swarm", 2.0), turn("docker", 0.5)]
+    assert table(summarised(turns)).endswith("| 1.0 (0.50x) | 3.0 (1.50x) | 2.0 | 0.5 |")
 
 
 SMAPS = """\
