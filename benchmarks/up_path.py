@@ -37,9 +37,8 @@ NODES: Final = 3
 DEADLINE_S: Final = 30.0
 POLL_S: Final = 0.0005
 MARKS: Final = ("asked", "answered", "round", "told", "ended")
-COMPOSE: Final = (
-    "name: {name}\nservices:\n  web:\n    image: busybox\n    command: [sleep, '1000']\n"
-)
+# Simulated nodes do not look images up, so a tag that is to be pinned would wait for a timeout.
+COMPOSE: Final = "name: {name}\nservices:\n  web:\n    image: busybox\n    pull_policy: never\n"
 
 
 def logged_s(line: dict[str, Any]) -> float:
