@@ -34,6 +34,7 @@ class NodeUpgrader:
         self._log = log
         self._report: UpgradeReport | None = None
         self._refusal: UpgradeReport | None = None  # of an order that could not be stored
+        self._ended_before_start: UpgradeOrder | None = None
         self._changed = ChangeSignal()
         self._order: UpgradeOrder | None = None
         self._has_order = asyncio.Event()
@@ -65,6 +66,8 @@ class NodeUpgrader:
             is_ready: Returns whether the daemon has adopted its containers and has a leader.
             list_schedulers: Returns the addresses to download bundles from.
         """
+        if self._is_host_daemon:
+            self._ended_before_start = await asyncio.to_thread(self._job.find_ended_order)
         while True:
             self._has_order.clear()
             order, self._order = self._order, None
@@ -88,6 +91,8 @@ class NodeUpgrader:
         if not self._is_host_daemon:
             return self._refusal or UpgradeReport()
         report = await asyncio.to_thread(self._job.poll)
+        if report.order is not None and report.order == self._ended_before_start:
+            report = replace(report, has_restarted=True)
         return self._refusal if self._refusal and not report.is_running else report
 
     async def _start(

@@ -81,6 +81,7 @@ class UpgradeReport:
         is_running: The step is in progress.
         problem: Why it has failed; empty: it has not.
         log_tail: The last log lines of what has failed.
+        has_restarted: The node daemon has restarted since the step ended, but the host has not.
     """
 
     release: str = ""
@@ -88,6 +89,7 @@ class UpgradeReport:
     is_running: bool = False
     problem: str = ""
     log_tail: str = ""
+    has_restarted: bool = False
 
 
 class _Member(Protocol):

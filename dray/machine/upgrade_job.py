@@ -76,6 +76,12 @@ class UpgradeJob:
             return replace(report, is_running=False, problem=INTERRUPTED_PROBLEM)
         return report
 
+    def find_ended_order(self) -> UpgradeOrder | None:
+        """Return the last order, if it began since the host booted and has ended."""
+        report = self.poll()
+        has_ended = not report.is_running and (self.run_directory / "started").exists()
+        return report.order if has_ended else None
+
     def start(self, order: UpgradeOrder, schedulers: Sequence[HostPort] = ()) -> None:
         """Store an order, and start the process that carries it out, outside the caller's unit.
 

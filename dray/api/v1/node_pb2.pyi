@@ -3017,6 +3017,7 @@ class UpgradeReport(_message.Message):
     IS_RUNNING_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     LOG_TAIL_FIELD_NUMBER: _builtins.int
+    HAS_RESTARTED_FIELD_NUMBER: _builtins.int
     release: _builtins.str
     """The bundle that the host starts its daemons from; empty: none."""
     is_running: _builtins.bool
@@ -3025,6 +3026,8 @@ class UpgradeReport(_message.Message):
     """Why it has failed; empty: it has not."""
     log_tail: _builtins.str
     """The last log lines of what has failed."""
+    has_restarted: _builtins.bool
+    """The node daemon has restarted since the step ended, but the host has not."""
     @_builtins.property
     def order(self) -> Global___UpgradeOrder:
         """Absent: it has had none."""
@@ -3037,10 +3040,11 @@ class UpgradeReport(_message.Message):
         is_running: _builtins.bool = ...,
         problem: _builtins.str = ...,
         log_tail: _builtins.str = ...,
+        has_restarted: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["order", b"order"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_running", b"is_running", "log_tail", b"log_tail", "order", b"order", "problem", b"problem", "release", b"release"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_restarted", b"has_restarted", "is_running", b"is_running", "log_tail", b"log_tail", "order", b"order", "problem", b"problem", "release", b"release"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -199,10 +199,8 @@ def _switch_nodes(
             return _wait(upgrade, f"restarting dray on {_names(busy)}", waited_s, timeout_s)
         ids = tuple(dict.fromkeys((*upgrade.switched, *upgrade.switching)))
         return replace(upgrade, switching=(), switched=ids, waiting="")
-    switched = set(upgrade.switched if upgrade.is_running else ())
-    if lost := [node for node in facts.nodes if node.node_id in switched and node.report is None]:
-        what = f"upgraded nodes are not connected: {_names(lost)}"
-        return _wait(upgrade, what, waited_s, HEALTH_TIMEOUT_S)
+    if (after := _check_switched(upgrade, facts, waited_s)) is not None:
+        return after
     left = _select(upgrade, nodes, State.PENDING, State.WORKING, State.STAGED)
     if not left:
         return None
@@ -216,6 +214,23 @@ def _switch_nodes(
     return _begin_restart(upgrade, batch, waited_s)
 
 
+def _check_switched(upgrade: Upgrade, facts: ClusterFacts, waited_s: float) -> Upgrade | None:
+    """Stop or wait if the release fails on nodes that have passed their trial; None: go on."""
+    ids = set(upgrade.switched if upgrade.is_running else ())
+    switched = [node for node in facts.nodes if node.node_id in ids]
+    restarted = [node for node in switched if node.report and node.report.has_restarted]
+    if restarted and not upgrade.is_rollback:
+        return _stop(
+            upgrade,
+            f"the new node daemon has restarted on {_names(restarted)}; "
+            "`journalctl -u dray-node` there shows why",
+        )
+    if lost := [node for node in switched if node.report is None]:
+        what = f"upgraded nodes are not connected: {_names(lost)}"
+        return _wait(upgrade, what, waited_s, HEALTH_TIMEOUT_S)
+    return None
+
+
 def _begin_restart(upgrade: Upgrade, batch: Sequence[NodeFacts], waited_s: float) -> Upgrade:
     if not upgrade.extends_leases or waited_s < PAUSE_S:
         return replace(_extend_leases(upgrade), waiting="")
@@ -227,6 +242,8 @@ def _advance_etcd(upgrade: Upgrade, facts: ClusterFacts, waited_s: float) -> Upg
         return _wait_for_etcd(upgrade, facts, waited_s)
     if _select(upgrade, facts.nodes, State.PENDING, State.WORKING, State.STAGED, State.FAILED):
         return replace(upgrade, phase=UpgradePhase.SWITCHING, etcd_version="")  # one has returned
+    if (after := _check_switched(upgrade, facts, waited_s)) is not None:
+        return after
     if upgrade.is_rollback or not facts.is_etcd_managed:
         return _finish(upgrade, facts, waited_s)
     if problem := facts.find_health_problem():

@@ -76,6 +76,29 @@ def test_it_stops_when_an_upgraded_worker_disappears():
     assert model.restarts == ["m1", "w01"]
 
 
+def test_it_is_not_done_while_an_upgraded_node_is_gone():
+    """Not even if that happens after the last switch."""
+    model = Model(1, 1).start()
+    while model.upgrade.phase is not UpgradePhase.ETCD:
+        model.tick()
+    model.absent = {"w01"}
+    assert model.run() is STOPPED
+    assert "upgraded nodes are not connected: w01" in model.upgrade.failure
+
+
+def test_a_daemon_that_crashes_after_its_trial_stops_an_upgrade_but_no_rollback():
+    """It is connected again by the time the leader looks."""
+    model = Model(1, 2)
+    for version, phase in ((NEW, STOPPED), ("", DONE)):
+        model.start(version)
+        while "m1" not in model.upgrade.switched:
+            model.tick()
+        node = model.nodes["m1"]
+        model.nodes["m1"] = replace(node, report=replace(node.report, has_restarted=True))
+        assert model.run(50) is phase
+    assert model.restarts == ["m1", "m1"]
+
+
 def test_a_restored_backup_does_not_continue_it():
     """Its own backup contains the running upgrade."""
     model = Model().start()

@@ -1,0 +1,50 @@
+"""What a node daemon reports about the upgrade step that it finds at its start."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+
+import pytest
+
+from dray.clock import SystemClock
+from dray.cluster.upgrades import UpgradeOrder, UpgradeStep
+from dray.daemon.log import get_logger
+from dray.machine.upgrade_job import UpgradeJob
+from dray.node.upgrades import NodeUpgrader
+
+SWITCH = UpgradeOrder("1", UpgradeStep.SWITCH, "0.2.0")
+
+
+@pytest.fixture
+def job(tmp_path, monkeypatch):
+    """Return a job that starts no process."""
+    monkeypatch.setattr(UpgradeJob, "_launch", lambda *_: None)
+    return UpgradeJob(tmp_path)
+
+
+def read_report_at_rest(job):
+    """Start a daemon, let a running step end, and return the daemon's report of that."""
+
+    async def run():
+        data_dir, reports = job.directory.with_name("node"), asyncio.Queue()
+        upgrader = NodeUpgrader(job, data_dir, SystemClock(), get_logger("node"))
+        async with asyncio.TaskGroup() as group:
+            runner = group.create_task(upgrader.run(lambda: True, tuple))
+            sender = group.create_task(upgrader.send_reports(reports.put))
+            while (report := await reports.get()).is_running:
+                await asyncio.to_thread(job.finish, report.order)
+            runner.cancel()
+            sender.cancel()
+        return report
+
+    return asyncio.run(run())
+
+
+def test_only_a_restart_of_the_daemon_after_its_switch_is_reported(job):
+    """Neither the trial start nor a reboot is a sign of a broken release."""
+    job.start(SWITCH)
+    assert not read_report_at_rest(job).has_restarted
+    assert read_report_at_rest(job).has_restarted
+    shutil.rmtree(job.run_directory)
+    assert not read_report_at_rest(job).has_restarted
