@@ -64,6 +64,9 @@ async def run_upgrade(client: Client, args: argparse.Namespace, context: Context
     described = await asyncio.to_thread(lambda: [_describe(bundle) for bundle in bundles])
     options = {"rollback": args.rollback, "timeout_s": args.ready_timeout}
     await client.start_upgrade(version, described, Write(dry_run=True), **options)
+    nodes = (await client.get_upgrade()).nodes
+    if args.ssh is None and (same := [n.name for n in nodes if version and n.version == version]):
+        context.warn(f"dray {version} already runs on {format_names(same)}, and is not replaced")
     for bundle, description in zip(bundles, described, strict=True):
         context.warn(f"uploading {bundle.archive.name} ({description.size_bytes / 10**6:.0f} MB)")
         async with contextlib.aclosing(_read_chunks(bundle.archive)) as chunks:

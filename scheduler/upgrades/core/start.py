@@ -66,6 +66,8 @@ def start_upgrade(last: Upgrade | None, request: UpgradeRequest, facts: ClusterF
     _check_request(request)
     if not request.version:
         request = _aim_at_previous(last, request)
+    if last is not None and not request.is_rollback:
+        _check_same_build(last, request, facts)
     if last is not None and last.is_running:
         if (last.version, last.is_rollback) == (request.version, request.is_rollback):
             return last
@@ -118,6 +120,22 @@ def _aim_at_previous(last: Upgrade | None, request: UpgradeRequest) -> UpgradeRe
             hint="name the bundle to return to: `dray upgrade --rollback BUNDLE`",
         )
     return replace(request, version=last.previous_version, bundles=last.previous_bundles)
+
+
+def _check_same_build(last: Upgrade, request: UpgradeRequest, facts: ClusterFacts) -> None:
+    """Refuse another build of a version that nodes run, since they would count as upgraded."""
+    if last.version != request.version:
+        return
+    known = {bundle.architecture: bundle.sha256 for bundle in last.bundles}
+    rebuilt = {
+        b.architecture for b in request.bundles if known.get(b.architecture, b.sha256) != b.sha256
+    }
+    nodes = [n for n in facts.nodes if n.version == request.version and n.architecture in rebuilt]
+    if names := format_names([node.name for node in nodes]):
+        raise FailedPrecondition(
+            f"another build of dray {request.version} runs on {names}",
+            hint="build the bundle with a version of its own",
+        )
 
 
 def _check_nodes(request: UpgradeRequest, facts: ClusterFacts) -> None:

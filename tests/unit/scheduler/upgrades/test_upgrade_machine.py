@@ -143,6 +143,19 @@ def test_absent_and_late_nodes_catch_up_but_newer_ones_stay():
     assert machine.is_at_rest(model.upgrade)
 
 
+def test_another_build_of_a_version_that_nodes_run_is_refused():
+    """It is accepted while none does, and so is a bundle for a further architecture."""
+    rebuilt = replace(BUNDLE, sha256="b" * 64)
+    model = Model(1, 1).start()
+    model.broken = {("m1", UpgradeStep.STAGE)}
+    assert model.run(20) is STOPPED
+    model.broken = set()
+    assert model.start(bundles=(rebuilt,)).run(50) is DONE
+    with pytest.raises(FailedPrecondition, match=r"another build of dray 0\.2\.0 runs on m1, w01"):
+        model.start()
+    assert model.start(bundles=(rebuilt, replace(BUNDLE, architecture="arm64"))).run(20) is DONE
+
+
 def test_only_the_same_upgrade_or_a_rollback_may_meet_a_running_one():
     """The same one is joined."""
     model = Model().start()
