@@ -29,6 +29,7 @@ from dray.errors import (
 )
 from dray.host.layout import HostLayout
 from dray.host.store.program import read_recorded_etcd_minor
+from dray.machine.upgrade_job import RELEASES_LOCK_NAME, STAGING_NAME
 from dray.utils.atomic_files import link_file
 
 __all__ = [
@@ -44,7 +45,6 @@ __all__ = [
 ]
 
 SPARE_BYTES: Final = 200 * 10**6  # etcd may share the disk, and stops when that is full
-_STAGING_NAME: Final = ".staging"
 _TRASH_NAME: Final = ".trash"
 _RENAME_EXCHANGE: Final = 2  # of renameat2(2)
 _AT_FDCWD: Final = -100
@@ -72,7 +72,7 @@ def install_release(layout: HostLayout, bundle: Path) -> Manifest:
         if _is_installed(target, manifest):
             return manifest
         _check_free_space(layout.releases_directory, manifest)
-        staging = layout.releases_directory / _STAGING_NAME
+        staging = layout.releases_directory / STAGING_NAME
         if unpack_bundle(bundle, staging) != manifest:
             raise InvalidRequest(f"{bundle} changed while it was read", hint="try again")
         _sync_file_system(staging)
@@ -173,7 +173,7 @@ def _lock_releases(layout: HostLayout) -> Iterator[None]:
             directory.mkdir(parents=True, exist_ok=True)
             directory.chmod(0o755)
         # Not the directory itself, which any user could lock.
-        with open(os.open(directory / ".lock", os.O_RDWR | os.O_CREAT, 0o600)) as lock:
+        with open(os.open(directory / RELEASES_LOCK_NAME, os.O_RDWR | os.O_CREAT, 0o600)) as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             _remove_temporary_directories(directory)
             try:
@@ -188,7 +188,7 @@ def _lock_releases(layout: HostLayout) -> Iterator[None]:
 
 
 def _remove_temporary_directories(directory: Path) -> None:
-    for name in (_STAGING_NAME, _TRASH_NAME):
+    for name in (STAGING_NAME, _TRASH_NAME):
         shutil.rmtree(directory / name, ignore_errors=True)
 
 

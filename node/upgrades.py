@@ -67,6 +67,7 @@ class NodeUpgrader:
             list_schedulers: Returns the addresses to download bundles from.
         """
         if self._is_host_daemon:
+            await asyncio.to_thread(self._job.discard_interrupted_staging)
             self._ended_before_start = await asyncio.to_thread(self._job.find_ended_order)
         while True:
             self._has_order.clear()

@@ -6,9 +6,11 @@ it, so two releases share these files: their formats may only grow. All methods 
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import json
 import os
+import shutil
 import subprocess
 import sys
 import time
@@ -23,17 +25,21 @@ from dray.cluster.upgrades import (
     PROBLEM_CHARS_MAX,
     UpgradeOrder,
     UpgradeReport,
+    UpgradeStep,
 )
 from dray.convert.node_messages import from_bytes, to_bytes
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.utils.atomic_files import write_file
 
-__all__ = ["INTERRUPTED_PROBLEM", "JOB_MODULE", "UpgradeJob"]
+__all__ = ["INTERRUPTED_PROBLEM", "JOB_MODULE", "RELEASES_LOCK_NAME", "STAGING_NAME", "UpgradeJob"]
 
 JOB_MODULE: Final = "dray.cli.machine.upgrade"
 INTERRUPTED_PROBLEM: Final = "the step was interrupted, for example by a reboot"
 START_TIMEOUT_S: Final = 60.0  # until the job's process holds its lock
 HEARTBEAT_TTL_S: Final = 1.5
+# In /opt/dray: the lock of its writers, and the directory that a bundle is unpacked into.
+RELEASES_LOCK_NAME: Final = ".lock"
+STAGING_NAME: Final = ".staging"
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +56,11 @@ class UpgradeJob:
     def directory(self) -> Path:
         """The directory of its report, its log and its download."""
         return self.root / "var/lib/dray/upgrade"
+
+    @property
+    def archive(self) -> Path:
+        """Its download."""
+        return self.directory / "bundle.tar.zst"
 
     @property
     def run_directory(self) -> Path:
@@ -75,6 +86,20 @@ class UpgradeJob:
         if report.is_running:
             return replace(report, is_running=False, problem=INTERRUPTED_PROBLEM)
         return report
+
+    def discard_interrupted_staging(self) -> None:
+        """Remove the files and the report of a staging that a reboot ended, so that it repeats."""
+        report = self.read_report()
+        is_staging = report.is_running and report.order and report.order.step is UpgradeStep.STAGE
+        if not is_staging or (self.run_directory / "started").exists():
+            return
+        releases = self.root / "opt/dray"
+        with contextlib.suppress(OSError), (releases / RELEASES_LOCK_NAME).open("rb") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)  # or its holder removes it
+            shutil.rmtree(releases / STAGING_NAME)
+        with contextlib.suppress(OSError):  # the step then counts as failed
+            self.archive.unlink(missing_ok=True)
+            (self.directory / "report").unlink()
 
     def find_ended_order(self) -> UpgradeOrder | None:
         """Return the last order, if it began since the host booted and has ended."""

@@ -65,7 +65,7 @@ async def stage_release(
     """
     await asyncio.to_thread(releases.prune_releases, layout, (order.version, order.kept_version))
     if order.sha256:
-        archive = UpgradeJob(layout.root).directory / "bundle.tar.zst"
+        archive = UpgradeJob(layout.root).archive
         try:
             await _download(layout, order, schedulers, archive)
             if (

@@ -48,3 +48,19 @@ def test_only_a_restart_of_the_daemon_after_its_switch_is_reported(job):
     assert read_report_at_rest(job).has_restarted
     shutil.rmtree(job.run_directory)
     assert not read_report_at_rest(job).has_restarted
+
+
+@pytest.mark.parametrize("step", [UpgradeStep.STAGE, UpgradeStep.SWITCH])
+def test_only_a_staging_that_a_reboot_ended_is_discarded(job, step):
+    """The leader then orders it again; an interrupted switch may be the release's fault."""
+    staging = job.root / "opt/dray/.staging"
+    (staging / "bin").mkdir(parents=True)
+    staging.with_name(".lock").touch()
+    job.start(UpgradeOrder("1", step, "0.2.0"))
+    job.archive.touch()
+    job.discard_interrupted_staging()
+    assert job.poll().is_running
+    shutil.rmtree(job.run_directory)
+    report = read_report_at_rest(job)
+    remains = {bool(report.order), bool(report.problem), staging.exists(), job.archive.exists()}
+    assert remains == {step is UpgradeStep.SWITCH}
