@@ -31,7 +31,6 @@ __all__ = ["UpgradeLoop"]
 
 POLL_INTERVAL_S: Final = 0.5
 ETCD_TIMEOUT_S: Final = 10.0
-BACKUPS_KEPT: Final = 3
 
 
 class UpgradeLoop:
@@ -88,7 +87,8 @@ class UpgradeLoop:
         )
         after = machine.advance(upgrade, facts, waited_s)
         if after == upgrade and upgrade.phase is UpgradePhase.BACKUP:
-            after = machine.finish_backup(after, *await self._back_up())
+            keep_count = machine.count_backups_kept(upgrade, facts)
+            after = machine.finish_backup(after, *await self._back_up(keep_count))
         newest = self._environment.mirror.snapshot
         if newest.upgrade != upgrade:  # a rollback has replaced it meanwhile
             return False
@@ -163,12 +163,12 @@ class UpgradeLoop:
             for member in members
         )
 
-    async def _back_up(self) -> tuple[str, str]:
+    async def _back_up(self, keep_count: int) -> tuple[str, str]:
         """Back up a managed etcd; return the backup's location, and why it failed."""
         if self._backups is None:
             return "", ""
         directory = self._backups.directory / "before-upgrade"
-        config = replace(self._backups, directory=directory, keep_count=BACKUPS_KEPT)
+        config = replace(self._backups, directory=directory, keep_count=keep_count)
         with contextlib.suppress(OSError):  # the backup reports it
             await asyncio.to_thread(directory.parent.mkdir, mode=0o700, exist_ok=True)
         problem = await run_backup(directory, backup_command(config))

@@ -25,13 +25,22 @@ from dray.scheduler.upgrades.core.facts import ClusterFacts, EtcdFacts, NodeFact
 from dray.views import NodeUpgradeState as State
 from dray.views import Upgrade, UpgradePhase
 
-__all__ = ["advance", "finish_backup", "is_at_rest", "list_orders", "progress_of"]
+__all__ = [
+    "advance",
+    "count_backups_kept",
+    "finish_backup",
+    "is_at_rest",
+    "list_orders",
+    "progress_of",
+]
 
 PAUSE_S: Final = 3.0  # before each restart; singletons renew their leases meanwhile
 RECONNECT_WAIT_S: Final = 15.0  # until a node that is not connected counts as absent
 HEALTH_TIMEOUT_S: Final = 300.0
 STAGING_TIMEOUT_S: Final = 3_600.0
 RESTART_TIMEOUT_S: Final = 300.0  # for a node's report, beyond its own timeouts
+BACKUPS_KEPT: Final = 3
+BACKUPS_KEPT_ON_RETRY: Final = 20
 
 
 def progress_of(upgrade: Upgrade) -> Upgrade:
@@ -42,6 +51,12 @@ def progress_of(upgrade: Upgrade) -> Upgrade:
 def is_at_rest(upgrade: Upgrade) -> bool:
     """Return whether only a node that connects can give the upgrade more to do."""
     return not (upgrade.is_running or upgrade.switching or upgrade.has_extended_leases)
+
+
+def count_backups_kept(upgrade: Upgrade, facts: ClusterFacts) -> int:
+    """Return how many backups stay. Retries must not displace the last one of the old release."""
+    is_retry = any(node.is_manager and node.version == upgrade.version for node in facts.nodes)
+    return BACKUPS_KEPT_ON_RETRY if is_retry else BACKUPS_KEPT
 
 
 def finish_backup(upgrade: Upgrade, location: str, problem: str) -> Upgrade:

@@ -66,6 +66,15 @@ def test_a_failed_backup_stops_it():
     assert (after.phase, after.failure) == (STOPPED, "the backup failed: disk full")
 
 
+def test_a_retry_keeps_the_backup_of_the_old_release():
+    """Its own backup has data that the new release wrote."""
+    model = Model(1, 1).start()
+    assert machine.count_backups_kept(model.upgrade, model.facts) == 3
+    model.broken = {("w01", UpgradeStep.SWITCH)}
+    assert model.run(50) is STOPPED
+    assert machine.count_backups_kept(model.start().upgrade, model.facts) == 20
+
+
 def test_it_stops_when_an_upgraded_worker_disappears():
     """The release may crash some time after its start."""
     model = Model(1, 3).start()
