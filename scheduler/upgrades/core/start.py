@@ -92,7 +92,9 @@ def start_upgrade(last: Upgrade | None, request: UpgradeRequest, facts: ClusterF
         request.timeout_s or DEFAULT_READY_TIMEOUT_S,
         by=request.by,
         started_unix_s=request.started_unix_s,
-        has_extended_leases=last is not None and last.has_extended_leases,
+        # A rollback stages at once, and may meet a daemon that is restarting.
+        extends_leases=request.is_rollback,
+        has_extended_leases=request.is_rollback or (last is not None and last.has_extended_leases),
     )
 
 

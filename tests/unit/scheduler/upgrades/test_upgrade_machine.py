@@ -126,6 +126,20 @@ def test_a_rollback_undoes_a_stopped_upgrade_and_keeps_etcd():
     assert model.start("").upgrade.version == OLD, "a second rollback never goes forward"
 
 
+def test_leases_stay_extended_when_a_rollback_interrupts_a_restart():
+    """Otherwise singletons stop if that daemon hangs."""
+    model = Model().start()
+    while not model.restarts:
+        model.tick()
+    model.start("")
+    while model.upgrade.is_running:
+        assert model.upgrade.extends_leases
+        assert model.upgrade.has_extended_leases
+        model.tick()
+    assert model.run(20) is DONE
+    assert machine.is_at_rest(model.upgrade)
+
+
 def test_the_previous_bundles_are_kept_for_a_rollback():
     """A node that has joined since lacks that release."""
     model = Model(1, 0).start()
