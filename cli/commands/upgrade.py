@@ -49,6 +49,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.upgrading.command import fetch_upgrade, run_upgrade
     from dray.cli.views.upgrades import UpgradeView
 
+    if args.ssh and args.ssh.endswith(".tar.zst"):
+        raise UsageError(
+            f"--ssh takes {args.ssh} for a user", hint="put --ssh after the bundles, or name a user"
+        )
     if not args.bundles and (args.ssh is not None or (args.ready_timeout and not args.rollback)):
         raise UsageError("name a bundle first", hint="dray upgrade BUNDLE --ssh root")
     if args.bundles or args.rollback:

@@ -15,10 +15,17 @@ from dray.cli.upgrading.old_nodes import list_old_nodes, upgrade_over_ssh
 from dray.cli.views.upgrades import describe_progress, format_log_tail
 from dray.client import Client, Write
 from dray.cluster.upgrades import format_names
-from dray.errors import DeadlineExceeded, DrayError, ErrorCode, FailedPrecondition, UsageError
+from dray.errors import (
+    DeadlineExceeded,
+    DrayError,
+    ErrorCode,
+    FailedPrecondition,
+    Unavailable,
+    UsageError,
+)
 from dray.views import GetUpgradeResponse, NodeUpgradeState, Upgrade, UpgradeBundle, UpgradePhase
 
-__all__ = ["fetch_upgrade", "follow_upgrade", "run_upgrade"]
+__all__ = ["fetch_upgrade", "follow_upgrade", "run_upgrade", "upload_bundle"]
 
 POLL_INTERVAL_S: Final = 0.5
 OUTAGE_TIMEOUT_S: Final = 300.0
@@ -69,14 +76,29 @@ async def run_upgrade(client: Client, args: argparse.Namespace, context: Context
         context.warn(f"dray {version} already runs on {format_names(same)}, and is not replaced")
     for bundle, description in zip(bundles, described, strict=True):
         context.warn(f"uploading {bundle.archive.name} ({description.size_bytes / 10**6:.0f} MB)")
-        async with contextlib.aclosing(_read_chunks(bundle.archive)) as chunks:
-            await client.upload_bundle(description, chunks)
+        await upload_bundle(client, bundle.archive, description)
     started = await client.start_upgrade(version, described, **options)
     assert started.upgrade is not None
     for warning in started.header.warnings:
         context.warn(f"warning: {warning}")
     context.warn(f"the {started.upgrade.title} has started; Ctrl-C does not stop it")
     await follow_upgrade(client, started.upgrade, context)
+
+
+async def upload_bundle(client: Client, archive: Path, description: UpgradeBundle) -> None:
+    """Store a bundle on a manager.
+
+    Raises:
+        DrayError: It was refused, or the connection broke.
+    """
+    try:
+        async with contextlib.aclosing(_read_chunks(archive)) as chunks:
+            await client.upload_bundle(description, chunks)
+    except (Unavailable, DeadlineExceeded) as error:
+        raise Unavailable(
+            f"cannot upload {archive.name}: {error.message}",
+            hint="nothing was started: run the command again",
+        ) from error
 
 
 async def follow_upgrade(client: Client, started: Upgrade, context: Context) -> None:

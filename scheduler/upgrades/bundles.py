@@ -7,6 +7,7 @@ import contextlib
 import hashlib
 import os
 import shutil
+import socket
 import tempfile
 from collections.abc import AsyncGenerator, AsyncIterable, Collection
 from pathlib import Path
@@ -63,7 +64,8 @@ class BundleStore:
                 await asyncio.to_thread(Path(partial).unlink, missing_ok=True)
         except OSError as error:
             raise ResourceExhausted(
-                f"a manager cannot store the bundle in {self._directory}: {error.strerror}"
+                f"{socket.gethostname()} cannot store the bundle in {self._directory}: "
+                f"{error.strerror}"
             ) from error
 
     async def read(self, sha256: str) -> AsyncGenerator[bytes, None]:
@@ -91,9 +93,11 @@ class BundleStore:
     def _create_file(self, size_bytes: int) -> tuple[int, str]:
         self._directory.mkdir(mode=0o700, exist_ok=True)
         usage = shutil.disk_usage(self._directory)
-        if usage.free - size_bytes < free_bytes_min(usage.total):  # etcd may share the disk
+        needed_bytes = size_bytes + free_bytes_min(usage.total)  # etcd may share the disk
+        if usage.free < needed_bytes:
             raise ResourceExhausted(
-                f"a manager has only {format_bytes(usage.free)} free in {self._directory}",
+                f"{socket.gethostname()} has {format_bytes(usage.free)} free in "
+                f"{self._directory}, and needs {format_bytes(needed_bytes)}",
                 hint="free some space on its disk",
             )
         return tempfile.mkstemp(prefix="partial-", dir=self._directory)

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import socket
 
 import pytest
 
-from dray.errors import InvalidRequest, NotFound
+from dray.errors import InvalidRequest, NotFound, ResourceExhausted
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import UPGRADE_KEY
 from dray.scheduler.store.interface import Put
+from dray.scheduler.upgrades import bundles
 from dray.views import Upgrade, UpgradeBundle, UpgradePhase
 from tests.contract.client.rig import ApiScheduler, cluster
 
@@ -38,3 +40,10 @@ async def test_a_bundle_arrives_intact_or_not_at_all(tmp_path, monkeypatch):
         await made.write(Put(UPGRADE_KEY, encode(upgrade)))
         assert b"".join([chunk async for chunk in client.download_bundle(BUNDLE.sha256)]) == CONTENT
         assert (await client.get_status()).upgrade == upgrade
+
+
+async def test_a_full_disk_is_reported_with_its_host(tmp_path, monkeypatch):
+    """The user does not know which manager got the upload."""
+    monkeypatch.setattr(bundles, "free_bytes_min", lambda total_bytes: total_bytes)
+    with pytest.raises(ResourceExhausted, match=f"{socket.gethostname()} has .* and needs"):
+        await bundles.BundleStore(tmp_path).store(BUNDLE, chunks(CONTENT))

@@ -1,0 +1,33 @@
+"""Errors of `dray upgrade` before an upgrade starts."""
+
+from __future__ import annotations
+
+import argparse
+from pathlib import Path
+from unittest.mock import AsyncMock
+
+import pytest
+
+from dray.cli.commands import upgrade
+from dray.cli.upgrading.command import upload_bundle
+from dray.errors import Unavailable, UsageError
+from dray.views import UpgradeBundle
+
+
+@pytest.mark.parametrize("others", [[], ["dray-0.2.0-linux-arm64.tar.zst"]])
+def test_a_bundle_is_not_taken_for_the_ssh_user(others):
+    """The user is optional, so the parser gives it the next word."""
+    parser = argparse.ArgumentParser()
+    upgrade.add_arguments(parser)
+    args = parser.parse_args(["--ssh", "dray-0.2.0-linux-amd64.tar.zst", *others])
+    with pytest.raises(UsageError, match="for a user"):
+        upgrade.run(args, None)
+
+
+async def test_a_broken_upload_says_what_to_do():
+    """The transport's message alone says neither what failed nor that nothing has changed."""
+    client = AsyncMock()
+    client.upload_bundle.side_effect = Unavailable("Stream removed")
+    with pytest.raises(Unavailable, match="cannot upload bundle: Stream removed") as raised:
+        await upload_bundle(client, Path("bundle"), UpgradeBundle())
+    assert "again" in raised.value.hint
