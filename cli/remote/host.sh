@@ -134,6 +134,14 @@ install_with_apt() {
 
 install_with_dnf() { run_package_manager dnf install -qy "$@"; }
 
+start_docker() {
+  # After a few failed starts, systemd refuses further ones even if their cause is fixed.
+  systemctl reset-failed docker.service docker.socket 2>/dev/null || true
+  systemctl -q enable --now docker && return
+  journalctl -q -n 3 -o cat _SYSTEMD_UNIT=docker.service || true
+  fail "dray: Docker does not start (see \`journalctl -u docker\` there)"
+}
+
 # install_programs apt|dnf PROGRAM=PACKAGE...: installs the packages of those that are missing.
 install_programs() {
   manager=$1 packages='' needs_docker=''
@@ -150,7 +158,7 @@ install_programs() {
     "install_with_$manager" $packages || fail "the packages could not be installed"
   fi
   if [ -n "$needs_docker" ] && has dockerd && systemctl cat docker.service >/dev/null 2>&1; then
-    systemctl -q is-active docker || systemctl -q enable --now docker
+    systemctl -q is-active docker || start_docker
   fi
 }
 

@@ -194,3 +194,15 @@ def test_a_terminal_shows_each_problem_on_its_own_line():
     with open(screen) as shown, open(terminal, "w") as stream:
         print_message("problems:\n  n1: one", stream)
         assert [shown.readline(), shown.readline()] == ["dray: problems:\n", "  n1: one\n"]
+
+
+def test_a_docker_that_does_not_start_is_named():
+    """With its last output, after systemd's limit of starts is reset."""
+    script = f"""{read_steps()}
+    systemctl() {{ echo "$1"; [ "$1" = reset-failed ]; }}
+    journalctl() {{ echo invalid daemon.json; }}
+    set -e; start_docker"""
+    done = subprocess.run(["sh"], input=script, text=True, capture_output=True, check=False)
+    assert done.returncode == 1
+    assert done.stdout.startswith("reset-failed\n")
+    assert "invalid daemon.json\ndray: Docker does not start" in done.stdout
