@@ -324,7 +324,7 @@ class HostSetup:
             schedulers = (str(host), *schedulers)
         await asyncio.to_thread(steps.write_node_certificate, admitted.tls)
         await steps.start_node("join", options, address, tuple(dict.fromkeys(schedulers)))
-        await steps.wait_until_joined()
+        await steps.wait_until_joined(() if is_mesh_address(address) else managers)
         if not steps.is_existing_member:
             others = [manager for manager in managers if manager.host != address]
             await verify_link(steps, address, others, admitted.tls, is_manager=is_manager)

@@ -6,6 +6,7 @@ Every step is idempotent, so the command can be retried after any failure.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import secrets
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -29,7 +30,7 @@ from dray.client import Client, ClientLimits
 from dray.client.joining import join_with_token
 from dray.clock import SystemClock
 from dray.cluster.ports import API_PORT, STORE_PORT
-from dray.errors import DrayError, FailedPrecondition
+from dray.errors import DrayError, FailedPrecondition, Unavailable
 from dray.host.addresses import (
     find_default_ipv6_address,
     find_source_address,
@@ -63,6 +64,8 @@ SECRETS_KEY_BYTES: Final = 32
 POLL_INTERVAL_S: Final = 0.2
 DAEMON_DOWN_TIMEOUT_S: Final = 15.0  # a daemon that is down for so long will not come up by itself
 READY_TIMEOUT_S: Final = 300.0  # generous, for slow disks and emulated CPUs
+ADMISSION_PATIENCE_S: Final = 15.0  # then the managers are probed
+_CONNECT_TIMEOUT_S: Final = 3.0
 _CLIENT_TIMEOUTS: Final = ClientLimits(call_s=3.0, attempt_s=3.0, unreachable_s=3.0)
 
 
@@ -365,14 +368,29 @@ class SetupSteps:
         if (has_restarted or was_removed) and is_served:
             await self.service_manager.restart("docker-api")  # it has read the same settings
 
-    async def wait_until_joined(self) -> None:
-        """Wait until the leader has admitted the node."""
+    async def wait_until_joined(self, managers: Sequence[HostPort] = ()) -> None:
+        """Wait until the leader has admitted the node; name the `managers` that it cannot reach."""
         config = self.layout.node_data_directory / "config.json"
+        probe_at_s = self.clock.monotonic_s() + ADMISSION_PATIENCE_S
+        reported = ""
 
         def is_admitted() -> bool:
             return config.exists() and not self.was_node_removed()
 
-        await self.wait_for_daemon("node", lambda: asyncio.to_thread(is_admitted))
+        async def poll() -> bool:
+            nonlocal reported
+            if await asyncio.to_thread(is_admitted):
+                return True
+            if self.clock.monotonic_s() < probe_at_s:
+                return False
+            if not (problem := await _describe_unreachable(managers)):
+                return False
+            if problem != reported:
+                reported = problem
+                self.report_progress(f"{'node':<10} waits for the leader: {problem}")
+            raise Unavailable(problem)
+
+        await self.wait_for_daemon("node", poll)
 
     def was_node_removed(self) -> bool:
         """Return whether this host's node was removed, and has not been admitted again."""
@@ -488,6 +506,19 @@ async def _accepts_connections(address: HostPort) -> bool:
         return False
     writer.close()
     return True
+
+
+async def _describe_unreachable(managers: Sequence[HostPort]) -> str:
+    """Return which managers accept no connection, and the remedy; empty if all do."""
+
+    async def probe(manager: HostPort) -> str:
+        with contextlib.suppress(TimeoutError):  # a firewall drops the packets
+            if await asyncio.wait_for(_accepts_connections(manager), _CONNECT_TIMEOUT_S):
+                return ""
+        return str(manager)
+
+    names = ", ".join(filter(None, await asyncio.gather(*map(probe, managers))))
+    return names and f"this host cannot connect to {names}; open that TCP port to it"
 
 
 def _is_ipv6_only() -> bool:

@@ -20,7 +20,7 @@ from dray.cli.settings import CliSettings
 from dray.client.joining import JoinResult
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition
-from dray.host import setup
+from dray.host import setup, steps
 from dray.host.layout import HostLayout
 from dray.host.setup import HostOptions, HostSetup
 from dray.host.steps import SetupSteps
@@ -243,3 +243,22 @@ async def test_a_removed_manager_that_joins_as_a_worker_is_warned(
         HostPort("192.0.2.1", 7400), token, PLACE, is_manager=False
     )
     assert any("--manager" in message for message in messages)
+
+
+async def test_a_join_that_waits_names_the_unreachable_managers(
+    member: HostLayout, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A follower accepts the token even if the leader's firewall is closed."""
+    await asyncio.to_thread(reset_node_id, member)
+    leader, follower = HostPort("192.0.2.1", 7400), HostPort("192.0.2.3", 7400)
+
+    async def accepts(address: HostPort) -> bool:
+        return address == follower
+
+    monkeypatch.setattr(steps, "_accepts_connections", accepts)
+    monkeypatch.setattr(steps, "ADMISSION_PATIENCE_S", 0)
+    monkeypatch.setattr(steps, "READY_TIMEOUT_S", -1)
+    messages: list[str] = []
+    with pytest.raises(FailedPrecondition, match=f"cannot connect to {leader};"):
+        await SetupSteps(member, Daemons(), messages.append).wait_until_joined([leader, follower])
+    assert f"cannot connect to {leader};" in messages[0]
