@@ -24,6 +24,7 @@ from dray.node.network.core.table.ruleset import BRIDGE_NAME, TUNNEL_NAME, Addre
 from dray.node.network.core.wireguard import list_tunnel_ports
 from dray.node.network.doctor.container_probe import ContainerProbeResult, probe_as_container
 from dray.node.network.doctor.encryption import describe_paths
+from dray.node.network.linux.firewalld import is_bridge_without_zone
 from dray.node.network.linux.ping import PROBE_BYTES_MIN, probe_path_mtus
 from dray.node.network.peer_paths import describe_low_path_mtu, describe_remedy, probe_peer_mtus
 
@@ -48,6 +49,7 @@ class ConnectivityReport:
         dropping_input_chains: nftables chains that drop traffic from containers to the node.
         dropping_forward_chains: nftables chains that drop traffic between containers.
         paths: How the nodes behind NAT were reached, a line each.
+        is_bridge_without_zone: firewalld runs, and the containers' bridge is in none of its zones.
     """
 
     tunnel_mtu: int = 0
@@ -60,6 +62,7 @@ class ConnectivityReport:
     dropping_input_chains: tuple[str, ...] = ()
     dropping_forward_chains: tuple[str, ...] = ()
     paths: tuple[str, ...] = ()
+    is_bridge_without_zone: bool = False
 
 
 async def probe_connectivity(
@@ -119,6 +122,7 @@ async def probe_connectivity(
         dropping_input_chains=find_default_drop_chains(ruleset, "input"),
         dropping_forward_chains=find_default_drop_chains(ruleset, "forward"),
         paths=await asyncio.to_thread(describe_paths, config, sizes_by_peer),
+        is_bridge_without_zone=await asyncio.to_thread(is_bridge_without_zone),
     )
 
 
@@ -157,6 +161,13 @@ def connectivity_problems(
             f"containers get no response from the DNS server at {resolver}",
             "start the daemon: systemctl start dray-node",
         )
+    elif found.dns_result == "silent" and found.is_bridge_without_zone:
+        yield (
+            "firewalld rejects containers' DNS queries and traffic: Docker has put their bridge in "
+            "no zone, as happens when firewalld starts after Docker",
+            "systemctl restart docker",
+        )
+        return  # the remaining problems have the same cause
     elif found.dns_result == "silent":
         match = f'iifname "{BRIDGE_NAME}" meta l4proto {{ tcp, udp }} th dport 53 accept'
         yield (

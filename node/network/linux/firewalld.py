@@ -11,9 +11,13 @@ from __future__ import annotations
 import shutil
 
 from dray.machine.tools import TOOL_SEARCH_PATH, CommandFailed, run_tool
-from dray.node.network.core.table.ruleset import TUNNEL_NAME
+from dray.node.network.core.table.ruleset import BRIDGE_NAME, TUNNEL_NAME
 
-__all__ = ["add_tunnel_to_trusted_zone", "remove_tunnel_from_trusted_zone"]
+__all__ = [
+    "add_tunnel_to_trusted_zone",
+    "is_bridge_without_zone",
+    "remove_tunnel_from_trusted_zone",
+]
 
 
 def add_tunnel_to_trusted_zone(name: str = TUNNEL_NAME) -> None:
@@ -22,7 +26,7 @@ def add_tunnel_to_trusted_zone(name: str = TUNNEL_NAME) -> None:
     Raises:
         DrayError: firewalld refuses, or does not answer.
     """
-    if _is_tunnel_in_zone(name) is False:
+    if _is_in_zone(name) is False:
         run_tool("firewall-cmd", "--zone=trusted", f"--change-interface={name}")
 
 
@@ -32,12 +36,17 @@ def remove_tunnel_from_trusted_zone(name: str = TUNNEL_NAME) -> None:
     Raises:
         DrayError: firewalld refuses, or does not answer.
     """
-    if _is_tunnel_in_zone(name):
+    if _is_in_zone(name):
         run_tool("firewall-cmd", "--zone=trusted", f"--remove-interface={name}")
 
 
-def _is_tunnel_in_zone(name: str) -> bool | None:
-    """Return whether the tunnel is in a zone; None: firewalld does not run."""
+def is_bridge_without_zone() -> bool:
+    """Return whether firewalld runs and Docker has not assigned a zone to dray's bridge; blocks."""
+    return _is_in_zone(BRIDGE_NAME) is False
+
+
+def _is_in_zone(name: str) -> bool | None:
+    """Return whether an interface is in a zone; None: firewalld does not run."""
     if shutil.which("firewall-cmd", path=TOOL_SEARCH_PATH) is None:
         return None
     try:  # this takes a tenth of the time of a question to firewalld

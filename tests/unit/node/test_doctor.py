@@ -140,6 +140,11 @@ TRIED: dict[str, tuple[ConnectivityReport, str, str]] = {
         "containers' DNS queries to 10.192.2.1 are dropped",
         'nft \'insert rule inet filter input iifname "dray0" meta l4proto { tcp, udp }',
     ),
+    "firewalld-after-docker": (
+        ConnectivityReport(dns_result="silent", is_bridge_without_zone=True),
+        "firewalld rejects containers' DNS queries",
+        "systemctl restart docker",
+    ),
     "shut-in": (
         ConnectivityReport(
             peers_unreachable_from_containers=(CONFIG.peers[1],),
