@@ -19,7 +19,7 @@ from dray.cli.connection import open_client
 from dray.cli.context import Context
 from dray.cli.exit_status import UsageError
 from dray.cli.remote.bundles import SEARCHED_DIRECTORIES, Bundle, prepare_bundle
-from dray.cli.remote.core.facts import find_duplicates, parse_fact_lines
+from dray.cli.remote.core.facts import find_conflicts, find_duplicates, parse_fact_lines
 from dray.cli.remote.core.firewall import NAT_RULES, NODE_PORTS, list_peer_rules
 from dray.cli.remote.core.user_data import render_user_data
 from dray.cli.remote.hosts import Host, RemoteSetup, open_remote_setup, raise_problems, run_on_each
@@ -177,7 +177,7 @@ class _Addition:
         return not is_joined or (self._args.manager and not host.facts.is_manager)
 
     def _check_ownership(self, hosts: Sequence[Host]) -> None:
-        """Refuse the hosts of other clusters, and those whose node names would clash."""
+        """Refuse the hosts of other clusters, clashing names, and flags that cannot take effect."""
         for host in hosts:
             facts = host.facts
             # A node is registered before its host is changed, and knows its cluster afterwards.
@@ -188,6 +188,14 @@ class _Addition:
                 )
             elif facts.unfinished_command and facts.is_manager and not self._args.manager:
                 host.problems.append("it has begun to join as a manager: add --manager")
+            elif node := self._get_node(host):
+                host.problems += find_conflicts(
+                    node.record.name,
+                    node.info.advertise_address if node.info and not self._must_join(host) else "",
+                    name=self._args.name or "",
+                    address=self._args.advertise or "",
+                    is_behind_nat=self._args.behind_nat,
+                )
         by_destination = {host.session.destination: host for host in hosts if not host.problems}
         for destination, problem in find_duplicates(
             {key: (host.facts, self._get_name(host)) for key, host in by_destination.items()},

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.bundle.manifest import ARCHITECTURES_BY_MACHINE
+from dray.cluster.mesh import is_mesh_address
 from dray.machine.core.firewall_rules import FIREWALL_TOOLS
 from dray.machine.core.packages import DEBIAN_PACKAGES_BY_PROGRAM, find_distribution
 from dray.names import dns_label
@@ -15,6 +16,7 @@ from dray.names import dns_label
 __all__ = [
     "PROGRAMS",
     "RemoteFacts",
+    "find_conflicts",
     "find_duplicates",
     "find_problems",
     "list_install_arguments",
@@ -181,6 +183,27 @@ def find_problems(facts: RemoteFacts, programs: Sequence[str]) -> Iterator[str]:
                 f"{directory} has {free / 10**9:.1f} GB of free disk space, and the installation "
                 f"needs {FREE_BYTES_MIN / 10**9:.0f} GB: free some, or enlarge the disk"
             )
+
+
+def find_conflicts(
+    node_name: str, node_address: str, *, name: str, address: str, is_behind_nat: bool
+) -> Iterator[str]:
+    """Yield the flags that ask an existing node for something else than it has.
+
+    Args:
+        node_name: Its name.
+        node_address: Its advertised address; empty if that can still be chosen.
+        name: `--name`, or empty.
+        address: `--advertise`, or empty.
+        is_behind_nat: `--behind-nat`.
+    """
+    rejoin = "or run `dray leave` there first"
+    if name not in ("", node_name):
+        yield f"it is the node {node_name} already: omit --name, {rejoin}"
+    if node_address and address not in ("", node_address):
+        yield f"it is a node at {node_address} already: omit --advertise, {rejoin}"
+    if node_address and is_behind_nat and not is_mesh_address(node_address):
+        yield f"it is a node at {node_address} already: omit --behind-nat, {rejoin}"
 
 
 def find_duplicates(

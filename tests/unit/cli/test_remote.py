@@ -206,3 +206,20 @@ def test_a_docker_that_does_not_start_is_named():
     assert done.returncode == 1
     assert done.stdout.startswith("reset-failed\n")
     assert "invalid daemon.json\ndray: Docker does not start" in done.stdout
+
+
+@pytest.mark.parametrize(
+    ("node_address", "flags", "refused"),
+    [
+        ("192.0.2.2", {"name": "n2", "address": "192.0.2.2"}, []),
+        ("192.0.2.2", {"name": "other", "address": "192.0.2.9"}, ["--name", "--advertise"]),
+        ("192.0.2.2", {"is_behind_nat": True}, ["--behind-nat"]),
+        ("249.1.2.3", {"is_behind_nat": True}, []),
+        ("", {"address": "192.0.2.9", "is_behind_nat": True}, []),
+    ],
+)
+def test_flags_that_an_existing_node_would_ignore_are_refused(node_address, flags, refused):
+    """The same command can be repeated, and an unfinished join can change its address."""
+    flags = {"name": "", "address": "", "is_behind_nat": False} | flags
+    problems = facts.find_conflicts("n2", node_address, **flags)
+    assert all(flag in problem for flag, problem in zip(refused, problems, strict=True))
