@@ -38,7 +38,8 @@ async def create_cluster(args: argparse.Namespace, context: Context, flags: Sequ
     Raises:
         DrayError: A check or a step failed; the command can be retried.
     """
-    contexts = await asyncio.to_thread(open_context_store, context, None)
+    context_name: str | None = getattr(args, "context", None)
+    contexts = await asyncio.to_thread(open_context_store, context, context_name)
     async with open_remote_setup(args, context) as setup:
         hosts = await setup.inspect([args.destination])
         (host,) = hosts
@@ -46,6 +47,11 @@ async def create_cluster(args: argparse.Namespace, context: Context, flags: Sequ
         if host.known_facts is not None:
             saved = await asyncio.to_thread(_find_context, contexts, host.facts.cluster_id)
             _check_ownership(host, is_logged_in=saved is not None)
+            if saved is None and context_name in await asyncio.to_thread(contexts.list_names):
+                host.problems.append(
+                    f"the context {context_name} is for another cluster: choose another name, or "
+                    f"run `dray context rm {context_name}`"
+                )
         await setup.check_installable(hosts)
         raise_problems(hosts, "nothing was changed")
         rules = setup.list_own_rules(host, is_manager=True)
@@ -63,8 +69,10 @@ async def create_cluster(args: argparse.Namespace, context: Context, flags: Sequ
         await run_on_each(hosts, set_up)
         raise_problems(hosts, "the cluster was not created; fix this, and run the command again")
         if saved is None:
-            saved = await _log_in(host, context, contexts)
-        await asyncio.to_thread(contexts.set_current, saved.name)
+            saved = await _log_in(host, context, contexts, context_name)
+        else:
+            await asyncio.to_thread(contexts.set_current, saved.name)
+            print(f"commands now use this cluster, as the context {saved.name}", file=context.err)
         name = args.name or host.facts.name
         if not host.facts.is_member or host.facts.is_login_pending:
             known = KnownNodes(dict(context.settings.environment), saved.cluster_id)
@@ -109,7 +117,9 @@ async def _create_token(host: Host, *flags: str) -> dict[str, Any]:
     return token
 
 
-async def _log_in(host: Host, context: Context, contexts: ContextStore) -> SavedContext:
+async def _log_in(
+    host: Host, context: Context, contexts: ContextStore, name: str | None
+) -> SavedContext:
     """Log in at the address that ssh uses, or else at the one that the manager advertises."""
     token = await _create_token(host, "--user", "admin", "--ttl", "1h")
     hostname = host.session.hostname
@@ -119,7 +129,7 @@ async def _log_in(host: Host, context: Context, contexts: ContextStore) -> Saved
         try:
             address = parse_host_port(text, API_PORT)
             await asyncio.to_thread(
-                redeem_login_token, quiet, contexts, address, token["token"], None
+                redeem_login_token, quiet, contexts, address, token["token"], name
             )
             return await asyncio.to_thread(lambda: contexts.read(contexts.current_name()))
         except DrayError as error:

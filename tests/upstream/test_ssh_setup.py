@@ -218,9 +218,10 @@ def test_another_cluster_is_never_taken_over(world):
         "printf 'Host 198.51.100.3\\nHostKeyAlias 192.0.2.3\\n' >>ssh_config"
     )
     assert translate.returncode == 0, translate.stdout
-    assert "address    192.0.2.3 " in world.dray("init root@198.51.100.3")
+    assert "for another cluster" in world.dray("init --context 192.0.2.1 root@198.51.100.3", 1)
+    assert "address    192.0.2.3 " in world.dray("init --context other root@198.51.100.3")
     world.dray("context use 192.0.2.1")
-    world.dray("context rm 198.51.100.3")
+    world.dray("context rm other")
     assert "belongs to a cluster already" in world.dray(f"init {N3}", 1)
     assert "belongs to another cluster" in world.dray(f"node add --yes {N3}", 1)
     world.on(3, "dray leave --force")
