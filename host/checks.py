@@ -112,9 +112,10 @@ async def run_preflight_checks(
     )
     is_root = os.geteuid() == 0
     engine = await _inspect_engine(docker_host) if is_root else None
-    return check_requirements(
-        await asyncio.to_thread(_inspect_host, layout, plan, engine, is_root=is_root), plan
-    )
+    facts = await asyncio.to_thread(_inspect_host, layout, plan, engine, is_root=is_root)
+    if encryption is EncryptionNeed.UNKNOWN:  # a join, which compares the clock with the cluster's
+        facts = replace(facts, is_clock_synchronized=None)
+    return check_requirements(facts, plan)
 
 
 def detect_advertise_address(root: Path = Path("/")) -> str:

@@ -223,3 +223,10 @@ def test_a_backport_is_required_only_by_the_pythons_that_it_names(monkeypatch):
 
     assert list(checks._find_missing_python_packages(is_manager=False)) == ["absent-library>=2"]
     assert "absent-solver" in checks._find_missing_python_packages(is_manager=True)
+
+
+def test_only_a_new_cluster_warns_about_time_sync(tmp_path: Path, monkeypatch) -> None:
+    """A joining host's clock is compared with the cluster's."""
+    monkeypatch.setattr(checks, "_is_clock_synchronized", lambda: False)
+    assert "not synchronised" in said(tmp_path)
+    assert "not synchronised" not in said(tmp_path, encryption=EncryptionNeed.UNKNOWN)
