@@ -11,8 +11,10 @@ import base64
 import collections
 import contextlib
 import functools
+import os
 import re
 import shlex
+import tempfile
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 from importlib import resources
@@ -36,6 +38,7 @@ _DESTINATION: Final = re.compile(
 # These are on one line and without backslashes, so that any login shell passes them on.
 _GREETING: Final = "sh -c 'echo; echo dray-ready $(id -u) $SSH_CONNECTION; exec cat'"
 _RUN_INPUT: Final = """sh -c 'read -r s && eval "$(printf %s "$s" | base64 -d)"'"""
+_BEGIN: Final = "dray-step-begins"  # what precedes this line comes from login scripts
 _OPTIONS: Final = ("-T", "-oRemoteCommand=none", "-oClearAllForwardings=yes", "-oControlPersist=no")
 # Used where the user's configuration has ssh's default, which waits for ever.
 _TIMEOUTS: Final = {
@@ -159,12 +162,31 @@ class SshSession:
             Unavailable: The connection was lost.
         """
         steps = await asyncio.to_thread(read_steps)
-        encoded = base64.b64encode(f"{steps}\n{script}\n".encode())
+        encoded = base64.b64encode(f"exec 2>&1; echo; echo {_BEGIN}\n{steps}\n{script}\n".encode())
         head = self._password_line + encoded + b"\n"
-        result = await self._execute(self._sudo + _RUN_INPUT, head, upload, report)
+        lines: collections.deque[str] = collections.deque(maxlen=_LINES_KEPT_MAX)
+        has_begun = False
+
+        def receive(line: str) -> None:
+            nonlocal has_begun
+            if has_begun:
+                lines.append(line)
+                if report is not None:
+                    report(line)
+            has_begun = has_begun or line == _BEGIN
+
+        # Only login scripts, sudo and ssh write to standard error, at no fixed place in the output.
+        with await asyncio.to_thread(tempfile.TemporaryFile, buffering=0) as errors:
+            command = self._sudo + _RUN_INPUT
+            result = await self._execute(command, head, upload, receive, errors.fileno())
+            if not has_begun:
+                text = await asyncio.to_thread(os.pread, errors.fileno(), _CHUNK_BYTES, 0)
+                reason = text.decode(errors="replace").strip()
+                raise FailedPrecondition(f"a step has not started: {reason or result.tail}")
         if result.status:
-            raise FailedPrecondition(result.tail or f"a step exited with {result.status}")
-        return result.lines
+            tail = _Result(result.status, tuple(lines)).tail
+            raise FailedPrecondition(tail or f"a step exited with {result.status}")
+        return tuple(lines)
 
     async def close(self) -> None:
         """Disconnect. A step that has begun to change the host continues there."""
@@ -189,8 +211,10 @@ class SshSession:
         head: bytes,
         upload: Path | None = None,
         report: Callable[[str], None] | None = None,
+        stderr: int = asyncio.subprocess.STDOUT,
     ) -> _Result:
-        process = await self._spawn(("-oControlMaster=no", "-oBatchMode=yes"), command)
+        options = ("-oControlMaster=no", "-oBatchMode=yes")
+        process = await self._spawn(options, command, stderr=stderr)
         result = await _collect(process, head, upload, report)
         if result.status == _SSH_FAILED or result.status < 0:
             raise Unavailable(
@@ -199,13 +223,15 @@ class SshSession:
             )
         return result
 
-    async def _spawn(self, options: Sequence[str], *command: str) -> asyncio.subprocess.Process:
+    async def _spawn(
+        self, options: Sequence[str], *command: str, stderr: int = asyncio.subprocess.STDOUT
+    ) -> asyncio.subprocess.Process:
         try:
             return await asyncio.create_subprocess_exec(
                 *("ssh", *self._options, *options, "--", self.destination, *command),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
-                stderr=asyncio.subprocess.STDOUT,
+                stderr=stderr,
             )
         except FileNotFoundError as error:
             raise Unavailable("ssh is not installed here", hint="install OpenSSH") from error

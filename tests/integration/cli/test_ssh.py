@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from dray.cli.remote import ssh
 from dray.cli.remote.core.facts import parse_facts
 from dray.cli.remote.ssh import SshSession
 from dray.errors import FailedPrecondition, Unavailable
@@ -81,3 +82,13 @@ def test_host_keys_are_checked(known_hosts, tmp_path):
     with pytest.raises(Unavailable, match="unknown"):
         run_steps(tmp_path)
     assert not known_hosts.read_text()
+
+
+def test_output_of_login_scripts_is_dropped(known_hosts, tmp_path, monkeypatch):
+    """Unless the step does not start: that is a failure, even with the status 0."""
+    noise = "printf Welcome; echo warning >&2; "
+    monkeypatch.setattr(ssh, "_RUN_INPUT", noise + ssh._RUN_INPUT)
+    assert run_steps(tmp_path, "echo one; echo two >&2") == [("one", "two")]
+    monkeypatch.setattr(ssh, "_RUN_INPUT", noise)
+    (failure,) = run_steps(tmp_path, "true")
+    assert "has not started: warning" in failure.message
