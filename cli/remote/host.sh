@@ -83,6 +83,7 @@ print_facts() {
   fact firewalls "$(list_firewalls)"
   fact missing "$(for program; do is_provided "$program" || echo "$program"; done)"
   fact free_kib "$(free_kib /opt) $(free_kib /var/lib)"
+  fact opt_options "$(findmnt -n -o OPTIONS -T /opt)"
   fact web_server "$(grep -hE '^ *[0-9]+: [0-9A-F]+:(0050|01BB) [0-9A-F:]+ 0A' /proc/net/tcp*)"
   fact files "$(ls -d /run/systemd/system /etc/dray/* /var/lib/dray/manager/etcd /opt/dray/*/bundle.json)"
   fact unfinished "$(cat /etc/dray/unfinished)"

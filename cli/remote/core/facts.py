@@ -49,6 +49,7 @@ class RemoteFacts:
         firewalls: Those of `FIREWALL_TOOLS` that are active.
         missing_programs: Those of `PROGRAMS` that it lacks.
         free_bytes: Free space by directory.
+        is_opt_noexec: /opt is mounted with `noexec`.
         has_web_server: A program listens on port 80 or 443.
         files: Which of dray's and systemd's files exist.
         unfinished_command: "dray init" or "dray join", if one has begun and not finished.
@@ -66,6 +67,7 @@ class RemoteFacts:
     firewalls: tuple[str, ...]
     missing_programs: frozenset[str]
     free_bytes: Mapping[str, int]
+    is_opt_noexec: bool
     has_web_server: bool
     files: frozenset[str]
     unfinished_command: str
@@ -130,6 +132,7 @@ def parse_facts(lines: Iterable[str]) -> RemoteFacts:
             for directory, kib in zip(_DIRECTORIES, split("free_kib"), strict=False)
             if re.fullmatch(r"[0-9]{1,20}", kib)
         },
+        is_opt_noexec="noexec" in re.split("[, ]", values.get("opt_options", "")),
         has_web_server=bool(values.get("web_server")),
         files=frozenset(split("files")),
         unfinished_command=values.get("unfinished", ""),
@@ -177,6 +180,8 @@ def find_problems(facts: RemoteFacts, programs: Sequence[str]) -> Iterator[str]:
             f"{system} has no package of the Docker Engine: install Docker's own first "
             "(https://docs.docker.com/engine/install/rhel/)"
         )
+    if facts.is_opt_noexec:
+        yield "/opt is mounted with noexec, and dray runs from there: remove that mount option"
     for directory, free in facts.free_bytes.items():
         if free < FREE_BYTES_MIN:
             yield (

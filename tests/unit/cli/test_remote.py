@@ -95,6 +95,7 @@ def test_contradicting_flags_are_refused(command, tmp_path):
         ({"os_ids": "rocky rhel centos fedora", "missing": "nft"}, []),
         ({"os_ids": "arch"}, ["install dockerd, nft there first"]),
         ({"os_ids": "arch", "missing": "wireguard-go"}, []),
+        ({"opt_options": "rw,noexec,relatime"}, ["noexec"]),
         ({"machine": "riscv64"}, ["riscv64"]),
         ({"libc": "", "files": "", "free_kib": "9000000 5"}, ["glibc", "systemd", "/var/lib has"]),
     ],
