@@ -134,6 +134,11 @@ class SshSession:
         hint = "log in as root, or as a user who may use sudo"
         if result.status == _NOT_FOUND:
             raise FailedPrecondition("the user is not root, and sudo is not installed", hint=hint)
+        if result.status and "must have a tty" in result.tail:
+            raise FailedPrecondition(
+                "sudo requires a terminal",
+                hint="remove `requiretty` from sudoers, or log in as root",
+            )
         if result.status and ask_password is None:
             hint += " without a password; on a terminal, dray asks for the password"
         elif result.status and ask_password is not None:

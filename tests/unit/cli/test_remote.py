@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import os
 import subprocess
@@ -18,8 +19,8 @@ from dray.cli.exit_status import ExitCode
 from dray.cli.remote import bundles
 from dray.cli.remote.core import facts, firewall
 from dray.cli.remote.core.user_data import render_user_data
-from dray.cli.remote.ssh import read_steps, validate_destination
-from dray.errors import NotFound, UsageError
+from dray.cli.remote.ssh import SshSession, read_steps, validate_destination
+from dray.errors import FailedPrecondition, NotFound, UsageError
 
 NEW_HOST = {
     "system": "Linux",
@@ -224,3 +225,12 @@ def test_flags_that_an_existing_node_would_ignore_are_refused(node_address, flag
     flags = {"name": "", "address": "", "is_behind_nat": False} | flags
     problems = facts.find_conflicts("n2", node_address, **flags)
     assert all(flag in problem for flag, problem in zip(refused, problems, strict=True))
+
+
+def test_requiretty_is_not_taken_for_a_password(tmp_path, monkeypatch):
+    """No password would help."""
+    (tmp_path / "ssh").write_text("#!/bin/sh\necho sorry, you must have a tty to run sudo; exit 1")
+    (tmp_path / "ssh").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(FailedPrecondition, match="requiretty"):
+        asyncio.run(SshSession("server", tmp_path / "socket").become_root(None))
