@@ -12,7 +12,7 @@ from typing import Final
 from dray.node.runtime.interface import Container
 from dray.node.runtime.process_exit import open_pidfd
 
-__all__ = ["create_socket_in_netns"]
+__all__ = ["create_socket_in_netns", "open_socket_beside_process"]
 
 _CLONE_NEWNET: Final = 0x4000_0000  # CLONE_NEWNET of setns(2)
 
@@ -20,35 +20,39 @@ _CLONE_NEWNET: Final = 0x4000_0000  # CLONE_NEWNET of setns(2)
 async def create_socket_in_netns(
     container: Container, family: socket.AddressFamily
 ) -> socket.socket | None:
-    """Return a socket in a container's network namespace, or None if it cannot be entered.
+    """Return a TCP socket in a container's network namespace, or None if it cannot be entered."""
+    return await asyncio.to_thread(_open_socket_in_container, container, family)
 
-    A throwaway thread enters the namespace; a pooled thread would run other work in it.
+
+def open_socket_beside_process(
+    pid: int, family: int, kind: int, protocol: int = 0
+) -> socket.socket:
+    """Return a socket in a process' network namespace; blocks.
+
+    Raises:
+        OSError: The process has ended, or the caller may not enter its namespace.
     """
-    thread = ThreadPoolExecutor(1)
-    try:
-        return await asyncio.get_running_loop().run_in_executor(
-            thread, _setns_and_create_socket, container.pid, container.container_id, family
-        )
-    finally:
-        thread.shutdown(wait=False)
+
+    def enter_and_open() -> socket.socket:
+        with open(f"/proc/{pid}/ns/net", "rb", buffering=0) as namespace:
+            if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), _CLONE_NEWNET):
+                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        return socket.socket(family, kind, protocol)
+
+    # A throwaway thread enters the namespace; a pooled thread would run other work in it.
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(enter_and_open).result()
 
 
-def _setns_and_create_socket(
-    process_id: int, container_id: str, family: socket.AddressFamily
+def _open_socket_in_container(
+    container: Container, family: socket.AddressFamily
 ) -> socket.socket | None:
-    process = open_pidfd(process_id, container_id)
+    process = open_pidfd(container.pid, container.container_id)
     if process is None:
         return None
     try:
-        network = os.open(f"/proc/{process_id}/ns/net", os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            if ctypes.CDLL(None, use_errno=True).setns(network, _CLONE_NEWNET):
-                return None
-        finally:
-            os.close(network)
-        sock = socket.socket(family, socket.SOCK_STREAM)
+        return open_socket_beside_process(container.pid, family, socket.SOCK_STREAM)
     except OSError:
         return None
     finally:
         os.close(process)
-    return sock

@@ -1,4 +1,4 @@
-"""Reads a container's listening ports and inbound TCP connections from /proc/PID/net.
+"""Reads a container's listening ports and inbound TCP connections from its socket tables.
 
 Conntrack would be less accurate: it keeps connections that ended without a FIN, and lists those of
 the whole host.
@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from dray.errors import Unavailable
+from dray.node.network.linux.socket_diag import list_tcp_listeners
 
 __all__ = ["count_inbound_connections", "count_open_connections", "is_listening", "listening_ports"]
 
@@ -52,9 +53,17 @@ def listening_ports(pid: int) -> tuple[int, ...]:
     Raises:
         Unavailable: The process has ended.
     """
-    lines = (line.split() for table in _read_tcp_tables(pid) for line in table.splitlines()[1:])
-    sockets = [line[1].split(":") for line in lines if line and line[3] == _TCP_LISTEN]
-    return tuple(sorted({int(port, 16) for host, port in sockets if not _is_loopback(host)}))
+    try:
+        listeners = list_tcp_listeners(pid)
+    except OSError:  # /proc is slower, but needs no kernel module
+        listeners = _parse_listeners(_read_tcp_tables(pid))
+    return tuple(sorted({port for address, port in listeners if not _is_loopback(address)}))
+
+
+def _parse_listeners(tables: Iterable[str]) -> list[tuple[bytes, int]]:
+    lines = (line.split() for table in tables for line in table.splitlines()[1:])
+    sockets = (line[1].split(":") for line in lines if line and line[3] == _TCP_LISTEN)
+    return [(_parse_address(host), int(port, 16)) for host, port in sockets]
 
 
 def _read_tcp_tables(pid: int) -> list[str]:
@@ -83,15 +92,18 @@ def count_inbound_connections(tables: Iterable[str]) -> int:
         port in served
         and state == _TCP_ESTABLISHED
         and remote != local
-        and not _is_loopback(remote)
+        and not _is_loopback(_parse_address(remote))
         for local, port, remote, state in sockets
     )
 
 
-def _is_loopback(remote: str) -> bool:
-    """Return whether a peer, as the kernel writes it, is on a loopback address."""
-    packed = bytes.fromhex(remote)
-    words = b"".join(packed[at : at + 4][::-1] for at in range(0, len(packed), 4))
-    peer = ipaddress.ip_address(words)
+def _parse_address(text: str) -> bytes:
+    """Return an address of /proc/net/tcp, which has little-endian words, in network order."""
+    packed = bytes.fromhex(text)
+    return b"".join(packed[at : at + 4][::-1] for at in range(0, len(packed), 4))
+
+
+def _is_loopback(packed: bytes) -> bool:
+    peer = ipaddress.ip_address(packed)
     mapped = getattr(peer, "ipv4_mapped", None)
     return (mapped or peer).is_loopback

@@ -1,7 +1,7 @@
 """Schedules when to poll each container's listening ports.
 
-One read walks the kernel's table of all TCP sockets, which takes milliseconds. Ports change mostly
-while a program starts, so they are read less often as a container gets older.
+Without the kernel's `tcp_diag`, one read takes milliseconds. Ports change mostly while a program
+starts, so they are read less often as a container gets older.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ def test_only_ports_that_others_reach_are_listening(monkeypatch):
     rows.append("0200000A:9C40 0300000A:1538 01")
     table = "header\n" + "".join(f"0: {row}\n" for row in rows)
     monkeypatch.setattr(container_sockets, "_read_tcp_tables", lambda _: [table, table])
-    assert container_sockets.listening_ports(1) == (80,)
+    assert container_sockets.listening_ports(9_999_999) == (80,)
 
 
 @pytest.mark.parametrize(
