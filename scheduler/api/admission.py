@@ -66,6 +66,8 @@ class MembershipHandlers:
         self._environment = environment
         self._states = states
         self._writes = writes
+        # Any two joins conflict: on the first free subnet, and on their token's count of uses.
+        self._join_lock = asyncio.Lock()
 
     async def join(self, request: cluster_pb2.JoinRequest) -> HandlerResult:
         """Redeem a join token: issue a certificate to a node or a user."""
@@ -100,7 +102,8 @@ class MembershipHandlers:
                 return used
             return admit_node(used, token, _verify_claim(request, certificate, snapshot), call)
 
-        result = await self._writes.commit_or_dry_run(request, draft)
+        async with self._join_lock:
+            result = await self._writes.commit_or_dry_run(request, draft)
         if is_recovery_token(token):
             self._environment.log.warning("admin recovered", account=name, by=token.created_by)
         if token.kind is not TokenKind.MANAGER or is_dry_run:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ from dray.errors import FailedPrecondition
 from dray.host.layout import HostLayout
 from dray.host.steps import SetupSteps
 from dray.host.supervision.services import ForegroundServiceManager
+from dray.scheduler.store.interface import Conflict
 from dray.views import TokenKind
 from tests.builders import CLUSTER_ID, an_id, node_id
 from tests.contract.client.rig import cluster, with_nodes
@@ -99,3 +101,30 @@ async def test_a_new_machine_takes_a_restored_cluster_over(tmp_path: Path) -> No
                 assert names == {"n1", "n2", "new"}
         async with made.client(tls=tls) as own:
             assert (await own.get_node(node_id(9))).node is not None
+
+
+async def test_hosts_that_join_together_do_not_conflict(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each would otherwise try the same subnet, and all but one would start again."""
+    authority = CertificateAuthority.new(SystemClock().unix_s())
+    async with (
+        cluster(authority=authority) as made,
+        made.client(tls=user(authority, "root")) as root,
+    ):
+        token = await token_for(root, authority, TokenKind.WORKER)
+        commit, outcomes = made.first.store.commit, []
+
+        async def commit_slowly(txn):
+            await root.list_nodes()  # other joins arrive meanwhile
+            outcomes.append(await commit(txn))
+            return outcomes[-1]
+
+        monkeypatch.setattr(made.first.store, "commit", commit_slowly)
+        host = made.first.address
+        await asyncio.gather(
+            *(
+                join_with_token(host, token.text, node_id=node_id(n), node_name=f"n{n}")
+                for n in range(1, 9)
+            )
+        )
+        assert len({node.record.subnet for node in (await root.list_nodes()).nodes}) == 8
+        assert not [outcome for outcome in outcomes if isinstance(outcome, Conflict)]
