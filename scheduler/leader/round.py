@@ -83,6 +83,9 @@ from dray.views import RoundStatus
 __all__ = ["DEBOUNCE_S", "FULL_ROUND_INTERVAL_S", "SchedulingLoop"]
 
 DEBOUNCE_S: Final = 0.02  # after a round; changes within this time are planned together
+# The pause also lasts as long as planning took, up to this. Every report would otherwise start the
+# next round at once, and planning would keep the interpreter from the nodes' streams.
+DEBOUNCE_MAX_S: Final = 1.0
 FULL_ROUND_INTERVAL_S: Final = 60.0  # how often all projects are planned, changed or not
 FULL_ROUND_PAUSE_TO_DURATION_RATIO: Final = (
     20  # in a large cluster, pause this many times as long as a full round takes
@@ -175,6 +178,7 @@ class SchedulingLoop:
         self._planning_problems: tuple[str, ...] = ()
         self._next_full_round_at_s = 0.0  # infinite while a full round is in progress
         self._full_round_duration_s = 0.0
+        self._planning_duration_s = 0.0  # of the last plan
         self._round_scope = PlanScope({}, frozenset())
         self._step_batches: list[WriteBatch] = []
         self._reported_step_count = 0  # steps of this round whose events are drafted
@@ -236,7 +240,8 @@ class SchedulingLoop:
                 reason = "last round failed"
                 continue
             failures = 0
-            await self._clock.sleep(DEBOUNCE_S)
+            busy_s = 0.0 if self._dirty_projects.has_queued_projects else self._planning_duration_s
+            await self._clock.sleep(min(max(DEBOUNCE_S, busy_s), DEBOUNCE_MAX_S))
             reason = await self._wait_for_trigger()
 
     async def _wait_for_trigger(self) -> str:
@@ -350,7 +355,8 @@ class SchedulingLoop:
         )
         if is_full:
             self._next_full_round_at_s, self._full_round_duration_s = math.inf, 0.0
-        self._full_round_duration_s += self._clock.monotonic_s() - start_s
+        self._planning_duration_s = self._clock.monotonic_s() - start_s
+        self._full_round_duration_s += self._planning_duration_s
         return planned
 
     def _node_problems(self, snapshot: Snapshot, observed: ObservedState) -> Iterator[str]:

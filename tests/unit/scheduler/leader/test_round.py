@@ -37,9 +37,10 @@ from dray.model import (
 )
 from dray.names import RandomIds
 from dray.scheduler.leader.election.driver import LeaderTerm
-from dray.scheduler.leader.round import SchedulingLoop
+from dray.scheduler.leader.round import DEBOUNCE_MAX_S, SchedulingLoop
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.nodes.streams import NodeConnection, NodeStreams
+from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import LeaderRecord, ProjectRecord
@@ -334,3 +335,26 @@ async def test_a_deposed_leader_removes_no_volume(executor: ThreadPoolExecutor) 
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.05):
                     await asked_to_remove(link)
+
+
+@pytest.mark.parametrize(("planning_s", "pause_s"), [(0.5, 0.5), (30.0, DEBOUNCE_MAX_S)])
+async def test_a_slow_plan_is_followed_by_a_pause_as_long(
+    executor: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch, planning_s: float, pause_s: float
+) -> None:
+    """Reports of a large cluster would otherwise keep the leader planning all the time."""
+    now_s, pauses_s = [0.0], asyncio.Queue()
+
+    def plan_slowly(*arguments, **options):
+        now_s[0] += planning_s
+        return plan_round(*arguments, **options)
+
+    async def record_pause(_, duration_s: float) -> None:
+        if asyncio.current_task().get_coro().__qualname__ == "SchedulingLoop.run":
+            pauses_s.put_nowait(duration_s)
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr("dray.scheduler.leader.round.plan_round", plan_slowly)
+    monkeypatch.setattr(SystemClock, "monotonic_s", lambda _: now_s[0])
+    monkeypatch.setattr(SystemClock, "sleep", record_pause)
+    async with leading(executor):
+        assert await pauses_s.get() == pause_s
