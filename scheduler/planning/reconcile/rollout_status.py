@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 from typing import Final
 
 from dray.model import (
@@ -40,21 +41,27 @@ def rollout_status_by_slot(
     ):
         return {}
     is_long = stored is not None and stored.canary is not None and stored.canary.step > 0
-    return {
-        number: _rollout_status_of_slot(context, key, target, held.get(number, []), is_long=is_long)
-        for number in wanted
-    }
+    record = context.snapshot.service_revision(key, target)
+    status_of = partial(
+        _rollout_status_of_slot,
+        context,
+        target,
+        may_pause=is_long or (record is not None and record.spec_entry.sleeps),
+        runs_once=record is not None
+        and record.spec.task.restart.condition is RestartCondition.NONE,
+    )
+    return {number: status_of(held.get(number, [])) for number in wanted}
 
 
 def _rollout_status_of_slot(
     context: PlanningContext,
-    key: ServiceKey,
     target: ServiceRevision,
     items: list[AssignedTask],
     *,
-    is_long: bool,
+    may_pause: bool,
+    runs_once: bool,
 ) -> SlotRolloutStatus:
-    """Return a slot as a rollout sees it. With `is_long`, a host reboot is not a failure."""
+    """Return a slot as a rollout sees it; `may_pause` is as for `_has_attempt_failed`."""
     live = [item for item in items if not item.task.stop]
     new, old = [], []
     for item in live:
@@ -64,11 +71,9 @@ def _rollout_status_of_slot(
         elif not context.is_given_up(item):
             new.append(item)
     attempts = [attempt for item in new if (attempt := context.latest_attempt(item))]
-    record = context.snapshot.service_revision(key, target)
-    may_pause = is_long or (record is not None and record.spec_entry.sleeps)
     failed = [attempt for attempt in attempts if _has_attempt_failed(attempt, may_pause=may_pause)]
     has_done = False
-    if record is not None and record.spec.task.restart.condition is RestartCondition.NONE:
+    if runs_once:
         has_done = any(attempt.state is AttemptState.COMPLETED for attempt in attempts)
         failed = [] if has_done else failed  # it had to run once, and has
     return SlotRolloutStatus(

@@ -555,6 +555,11 @@ def _plan_slots(
     assert spec is not None, key
     stay = _slots_that_must_stay(context, record, base, wanted, held, plan)
     steady = UnchangedSlotCheck(context, spec, target)
+    steady_by_revision = {
+        revision: UnchangedSlotCheck(context, old.spec, revision)
+        for revision in set(kept.values())
+        if (old := context.snapshot.service_revision(key, revision)) is not None
+    }
     budget = _new_task_limit(context, record, wanted, held, plan)
     first = min(wanted, default=0)
     own_homes: dict[ServiceRevision, NodeId | None] = {}  # of tasks that keep their revision
@@ -581,6 +586,9 @@ def _plan_slots(
             node_id, pins = own_homes[revision], ()
             if node_id is None:  # it may have data of its own
                 node_id = compute_volume_pinning(context, key, slot_spec, items, number).node_id
+        check = steady_by_revision.get(revision) if is_waiting else None
+        if check is not None and check.needs_no_change(items, node_id):
+            continue
         slot = DesiredSlot(
             slot_key,
             revision,
