@@ -291,6 +291,14 @@ def test_changed_since_never_leaves_one_out() -> None:
     assert answers[-10] is not None, "a recent view is not too old"
 
 
+def test_many_changes_of_one_service_name_only_that_one() -> None:
+    """Readers would otherwise read the whole cluster again and again while it is updated."""
+    changes = [service_fact("a", n + 1, version=n + 2) for n in range(600)]
+    views = make([member("a"), service_fact("a", 1, service=API), *changes])
+    assert views[-1].changed_since(views[2].sequence) == frozenset({WEB})
+    assert views[-1].changed_since(views[1].sequence) == frozenset({WEB, API})
+
+
 def test_an_unknown_future_view_is_too_old_to_tell() -> None:
     """A number that this node has not given out (it restarted) gets None."""
     view = make([member("a")])[-1]

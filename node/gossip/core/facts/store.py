@@ -71,7 +71,7 @@ __all__ = [
     "fact_size_bytes",
 ]
 
-HISTORY_CHANGES_MAX: Final = 256  # changes that `changed_since` reaches back
+HISTORY_CHANGES_MAX: Final = 256  # different sets of services that `changed_since` reaches back
 TOMBSTONES_PER_NODE_MAX: Final = 512  # of one node; the oldest go first
 # A receiver takes twice what a node may publish: an addition can arrive before the deletion that
 # made room for it.
@@ -165,29 +165,22 @@ def _fact_precedence(fact: Fact) -> tuple[FactVersion, bool, bytes]:
 
 
 @dataclass(frozen=True, slots=True)
-class _ViewChange:
-    """The services that changed in one view, and whether the change only added endpoints."""
-
-    sequence: int
-    services: frozenset[ServiceKey]
-    only_adds_endpoints: bool
-
-
-@dataclass(frozen=True, slots=True)
 class FactStoreView:
     """An immutable snapshot of the store; implements `FactView`.
 
-    `_history` has the latest changes, oldest first, and is complete from the sequence
-    `_history_start_sequence` on. Endpoints are cached, because the DNS server and the load
-    balancer ask for the same ones.
+    `_history` has the latest changes with their sequences, oldest first, and is complete from
+    `_history_start_sequence` on. A change replaces an earlier one of the same services: otherwise
+    the update of one large service would overflow it, and readers would read all services again.
+    Endpoints are cached, because the DNS server and the load balancer ask for the same ones.
     """
 
     _sequence: int
     _members: ShardedMapView[NodeId, Member]
     _facts: ShardedMapView[NodeId, NodeFacts]
     _services: ShardedMapView[ServiceKey, _ServiceFactsByNode]
-    _history: tuple[_ViewChange, ...]
+    _history: tuple[tuple[frozenset[ServiceKey], int], ...]
     _history_start_sequence: int
+    _only_adds_after_sequence: int
     _own_id: NodeId | None = None
     _endpoints_cache: dict[ServiceKey, tuple[EndpointView, ...]] = dataclasses.field(
         default_factory=dict, compare=False, repr=False
@@ -269,23 +262,16 @@ class FactStoreView:
         if sequence < self._history_start_sequence or sequence > self._sequence:
             return None
         changed: set[ServiceKey] = set()
-        for change in self._changes_since(sequence):
-            changed |= change.services
+        for services, changed_at in reversed(self._history):
+            if changed_at <= sequence:
+                break
+            changed |= services
         return frozenset(changed)
 
     def only_adds_since(self, sequence: int) -> bool:
         """Return whether services changed after view `sequence`, and only by additions."""
-        if sequence < self._history_start_sequence or sequence > self._sequence:
-            return False
-        adds = [change.only_adds_endpoints for change in self._changes_since(sequence)]
-        return bool(adds) and all(adds)
-
-    def _changes_since(self, sequence: int) -> Iterator[_ViewChange]:
-        """Yield the changes after a view, the latest first."""
-        for change in reversed(self._history):
-            if change.sequence <= sequence:
-                break
-            yield change
+        oldest = max(self._history_start_sequence, self._only_adds_after_sequence)
+        return bool(self._history) and oldest <= sequence < self._history[-1][1]
 
 
 def _new_sharded_map() -> ShardedMap[_K, _V]:
@@ -307,8 +293,9 @@ class FactStore:
         self._members: ShardedMap[NodeId, Member] = _new_sharded_map()
         self._facts: ShardedMap[NodeId, NodeFacts] = _new_sharded_map()
         self._services: ShardedMap[ServiceKey, _ServiceFactsByNode] = _new_sharded_map()
-        self._history: tuple[_ViewChange, ...] = ()
+        self._history: dict[frozenset[ServiceKey], int] = {}
         self._history_start_sequence = first_sequence
+        self._only_adds_after_sequence = first_sequence
         self._sequence = first_sequence
         self._view: FactStoreView | None = None
         self._changed_keys: set[FactKey] = set()
@@ -327,8 +314,9 @@ class FactStore:
                 self._members.view(),
                 self._facts.view(),
                 self._services.view(),
-                self._history,
+                tuple(self._history.items()),
                 self._history_start_sequence,
+                self._only_adds_after_sequence,
                 self._own_id,
             )
         return self._view
@@ -552,12 +540,15 @@ class FactStore:
         """Number the change, and remember which services it touched, and how."""
         self._sequence += 1
         self._view = None
-        if services:
-            change = _ViewChange(self._sequence, frozenset(services), only_adds)
-            self._history = (*self._history, change)
+        if not services:
+            return
+        changed = frozenset(services)
+        self._history.pop(changed, None)
+        self._history[changed] = self._sequence
         if len(self._history) > HISTORY_CHANGES_MAX:
-            self._history_start_sequence = self._history[0].sequence
-            self._history = self._history[1:]
+            self._history_start_sequence = self._history.pop(next(iter(self._history)))
+        if not only_adds:
+            self._only_adds_after_sequence = self._sequence
 
 
 def _keeps_ready_endpoints(before: ServiceFacts | None, after: ServiceFacts) -> bool:
