@@ -142,7 +142,9 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         self._clock = clock
         self._log = log
         self._streams: NodeStreams | None = None
-        self._loop_throttle = LoopThrottle()
+        # Separate queues: behind the reports of all connected nodes, a Hello would time out.
+        self._admission_throttle = LoopThrottle()
+        self._report_throttle = LoopThrottle()
         self._admission_semaphore = asyncio.Semaphore(CONCURRENT_ADMISSIONS_MAX)
         self._cached_node_records: Mapping[NodeId, NodeRecord] = {}
         self._cached_zones: dict[NodeId, str] = {}
@@ -337,7 +339,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
                         node=admitted.record.name,
                         labels=sorted(ignored),
                     )
-                async with self._loop_throttle:
+                async with self._admission_throttle:
                     push = build_assignment_push(self._get_snapshot(), hello.node.node_id)
                     welcome = self._build_welcome(admitted, hello, streams)
                     return streams.open(hello, welcome, push)
@@ -506,7 +508,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
     ) -> None:
         """Handle a node's messages until it ends the stream; unreadable ones are skipped."""
         while (request := await context.read()) is not grpc.aio.EOF:
-            async with self._loop_throttle:
+            async with self._report_throttle:
                 error = call_catching_errors(partial(_decode_and_dispatch, streams, link, request))
                 if error is not None:
                     streams.handle_unreadable_message(link, error)

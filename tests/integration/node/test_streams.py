@@ -38,6 +38,7 @@ from dray.model import (
 from dray.names import NodeId, SchedulerId, id_bytes
 from dray.scheduler.api.core.interfaces import LeaderInfo, LeaderState
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
+from dray.scheduler.nodes.loop_throttle import TURNS_PER_ITERATION
 from dray.scheduler.nodes.service import NodeService, SchedulerIdentity
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.store.core import keys
@@ -524,3 +525,13 @@ async def test_a_relay_is_claimed_once_and_by_its_node() -> None:
         assert await call.code() is grpc.StatusCode.PERMISSION_DENIED
         asking.cancel()
         await asyncio.wait({asking})
+
+
+async def test_a_node_is_welcomed_while_reports_wait() -> None:
+    """After an election, hundreds of nodes report at once while the others still connect."""
+    async with leading() as (cluster, stub), contextlib.AsyncExitStack() as turns:
+        for _ in range(TURNS_PER_ITERATION):
+            await turns.enter_async_context(cluster.service._report_throttle)
+        node = Node(stub, 1)
+        assert (await node.hello()).HasField("welcome")
+        node.call.cancel()
