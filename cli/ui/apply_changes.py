@@ -39,6 +39,7 @@ from dray.cli.ui.core.usage import service_key
 from dray.cli.wait.drained import predict_drain_problems
 from dray.client import Write
 from dray.cluster.revisions import may_have_served_traffic
+from dray.deploy.images.revert_check import require_built_images
 from dray.errors import FailedPrecondition
 from dray.model import Availability
 from dray.views import StorageRemoval
@@ -81,6 +82,8 @@ async def preview_change(
             reply = await client.revert_service(
                 service.project, service.service, revision, _DRY_RUN
             )
+            planned = [reply.service] if reply.service else []
+            await require_built_images(client, service.project, planned)
             kept = (await client.list_revisions(service.project, service.service)).revisions
             is_proven = all(
                 may_have_served_traffic(record, kept)
