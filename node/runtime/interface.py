@@ -459,7 +459,7 @@ class LocalLayers:
     Attributes:
         image_id: The engine's id of the image.
         layers: The digests of their uncompressed content, the lowest first.
-        reference: The name under which the image was asked for; empty: it was not.
+        reference: The name under which it was asked for, else one from `dray up`; empty: neither.
     """
 
     image_id: str

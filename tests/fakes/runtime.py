@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequen
 from typing import Final
 
 from dray.errors import DeadlineExceeded, FailedPrecondition, InvalidRequest, NotFound, Unavailable
-from dray.images import is_meant
+from dray.images import is_meant, is_sent
 from dray.model import (
     Health,
     Healthcheck,
@@ -484,7 +484,11 @@ class FakeRuntime:
         names = [name for name in references if name in images]
         others = [name for name in images if with_others and name not in names]
         return tuple(
-            LocalLayers(image_digest(name), (image_digest(name),), name if name in names else "")
+            LocalLayers(
+                image_digest(name),
+                (image_digest(name),),
+                name if name in names or is_sent(name) else "",
+            )
             for name in (*names, *others)
         )
 

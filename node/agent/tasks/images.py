@@ -12,7 +12,13 @@ from weakref import WeakValueDictionary
 
 from dray.errors import DrayError, InvalidRequest, NotFound, ResourceExhausted
 from dray.image_archive import compute_chain_ids
-from dray.images import HELD_CHAINS_MAX, abbreviate_digests, is_sent, reference_for_copied_image
+from dray.images import (
+    HELD_CHAINS_MAX,
+    abbreviate_digests,
+    has_same_content,
+    is_sent,
+    reference_for_copied_image,
+)
 from dray.model import ImageOptions, PullPolicy
 from dray.names import TaskId
 from dray.node.agent.core.container_request import AttemptSpec
@@ -222,6 +228,12 @@ class TaskImageProvider:
             if isinstance(local := await self._find_local_image(work), PullResult):
                 return local
             bases = await store.list_image_layers(tuple(self._built_references)) if is_built else ()
+            # `docker image prune -a` leaves a used image only one of its names.
+            twin = next((b for b in bases if has_same_content(b.reference, image.reference)), None)
+            if twin is not None:
+                await store.tag_image(twin.image_id, image.reference)
+                if isinstance(local := await self._find_local_image(work), PullResult):
+                    return local
             try:
                 await copy(bases)
             except InvalidRequest:

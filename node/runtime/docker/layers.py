@@ -13,6 +13,7 @@ from functools import partial
 from typing import Final
 
 from dray.errors import DrayError, InvalidRequest
+from dray.images import is_sent
 from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_path_segment
 from dray.node.runtime.docker.core.answers import EngineJson, uses_containerd_store
 from dray.node.runtime.docker.images import (
@@ -50,11 +51,14 @@ class LayerIndex:
             listed = await self._client.call("GET", "/images/json")
             listed.sort(key=lambda image: image.get("Created", 0), reverse=True)
             layers_by_id = {}
-            for image_id in (image["Id"] for image in listed[:OTHER_IMAGES_MAX]):
+            for entry in listed[:OTHER_IMAGES_MAX]:
+                image_id, tags = entry["Id"], entry.get("RepoTags") or ()
                 cached = self._layers_by_id.get(image_id)
-                layers_by_id[image_id] = cached or _get_layers(await self._inspect(image_id))
+                layers = layers_by_id[image_id] = cached or _get_layers(
+                    await self._inspect(image_id)
+                )
+                images.append(LocalLayers(image_id, layers, next(filter(is_sent, tags), "")))
             self._layers_by_id = layers_by_id
-            images += [LocalLayers(*item) for item in layers_by_id.items()]
         return tuple(images)
 
     async def _inspect(self, reference: str) -> EngineJson:

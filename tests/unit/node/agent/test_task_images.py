@@ -149,6 +149,15 @@ async def test_a_built_image_that_is_not_copied_names_no_registry(tmp_path, erro
     assert refused.retryable == isinstance(error, Unavailable)
 
 
+async def test_a_built_image_under_another_name_is_not_copied(tmp_path: Path) -> None:
+    """A prune may have left it only another service's name."""
+    contents = ContentFileStore(Contents(), tmp_path, tmp_path)
+    runtime = a_runtime("api:dray-ba9876543210", "worker:dray-0123456789ab")
+    images = TaskImageProvider(runtime, contents, lambda *_: pytest.fail("it was copied"))
+    work = replace(a_work(), spec_entry=an_entry(image=ImageOptions("web:dray-0123456789ab")))
+    assert isinstance(await images.ensure_image(work, lambda _: None), PullResult)
+
+
 async def test_a_silent_registry_is_not_waited_for(tmp_path: Path) -> None:
     """The engine would take up to two minutes to give it up."""
 
