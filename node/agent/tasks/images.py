@@ -166,7 +166,10 @@ class TaskImageProvider:
                 return await self._copy_from_peer(work, peer, progress)
             except NotFound:
                 store = self._get_store(work)
-                return await store.pull(image, credentials=credentials, progress=progress)
+                pulled = await store.pull(image, credentials=credentials, progress=progress)
+                if isinstance(pulled, PullResult) or pulled.kind in _NO_PEER_COPY_REFUSALS:
+                    return pulled
+                return _describe_missing_build(image, pulled)
             except DrayError as error:
                 is_full = isinstance(error, ResourceExhausted)
                 kind = RefusalKind.DISK_FULL if is_full else RefusalKind.OTHER
@@ -256,11 +259,16 @@ async def _stream_with_progress(
         yield piece
 
 
+def _describe_missing_build(image: ImageOptions, refused: Refused) -> Refused:
+    """Replace the reason of a registry, which was never meant to have the image."""
+    text = f"{image.reference} was built by `dray up`, and is not on this node"
+    return replace(refused, message=f"{text}: run `dray up` again")
+
+
 def _add_image_name_to_refusal(image: ImageOptions, refused: Refused) -> Refused:
     """Return a refusal whose message names the image."""
     if refused.kind is RefusalKind.IMAGE_NOT_FOUND and is_sent(image.reference):
-        text = f"{image.reference} was built by `dray up`, and is not on this node"
-        return replace(refused, message=f"{text}: run `dray up` again")
+        return _describe_missing_build(image, refused)
     prefix = "" if image.reference in refused.message else f"image {image.reference}: "
     is_gone = refused.kind is RefusalKind.IMAGE_NOT_FOUND and "@" in image.reference
     hint = "; if its tag has moved, run `dray up --pull`" if is_gone else ""

@@ -158,6 +158,26 @@ async def test_a_built_image_under_another_name_is_not_copied(tmp_path: Path) ->
     assert isinstance(await images.ensure_image(work, lambda _: None), PullResult)
 
 
+async def test_a_lost_built_image_is_not_blamed_on_a_registry(tmp_path: Path) -> None:
+    """Docker Hub is unreachable, or denies access to a repository that does not exist."""
+
+    class Offline(FakeRuntime):
+        async def pull(self, image, **options):
+            if image.pull_policy is PullPolicy.NEVER:
+                return await super().pull(image, **options)
+            return Refused(RefusalKind.OTHER, "dial tcp: connection refused", retryable=True)
+
+    def peer(*_):
+        return export_image(a_runtime(), ImageLookup(PINNED))
+
+    runtime = Offline(FakeEngine(SystemClock().unix_s))
+    images = TaskImageProvider(runtime, ContentFileStore(Contents(), tmp_path, tmp_path), peer)
+    work = replace(a_work(), spec_entry=an_entry(image=ImageOptions("web:dray-0123456789ab")))
+    refused = await images.ensure_image(work, lambda _: None)
+    assert refused.message.startswith("web:dray-0123456789ab was built by `dray up`")
+    assert refused.retryable
+
+
 async def test_a_silent_registry_is_not_waited_for(tmp_path: Path) -> None:
     """The engine would take up to two minutes to give it up."""
 
