@@ -1,0 +1,147 @@
+"""Lets simulated nodes take part in gossip, so that real nodes see the whole cluster.
+
+A full gossip core for each would store every fact 90 times per process. So the nodes of a zone
+share one store, and only respond: to pings, to syncs, and to suspicions of themselves. They send
+their own updates once to every real node and zone, and forward nothing. Real nodes therefore
+receive fewer duplicates than in a real cluster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from dataclasses import replace
+
+from dray.cluster.ports import GOSSIP_PORT
+from dray.model import Member, MemberState, ReachKind
+from dray.node.gossip.core import interface as io
+from dray.node.gossip.core.broadcast_queue import pack_items
+from dray.node.gossip.core.config import NodeIdentity, SwimParameters
+from dray.node.gossip.core.facts.fragments import FactReassembler, fragment_fact
+from dray.node.gossip.core.facts.local_facts import LocalFactPublisher
+from dray.node.gossip.core.facts.store import FactStore
+from dray.node.gossip.core.facts.sync import AntiEntropy
+from dray.node.gossip.core.members.roster import MemberList
+from dray.node.gossip.core.members.rumours import (
+    Rumour,
+    apply_rumour,
+    rumour_from_member,
+    rumour_precedence,
+)
+from dray.node.gossip.core.outbox import Outbox
+from dray.node.gossip.core.wire import messages
+from dray.node.gossip.core.wire.datagrams import (
+    decode_stream_message,
+    encode_rumour,
+)
+from dray.node.gossip.core.wire.encryption import GossipCipher
+from dray.node.gossip.io.driver import GossipIoDriver
+from dray.node.gossip.io.sockets import bind_udp
+
+
+class ZoneGossip:
+    """The view that the simulated nodes of a zone share."""
+
+    def __init__(self, peers: list[str]) -> None:
+        """`peers` are the addresses that get every update."""
+        self.store = FactStore()
+        self.reassembler = FactReassembler()
+        self.responders: dict[str, Responder] = {}
+        self.peers = [io.GossipAddress(host, GOSSIP_PORT) for host in peers]
+
+    def apply(self, rumour: Rumour, now_s: float) -> None:
+        """Store a rumour that is news; refute it if it is about a node of this zone."""
+        known = self.store.member(rumour.node_id)
+        if known is None and rumour.address is not None:
+            about = (rumour.name, rumour.address.host, rumour.address.port, rumour.life)
+            member = Member(rumour.node_id, *about, rumour.incarnation, MemberState.ALIVE)
+            self.store.put_member(member)
+        elif known is not None and rumour_precedence(rumour) > rumour_precedence(known):
+            if responder := self.responders.get(rumour.node_id):
+                self.store.put_member(replace(known, incarnation=rumour.incarnation + 1))
+                asyncio.get_running_loop().call_soon(responder.publish, {})
+            else:
+                self.store.put_member(apply_rumour(known, rumour, now_s, is_direct=False))
+
+
+class Responder:
+    """The gossip core of one simulated node; the production driver does its I/O."""
+
+    def __init__(self, zone: ZoneGossip, identity: NodeIdentity, keyring) -> None:
+        self._zone, self._identity, store = zone, identity, zone.store
+        rng = random.Random(identity.name)
+        self._outbox = Outbox(identity, SwimParameters(), store, MemberList(store, rng))
+        self._anti_entropy = AntiEntropy(self._outbox, rng)
+        self._publisher = LocalFactPublisher(store, identity.node_id, identity.boot_number)
+        zone.apply(_to_rumour(identity.make_sender_header(0)), 0.0)
+        zone.responders[identity.node_id] = self
+        udp = bind_udp(identity.address, is_sealed=True)
+        self._driver = GossipIoDriver(self, udp, print, GossipCipher(identity.cluster_id, keyring))
+
+    def publish(self, values: dict[str, bytes | None]) -> None:
+        """Send the facts that have changed; every datagram also says that this node is alive."""
+        facts = (self._publisher.publish(io.PublishFact(*item), 0.0) for item in values.items())
+        items = [piece for fact in facts if fact for piece in fragment_fact(fact)]
+        if items or not values:
+            self._broadcast(items)
+
+    def declare_dead(self, node_id: str) -> None:
+        """Tell everybody that a member is silent."""
+        if (member := self._zone.store.member(node_id)) and member.state is not MemberState.DEAD:
+            accusation = {"heard_from": self._identity.node_id, "heard_reach": ReachKind.SILENT}
+            dead = replace(member, state=MemberState.DEAD, **accusation)
+            self._zone.store.put_member(dead)
+            self._broadcast([encode_rumour(rumour_from_member(dead))])
+
+    def _broadcast(self, items: list[bytes]) -> None:
+        for group in list(pack_items(items, self._outbox.payload_bytes_max())) or [[]]:
+            for peer in self._zone.peers:
+                self._outbox.send(peer, messages.PiggybackOnly(), group)
+        self._driver.handle(io.LoopLagged(0.0))  # any event makes it send
+
+    # ---- called by the driver
+
+    def start(self, now_s: float) -> list[io.Effect]:
+        """Arm no timer."""
+        return []
+
+    def ring_successor(self) -> None:
+        """Watch no other node."""
+
+    def handle(self, event: io.Event, now_s: float) -> list[io.Effect]:
+        """Take in a peer's message, and respond."""
+        if isinstance(event, io.DatagramReceived | io.StreamReceived):
+            datagram = decode_stream_message(event.data)
+            self._zone.apply(_to_rumour(datagram.sender), now_s)
+            for item in datagram.items:
+                if isinstance(item, Rumour):
+                    self._zone.apply(item, now_s)
+                elif fact := self._zone.reassembler.add(item):
+                    self._zone.store.merge(fact, now_s)
+            self._respond(datagram.message, event.source, getattr(event, "stream_id", 0), now_s)
+        elif isinstance(event, io.TimerFired):
+            self._anti_entropy.on_pull_timeout()
+        self._zone.store.take_changed_keys()
+        return self._outbox.take_effects()[0]
+
+    def _respond(self, message, source: io.GossipAddress, stream_id: int, now_s: float) -> None:
+        match message:
+            case messages.Ping() if stream_id:
+                self._outbox.send_stream_response(stream_id, messages.Ack(message.sequence))
+            case messages.Ping():
+                self._outbox.send(source, messages.Ack(message.sequence))
+            case messages.PingRequest():
+                self._outbox.send(source, messages.Nack(message.sequence))
+            case messages.SyncBuckets() | messages.SyncMembers() | messages.SyncFacts():
+                self._anti_entropy.on_message(message, source)
+            case messages.PullRequired():
+                self._anti_entropy.start_pull(source, now_s)
+            case messages.PullRequest():
+                self._anti_entropy.on_pull_request(stream_id, message)
+            case messages.PullResponse():
+                self._anti_entropy.on_pull_response(stream_id, message, now_s)
+
+
+def _to_rumour(sender: messages.SenderHeader) -> Rumour:
+    version = (sender.node_id, sender.boot_number, sender.incarnation)
+    return Rumour(*version, MemberState.ALIVE, sender.name, sender.address)

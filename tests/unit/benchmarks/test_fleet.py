@@ -1,0 +1,30 @@
+"""The parts of the fleet benchmark that need no cluster."""
+
+from __future__ import annotations
+
+from benchmarks.fleet import real_node
+from benchmarks.fleet.census import Census
+from benchmarks.fleet.scenarios import Run
+from benchmarks.fleet.simulated_nodes import list_witnessed
+from benchmarks.fleet.table import TITLES
+from dray.node.gossip.core.config import SwimParameters
+
+
+def test_every_scenario_exists() -> None:
+    """They are called by name."""
+    assert TITLES.keys() <= vars(Run).keys()
+
+
+def test_the_daemon_still_has_what_a_real_node_replaces() -> None:
+    """Patching fails if one of these parts was renamed."""
+    with real_node.replace_docker(real_node.CountingEngine(Census(), 1)):
+        assert real_node.server.DockerNetworkClient is real_node.BridgeNetworks
+
+
+def test_every_lost_node_has_as_many_witnesses_as_in_gossip() -> None:
+    """Also where the ring wraps around."""
+    survivors, lost = list("bcdefghiklmnop"), ("a", "j", "z")
+    witnessed = [list_witnessed(node_id, survivors, lost) for node_id in survivors]
+    for target in lost:
+        assert sum(target in targets for targets in witnessed) == SwimParameters().witnesses
+    assert witnessed[0] == {"a", "j", "z"}
