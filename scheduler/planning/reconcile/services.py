@@ -586,8 +586,7 @@ def _plan_slots(
             node_id, pins = own_homes[revision], ()
             if node_id is None:  # it may have data of its own
                 node_id = compute_volume_pinning(context, key, slot_spec, items, number).node_id
-        check = steady_by_revision.get(revision) if is_waiting else None
-        if check is not None and check.needs_no_change(items, node_id):
+        if (check := steady_by_revision.get(revision)) and check.needs_no_change(items, node_id):
             continue
         slot = DesiredSlot(
             slot_key,
