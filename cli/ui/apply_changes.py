@@ -78,19 +78,8 @@ async def preview_change(
             for project, names in _group_services_by_project(change):
                 await client.restart_services(project, names, _DRY_RUN)
             return restart_confirmation(change, services)
-        case RevertService(service, revision):
-            reply = await client.revert_service(
-                service.project, service.service, revision, _DRY_RUN
-            )
-            planned = [reply.service] if reply.service else []
-            await require_built_images(client, service.project, planned)
-            kept = (await client.list_revisions(service.project, service.service)).revisions
-            is_proven = all(
-                may_have_served_traffic(record, kept)
-                for record in kept
-                if record.revision == revision
-            )
-            return revert_confirmation(change, reply.service, is_proven=is_proven)
+        case RevertService():
+            return await _preview_revert(change, client)
         case PromoteService(service, revision):
             write = replace(_DRY_RUN, if_revision=revision)
             await client.promote_service(service.project, service.service, write)
@@ -127,6 +116,19 @@ async def preview_change(
             return remove_images_confirmation(await _resolve_unused_images(change, client))
         case RemoveVolumes():
             return remove_volumes_confirmation(await _check_volumes_unused(change, client))
+
+
+async def _preview_revert(change: RevertService, client: Client) -> Confirmation:
+    project, service = change.service.project, change.service.service
+    reply = await client.revert_service(project, service, change.revision, _DRY_RUN)
+    await require_built_images(client, project, [reply.service] if reply.service else [])
+    kept = (await client.list_revisions(project, service)).revisions
+    is_proven = all(
+        may_have_served_traffic(record, kept)
+        for record in kept
+        if record.revision == change.revision
+    )
+    return revert_confirmation(change, reply.service, is_proven=is_proven)
 
 
 async def apply_change(change: ClusterChange, client: Client) -> None:
