@@ -103,8 +103,14 @@ def crash(way: Way) -> Run:
 
 def idle(way: Cluster) -> Run:
     """Measure what the daemons use while nothing happens: means of managers, and of workers."""
-    found = {host.index: way.daemons(host) for host in way.hosts}
+    before = {host.index: way.daemons(host) for host in way.hosts}
     time.sleep(SETTLE_S)
+    found = {  # without short-lived children, such as `wg show`
+        host.index: {
+            part: pids & before[host.index][part] for part, pids in way.daemons(host).items()
+        }
+        for host in way.hosts
+    }
     used = {pid: cpu_s(pid) for parts in found.values() for pids in parts.values() for pid in pids}
     began_s = time.perf_counter()
     time.sleep(IDLE_S)
@@ -129,6 +135,11 @@ def idle(way: Cluster) -> Run:
 
 def update(way: Cluster) -> Run:
     """Replace all replicas while a client calls the service."""
+
+    def list_daemon_pids() -> set[int]:
+        return {pid for host in way.hosts for pid in way.daemons(host)[""]}
+
+    own = list_daemon_pids()
     [place] = containers(way, "one")
     asker = container_of(*place)
     steady = _start_caller(asker, way.web)
@@ -145,7 +156,7 @@ def update(way: Cluster) -> Run:
 
     client = _start_caller(asker, way.web)
     command = threading.Thread(target=way.replace)
-    own = {pid for host in way.hosts for pid in way.daemons(host)[""]}
+    own &= list_daemon_pids()  # without short-lived children
     own_s, machine_s = sum(map(cpu_s, own)), _machine_cpu_s()
     began_s = time.time()
     command.start()
