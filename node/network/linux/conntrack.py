@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from dray.errors import Unavailable
@@ -20,6 +20,7 @@ from dray.node.network.core.tracked_flows import (
     IPV4_BODY_HEADER,
     ConntrackFilter,
 )
+from dray.node.network.linux.netlink_dump import RECEIVE_BYTES_MAX, dump_table
 
 __all__ = ["delete_flows"]
 
@@ -30,9 +31,6 @@ DELETE_BATCH_SIZE: Final = (
 
 # linux/netlink.h
 _NETLINK_NETFILTER: Final = 12
-_NLM_F_DUMP: Final = 0x300  # the flags of a dump
-_NLMSG_ERROR, _NLMSG_DONE = 2, 3
-_RECEIVE_BYTES_MAX: Final = 65_536  # the kernel sends at most half of that
 
 
 def delete_flows(wanted: ConntrackFilter) -> int:
@@ -48,7 +46,7 @@ def delete_flows(wanted: ConntrackFilter) -> int:
             netlink_socket.settimeout(NETLINK_TIMEOUT_S)
             deletions = [
                 body
-                for part in _dump_conntrack_table(netlink_socket)
+                for part in dump_table(netlink_socket, CT_DUMP_MESSAGE, IPV4_BODY_HEADER)
                 for body in wanted.build_delete_requests(part)
             ]
             for at in range(0, len(deletions), DELETE_BATCH_SIZE):
@@ -61,17 +59,6 @@ def delete_flows(wanted: ConntrackFilter) -> int:
     return len(deletions)
 
 
-def _dump_conntrack_table(netlink_socket: socket.socket) -> Iterator[bytes]:
-    netlink_socket.send(encode_request(CT_DUMP_MESSAGE, _NLM_F_DUMP, 0, IPV4_BODY_HEADER))
-    while True:
-        part = netlink_socket.recv(_RECEIVE_BYTES_MAX)
-        yield part
-        for kind, _, body in iter_messages(part):
-            if kind in (_NLMSG_DONE, _NLMSG_ERROR):
-                _raise_for_errno(body)
-                return
-
-
 def _send_deletions(netlink_socket: socket.socket, bodies: Sequence[bytes]) -> None:
     """Send deletions. The kernel answers those that fail, and the last one."""
     last = len(bodies)
@@ -82,7 +69,7 @@ def _send_deletions(netlink_socket: socket.socket, bodies: Sequence[bytes]) -> N
         )
     )
     while True:
-        for _, number, body in iter_messages(netlink_socket.recv(_RECEIVE_BYTES_MAX)):
+        for _, number, body in iter_messages(netlink_socket.recv(RECEIVE_BYTES_MAX)):
             _raise_for_errno(body)
             if number == last:
                 return

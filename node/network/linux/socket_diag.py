@@ -6,23 +6,21 @@ empty, and delays the containers on that processor. This reads only the table of
 
 from __future__ import annotations
 
-import os
 import socket
 import struct
 from collections.abc import Iterator
 from typing import Final
 
-from dray.node.network.core.netlink import encode_request, iter_messages, parse_errno
+from dray.node.network.core.netlink import iter_messages
+from dray.node.network.linux.netlink_dump import dump_table
 from dray.node.runtime.namespace_sockets import open_socket_beside_process
 
 __all__ = ["list_tcp_listeners"]
 
 _TIMEOUT_S: Final = 5.0
-_RESPONSE_BYTES_MAX: Final = 65_536
 # linux/netlink.h, sock_diag.h and inet_diag.h
 _NETLINK_SOCK_DIAG: Final = 4
 _SOCK_DIAG_BY_FAMILY: Final = 20
-_NLM_F_DUMP: Final = 0x300
 _LISTEN_STATE_MASK: Final = 1 << 10
 _REQUEST: Final = struct.Struct("=BB2xI48x")  # inet_diag_req_v2: family, protocol, states
 _RESPONSE: Final = struct.Struct("!4xH2x16s")  # inet_diag_msg: local port, local address
@@ -47,12 +45,7 @@ def list_tcp_listeners(pid: int) -> list[tuple[bytes, int]]:
 
 def _dump_listeners(netlink: socket.socket, family: int) -> Iterator[bytes]:
     request = _REQUEST.pack(family, socket.IPPROTO_TCP, _LISTEN_STATE_MASK)
-    netlink.send(encode_request(_SOCK_DIAG_BY_FAMILY, _NLM_F_DUMP, 1, request))
-    while True:
-        for kind, _, body in iter_messages(netlink.recv(_RESPONSE_BYTES_MAX)):
-            if kind == _SOCK_DIAG_BY_FAMILY:
-                yield body
-            elif error := parse_errno(body):
-                raise OSError(error, os.strerror(error))
-            else:
-                return
+    for datagram in dump_table(netlink, _SOCK_DIAG_BY_FAMILY, request):
+        yield from (
+            body for kind, _, body in iter_messages(datagram) if kind == _SOCK_DIAG_BY_FAMILY
+        )
