@@ -62,14 +62,12 @@ async def _revert_service(args: argparse.Namespace, context: Context) -> ExitCod
     from dray.cli.connection import open_client
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import report_changes_and_wait
-    from dray.client import Write
-    from dray.deploy.images.revert_check import require_built_images
+    from dray.deploy.images.revert_check import check_service_revert
 
     name = parse_target(args.service, args, context, has_slot=False)
     async with open_client(context) as client:
         target = (name.project, name.service, args.revision)
-        plan = await client.revert_service(*target, Write(dry_run=True))
-        await require_built_images(client, name.project, [plan.service] if plan.service else [])
+        await check_service_revert(client, *target)
         reply = await client.revert_service(*target)
         changes = () if reply.service is None else (reply.service,)
         view = ChangesView(name.project, 0, changes)

@@ -10,6 +10,7 @@ import contextlib
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
+from dray.client import Client, Write
 from dray.errors import DrayError, FailedPrecondition
 from dray.images import IMAGES_PER_QUERY_MAX, is_sent
 from dray.model import NodeCondition
@@ -18,10 +19,18 @@ from dray.views import ImageLookup, ImageQuery, ServiceChange, SlotState
 if TYPE_CHECKING:
     from dray.deploy.images.calls import ImageCalls
 
-__all__ = ["require_built_images"]
+__all__ = ["check_service_revert", "require_built_images"]
 
 SEARCH_TIMEOUT_S: Final = 10.0
 CONCURRENT_QUERIES_MAX: Final = 16
+
+
+async def check_service_revert(
+    client: Client, project: str, service: str, revision: int | None = None
+) -> None:
+    """Plan the revert of one service, and check it with `require_built_images`."""
+    plan = await client.revert_service(project, service, revision, Write(dry_run=True))
+    await require_built_images(client, project, [plan.service] if plan.service else [])
 
 
 async def require_built_images(
