@@ -19,16 +19,25 @@ if TYPE_CHECKING:
     from dray.cli.context import Context
     from dray.client import Client
 
-__all__ = ["clear_on_demand_label", "start_proxies_on_demand", "wait_for_proxies"]
+__all__ = ["clear_on_demand_label", "is_awaiting_host_name", "start_proxies", "wait_for_proxies"]
 
 
-async def start_proxies_on_demand(client: Client, context: Context) -> RolloutTracker | None:
-    """Start the proxies if the cluster waits for its first host name; return their progress."""
+async def is_awaiting_host_name(client: Client) -> bool:
+    """Return whether the first project with a host name is to enable ingress."""
     try:
-        if (await client.get_ingress()).is_enabled or not await _list_labelled_nodes(client):
-            return None
-        reply = await client.apply_project(proxy_project(IMAGE, Acme(), is_everywhere=True))
+        return not (await client.get_ingress()).is_enabled and bool(
+            await _list_labelled_nodes(client)
+        )
     except PermissionDenied:  # the deployment warns that an admin must enable ingress
+        return False
+
+
+async def start_proxies(client: Client, context: Context) -> RolloutTracker | None:
+    """Start the proxies with their defaults; return their progress, or None after a warning."""
+    try:
+        reply = await client.apply_project(proxy_project(IMAGE, Acme(), is_everywhere=True))
+    except PermissionDenied:
+        context.warn("warning: no node serves host names until an admin runs `dray ingress enable`")
         return None
     except AlreadyExists as error:  # a service publishes their ports
         context.warn(f"warning: ingress was not enabled: {error.message}")
@@ -41,14 +50,16 @@ async def start_proxies_on_demand(client: Client, context: Context) -> RolloutTr
 async def wait_for_proxies(
     client: Client, context: Context, progress: RolloutTracker, timeout_s: float
 ) -> ExitCode:
-    """Wait until the proxies that `start_proxies_on_demand` has started run."""
+    """Wait until the proxies that `start_proxies` has started run."""
     return await wait_and_report_outcome(client, context, PROXY.project, progress, timeout_s)
 
 
-async def clear_on_demand_label(client: Client) -> None:
-    """Remove the label once ingress is enabled, so that `dray ingress disable` lasts."""
-    for name in await _list_labelled_nodes(client):
+async def clear_on_demand_label(client: Client) -> bool:
+    """Remove the label, so that `dray ingress disable` lasts; return whether a node had it."""
+    names = await _list_labelled_nodes(client)
+    for name in names:
         await client.update_node(name, labels_removed=[NODE_LABEL])
+    return bool(names)
 
 
 async def _list_labelled_nodes(client: Client) -> list[str]:

@@ -236,8 +236,16 @@ def _print_ca(_args: argparse.Namespace, context: Context) -> ExitCode:
 
 def _disable_ingress(args: argparse.Namespace, context: Context) -> int:
     from dray.cli.commands import down
+    from dray.cli.connection import call_cluster
+    from dray.cli.ingress_on_demand import clear_on_demand_label
     from dray.cluster.ingress import PROXY
 
+    async def cancel_on_demand(client: Client) -> bool:
+        return await clear_on_demand_label(client) and not (await client.get_ingress()).is_enabled
+
+    if call_cluster(context, cancel_on_demand):
+        print("ingress is disabled: `dray up` no longer enables it", file=context.out)
+        return ExitCode.CONVERGED
     args.services, args.project_name, args.volumes = [], PROXY.project, False
     return down.run(args, context)
 

@@ -222,18 +222,19 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
 
     project = deployment.loaded.project
     async with open_client(context) as client:
-        proxies = None
-        if not args.dry_run and any(service.dray.ingress for service in project.services):
+        needs_proxies = False
+        if any(service.dray.ingress for service in project.services):
             from dray.cli import ingress_on_demand
 
-            proxies = await ingress_on_demand.start_proxies_on_demand(client, context)
-        reply = await deployment.apply(client)
+            needs_proxies = await ingress_on_demand.is_awaiting_host_name(client)
+        reply = await deployment.apply(client, expects_proxies=needs_proxies)
         # Imported only now, so that the deployment does not wait for the reporting code.
         from dray.cli.views.changes import ChangesView
         from dray.cli.wait.converged import report_changes_and_wait
 
         if args.dry_run:
             return _print_dry_run_plan(context, project, reply)
+        proxies = await ingress_on_demand.start_proxies(client, context) if needs_proxies else None
         view = ChangesView(project.name, reply.revision, reply.services)
         status = await report_changes_and_wait(client, context, args, project.name, view)
         if status is not ExitCode.CONVERGED or args.detach:

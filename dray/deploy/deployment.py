@@ -128,9 +128,15 @@ class Deployment:
                 self._options, self._output, self.loaded, self._environment, self._deployed
             )
 
-    async def apply(self, client: Client) -> ApplyProjectResponse:
-        """Get the images to the nodes and apply the project, without waiting for its tasks."""
+    async def apply(self, client: Client, *, expects_proxies: bool = False) -> ApplyProjectResponse:
+        """Get the images to the nodes and apply the project, without waiting for its tasks.
+
+        Args:
+            client: The cluster.
+            expects_proxies: The caller enables ingress afterwards, so its absence is no problem.
+        """
         output, name = self._output, self.loaded.project.name
+        await _warn_about_unresolved_hosts(client, output, self.loaded, expects_proxies)
         try:
             response = await self._send_project(client)
         except DrayError as error:
@@ -173,7 +179,6 @@ class Deployment:
         credentials = await asyncio.to_thread(
             read_registry_credentials, registries, self._environment, output.warn
         )
-        await _warn_about_unresolved_hosts(client, output, self.loaded)
         project = await pin_images(client, project, credentials, output.warn, pull=options.pull)
         if not options.dry_run:  # these fail before anything is changed
             await check_existing_compose_volumes(client, project)
@@ -251,13 +256,14 @@ def _warn_about_orphans(
 
 
 async def _warn_about_unresolved_hosts(
-    client: Client, output: DeployOutput, loaded: Loaded
+    client: Client, output: DeployOutput, loaded: Loaded, expects_proxies: bool
 ) -> None:
     """Warn about host names that do not resolve to the cluster."""
     services = loaded.project.services
     if any(service.dray.ingress for service in services):
         from dray.deploy.host_names import collect_ingress_warnings
 
-        for service, reason in await collect_ingress_warnings(client, services):
+        warnings = await collect_ingress_warnings(client, services, expects_proxies=expects_proxies)
+        for service, reason in warnings:
             position = _source_position_prefix(loaded, f"services.{service}.x-dray.ingress")
             output.warn(f"warning: {position}{reason}")

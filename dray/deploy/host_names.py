@@ -24,9 +24,15 @@ AddressesByHost: TypeAlias = Mapping[str, frozenset[str]]
 
 
 async def collect_ingress_warnings(
-    client: Client, services: Iterable[ServiceSpec]
+    client: Client, services: Iterable[ServiceSpec], *, expects_proxies: bool = False
 ) -> list[tuple[str, str]]:
-    """Return the services whose ingress routes cannot work yet, each with the reason."""
+    """Return the services whose ingress routes cannot work yet, each with the reason.
+
+    Args:
+        client: The cluster.
+        services: The services that are being deployed.
+        expects_proxies: The caller is about to enable ingress.
+    """
     from dray.cluster.ingress import is_public
 
     hosts = {
@@ -37,7 +43,7 @@ async def collect_ingress_warnings(
     }
     if not hosts:
         return []
-    if not (await client.get_ingress()).is_enabled:
+    if not expects_proxies and not (await client.get_ingress()).is_enabled:
         host, service = next(iter(hosts.items()))
         return [(service, f"no node serves {host} yet: run `dray ingress enable`")]
     public_hosts = [host for host in hosts if is_public(host) and host[0] != "*"][:HOST_LOOKUPS_MAX]

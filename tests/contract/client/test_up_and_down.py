@@ -19,13 +19,17 @@ from tests.contract.client.test_commands import typed
 OLD_DIGEST, NEW_DIGEST = "sha256:" + "1" * 64, "sha256:" + "2" * 64
 
 
+async def run(made, directory, *words):
+    """Run a command against the cluster, and return its exit code."""
+    environment = {"DRAY_HOST": str(made.first.address), "HOME": str(directory)}
+    return await asyncio.to_thread(main, list(words), environment)
+
+
 async def up(made, directory, service, *flags):
     """Deploy one service from a directory, and return the project that the cluster has stored."""
     file = directory / "compose.yaml"
     await asyncio.to_thread(file.write_text, f"name: shop\nservices:\n  web: {service}\n")
-    environment = {"DRAY_HOST": str(made.first.address), "HOME": str(directory)}
-    status = await asyncio.to_thread(main, ["up", "-d", "-f", str(file), *flags], environment)
-    assert status == ExitCode.CONVERGED
+    assert await run(made, directory, "up", "-d", "-f", str(file), *flags) == ExitCode.CONVERGED
     async with made.client() as client:
         return (await client.get_project("shop")).spec
 
@@ -48,7 +52,7 @@ ROUTED = "{image: web, x-ports: ['shop.test:80/https']}"
 
 
 async def test_up_enables_ingress_on_demand_once(tmp_path):
-    """It takes the label and a host name. Ingress that a user has disabled stays disabled."""
+    """It takes the label and a host name, and removes the label."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
 
@@ -64,12 +68,34 @@ async def test_up_enables_ingress_on_demand_once(tmp_path):
         assert "ingress" not in dict(node.record.labels)
 
 
+async def test_disabling_cancels_ingress_on_demand(tmp_path):
+    """Also before any proxy has run."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await client.update_node("n1", labels={"ingress": "on-demand"})
+        assert await run(made, tmp_path, "ingress", "disable") == ExitCode.CONVERGED
+        await up(made, tmp_path, ROUTED)
+        assert not (await client.get_ingress()).is_enabled
+
+
+async def test_a_refused_project_starts_no_proxies(tmp_path):
+    """Another project has its port."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await client.update_node("n1", labels={"ingress": "on-demand"})
+        await up(made, tmp_path, "{image: web, ports: ['81:80']}")
+        file = tmp_path / "other.yaml"
+        web = "{image: web, ports: ['81:80'], x-ports: ['a.test:80/https']}"
+        await asyncio.to_thread(file.write_text, f"name: other\nservices:\n  web: {web}\n")
+        assert await run(made, tmp_path, "up", "-d", "-f", str(file)) == ExitCode.REFUSED
+        assert not (await client.get_ingress()).is_enabled
+
+
 async def test_ingress_on_demand_leaves_the_ports_to_a_service(tmp_path, capsys):
     """The project is deployed all the same."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
         await client.update_node("n1", labels={"ingress": "on-demand"})
-        await up(made, tmp_path, "{image: web, ports: ['80:80']}")
         await up(made, tmp_path, "{image: web, ports: ['80:80'], x-ports: ['a.test:80/https']}")
         assert not (await client.get_ingress()).is_enabled
     assert "ingress was not enabled: port 80/tcp" in capsys.readouterr().err
