@@ -26,6 +26,9 @@ _MANUAL_ROLLBACK_STATES: Final = {
     RolloutState.RUNNING: "rollback_started",
     RolloutState.PAUSED: "rollback_paused",
     RolloutState.COMPLETED: "rollback_completed",
+    # It has failed and is undone. Only this state makes `docker service rollback` exit with 1.
+    RolloutState.ROLLING_BACK: "rollback_paused",
+    RolloutState.ROLLED_BACK: "rollback_paused",
 }
 _DEFAULT_MESSAGE_BY_UPDATE_STATE: Final = {
     "updating": "update in progress",
@@ -119,8 +122,7 @@ def _get_update_state(service: Service) -> str:
     if service.record.reverted_from:
         if rollout is None:  # it has not begun, or replaces no task
             return "rollback_completed" if service.is_converged else "rollback_started"
-        if rollout.state in _MANUAL_ROLLBACK_STATES:
-            return _MANUAL_ROLLBACK_STATES[rollout.state]
+        return _MANUAL_ROLLBACK_STATES[rollout.state]
     if rollout is None or (rollout.state is RolloutState.COMPLETED and not service.is_converged):
         return ""
     return _UPDATE_STATE_BY_ROLLOUT_STATE[rollout.state]

@@ -111,6 +111,9 @@ async def test_a_manual_rollback_has_the_states_of_a_rollback(
         ):
             await write_rollout(made, state, 2, 3)
             assert await inspect(path) == ("web:1", expected)
+        for state in (RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK):
+            await write_rollout(made, state, 2, 3)
+            assert await inspect(path) == ("web:2", "rollback_paused")
 
 
 async def test_a_rollback_needs_its_built_image(listener, engine):
