@@ -9,6 +9,7 @@ from typing import Final
 from dray.names import dns_label
 
 __all__ = [
+    "DISK_FULL_KEY",
     "DOCKER_HUB",
     "HELD_CHAINS_MAX",
     "HELD_LAYERS_KEY",
@@ -34,6 +35,7 @@ DOCKER_HUB: Final = "docker.io"  # the registry of references that name none
 IMAGES_PER_QUERY_MAX: Final = 100  # images in one `ImageQuery`
 LAYERS_MAX: Final = 512  # of an image that is sent by layer; Docker's overlay2 allows 128
 HELD_CHAINS_MAX: Final = 512  # chain ids in one request for a copy
+DISK_FULL_KEY: Final = "disk_full"  # in the context of an error: a limit has the same code
 HELD_LAYERS_KEY: Final = "held_layers"  # in the context of the error for an empty archive
 PROJECT_IMAGE_HOST: Final = "dray.invalid"  # in the names of tenants' images on nodes
 _LEGACY_HUB_HOST: Final = "index.docker.io"

@@ -17,6 +17,7 @@ from dray.deploy.images.docker_client import LocalImage, save_image
 from dray.errors import DrayError, InvalidRequest, NotFound, ResourceExhausted
 from dray.image_archive import compute_chain_ids, omit_held_layers
 from dray.images import (
+    DISK_FULL_KEY,
     HELD_LAYERS_KEY,
     IMAGES_PER_QUERY_MAX,
     LAYERS_MAX,
@@ -74,10 +75,13 @@ class ImageDistribution:
         self._whole_only_nodes: list[str] = []
         self._copies_by_source: dict[str, int] = {}  # running copies
         self._holders: list[str] = []
-        self._errors: list[DrayError] = []
+        self._errors: dict[str, DrayError] = {}  # by node
 
-    async def run(self, nodes: Sequence[Node]) -> None:
+    async def run(self, nodes: Sequence[Node]) -> set[str]:
         """Send the image to the nodes that lack it, and warn about each that it does not reach.
+
+        Returns:
+            The nodes whose disk is too full for it.
 
         Raises:
             DrayError: No node has it.
@@ -96,12 +100,13 @@ class ImageDistribution:
         waiting += self._whole_only_nodes
         await self._run_on_nodes(waiting, self._send, CONCURRENT_TRANSFERS_MAX)
         if not self._holders:
-            raise self._errors[0]
+            raise next(iter(self._errors.values()))
         if len(self._holders) == 1 and self._errors:
             self._progress.print_line(
                 f"warning: only {self._holders[0]} has {self._reference}; "
                 "if that node is lost, run `dray up` again"
             )
+        return {node for node, error in self._errors.items() if DISK_FULL_KEY in error.context}
 
     async def _run_on_nodes(
         self, nodes: Iterable[str], step: Callable[[str], Awaitable[None]], concurrency: int
@@ -113,7 +118,7 @@ class ImageDistribution:
                 try:
                     await step(node)
                 except DrayError as error:
-                    self._errors.append(error)
+                    self._errors[node] = error
                     text = f"warning: cannot send {self._reference} to {node}: {error}"
                     self._progress.print_line(text)
                 finally:

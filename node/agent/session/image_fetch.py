@@ -6,7 +6,14 @@ import asyncio
 from collections.abc import AsyncGenerator
 from typing import Final
 
-from dray.errors import DrayError, FailedPrecondition, NotFound, PermissionDenied, Unavailable
+from dray.errors import (
+    DrayError,
+    FailedPrecondition,
+    NotFound,
+    PermissionDenied,
+    ResourceExhausted,
+    Unavailable,
+)
 from dray.images import registry_of
 from dray.model import ImageOptions
 from dray.node.runtime.core.logins import parse_credentials
@@ -41,6 +48,7 @@ async def prefetch_image(
     Raises:
         NotFound: The registry has no such image. `context` names it, here and in the next.
         PermissionDenied: The registry wants other credentials.
+        ResourceExhausted: The disk is full.
         DrayError: It cannot be pulled now; `context` as above, unless only this node is concerned.
     """
     credentials = _parse_credentials(image)
@@ -83,5 +91,6 @@ def _parse_credentials(image: ImageFetch) -> RegistryCredentials | None:
 def _make_pull_error(image: ImageFetch, refused: Refused) -> DrayError:
     kind = _PERMANENT_ERRORS.get(refused.kind, FailedPrecondition)
     kind = Unavailable if refused.retryable else kind
+    kind = ResourceExhausted if refused.kind is RefusalKind.DISK_FULL else kind
     is_elsewhere = refused.kind is RefusalKind.WRONG_PLATFORM  # another node may run it
     return kind(refused.message, context={} if is_elsewhere else {"image": image.reference})

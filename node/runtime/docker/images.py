@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from dray.errors import InvalidRequest, NotFound, ResourceExhausted, Unavailable
-from dray.images import repository_of
+from dray.images import DISK_FULL_KEY, repository_of
 from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_path_segment
 from dray.node.runtime.docker.core.errors import classify_pull_error, to_single_line
 from dray.node.runtime.docker.http import EngineStream
@@ -93,7 +93,11 @@ async def load_untagged_image(client: EngineClient, chunks: AsyncIterator[bytes]
             for image_id in ids:
                 await remove_if_unnamed(client, image_id)
     if problem and classify_pull_error(stream.status, problem).kind is RefusalKind.DISK_FULL:
-        raise ResourceExhausted(f"the disk is full: {problem}", hint="see `dray system df`")
+        raise ResourceExhausted(
+            f"the disk is full: {problem}",
+            hint="see `dray system df`",
+            context={DISK_FULL_KEY: "true"},
+        )
     if problem or len(ids) != 1:
         raise InvalidRequest(problem or f"the archive has {len(ids)} images without a tag, not 1")
     return ids[0]

@@ -58,7 +58,7 @@ class Nodes:
     async def send(self, image=IMAGE):
         """Distribute an image, and return the transfers."""
         nodes = [Node(a_node(n + 1), NodeCondition.READY) for n in range(len(self.held))]
-        await ImageDistribution(
+        self.full_nodes = await ImageDistribution(
             self, "shop", REFERENCE, image, (), TransferDisplay(self.output)
         ).run(nodes)
         return self.transfers
@@ -95,9 +95,11 @@ async def test_a_lost_source_is_replaced_by_another_and_then_by_the_client():
 async def test_a_full_disk_is_not_retried_and_a_single_copy_is_reported():
     """The next node takes the upload."""
     refused = [("client", "n1", 2), ("n2", "n3", 0)]
-    nodes = Nodes(2, 1, 0, failures=dict.fromkeys(refused, ResourceExhausted("the disk is full")))
+    full = ResourceExhausted("the disk is full", context={"disk_full": "true"})
+    nodes = Nodes(2, 1, 0, failures=dict.fromkeys(refused, full))
     assert await nodes.send() == [refused[0], ("client", "n2", 1), refused[1]]
     assert nodes.output.getvalue().count("the disk is full") == 2
+    assert nodes.full_nodes == {"n1", "n3"}
     assert f"only n2 has {REFERENCE}" in nodes.output.getvalue()
 
 

@@ -12,8 +12,23 @@ import pytest
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
 from dray.deploy.images.prepull import prepull_images
-from dray.errors import DrayError, FailedPrecondition, NotFound, Unavailable, Unimplemented
-from dray.model import ImageOptions, Placement, ProjectSpec, PullPolicy, ServiceSpec
+from dray.errors import (
+    DrayError,
+    FailedPrecondition,
+    NotFound,
+    ResourceExhausted,
+    Unavailable,
+    Unimplemented,
+)
+from dray.model import (
+    ImageOptions,
+    Placement,
+    ProjectSpec,
+    PullPolicy,
+    ServiceSpec,
+    UpdateOrder,
+    UpdatePolicy,
+)
 from dray.views import (
     FetchImageResponse,
     GetProjectResponse,
@@ -178,3 +193,15 @@ async def test_a_registry_that_is_away_is_not_asked_by_every_node() -> None:
     with pytest.raises(FailedPrecondition, match="no such host; nothing was changed"):
         await fetch(cluster)
     assert len(cluster.asked) == 4
+
+
+async def test_a_full_disk_refuses_an_update_that_stops_first() -> None:
+    """With start-first the old container keeps running, and an unhealthy one is no loss."""
+    full = ResourceExhausted("the disk is full", context={"image": NEW})
+    cluster = Nodes("n1", "n2", answers={"n2": full})
+    with pytest.raises(ResourceExhausted, match=r"disk of n2 is too full .* nothing was changed"):
+        await fetch(cluster)
+    start_first = a_service(image=NEW, update=UpdatePolicy(order=UpdateOrder.START_FIRST))
+    assert "warning: n2 cannot pull" in await fetch(cluster, start_first)
+    cluster.state = SlotState.UNHEALTHY
+    assert "warning: n2 cannot pull" in await fetch(cluster)

@@ -7,7 +7,14 @@ import json
 
 import pytest
 
-from dray.errors import DrayError, FailedPrecondition, NotFound, PermissionDenied, Unavailable
+from dray.errors import (
+    DrayError,
+    FailedPrecondition,
+    NotFound,
+    PermissionDenied,
+    ResourceExhausted,
+    Unavailable,
+)
 from dray.node.agent.session.image_fetch import prefetch_image
 from dray.node.runtime.interface import (
     PullProgress,
@@ -47,6 +54,7 @@ async def test_only_what_is_missing_is_fetched() -> None:
         (Refused(RefusalKind.IMAGE_DENIED, "denied"), PermissionDenied, True),
         (Refused(RefusalKind.REGISTRY_UNREACHABLE, "no such host", True), Unavailable, True),
         (Refused(RefusalKind.IMAGE_NOT_FOUND, "removed meanwhile", True), Unavailable, True),
+        (Refused(RefusalKind.DISK_FULL, "no space left", True), ResourceExhausted, True),
         (Refused(RefusalKind.WRONG_PLATFORM, "no matching manifest"), FailedPrecondition, False),
     ],
 )
