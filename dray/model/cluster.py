@@ -160,7 +160,7 @@ class ServiceRecord:
         created_unix_s: When it was accepted.
         request_id: The request that created it.
         vip: The service's virtual IP; empty with DNSRR.
-        reverted_from: The revision that `dray revert` took this content from; 0: none.
+        reverted_from: The revision that this content was restored from; 0: none.
         by: The user who made it; empty: unknown.
         is_restart: It has the content of the one before, and replaces its tasks.
         outcome: Whether it served, recorded when the next revision replaced it.

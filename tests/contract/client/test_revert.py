@@ -272,3 +272,20 @@ async def test_applying_the_file_that_served_keeps_rolled_back_tasks(next_releas
         newest = made.first.mirror.snapshot.services[a_key("web")].spec
         assert newest.keeps_tasks_of(served) is keeps_task
         assert not newest.keeps_tasks_of(failed)
+
+
+async def test_a_restart_after_a_rollback_keeps_the_revision_that_runs() -> None:
+    """The failed revision would stop the healthy tasks again. The replicas are the newest's."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await deploy(made, client, release(1))
+        await client.apply_project(project_of(a_service("web", image="web:2", replicas=7)))
+        verdict = RolloutVerdict(
+            a_key(), RolloutState.ROLLED_BACK, ServiceRevision(1), ServiceRevision(2)
+        )
+        await made.write(Put(rollout_key(a_key()), encode(verdict)))
+        (change,) = (await client.restart_services("shop", ["web"])).services
+        record = (await client.get_service("shop", "web")).service.record
+    assert (change.kind, record.revision, record.reverted_from) == (ChangeKind.REPLACED, 3, 1)
+    assert record.spec.task.container.image.reference == "web:1"
+    assert (record.spec.mode.replicas, record.spec.task.force) == (7, 1)

@@ -60,6 +60,7 @@ from dray.scheduler.api.writes.core.rules.replication import check_replication_c
 from dray.scheduler.api.writes.core.rules.undo import build_undo_record
 from dray.scheduler.api.writes.core.rules.volumes import resolve_volume_names
 from dray.scheduler.api.writes.core.transaction import ReplyMaker, ServiceEdit, project_draft
+from dray.scheduler.planning.rollout.advance import target_revision
 from dray.scheduler.store.core.keys import project_key
 from dray.scheduler.store.core.records import ProjectRecord, RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -637,7 +638,7 @@ def _check_scalable(spec: ServiceSpec, replicas: int) -> None:
 def restart_services(
     snapshot: Snapshot, project: str, services: Sequence[str], call: WriteContext
 ) -> Draft:
-    """Replace all tasks by new ones of the same spec; no service named: of all.
+    """Replace all tasks by new ones of the spec that they run; no service named: of all.
 
     Services that say so (`depends_on: … restart: true`) go with those that they depend on.
 
@@ -654,16 +655,28 @@ def restart_services(
             raise InvalidRequest(f"{name} is a run of a job", hint=f"start {run.job} again instead")
     named = set(services) or set(specs)
     edits = {
-        name: ServiceEdit(
-            ChangeKind.REPLACED,
-            _with_force_counter(specs[name], specs[name].task.force + 1),
-            is_restart=True,
-        )
+        name: _restart_edit(snapshot, record, find_service(snapshot, project, name))
         for name in named | _dependents_to_restart(specs.values(), named)
     }
-    return project_draft(
-        snapshot, call, record, edits, _services_reply_maker(RestartServicesResponse)
-    )
+    reply_of = _services_reply_maker(RestartServicesResponse)
+    if any(edit.reverted_from for edit in edits.values()):
+        return _draft_checked_write(snapshot, call, record, edits, reply_of)
+    return project_draft(snapshot, call, record, edits, reply_of)
+
+
+def _restart_edit(snapshot: Snapshot, record: ProjectRecord, newest: ServiceRecord) -> ServiceEdit:
+    """Return the edit that restarts a service; after a rollback, not with the failed revision."""
+    force = newest.spec.task.force + 1
+    rollout = snapshot.rollouts.get(ServiceKey(newest.project, newest.spec.name))
+    running = target_revision(newest, rollout)
+    if running == newest.revision:
+        spec = _with_force_counter(newest.spec, force)
+        return ServiceEdit(ChangeKind.REPLACED, spec, is_restart=True)
+    older = find_revision(snapshot, newest, running).spec
+    if older.mode.kind is newest.spec.mode.kind:  # a rollback keeps the number of replicas
+        older = older.scaled(newest.spec.mode.replicas)
+    spec = _with_force_counter(_prepare_older_spec(snapshot, record, older, newest.spec), force)
+    return ServiceEdit(ChangeKind.REPLACED, spec, reverted_from=running)
 
 
 def revert_service(
@@ -686,9 +699,7 @@ def revert_service(
     newest = find_service(snapshot, project, service)
     check_revision(f"service {project}/{service}", call.if_revision, newest.revision)
     older = _choose_revert_target(snapshot, newest, to_revision, call)
-    spec = build_rollback_spec(with_current_replicas(older.spec, newest.spec), newest.spec)
-    (prepared,) = assign_published_ports(snapshot, project, [spec])
-    _check_references(record.spec, prepared)
+    prepared = _prepare_older_spec(snapshot, record, older.spec, newest.spec)
     changed = service_changes(
         dataclasses.replace(record.spec, services=(newest.spec,)),
         dataclasses.replace(record.spec, services=(prepared,)),
@@ -711,6 +722,20 @@ def revert_service(
         {service: edit},
         lambda _, changes: RevertServiceResponse(service=changes[0]),
     )
+
+
+def _prepare_older_spec(
+    snapshot: Snapshot, record: ProjectRecord, older: ServiceSpec, newest: ServiceSpec
+) -> ServiceSpec:
+    """Return an older revision's spec as it is stored again.
+
+    Raises:
+        DrayError: Its ports are taken, or something that it needs is gone.
+    """
+    spec = build_rollback_spec(with_current_replicas(older, newest), newest)
+    (prepared,) = assign_published_ports(snapshot, record.spec.name, [spec])
+    _check_references(record.spec, prepared)
+    return prepared
 
 
 def _choose_revert_target(
