@@ -1,7 +1,7 @@
 """Keeps each built image of a service on two nodes, since no registry can restore it.
 
-`dray up` sends an image to all nodes. A copy is needed only after the cluster has grown from one
-node, or nodes were replaced, while no task brought the image to a new one.
+`dray up` sends an image to all nodes. A copy is needed after the cluster has grown from one node,
+nodes were replaced, or `docker image prune -a` has removed the image where no task uses it.
 """
 
 from __future__ import annotations
@@ -19,6 +19,8 @@ from dray.model import NodeCondition, ServiceRecord
 from dray.names import NodeId
 from dray.scheduler.api.context import ApiEnvironment
 from dray.scheduler.nodes.image_copies import ImageCopier
+from dray.scheduler.planning.rollout.advance import target_revision
+from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ImageIdentity, ImageInfo, ImageLayers, ImageLookup, ImageQuery
 
 __all__ = ["ImageRedundancy"]
@@ -26,6 +28,7 @@ __all__ = ["ImageRedundancy"]
 COPIES_MIN: Final = 2
 POLL_INTERVAL_S: Final = 15.0
 RETRY_INTERVAL_S: Final = 600.0  # for an image with too few copies, unless the nodes change
+RECHECK_INTERVAL_S: Final = 300.0  # nodes do not report that an image was removed
 QUERY_TIMEOUT_S: Final = 30.0
 TARGETS_TRIED_MAX: Final = 3
 
@@ -40,6 +43,7 @@ class ImageRedundancy:
         self._architectures: dict[NodeId, str] = {}  # of the ready nodes
         self._holders: dict[str, dict[NodeId, str]] = {}  # the image's id on each
         self._retry_at_s: dict[str, float] = {}
+        self._recheck_at_s = 0.0
 
     async def run(self) -> None:
         """Poll until cancelled."""
@@ -58,11 +62,9 @@ class ImageRedundancy:
             for node_id, node in (state.observed.nodes.items() if state else ())
             if node.condition is NodeCondition.READY and node.info is not None
         }
-        records = {
-            record.local_image_names[0]: record
-            for record in self._environment.mirror.snapshot.services.values()
-            if is_sent(record.spec.task.container.image.reference)
-        }
+        records = _index_by_built_image(self._environment.mirror.snapshot)
+        if now_s >= self._recheck_at_s:
+            self._holders, self._recheck_at_s = {}, now_s + RECHECK_INTERVAL_S
         retries = self._retry_at_s if ready == self._architectures else {}
         self._retry_at_s = {name: at_s for name, at_s in retries.items() if at_s > now_s}
         self._architectures = ready
@@ -144,3 +146,16 @@ class ImageRedundancy:
                 raise
             return True
         return False
+
+
+def _index_by_built_image(snapshot: Snapshot) -> dict[str, ServiceRecord]:
+    """Return the revisions that new tasks get, which after a rollback are not the newest."""
+    targets = (
+        snapshot.service_revision(key, target_revision(newest, snapshot.rollouts.get(key)))
+        for key, newest in snapshot.services.items()
+    )
+    return {
+        record.local_image_names[0]: record
+        for record in targets
+        if record is not None and is_sent(record.spec.task.container.image.reference)
+    }

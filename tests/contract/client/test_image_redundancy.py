@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import contextlib
 from dataclasses import replace
+from types import SimpleNamespace
 
 from dray.errors import NotFound
-from dray.scheduler.leader.image_redundancy import ImageRedundancy
-from dray.views import ImageInfo
+from dray.scheduler.leader.image_redundancy import RECHECK_INTERVAL_S, ImageRedundancy
+from dray.views import ImageInfo, RolloutState
 from tests.builders import a_service, node_id
 from tests.contract.client.rig import FakeRelay, cluster, project_of, with_nodes
+from tests.contract.docker_api.test_rollbacks import write_rollout
 
 
 class Nodes:
@@ -50,5 +52,24 @@ async def test_a_second_copy_is_made_once():
         made.observed = replace(made.observed, nodes=left)
         made.lead()
         await redundancy.poll()
+        await redundancy.poll()
+        assert nodes.loads == [(node_id(3), [b"archive"])]
+
+
+async def test_a_pruned_copy_of_the_running_image_is_restored():
+    """The service was rolled back, so its newest revision has another image."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 3)
+        for image in ("web:dray-0123456789ab", "web:bad"):
+            await client.apply_project(project_of(a_service(image=image)))
+        await write_rollout(made, RolloutState.ROLLED_BACK, 1, 2)
+        nodes, clock = Nodes(1, 3), SimpleNamespace(monotonic_s=lambda: 0.0)
+        environment = replace(made.first.syncs.environment, relays=nodes, clock=clock)
+        redundancy = ImageRedundancy(environment)
+        await redundancy.poll()
+        nodes.holders.remove(node_id(3))
+        await redundancy.poll()
+        assert not nodes.loads
+        clock.monotonic_s = lambda: RECHECK_INTERVAL_S
         await redundancy.poll()
         assert nodes.loads == [(node_id(3), [b"archive"])]
