@@ -261,8 +261,9 @@ async def _stream_with_progress(
 
 def _describe_missing_build(image: ImageOptions, refused: Refused) -> Refused:
     """Replace the reason of a registry, which was never meant to have the image."""
-    text = f"{image.reference} was built by `dray up`, and is not on this node"
-    return replace(refused, message=f"{text}: deploy that build with `dray up` again")
+    text = f"{image.reference} was built by `dray up`, and was not found on a ready node"
+    hint = "start a node that has it, or deploy that build with `dray up` again"
+    return replace(refused, message=f"{text}: {hint}")
 
 
 def _add_image_name_to_refusal(image: ImageOptions, refused: Refused) -> Refused:
