@@ -18,6 +18,7 @@ from benchmarks import deploy, failover
 from benchmarks.everyday.memory import alone_bytes, shared_bytes
 from benchmarks.everyday.ways import MANAGERS, REPLICAS, Cluster, Dray, Swarm, Way, containers
 from benchmarks.figures import NEVER
+from benchmarks.fleet.hosts import Cgroup
 from benchmarks.name_watch import RESOLVE, Asker, container_of
 from benchmarks.node.daemon import cpu_s
 from benchmarks.rolling import counted, start_client
@@ -34,6 +35,7 @@ SETTLE_S: Final = 10.0  # what a start leaves to do is over by then
 IDLE_S: Final = 20.0
 STEADY_S: Final = 5.0
 RATE: Final = "100"
+CLIENT_CPU_WEIGHT: Final = 100  # a host has 1
 RAN_WELL_S: Final = 12.0  # after 10 s Docker and dray hold a container to have started well
 LIMIT_S: Final = 120.0
 # Calls a service by its name every 20 ms, whether or not the calls before have ended, until
@@ -164,6 +166,7 @@ def update(way: Cluster) -> Run:
     wait_for(is_replaced, "all are replaced", deadline_s=LIMIT_S, poll_s=1.0)
     own_s, machine_s = sum(map(cpu_s, own)) - own_s, _machine_cpu_s() - machine_s
     replaced_s = deploy.latest_start_s(new()) - began_s
+    client_wait_s = _read_cpu_wait_s(client.pid)
     during = counted(client)
     command.join()
     return {
@@ -174,20 +177,28 @@ def update(way: Cluster) -> Run:
         "steady_p50_ms": before["p50_ms"] or NEVER,
         "requests": during["asked"],
         "failed": during["failed"],
+        "client_wait_s": client_wait_s,
         "daemons_cpu_s": own_s,
         "machine_cpu_s": machine_s,
     }
 
 
 def _start_caller(asker: Asker, name: str) -> Process:
-    """Start a client in a cgroup of its own, as a container has.
+    """Start a client that gets the CPU before the hosts do.
 
-    Programs of a host share one with dray's daemons, and none with a Swarm: the client would wait
-    for the processor only beside dray, and count that as the time of its requests.
+    It needs an eighth of a core. Within its host's share of two busy cores it would often get less,
+    and count its own wait as the time of its requests. The servers and DNS keep their hosts' share.
     """
     client = start_client(asker, "names", name, RATE, held_s_max=0.0)
-    asker.host.lab.cgroups.move(client.pid, asker.host.name, "callers")
+    cgroups = asker.host.lab.cgroups
+    cgroups.move(client.pid, "callers")
+    Cgroup(Cgroup.get_root().path / cgroups.name).create_child("callers", CLIENT_CPU_WEIGHT)
     return client
+
+
+def _read_cpu_wait_s(pid: int) -> float:
+    """Return for how long a process has been runnable without a CPU."""
+    return int(Path(f"/proc/{pid}/schedstat").read_text().split()[1]) / 1e9
 
 
 def update_by_hand(way: Way) -> Run:
