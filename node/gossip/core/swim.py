@@ -12,6 +12,7 @@ from typing import Final
 
 from dray.model import (
     Fact,
+    FactKey,
     FactView,
     FaultKind,
     Member,
@@ -303,7 +304,7 @@ class SwimCore:
             return self._outbox.broadcast_queue.has_subject(self._identity.node_id)
         key = self._fact_publisher.make_fact_key(name)
         return any(
-            self._outbox.broadcast_queue.has_subject((key, index))
+            self._outbox.broadcast_queue.has_subject(_make_subject(key, index))
             for index in range(BROADCAST_FRAGMENTS_MAX)
         )
 
@@ -617,14 +618,14 @@ class SwimCore:
         pieces = fragment_fact(fact)
         if len(pieces) <= BROADCAST_FRAGMENTS_MAX:
             for index, piece in enumerate(pieces):
-                self._outbox.broadcast_queue.enqueue((fact.key, index), piece)
+                self._outbox.broadcast_queue.enqueue(_make_subject(fact.key, index), piece)
 
     def _on_fact_fragment(self, piece: FactFragment, now_s: float) -> None:
         known = self._store.get_node_facts(piece.key.node_id)
         old = known.facts.get(piece.key.name)
         if old is not None and old.version >= piece.version:
             if old.version == piece.version:
-                self._outbox.broadcast_queue.record_duplicate((piece.key, piece.index))
+                self._outbox.broadcast_queue.record_duplicate(_make_subject(piece.key, piece.index))
             return
         fact = self._reassembler.add(piece)
         if fact is None:
@@ -649,3 +650,8 @@ class SwimCore:
                 known += 1
                 unreachable += member.state is not MemberState.ALIVE
         return known > 1 and 2 * unreachable > known
+
+
+def _make_subject(key: FactKey, index: int) -> tuple[str, str, int]:
+    """Return a fragment's key in the queue: plain, since each datagram hashes dozens of them."""
+    return key.node_id, key.name, index

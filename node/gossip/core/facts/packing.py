@@ -20,7 +20,9 @@ gives the same bytes.
 
 from __future__ import annotations
 
+import functools
 import struct
+from dataclasses import dataclass
 from typing import Final
 
 from dray.model import (
@@ -38,6 +40,7 @@ from dray.model import (
 )
 from dray.names import TaskId, id_text
 from dray.node.gossip.core.wire.binary import (
+    CODEC_CACHE_SIZE,
     BinaryReader,
     BinaryWriter,
     MalformedData,
@@ -332,41 +335,55 @@ def _unpack_port(reader: BinaryReader) -> EndpointPort:
     return EndpointPort(number, _PROTOCOLS[protocol], reader.read_text(NAME_BYTES_MAX))
 
 
+@dataclass(frozen=True, slots=True, eq=False)
+class _EndpointGroup:
+    """What some endpoints share. It is hashed by identity, which is cheap; see `_intern_group`."""
+
+    service: ServiceKey
+    key: _EndpointGroupKey
+
+
+_intern_group: Final = functools.lru_cache(CODEC_CACHE_SIZE)(_EndpointGroup)
+
+
 def _unpack_endpoints(
     service: ServiceKey, reader: BinaryReader, group_key: _EndpointGroupKey, endpoints_max: int
 ) -> list[Endpoint]:
     """Decode the endpoints of one group. This is the hot loop of a join, so it makes few calls."""
-    ports, networks, aliases, epoch, share = group_key
-    project, name = service.project, service.service
     count = reader.read_uvarint(endpoints_max)
     if count == 0:
         raise WireError("an empty group")
+    group = _intern_group(service, group_key)
     endpoints: list[Endpoint] = []
     last = b""
     for _ in range(count):
-        start = reader.offset
-        slot, task_id, flags = _ENDPOINT_STRUCT.unpack(reader.read_raw(_ENDPOINT_STRUCT.size))
-        if flags & ~_ENDPOINT_FLAGS or flags & _HEALTH_MASK not in _HEALTH_BY_VALUE:
-            raise WireError(f"unknown flags {flags:#x}")
-        address = unpack_ip_address(reader.read_raw(4)) if flags & _HAS_IPV4_FLAG else ""
-        address6 = unpack_ip_address(reader.read_raw(16)) if flags & _HAS_IPV6_FLAG else ""
-        packed = reader.bytes_read_since(start)
-        if packed < last:
+        head = reader.read_raw(_ENDPOINT_STRUCT.size)
+        ipv4 = reader.read_raw(4) if head[-1] & _HAS_IPV4_FLAG else b""
+        ipv6 = reader.read_raw(16) if head[-1] & _HAS_IPV6_FLAG else b""
+        if (packed := head + ipv4 + ipv6) < last:
             raise WireError("endpoints out of order")
         last = packed
-        endpoints.append(
-            Endpoint(
-                SlotKey(project, name, slot),
-                TaskId(id_text(task_id)),
-                epoch,
-                address,
-                address6,
-                _HEALTH_BY_VALUE[flags & _HEALTH_MASK],
-                bool(flags & _DRAINING_FLAG),
-                ports,
-                networks,
-                aliases,
-                share,
-            )
-        )
+        endpoints.append(_decode_endpoint(group, head, ipv4, ipv6))
     return endpoints
+
+
+@functools.lru_cache(CODEC_CACHE_SIZE)
+def _decode_endpoint(group: _EndpointGroup, head: bytes, ipv4: bytes, ipv6: bytes) -> Endpoint:
+    """Cached, because a change of one task resends all endpoints of its service on that node."""
+    slot, task_id, flags = _ENDPOINT_STRUCT.unpack(head)
+    if flags & ~_ENDPOINT_FLAGS or flags & _HEALTH_MASK not in _HEALTH_BY_VALUE:
+        raise WireError(f"unknown flags {flags:#x}")
+    ports, networks, aliases, epoch, share = group.key
+    return Endpoint(
+        SlotKey(group.service.project, group.service.service, slot),
+        TaskId(id_text(task_id)),
+        epoch,
+        unpack_ip_address(ipv4),
+        unpack_ip_address(ipv6),
+        _HEALTH_BY_VALUE[flags & _HEALTH_MASK],
+        bool(flags & _DRAINING_FLAG),
+        ports,
+        networks,
+        aliases,
+        share,
+    )
