@@ -40,8 +40,11 @@ async def refuse_stops_on_full_nodes(
         nodes = full_nodes.get(spec.pinned_image.reference)
         if not nodes or spec.name not in before or not _stops_in_place(before[spec.name], spec):
             continue
+        is_new = spec.pinned_image.reference != before[spec.name].pinned_image.reference
         for task in (await client.list_tasks(project.name, [spec.name])).tasks:
-            if task.state is SlotState.RUNNING and task.node_name in nodes:
+            # After a rollback the stored spec has the new image, and the tasks do not.
+            is_outdated = is_new or task.image != spec.task.container.image.reference
+            if is_outdated and task.state is SlotState.RUNNING and task.node_name in nodes:
                 raise ResourceExhausted(
                     f"the disk of {task.node_name} is too full for the new image of {spec.name}, "
                     "whose container there would stop first; nothing was changed",
@@ -51,10 +54,9 @@ async def refuse_stops_on_full_nodes(
 
 
 def _stops_in_place(before: ServiceSpec, after: ServiceSpec) -> bool:
-    """Return whether an update stops tasks to start another image on the same nodes."""
+    """Return whether an update stops tasks first, and starts their successors on the same nodes."""
     return (
         after.update.order is UpdateOrder.STOP_FIRST
-        and after.pinned_image.reference != before.pinned_image.reference
         and (after.mode.replicas > 0 or after.mode.kind in GLOBAL_KINDS)
         and after.placement == before.placement
     )

@@ -11,6 +11,7 @@ import pytest
 
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
+from dray.deploy.images.full_disks import refuse_stops_on_full_nodes
 from dray.deploy.images.prepull import prepull_images
 from dray.errors import (
     DrayError,
@@ -53,6 +54,7 @@ class Nodes:
         self.asked: list[tuple[str, ImageFetch]] = []
         self.calls = 0
         self.state = SlotState.RUNNING
+        self.image = "nginx:1.28"
 
     async def get_project(self, name: str, *, with_environment: bool = True) -> GetProjectResponse:
         """Return what runs."""
@@ -68,7 +70,9 @@ class Nodes:
         assert (project, services) == ("shop", ["web"])
         slots = enumerate(self._nodes, 1)
         return ListTasksResponse(
-            tasks=tuple(Task(a_slot(n), self.state, node_name=name) for n, name in slots)
+            tasks=tuple(
+                Task(a_slot(n), self.state, node_name=name, image=self.image) for n, name in slots
+            )
         )
 
     async def fetch_image(
@@ -205,3 +209,14 @@ async def test_a_full_disk_refuses_an_update_that_stops_first() -> None:
     assert "warning: n2 cannot pull" in await fetch(cluster, start_first)
     cluster.state = SlotState.UNHEALTHY
     assert "warning: n2 cannot pull" in await fetch(cluster)
+
+
+async def test_a_full_disk_also_refuses_the_retry_of_a_rolled_back_update() -> None:
+    """The stored spec has the new image already, but the task does not."""
+    cluster = Nodes("n1")
+    project = (await cluster.get_project("shop")).spec
+    full_nodes = {"nginx:1.28": {"n1"}}
+    await refuse_stops_on_full_nodes(cluster, project, full_nodes)
+    cluster.image = "nginx:1.27"
+    with pytest.raises(ResourceExhausted, match="disk of n1 is too full"):
+        await refuse_stops_on_full_nodes(cluster, project, full_nodes)
