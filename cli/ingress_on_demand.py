@@ -33,7 +33,9 @@ async def is_awaiting_host_name(client: Client) -> bool:
 
 
 async def start_proxies(client: Client, context: Context) -> RolloutTracker | None:
-    """Start the proxies with their defaults; return their progress, or None after a warning."""
+    """Start the proxies with their defaults; return their progress, or None if none start."""
+    if not await is_awaiting_host_name(client):  # an admin has decided during the deployment
+        return None
     try:
         reply = await client.apply_project(proxy_project(IMAGE, Acme(), is_everywhere=True))
     except PermissionDenied:

@@ -8,6 +8,7 @@ import pytest
 
 from dray.cli.app import main
 from dray.cli.exit_status import ExitCode
+from dray.deploy.deployment import Deployment
 from dray.model import ProjectSpec, VolumeSpec
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.interface import Delete
@@ -74,6 +75,22 @@ async def test_disabling_cancels_ingress_on_demand(tmp_path):
         await with_nodes(made, 1)
         await client.update_node("n1", labels={"ingress": "on-demand"})
         assert await run(made, tmp_path, "ingress", "disable") == ExitCode.CONVERGED
+        await up(made, tmp_path, ROUTED)
+        assert not (await client.get_ingress()).is_enabled
+
+
+async def test_disabling_during_a_deployment_cancels_ingress_on_demand(tmp_path, monkeypatch):
+    """Sending images can take minutes."""
+    apply = Deployment.apply
+
+    async def disable_and_apply(deployment, client, **options):
+        await client.update_node("n1", labels_removed=["ingress"])
+        return await apply(deployment, client, **options)
+
+    monkeypatch.setattr(Deployment, "apply", disable_and_apply)
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await client.update_node("n1", labels={"ingress": "on-demand"})
         await up(made, tmp_path, ROUTED)
         assert not (await client.get_ingress()).is_enabled
 
