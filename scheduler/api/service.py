@@ -14,7 +14,6 @@ from google.protobuf.message_factory import GetMessageClass
 from dray.api.v1 import cluster_pb2
 from dray.scheduler.api.admission import MembershipHandlers
 from dray.scheduler.api.alerts import AlertService
-from dray.scheduler.api.backups.service import BackupService
 from dray.scheduler.api.ca_handlers import CaHandlers
 from dray.scheduler.api.calls import ChannelFactory, RpcMiddleware, UnaryRpc, send_response_headers
 from dray.scheduler.api.certificate_renewal import renew_ingress_certificates
@@ -30,15 +29,16 @@ from dray.scheduler.api.reads.jobs import list_jobs
 from dray.scheduler.api.reads.node_queries import FORWARDED_QUERY_TIMEOUT_S, NodeQueryHandlers
 from dray.scheduler.api.reads.preview import DryRunPlanner
 from dray.scheduler.api.rebalancing import RebalancingHandlers
-from dray.scheduler.api.replication import ReplicationService
 from dray.scheduler.api.secrets_keys import SecretsKeyHandlers
 from dray.scheduler.api.streams.relayed import StreamHandlers
 from dray.scheduler.api.streams.watch import WatchHandler
 from dray.scheduler.api.syncs import SyncHandlers
 from dray.scheduler.api.upgrades import UpgradeService
-from dray.scheduler.api.volume_snapshots import VolumeSnapshotService
 from dray.scheduler.api.writes.commit import Committer
 from dray.scheduler.api.writes.handlers import WriteHandlers
+from dray.scheduler.volumes.api.backup_service import BackupService
+from dray.scheduler.volumes.api.replication import ReplicationService
+from dray.scheduler.volumes.api.snapshots import VolumeSnapshotService
 
 __all__ = ["SERVICE_NAME", "ClusterService"]
 

@@ -17,9 +17,9 @@ MODULE_LINES_MAX: Final = (
 SUPERVISORS: Final = frozenset(
     {
         ("scheduler/planning/catch.py", "call_catching_errors"),
-        ("scheduler/replication/loop.py", "_execute"),
+        ("scheduler/volumes/loop.py", "_execute"),
         ("scheduler/sync/worker.py", "run"),
-        ("scheduler/volume_backups/loop.py", "_execute"),
+        ("scheduler/volumes/backups/loop.py", "_execute"),
     }
 )
 BROAD: Final = frozenset({"Exception", "BaseException"})

@@ -48,7 +48,7 @@ from dray.scheduler.api.reads.paging import Page, Paginator
 from dray.scheduler.ingress.core.status import certificate_warnings
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.problems.core.nodes import describe_skipped
-from dray.scheduler.replication.core.drains import list_movable_volumes
+from dray.scheduler.volumes.core.drains import list_movable_volumes
 from dray.views import (
     DiffRevisionsResponse,
     GetClusterInfoResponse,

@@ -36,9 +36,9 @@ from dray.scheduler.planning.round.fault_isolation import plan_with_fault_isolat
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build_task_groups
 from dray.scheduler.planning.round.plan import RoundPlan, plan_round, with_leaving_tasks
 from dray.scheduler.planning.round.transactions import WriteBatch, step_batches
-from dray.scheduler.replication.core.drains import list_drain_moves
-from dray.scheduler.replication.core.nodes import ClusterView
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.volumes.core.drains import list_drain_moves
+from dray.scheduler.volumes.core.nodes import ClusterView
 from dray.views import (
     NodeRefusal,
     PendingExplanation,

@@ -51,7 +51,6 @@ from dray.scheduler.api.context import ApiEnvironment, StateProvider, response_h
 from dray.scheduler.api.core.interfaces import LeaderInfo, Relay
 from dray.scheduler.api.core.lookup import find_node, find_service
 from dray.scheduler.api.core.state import ClusterState
-from dray.scheduler.api.core.volume_mounts import with_mounting_services
 from dray.scheduler.api.streams.log_merge import LogMerger
 from dray.scheduler.api.streams.tenant_access import (
     build_fetch_relay,
@@ -61,7 +60,6 @@ from dray.scheduler.api.streams.tenant_access import (
     split_image_query,
 )
 from dray.scheduler.api.writes.core.ownership.names import NameOwnership
-from dray.scheduler.api.writes.core.volume_moves import services_using_volume, volume_in_use_error
 from dray.scheduler.nodes.image_copies import ImageCopier
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.reconcile.data.copies import (
@@ -72,6 +70,8 @@ from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Put, Txn
+from dray.scheduler.volumes.core.mounts import with_mounting_services
+from dray.scheduler.volumes.core.moves import services_using_volume, volume_in_use_error
 from dray.views import (
     CopyOptions,
     ExecInput,

@@ -59,12 +59,12 @@ from dray.scheduler.api.writes.core.rules.autoscaled_replicas import manual_scal
 from dray.scheduler.api.writes.core.rules.checks import check_project
 from dray.scheduler.api.writes.core.rules.contents import plan_contents, with_relabeled_entries
 from dray.scheduler.api.writes.core.rules.ipv6 import list_ipv6_warnings
-from dray.scheduler.api.writes.core.volume_moves import move_volume
-from dray.scheduler.api.writes.core.volume_recovery import lost_volume_warnings, recover_volume
 from dray.scheduler.api.writes.leader_reports import with_leader_reports
-from dray.scheduler.replication.core.releases import get_undo_snapshot_id, has_replicated_volumes
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.scheduler.volume_backups.core.status import list_missing_target_warnings
+from dray.scheduler.volumes.backups.core.status import list_missing_target_warnings
+from dray.scheduler.volumes.core.moves import move_volume
+from dray.scheduler.volumes.core.recovery import lost_volume_warnings, recover_volume
+from dray.scheduler.volumes.core.releases import get_undo_snapshot_id, has_replicated_volumes
 from dray.views import Orphan, RemoveOrphansResponse, RunOptions, SnapshotProjectResponse
 
 __all__ = ["ApplyDrafter", "WriteHandlers", "request_id_of"]

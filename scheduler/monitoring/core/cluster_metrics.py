@@ -10,7 +10,7 @@ from dray.model import JOB_KINDS, ServiceKey
 from dray.scheduler.api.core.state import ClusterState
 from dray.scheduler.store.core.records import RunVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.scheduler.volume_backups.core.status import describe_protected_volumes, describe_targets
+from dray.scheduler.volumes.backups.core.status import describe_protected_volumes, describe_targets
 from dray.views import Problem, SlotState
 
 __all__ = ["METRICS", "list_cluster_samples"]

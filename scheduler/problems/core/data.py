@@ -14,7 +14,7 @@ from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.planning.reconcile.data.copies import volume_display_name
 from dray.scheduler.problems.core.tracking import Symptom
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from dray.scheduler.volume_backups.core.status import describe_protected_volumes, describe_targets
+from dray.scheduler.volumes.backups.core.status import describe_protected_volumes, describe_targets
 from dray.views import Problem, ProtectedVolume
 
 __all__ = ["list_backup_symptoms", "list_certificate_symptoms", "list_replication_symptoms"]

@@ -29,7 +29,7 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.interface import Put
-from dray.scheduler.volume_backups import loop
+from dray.scheduler.volumes.backups import loop
 from dray.views import BackupCredentials, BackupSelection, BackupTargetSpec, Role, User
 from tests.builders import a_container, a_node, a_service, a_slot, a_task, node_id
 from tests.contract.client.rig import DEADLINE_S, FakeRelay, cluster, project_of

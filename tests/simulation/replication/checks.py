@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 
 from dray.model import Event
 from dray.names import NodeId
-from dray.scheduler.replication.core.groups import lineage_of
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import KeyKind, prefix_of
 from dray.scheduler.store.core.records import EventBatch, VolumePin
 from dray.scheduler.store.interface import Committed, Txn
+from dray.scheduler.volumes.core.groups import lineage_of
 from dray.units import parse_duration
 from tests.simulation.replication.node import KILL_DELAY_S
 from tests.simulation.replication.pool import Volume, Writes

@@ -12,17 +12,17 @@ from typing import TYPE_CHECKING, Any
 from dray.errors import DrayError
 from dray.model import Assignment, Epoch, NodeCondition, TaskAssignment
 from dray.names import NodeId
-from dray.scheduler.api.replication import _recover
 from dray.scheduler.leader.event_commit import commit_with_events
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
 from dray.scheduler.planning.reconcile.data.copies import is_copy_gone
-from dray.scheduler.replication.loop import ReplicationLoop
-from dray.scheduler.replication.term import Term
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import assignment_key, volume_key
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Put, Txn
 from dray.scheduler.store.mirror import StoreCache
+from dray.scheduler.volumes.api.replication import _recover
+from dray.scheduler.volumes.loop import ReplicationLoop
+from dray.scheduler.volumes.term import Term
 from tests.builders import CLUSTER_ID, a_slot, a_task, an_info
 from tests.simulation.replication.relays import SimRelayBroker
 from tests.simulation.scheduler.loop import LoopClock

@@ -25,10 +25,10 @@ from dray.names import RequestId
 from dray.scheduler.api.writes.core import projects
 from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.api.writes.core.project_revert import revert_project
-from dray.scheduler.api.writes.core.volume_moves import move_volume
 from dray.scheduler.ingress.core.routes import required_certificates, select_served_keys
 from dray.scheduler.store.core.records import IngressKey, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.volumes.core.moves import move_volume
 from dray.views import Role, User
 from tests.builders import a_node, a_service, a_snapshot, an_id, node_id
 

@@ -11,9 +11,9 @@ from dray.model import Mount, MountKind, ProjectSpec, VolumeSpec
 from dray.names import RequestId
 from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.api.writes.core.rules.volumes import resolve_volume_names
-from dray.scheduler.api.writes.core.volume_moves import move_volume, services_using_volume
 from dray.scheduler.store.core.records import ProjectRecord, VolumeCopy, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.scheduler.volumes.core.moves import move_volume, services_using_volume
 from dray.templates.swarm import REPLICA_VOLUME_SUFFIX
 from tests.builders import (
     a_container,

@@ -6,7 +6,7 @@ import pytest
 
 from dray.cli.storage.core import NodeVolume, plan_prune
 from dray.cli.views.storage import VolumesView, prune_lines, removal_line
-from dray.scheduler.api.core.volume_mounts import with_mounting_services
+from dray.scheduler.volumes.core.mounts import with_mounting_services
 from dray.views import StorageAnswer, StoredVolume
 from tests.unit.dray.compose.test_export import load_project
 from tests.unit.scheduler.api.test_ownership import Cluster

@@ -17,9 +17,6 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.scheduler.planning.reconcile.moves import leaving_tasks
-from dray.scheduler.replication.core.groups import list_groups
-from dray.scheduler.replication.core.nodes import ClusterView
-from dray.scheduler.replication.core.promotion import find_rebalancing_target
 from dray.scheduler.store.core.records import (
     MovesRecord,
     ProjectRecord,
@@ -28,6 +25,9 @@ from dray.scheduler.store.core.records import (
 )
 from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.volumes.core.groups import list_groups
+from dray.scheduler.volumes.core.nodes import ClusterView
+from dray.scheduler.volumes.core.promotion import find_rebalancing_target
 from tests.builders import (
     a_container,
     a_node,

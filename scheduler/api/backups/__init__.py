@@ -1,1 +1,0 @@
-"""Handles the RPCs of backup targets, and of backups, restores and copies of volumes."""

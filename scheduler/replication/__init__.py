@@ -1,1 +1,0 @@
-"""Replicates volumes to other nodes, and moves their services there or fails them over."""

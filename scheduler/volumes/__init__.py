@@ -1,0 +1,1 @@
+"""Moves, replicates, backs up and restores volumes."""

@@ -1,0 +1,1 @@
+"""Serves the RPCs for volumes and backup targets."""

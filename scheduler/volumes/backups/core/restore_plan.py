@@ -1,0 +1,268 @@
+"""Decides whether and on which node a volume is restored, and drafts its new pin."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from typing import Final
+
+from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound, PermissionDenied
+from dray.model import (
+    Availability,
+    MountKind,
+    NodeCondition,
+    NodeRecord,
+    ServiceKey,
+    VolumeSpec,
+    is_everywhere,
+)
+from dray.names import NodeId
+from dray.scheduler.api.core.lookup import find_node, refuse_if_unreadable
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext
+from dray.scheduler.planning.reconcile.data.copies import (
+    NodeObservations,
+    is_node_lost,
+    pin_volume_to_node,
+    stale_copy_on,
+)
+from dray.scheduler.planning.reconcile.data.volumes import volume_name_for_slot
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.scheduler.volumes.backups.core.volumes import PolicyVolume, require_pin, strip_slot_suffix
+from dray.scheduler.volumes.core.moves import (
+    check_placement,
+    pin_draft,
+    volume_in_use_error,
+)
+from dray.scheduler.volumes.core.recovery import services_mounting
+from dray.scheduler.volumes.core.releases import pin_new_lineage
+from dray.templates.swarm import could_expand_to, has_placeholders
+from dray.views import RestoreVolumeResponse, VolumeTarget
+
+__all__ = ["choose_restore_node", "describe_destination", "pin_restored_volume", "refuse_if_in_use"]
+
+_VOLUME_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{1,254}")
+
+
+def describe_destination(
+    snapshot: Snapshot, volume: PolicyVolume, *, may_be_undeclared: bool
+) -> VolumeTarget:
+    """Return what a node needs to replace or create a volume.
+
+    Raises:
+        DrayError: It is nothing that a restore may write.
+    """
+    project, name = volume.key.project, volume.name_on_node
+    refuse_if_unreadable(snapshot, project=project)
+    if volume.pin is not None:
+        require_pin(volume)
+    if name.startswith("/"):
+        if is_everywhere(name) or not _is_written_by_project(snapshot, project, name):
+            raise NotFound(f"no service of {project} writes to a bind mount of {name[:200]}")
+        return VolumeTarget("", name, project)
+    record = snapshot.projects.get(project)
+    declared = record.spec.volumes if record else ()
+    spec = next((spec for spec in declared if could_expand_to(spec.name, name)), None)
+    if spec is not None and spec.external:
+        raise FailedPrecondition(
+            f"{volume.display_name} is external", hint="restore it in the project that owns it"
+        )
+    if spec is None and not may_be_undeclared:
+        raise PermissionDenied(
+            "a tenant can only restore into a volume that its project declares",
+            hint="add it to the Compose file, and run `dray up`",
+        )
+    if not _VOLUME_NAME.fullmatch(name):
+        raise InvalidRequest(f"{volume.label[:100]!r} is not a valid name of a volume")
+    made = replace(spec, name=name) if spec else VolumeSpec(volume.label, name)
+    return VolumeTarget("", name, project, made=made)
+
+
+def _is_written_by_project(snapshot: Snapshot, project: str, path: str) -> bool:
+    return ".." not in path.split("/") and any(
+        mount.kind is MountKind.BIND and not mount.read_only and could_expand_to(mount.source, path)
+        for key, record in snapshot.services.items()
+        if key.project == project
+        for mount in record.spec.task.container.mounts
+    )
+
+
+def refuse_if_in_use(snapshot: Snapshot, nodes: NodeObservations, key: VolumeKey) -> None:
+    """Raise `FailedPrecondition` if a task on a node that is not lost may write to a volume."""
+    users, owners = services_mounting(snapshot, key), _find_owner_slots(snapshot, key)
+    pin = snapshot.volume_pins.get(key)
+    for node_id, assignment in snapshot.assignments.items() if users else ():
+        if is_node_lost(snapshot, nodes, node_id):
+            continue
+        # Replicas on one node may see the same directory, whichever of them it is pinned for.
+        is_visible = pin is not None and pin.node_id == node_id and key.volume.startswith("/")
+        for task in assignment.tasks:
+            is_owner = not owners or task.slot.slot in owners
+            if task.slot.service_key in users and (is_owner or is_visible):
+                raise volume_in_use_error(task.slot.service_key)
+
+
+def _list_mount_sources(snapshot: Snapshot, key: VolumeKey) -> list[tuple[ServiceKey, str]]:
+    """Return the services that mount a volume, each with its name for it before expansion."""
+    record = snapshot.projects.get(key.project)
+    names = {spec.key: spec.name for spec in record.spec.volumes} if record else {}
+    return [
+        (service, source)
+        for service in services_mounting(snapshot, key)
+        for mount in snapshot.services[service].spec.task.container.mounts
+        if could_expand_to(
+            source := names.get(mount.source, mount.source), strip_slot_suffix(key.volume)
+        )
+    ]
+
+
+def _find_owner_slots(snapshot: Snapshot, key: VolumeKey) -> frozenset[int]:
+    """Return the slots whose own data a volume is; empty: it is shared, or that is unknown."""
+    name = strip_slot_suffix(key.volume)
+    if name != key.volume:
+        return frozenset({int(key.volume.rpartition("/")[2])})
+    if _list_sibling_directories(snapshot, key):
+        return frozenset({1})  # the first replica's directory has no suffix
+    sources = _list_mount_sources(snapshot, key)
+    if {service for service, _ in sources} != services_mounting(snapshot, key) or not all(
+        has_placeholders(source) for _, source in sources
+    ):
+        return frozenset()
+    # A stopped service has no replicas, so the name's numbers are candidates too.
+    numbers = {1, *map(int, re.findall(r"[0-9]{1,6}", name))}
+    return frozenset(
+        slot
+        for service, source in sources
+        for spec in (snapshot.services[service].spec,)
+        for slot in numbers.union(range(1, spec.mode.replicas + 1))
+        if volume_name_for_slot(source, service, spec, slot) == name
+    )
+
+
+def _list_sibling_directories(snapshot: Snapshot, key: VolumeKey) -> list[VolumePin]:
+    """Return the pins of the same path for other replicas, which each have it on their node."""
+    return [
+        pin
+        for other, pin in snapshot.volume_pins.items()
+        if other != key
+        and other.project == key.project
+        and strip_slot_suffix(other.volume) == strip_slot_suffix(key.volume)
+    ]
+
+
+def choose_restore_node(
+    snapshot: Snapshot, nodes: NodeObservations, volume: PolicyVolume, requested: str
+) -> NodeRecord:
+    """Return the requested node; else the volume's own, that of its services' other data, or any.
+
+    Volumes that belong together get the same result, whichever is restored first.
+
+    Raises:
+        DrayError: The volume's services could not run there, or on any node.
+    """
+    services, keys = _find_related(snapshot, volume.key)
+    occupied = {
+        pin.node_id for pin in _list_sibling_directories(snapshot, volume.key) if not pin.is_removed
+    }
+    if requested:
+        node = find_node(snapshot, requested)
+        if node.node_id in occupied:
+            raise FailedPrecondition(
+                f"{volume.name_on_node} on {node.name} has the data of another replica",
+                hint="choose another node",
+            )
+        check_placement(snapshot, services, node, nodes, action="restore")
+        return node
+    pins = [snapshot.volume_pins[key] for key in keys if key in snapshot.volume_pins]
+    for pin in pins:
+        is_usable = not (pin.is_removed or pin.export or pin.node_id in occupied)
+        if is_usable and not is_node_lost(snapshot, nodes, pin.node_id):
+            return snapshot.nodes[pin.node_id]
+    candidates = [
+        node
+        for node_id, node in snapshot.nodes.items()
+        if node.availability is Availability.ACTIVE
+        and node_id not in occupied
+        and (observed := nodes.get(node_id)) is not None
+        and observed.condition is NodeCondition.READY
+        and not observed.faults
+        and _can_run(snapshot, nodes, services, node)
+    ]
+    if not candidates:
+        raise FailedPrecondition(
+            f"no ready node can run the services of {volume.display_name}",
+            hint="see `dray node ls`, and check their placement constraints",
+        )
+
+    # `max_replicas_per_node` may keep a replica off the nodes of the others.
+    replica_nodes = {
+        pin.node_id
+        for key, pin in snapshot.volume_pins.items()
+        if key.project == volume.key.project
+        and key not in keys
+        and services & services_mounting(snapshot, key)
+    }
+
+    def rank(node: NodeRecord) -> tuple[bool, bool, int, str]:
+        assignment = snapshot.assignments.get(node.node_id)
+        has_stale_copy = any(stale_copy_on(snapshot, pin, node.node_id) for pin in pins)
+        task_count = len(assignment.tasks) if assignment else 0
+        return node.node_id in replica_nodes, has_stale_copy, task_count, node.name
+
+    return min(candidates, key=rank)
+
+
+def _find_related(
+    snapshot: Snapshot, key: VolumeKey
+) -> tuple[frozenset[ServiceKey], list[VolumeKey]]:
+    """Return the services and volumes that must be on one node with a volume; it comes first."""
+    users = {
+        other: services_mounting(snapshot, other)
+        for other in (key, *snapshot.volume_pins)
+        if other.project == key.project
+    }
+    keys, owners = [key], _find_owner_slots(snapshot, key)
+    for member in keys:  # it grows
+        keys += [
+            other
+            for other in sorted(users)
+            if other not in keys
+            and users[other] & users[member]
+            and not (owners and owners.isdisjoint(_find_owner_slots(snapshot, other) or owners))
+        ]
+    return frozenset(service for member in keys for service in users[member]), keys
+
+
+def _can_run(
+    snapshot: Snapshot, nodes: NodeObservations, services: frozenset[ServiceKey], node: NodeRecord
+) -> bool:
+    try:
+        check_placement(snapshot, services, node, nodes, action="restore")
+    except DrayError:
+        return False
+    return True
+
+
+def pin_restored_volume(
+    snapshot: Snapshot, nodes: NodeObservations, key: VolumeKey, node_id: NodeId, call: WriteContext
+) -> Draft:
+    """Make the copy that a node has restored the current one; another becomes stale.
+
+    Raises:
+        FailedPrecondition: A service has started on another copy meanwhile.
+    """
+    old = snapshot.volume_pins.get(key)
+    is_made = not key.volume.startswith("/")  # nodes do not report directories
+    if old is not None and old.node_id == node_id and not old.is_removed:
+        pin = replace(old, is_made=is_made, is_given_up=False)
+        if old.replication is not None:  # a failover to an earlier replica would undo the restore
+            pin = pin_new_lineage(snapshot, old, f"restore-{call.request_id}", call.now_unix_s)
+    else:
+        try:
+            refuse_if_in_use(snapshot, nodes, key)
+        except FailedPrecondition as error:
+            error.message = f"the restored copy is not used, since {error.message} again"
+            error.hint = f"{error.hint}, then restore it again"
+            raise
+        pin = pin_volume_to_node(snapshot, key, node_id, call.now_unix_s, is_made=is_made)
+    return pin_draft(snapshot, pin, RestoreVolumeResponse())

@@ -1,0 +1,58 @@
+"""Removes the backups that a target no longer has to keep, and frees their space."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from dray.cluster.backup_jobs import ExpiryJob
+from dray.cluster.backup_tags import format_tags
+from dray.errors import DrayError
+from dray.scheduler.store.core.backup_records import BackupTargetRecord
+from dray.scheduler.volumes.backups.core.catalog import find_expired
+from dray.scheduler.volumes.backups.core.volumes import list_policy_volumes
+from dray.scheduler.volumes.backups.operations import BackupOperations
+
+__all__ = ["expire_backups"]
+
+PRUNE_INTERVAL_S: Final = 6 * 3_600.0  # it reads the metadata of all backups
+IDS_PER_JOB_MAX: Final = 1_000
+
+
+async def expire_backups(operations: BackupOperations, target: BackupTargetRecord) -> None:
+    """Apply the `keep` of all policies to a target that nothing else uses; store a failure."""
+    environment, repositories = operations.environment, operations.repositories
+    started_s = environment.clock.unix_s()
+    try:
+        cluster = environment.mirror.snapshot.cluster
+        job = await repositories.prepare_job(target)
+        node, snapshots = await repositories.list_snapshots(
+            repositories.rank_nodes(target.spec.url), job, format_tags(cluster=cluster.cluster_id)
+        )
+        expired = find_expired(
+            snapshots,
+            {
+                (volume.key.project, volume.label): volume.policy.keep
+                for volume in list_policy_volumes(environment.mirror.snapshot)
+                if volume.policy.target == target.name
+            },
+            cluster,
+            cluster_keep=target.spec.cluster_keep,
+            now_unix_s=started_s,
+        )
+        history = target.expiries
+        is_prune_due = abs(started_s - history.succeeded_unix_s) >= PRUNE_INTERVAL_S
+        is_full = target.name in operations.activity.full_targets
+        frees_space = is_full or bool(history.failures) or (is_prune_due and bool(expired))
+        steps = [
+            ExpiryJob(tuple(expired[first : first + IDS_PER_JOB_MAX]))
+            for first in range(0, len(expired), IDS_PER_JOB_MAX)
+        ]
+        for step in [*steps, ExpiryJob(frees_space=True)] if frees_space else steps:
+            await repositories.run(node, replace(job, expire=step), lambda _: None)
+    except DrayError as error:
+        await operations.results.record_expiry(target, error)
+    else:
+        if frees_space:
+            operations.activity.full_targets.discard(target.name)
+            await operations.results.record_expiry(target, started_s)

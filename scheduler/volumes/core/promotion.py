@@ -1,0 +1,258 @@
+"""Decides whether a replica may take over, and builds the pins and the event that record it."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dray.cluster.replication import PoolSnapshot, ReplicaReport
+from dray.model import JOB_KINDS, EventKind, EventLevel, NodeCondition
+from dray.names import NodeId
+from dray.scheduler.api.core.events import EventDraft
+from dray.scheduler.planning.reconcile.data.copies import (
+    current_copy,
+    is_copy_gone,
+    pin_volume_to_node,
+    pinned_node_name,
+)
+from dray.scheduler.planning.rollout.advance import ACTIVE_ROLLOUT_STATES
+from dray.scheduler.store.core.replication_records import ReplicaPromotion, VolumeReplication
+from dray.scheduler.volumes.core.groups import (
+    GroupVolume,
+    VolumeGroup,
+    lineage_of,
+    list_group_tasks,
+)
+from dray.scheduler.volumes.core.nodes import ClusterView
+from dray.scheduler.volumes.core.snapshots import find_replica
+from dray.units import format_duration
+
+__all__ = [
+    "Takeover",
+    "choose_takeover",
+    "describe_failed_move",
+    "describe_failover",
+    "describe_kept",
+    "describe_move",
+    "explain_busy",
+    "explain_excess_loss",
+    "explain_immovable",
+    "find_rebalancing_target",
+    "format_seconds",
+    "is_copy_lost",
+    "is_failover_due",
+    "promote_volumes",
+]
+
+PROMOTIONS_MAX: Final = 16
+
+
+@dataclass(frozen=True, slots=True)
+class Takeover:
+    """A replica that can become the current copy.
+
+    Attributes:
+        node_id: Its node.
+        snapshot: Its id and age.
+        loss_max_s: It lacks at most this many seconds of writes; None: the old node may still
+            write.
+    """
+
+    node_id: NodeId
+    snapshot: PoolSnapshot
+    loss_max_s: float | None
+
+
+def format_seconds(duration_s: float) -> str:
+    """Return an upper bound in whole seconds, such as "1m5s"."""
+    return format_duration(math.ceil(duration_s))
+
+
+def explain_immovable(group: VolumeGroup) -> str:
+    """Return why a group's services cannot run on any other node; empty: they can."""
+    if not group.unreplicated_data:
+        return ""
+    return f"its services also need {', '.join(group.unreplicated_data[:5])}, without a replica"
+
+
+def explain_busy(view: ClusterView, group: VolumeGroup) -> str:
+    """Return the work that would fail if a group's tasks were stopped now; empty: there is none."""
+    if any(volume.pin.is_reverting for volume in group.volumes):
+        return "its data is being reverted"
+    for task in list_group_tasks(view.snapshot, group):
+        key = task.slot.service_key
+        if group.services[key].mode.kind in JOB_KINDS:
+            return f"the job {key.project}/{key.service} is running"
+    for key in group.services:
+        rollout = view.snapshot.rollouts.get(key)
+        if rollout is not None and rollout.state in ACTIVE_ROLLOUT_STATES:
+            return f"{key.project}/{key.service} is being updated"
+    return ""
+
+
+def find_rebalancing_target(view: ClusterView, group: VolumeGroup) -> NodeId | None:
+    """Return the node that rebalancing wants a group moved to; None: it may stay."""
+    run = view.snapshot.moves.run if view.snapshot.moves else None
+    for move in run.moves if run else ():
+        is_pending = move.is_with_data and not move.has_data_arrived
+        if is_pending and move.slot.service_key in group.services:
+            return move.to_node if move.from_node == group.node_id else None
+    return None
+
+
+def is_copy_lost(view: ClusterView, group: VolumeGroup) -> bool:
+    """Return whether a group's node is lost, or reports that one of the volumes is gone."""
+    snapshot, nodes = view.snapshot, view.observed.nodes
+    return view.is_lost(group.node_id) or any(
+        is_copy_gone(snapshot, nodes, volume.pin.volume, current_copy(snapshot, volume.pin))
+        for volume in group.volumes
+    )
+
+
+def is_failover_due(view: ClusterView, group: VolumeGroup) -> bool:
+    """Return whether a running service waits for a lost node, beyond every failover delay."""
+    running = group.running_services.values()
+    if not group.loss_max_s or not running:
+        return False
+    if group.node_id not in view.snapshot.nodes:
+        return True
+    if view.condition_of(group.node_id) is not NodeCondition.DOWN:
+        return False
+    is_zone_cut_off = bool(view.observed.nodes[group.node_id].cut_off_zone)
+    delay_s = max(
+        view.snapshot.cluster.choose_failover_delay_s(
+            spec.dray.failover_delay_s, is_zone_cut_off=is_zone_cut_off
+        )
+        for spec in running
+    )
+    return view.seconds_in_condition(group.node_id) >= delay_s
+
+
+def choose_takeover(
+    view: ClusterView,
+    group: VolumeGroup,
+    node_ids: Sequence[NodeId],
+    reports: Mapping[NodeId, ReplicaReport],
+    stopped_s: float | None,
+) -> Takeover | str:
+    """Return the newest replica on a node that can run the services, or why there is none.
+
+    Args:
+        view: The cluster.
+        group: The group.
+        node_ids: The nodes that were asked.
+        reports: What they have. They were asked after `stopped_s` was measured, so that the time
+            in between adds to the loss.
+        stopped_s: For how long nothing has written to the current copies; None: unknown.
+    """
+    # A volume that is yet to be converted back still has its replicas.
+    if group.other_data or not all(volume.state.is_pooled for volume in group.volumes):
+        return explain_immovable(group) or "it has no replica"
+    takeovers, reasons = [], []
+    for node_id, report in reports.items():
+        replica = find_replica(group.volumes, report)
+        if replica is None:
+            reasons.append(f"{view.name_of(node_id)} has no complete replica")
+        elif reason := view.explain_unsuitable(group, node_id):
+            reasons.append(reason)
+        else:
+            loss_max_s = None if stopped_s is None else max(0.0, replica.age_s - stopped_s)
+            takeovers.append(Takeover(node_id, replica, loss_max_s))
+    if takeovers:
+        return min(takeovers, key=lambda takeover: takeover.snapshot.age_s)
+    reasons += [
+        f"{view.name_of(node)} does not respond" for node in node_ids if node not in reports
+    ]
+    return "; ".join(reasons) or "it has no replica"
+
+
+def explain_excess_loss(view: ClusterView, group: VolumeGroup, takeover: Takeover) -> str:
+    """Return why a replica is too old for an automatic failover; empty: it is not."""
+    assert takeover.loss_max_s is not None
+    if takeover.loss_max_s <= group.loss_max_s:
+        return ""
+    return (
+        f"the replica on {view.name_of(takeover.node_id)} may lack "
+        f"{format_seconds(takeover.loss_max_s)} of writes, and volume_loss is "
+        f"{format_duration(group.loss_max_s)}"
+    )
+
+
+def promote_volumes(view: ClusterView, group: VolumeGroup, takeover: Takeover) -> list[GroupVolume]:
+    """Return the volumes with the pins of the replica; their old node becomes a holder."""
+    others = tuple(node for node in (group.node_id, *group.holders) if node != takeover.node_id)
+    promoted = []
+    for volume in group.volumes:
+        old, snapshot_id = volume.pin, takeover.snapshot.snapshot_id
+        promotion = ReplicaPromotion(
+            old.generation, lineage_of(old), snapshot_id, volume.state.leases
+        )
+        pin = pin_volume_to_node(
+            view.snapshot, volume.key, takeover.node_id, view.now_unix_s, is_made=True
+        )
+        stale = {copy.generation for copy in pin.stale_copies}
+        promotions = tuple(
+            item if item.generation in stale else replace(item, leases=())
+            for item in (*volume.state.promotions, promotion)[-PROMOTIONS_MAX:]
+        )
+        state = VolumeReplication(is_pooled=True, holders=others, promotions=promotions)
+        promoted.append(GroupVolume(volume.spec, replace(pin, replication=state)))
+    return promoted
+
+
+def describe_failover(
+    view: ClusterView, group: VolumeGroup, takeover: Takeover, by: str
+) -> list[EventDraft]:
+    """Return the events of a failover, which state the loss."""
+    old, new = pinned_node_name(view.snapshot, group.volumes[0].pin), view.name_of(takeover.node_id)
+    if takeover.loss_max_s is None:
+        loss = f"the writes of the last {format_seconds(takeover.snapshot.age_s)} are lost"
+    else:
+        loss = f"at most {format_seconds(takeover.loss_max_s)} of writes are lost"
+    text = f"failed over from {old} to {new}; {loss}"
+    return _describe(group, EventLevel.WARNING, text, "volume failed over", by)
+
+
+def describe_move(
+    view: ClusterView, group: VolumeGroup, node_id: NodeId, by: str
+) -> list[EventDraft]:
+    """Return the events of a planned move."""
+    text = f"moved from {view.name_of(group.node_id)} to {view.name_of(node_id)}, without loss"
+    return _describe(group, EventLevel.INFO, text, "volume moved", by)
+
+
+def describe_failed_move(
+    view: ClusterView, group: VolumeGroup, node_id: NodeId, error: Exception, by: str
+) -> list[EventDraft]:
+    """Return the events of a move that failed while its services were being stopped, or later."""
+    text = f"had its services stopped for a move to {view.name_of(node_id)}, which failed: {error}"
+    return _describe(group, EventLevel.WARNING, text, "volume move failed", by)
+
+
+def describe_kept(
+    view: ClusterView, project: str, node_id: NodeId, keys: Iterable[str]
+) -> list[EventDraft]:
+    """Return an event for each volume in which a node has kept replaced data."""
+    return [
+        EventDraft(
+            EventKind.VOLUME,
+            EventLevel.WARNING,
+            name,
+            f"{view.name_of(node_id)} had data that the current copy may lack; it is kept as "
+            f"volume {name} until `dray volume rm {name}`",
+            "volume data kept",
+        )
+        for name in (f"{project}/{key}" for key in keys)
+    ]
+
+
+def _describe(
+    group: VolumeGroup, level: EventLevel, text: str, reason: str, by: str
+) -> list[EventDraft]:
+    names = (volume.display_name for volume in group.volumes)
+    return [
+        EventDraft(EventKind.VOLUME, level, name, f"volume {name} {text}", reason, by=by)
+        for name in names
+    ]

@@ -1,0 +1,60 @@
+"""Has a node pull the images of a group's services before it may have to start them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeAlias
+
+from dray.cluster.node_messages import OpenRelay, ProjectImageRequest
+from dray.errors import DeadlineExceeded, DrayError
+from dray.images import abbreviate_digests, registry_of
+from dray.names import NodeId
+from dray.scheduler.api.core.interfaces import RelayBroker
+from dray.scheduler.volumes.core.groups import ServiceImage
+from dray.views import ImageFetch
+
+__all__ = ["CredentialReader", "ImagePuller"]
+
+PULL_TIMEOUT_S: Final = 1_800.0
+
+CredentialReader: TypeAlias = Callable[[str, str], Awaitable[bytes]]
+"""Returns a project's login for a registry; empty: it has none."""
+
+
+class ImagePuller:
+    """Pulls images the way that a project's tasks do."""
+
+    def __init__(self, relays: RelayBroker, read_credentials: CredentialReader) -> None:
+        """Store the dependencies."""
+        self._relays = relays
+        self._read_credentials = read_credentials
+
+    async def pull(self, node_id: NodeId, images: tuple[ServiceImage, ...]) -> str:
+        """Pull the images that a node lacks; return the first failure, or "" if it has them all."""
+        failures = []
+        for image in images:
+            try:
+                await self._pull_one(node_id, image)
+            except DrayError as error:
+                name = image.reference.partition("@")[0]
+                failures.append(f"cannot pull {name}: {abbreviate_digests(error.message)}")
+        return next(iter(failures), "")
+
+    async def _pull_one(self, node_id: NodeId, image: ServiceImage) -> None:
+        login = await self._read_credentials(image.project, registry_of(image.reference))
+        fetch = ImageFetch(image.reference, image.platform, login)
+        request = (
+            OpenRelay(project_images=ProjectImageRequest(image.project, fetch=fetch))
+            if image.is_project_image
+            else OpenRelay(fetch_image=fetch)
+        )
+        try:
+            async with (
+                asyncio.timeout(PULL_TIMEOUT_S),
+                self._relays.open(node_id, request) as relay,
+            ):
+                async for _ in relay.output():
+                    pass
+        except TimeoutError:
+            raise DeadlineExceeded(f"it took more than {PULL_TIMEOUT_S:g} s") from None
