@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Iterator
 from typing import Final
 
@@ -13,51 +12,64 @@ from dray.scheduler.ingress.core.status import certificate_warnings, format_time
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.planning.reconcile.data.copies import volume_display_name
 from dray.scheduler.problems.core.tracking import Symptom
-from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from dray.scheduler.volumes.backups.core.status import describe_protected_volumes, describe_targets
-from dray.views import Problem, ProtectedVolume
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.volumes.backups.core.history import is_overdue
+from dray.scheduler.volumes.backups.core.status import describe_protected_volumes, find_status
+from dray.scheduler.volumes.backups.core.volumes import list_policy_volumes
+from dray.views import Problem
 
 __all__ = ["list_backup_symptoms", "list_certificate_symptoms", "list_replication_symptoms"]
 
 BACKUP_GRACE_S: Final = 120.0  # the first retry comes after a minute
-BACKUP_DELAY_MAX_S: Final = 26 * 3_600.0  # longer than any time zone's offset, and most backups
 CERTIFICATE_GRACE_S: Final = 300.0  # DNS may be set up after the deployment
 
 
 def list_backup_symptoms(snapshot: Snapshot, now_unix_s: float) -> Iterator[Symptom]:
     """Yield the backups, verifications and expiries that fail or are overdue."""
-    for target in describe_targets(snapshot):
+    for target in snapshot.backup_targets.values():
+        history = target.cluster_backups
+        last_unix_s = max(target.created_unix_s, history.succeeded_unix_s)
+        delay = _describe_delay(target.spec.cluster_schedule, "", last_unix_s, now_unix_s)
         for topic, text, cause in (
-            ("cluster backup", "the cluster's backup failed", target.cluster_backups.problem),
-            ("expiry", "old backups were not removed", target.problem),
+            ("cluster backup", "the cluster's backup failed", history.problem or delay),
+            ("expiry", "old backups were not removed", target.expiries.problem),
         ):
             if cause:
                 subject, step = f"backup target {target.name}", "dray backup-target ls"
                 problem = Problem("backup", subject, message=f"{text}: {cause}", next_step=step)
                 yield Symptom(topic, BACKUP_GRACE_S, problem)
-    for volume in describe_protected_volumes(snapshot, "", {}):
-        name = f"{volume.project}/{volume.volume}"
-        delay = _describe_delay(snapshot, volume, now_unix_s)
+    delays = {
+        volume.display_name: _describe_delay(
+            volume.policy.schedule,
+            volume.policy.timezone,
+            max(status.since_unix_s, status.backups.succeeded_unix_s),
+            now_unix_s,
+        )
+        for volume in list_policy_volumes(snapshot)
+        if (status := find_status(snapshot, volume)) is not None
+    }
+    for view in describe_protected_volumes(snapshot, "", {}):
+        name = f"{view.project}/{view.volume}"
         for topic, text, cause, command in (
-            ("backup", "it is not backed up", volume.backups.problem or delay, "backup"),
-            ("verification", "its backup is not verified", volume.verifications.problem, "verify"),
+            ("backup", "it is not backed up", view.backups.problem or delays.get(name), "backup"),
+            ("verification", "its backup is not verified", view.verifications.problem, "verify"),
         ):
             if cause:
                 step = f"dray volume {command} {name}"
-                problem = Problem("backup", name, volume.project, "", "", f"{text}: {cause}", step)
+                problem = Problem("backup", name, view.project, "", "", f"{text}: {cause}", step)
                 yield Symptom(topic, BACKUP_GRACE_S, problem)
 
 
-def _describe_delay(snapshot: Snapshot, volume: ProtectedVolume, now_unix_s: float) -> str:
+def _describe_delay(schedule: str, timezone: str, last_unix_s: float, now_unix_s: float) -> str:
     """Return since when a backup is overdue although none has failed, as when one hangs."""
-    status = snapshot.backup_statuses.get(VolumeKey(volume.project, volume.name))
-    if status is None or volume.schedule in ("", ONLY_BY_HAND):
+    if schedule in ("", ONLY_BY_HAND):
         return ""
-    last_unix_s = max(status.since_unix_s, volume.backups.succeeded_unix_s)
-    with contextlib.suppress(DrayError):
-        due_unix_s = Schedule.parse(expand_shorthand(volume.schedule)).next_time_after(last_unix_s)
-        if due_unix_s is not None and now_unix_s - due_unix_s > BACKUP_DELAY_MAX_S:
-            return f"no backup has finished since {format_time(last_unix_s)}"
+    try:
+        times = Schedule.parse(expand_shorthand(schedule), timezone)
+    except DrayError:  # this manager lacks the time zone, so its backups follow UTC
+        return timezone and _describe_delay(schedule, "", last_unix_s, now_unix_s)
+    if is_overdue(times, last_unix_s, now_unix_s):
+        return f"no backup has finished since {format_time(last_unix_s)}"
     return ""
 
 

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
 from dray.clock import sleep_in_step
 from dray.compose.project.extensions.schedule import expand_shorthand
-from dray.errors import DrayError
+from dray.errors import DeadlineExceeded, DrayError
 from dray.model import ONLY_BY_HAND, NodeCondition
 from dray.names import NodeId
 from dray.scheduler.api.core.events import EventDraft
@@ -24,6 +23,7 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, Delete, Operation, Put
 from dray.scheduler.volumes.backups.activity import VolumeBusy
 from dray.scheduler.volumes.backups.cluster_state import ClusterStateBackups
+from dray.scheduler.volumes.backups.core.admission import RunSlot, is_slow, may_start
 from dray.scheduler.volumes.backups.core.history import is_due
 from dray.scheduler.volumes.backups.core.status import find_status, list_missing_target_events
 from dray.scheduler.volumes.backups.core.volumes import PolicyVolume, list_policy_volumes
@@ -34,9 +34,9 @@ from dray.views import BackupSelection, RunHistory
 __all__ = ["BackupLoop"]
 
 POLL_INTERVAL_S: Final = 2.0
-RUNS_PER_TARGET_MAX: Final = 4
 RECONNECT_GRACE_S: Final = 30.0  # of a term: nodes that have not connected yet are no failure
 EXPIRY_DELAY_MAX_S: Final = 3_600.0  # then backups wait, so that a busy target still expires
+EXPIRY_OVERDUE_S: Final = 86_400.0  # then a target that is never free is reported
 EXPIRY_RETRY_INTERVAL_S: Final = 3_600.0
 VERIFICATION_RETRIES_MAX: Final = 2  # each downloads a whole backup
 _STATUS_WRITES_MAX: Final = 50  # in one poll
@@ -52,10 +52,16 @@ class _Run:
     last_unix_s: float
     start: Callable[[], Awaitable[object]]
     volume: PolicyVolume | None = None
+    began_s: float = 0.0  # monotonic; set when it starts
+
+    def to_slot(self, now_s: float) -> RunSlot:
+        """Return what it occupies."""
+        project = self.volume.key.project if self.volume else ""
+        return RunSlot(project, self.target, self.node_id, now_s - self.began_s)
 
 
 class BackupLoop:
-    """The schedule of one term. A node runs one scheduled job at a time."""
+    """The schedule of one term."""
 
     def __init__(
         self, operations: BackupOperations, cluster: ClusterStateBackups, fence: Compare
@@ -121,20 +127,19 @@ class BackupLoop:
 
     async def _start_due_runs(self, group: asyncio.TaskGroup) -> None:
         activity, snapshot = self._operations.activity, self._operations.environment.mirror.snapshot
-        held = {
-            name for name, target in snapshot.backup_targets.items() if self._expire(group, target)
-        }
+        targets, now_s = snapshot.backup_targets, self._clock.monotonic_s()
+        held = {name for name, target in targets.items() if await self._expire(group, target)}
+        snapshot = self._operations.environment.mirror.snapshot
         for run in sorted(self._list_due_runs(snapshot), key=lambda run: run.last_unix_s):
-            running = self._running.values()
+            running = [other.to_slot(now_s) for other in self._running.values()]
             if (
                 run.name in self._running
                 or run.target in held
-                or Counter(other.target for other in running)[run.target] >= RUNS_PER_TARGET_MAX
-                or any(run.node_id == other.node_id for other in running)
+                or not may_start(run.to_slot(now_s), running)
                 or (run.volume is not None and run.volume.key in activity.progress_by_volume)
             ):
                 continue
-            self._running[run.name] = run
+            self._running[run.name] = replace(run, began_s=now_s)
             group.create_task(self._execute(run), name="scheduled backup")
 
     async def _execute(self, run: _Run) -> None:
@@ -155,20 +160,42 @@ class BackupLoop:
             del self._running[run.name]
         self._started_unix_s[run.name] = started_s
 
-    def _expire(self, group: asyncio.TaskGroup, target: BackupTargetRecord) -> bool:
-        """Start a target's expiry if it is due and possible; return whether other runs wait."""
+    def _is_in_hook(self, run: _Run) -> bool:
+        """Return whether a run waits for a hook, during which it does not use its repository."""
+        progress_by_volume = self._operations.activity.progress_by_volume
+        progress = progress_by_volume.get(run.volume.key) if run.volume else None
+        return progress is not None and progress.step.endswith(" hook")
+
+    async def _expire(self, group: asyncio.TaskGroup, target: BackupTargetRecord) -> bool:
+        """Start a target's expiry if it is due and possible; return whether other runs wait.
+
+        restic needs the repository to itself. Runs wait for that only if it will be free soon.
+        """
         activity, name, now_s = self._operations.activity, target.name, self._clock.monotonic_s()
-        if name in activity.expiry_tasks:
+        runs = [run for run in self._running.values() if run.target == name]
+        slots = [run.to_slot(now_s) for run in runs]
+        users = [
+            slot
+            for run, slot in zip(runs, slots, strict=True)
+            if not (is_slow(slot) and self._is_in_hook(run))
+        ]
+        has_manual_users = activity.users_by_target[name] > len(runs)
+        if (expiry := activity.expiry_tasks.get(name)) is not None:
+            if users:  # a hook has ended, and its backup waits for restic's lock
+                expiry.cancel()
             return True
         began_s = self._expiry_began_s.get(name, self._began_s)
         is_failing = bool(target.expiries.failures)
         is_retry_due = is_failing and now_s - began_s >= EXPIRY_RETRY_INTERVAL_S
         if name not in activity.changed_targets and not is_retry_due:
             return False
-        if activity.users_by_target[name] or any(
-            run.target == name for run in self._running.values()
-        ):
-            return now_s - self._changed_since_s.setdefault(name, now_s) >= EXPIRY_DELAY_MAX_S
+        if users or has_manual_users:
+            waited_s = now_s - self._changed_since_s.setdefault(name, now_s)
+            if waited_s >= EXPIRY_OVERDUE_S and not is_failing:
+                error = DeadlineExceeded("the target has been in use for a day without a break")
+                await self._operations.results.record_expiry(target, error)
+            is_free_soon = not has_manual_users and not any(map(is_slow, users))
+            return is_free_soon and waited_s >= EXPIRY_DELAY_MAX_S
         activity.changed_targets.discard(name)
         self._changed_since_s.pop(name, None)
         self._expiry_began_s[name] = now_s

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.views import RunHistory
 
-__all__ = ["is_due", "record_failure"]
+__all__ = ["is_due", "is_overdue", "record_failure"]
 
 PROBLEM_CHARS_MAX: Final = 1_000
 RETRY_DELAYS_S: Final = (60.0, 300.0, 900.0, 3_600.0)  # then hourly; each try may pause a database
+OVERDUE_DELAY_MIN_S: Final = 300.0
+OVERDUE_DELAY_MAX_S: Final = 6 * 3_600.0
 _CLOCK_SKEW_MAX_S: Final = 300.0
 
 
@@ -44,6 +47,14 @@ def is_due(
         return False
     delay_s = RETRY_DELAYS_S[min(history.failures, len(RETRY_DELAYS_S)) - 1]
     return abs(now_unix_s - history.failed_unix_s) >= delay_s
+
+
+def is_overdue(schedule: Schedule, last_unix_s: float, now_unix_s: float) -> bool:
+    """Return whether the run after a time is late by one period of its schedule, within limits."""
+    if (due_s := schedule.next_time_after(last_unix_s)) is None:
+        return False
+    period_s = (schedule.next_time_after(due_s) or math.inf) - due_s
+    return now_unix_s - due_s > min(max(period_s, OVERDUE_DELAY_MIN_S), OVERDUE_DELAY_MAX_S)
 
 
 def record_failure(history: RunHistory, problem: str, now_unix_s: float) -> RunHistory:

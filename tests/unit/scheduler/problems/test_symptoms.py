@@ -146,7 +146,7 @@ def roll_out(state):
             },
             {"job": 0},
         ),
-        (back_up(RunHistory(NOW_S - 86_400)), {}),
+        (back_up(RunHistory(NOW_S - 6 * 3_600)), {}),
         (back_up(RunHistory(NOW_S - 3 * 86_400)), {"backup": 120}),
         (back_up(RunHistory(NOW_S, NOW_S, 1, "full")), {"backup": 120}),
         (back_up(RunHistory(NOW_S), VolumeReplication(problem="old")), {"replication": 0}),
